@@ -1,7 +1,10 @@
-//! One simulation from its seed to the verdicts: a cluster forms, clients work while it is hurt, it heals, all finish, and
-//! the checkers look at what was written down.
+//! Runs one simulation from its seed to the verdicts.
+//!
+//! A cluster forms, and clients work while faults are injected. Then it heals, the clients finish, and the checkers
+//! evaluate the recorded history.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,88 +17,104 @@ use rollcall_chaos::check::{self, Verdict};
 use rollcall_chaos::disk::damage;
 use rollcall_chaos::durable::check::{ReceivedMessages, SentMessages};
 use rollcall_chaos::durable::plan::StreamPlan;
-use rollcall_chaos::history::{DrainRecord, LoggedEvent, RunHistory, LoggedEventKind, DurableHistory, FaultSpan};
+use rollcall_chaos::history::{DrainRecord, DurableHistory, FaultSpan, LoggedEvent, LoggedEventKind, RunHistory};
 use rollcall_chaos::run::schedule::FaultKind;
 use rollcall_proto::ids::{GroupId, Seq};
 use rollcall_proto::schema::roster::{self, ConnectionLimits, lifecycle_event};
 use turmoil::{Builder, Sim};
 
 use super::disks::SyncMode;
-use super::node::{RunningNodes, NodeProcess, node_config, node_name};
-use super::recorder::{SimPhase, HistoryRecorder};
+use super::node::{NodeProcess, RunningNodes, node_config, node_name};
+use super::recorder::{HistoryRecorder, SimPhase};
 use super::sim_client::ClientContext;
-use super::{appliance, seeded_rng, clients, clocks, collector, disks, filler, gates, monotonic};
+use super::{appliance, clients, clocks, collector, disks, filler, gates, monotonic, seeded_rng};
 use crate::node::config::ClusterNodeConfig;
 
 const NODE_COUNT: usize = 3;
 /// The roster and the only shard.
 const RAFT_GROUPS: [u32; 2] = [0, 1];
-/// Fewer than there are clients.
+/// The cluster's connection limit. It is lower than the number of clients.
 const MAX_CONNECTIONS: u64 = 12;
 const TICK_INTERVAL: Duration = Duration::from_millis(3);
-/// The longest time that a message between nodes takes.
+/// The longest delay of a message between nodes.
 const MAX_LATENCY: Duration = Duration::from_millis(3);
 const MIN_LATENCY: Duration = Duration::from_micros(100);
+/// The longest round trip when the nodes are far apart.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(250);
-/// The same for a slow link.
 const SLOW_LINK_MAX_LATENCY: Duration = Duration::from_millis(60);
-/// How long a link that flaps is there, and is not.
+/// How long a flapping link stays down, and how long it stays up.
 const FLAP_INTERVAL: Duration = Duration::from_millis(90);
-/// How long a cluster may take to form or to heal, and clients to finish.
+/// How long the cluster may take to form or heal, and clients to finish.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than a death goes unnoticed and its sessions unreaped.
+/// Longer than it takes to detect a dead node and reap its sessions.
 const SETTLE_TIME: Duration = Duration::from_secs(4);
-/// With how many faults a node's wall clock is set to anything, and stays so.
+/// The probability that a fault also skews one node's wall clock, permanently.
 const CLOCK_SKEW_PROBABILITY: f64 = 0.3;
-/// Milliseconds by which it is wrong then, at most: a month.
+/// One month, in either direction.
 const MAX_CLOCK_SKEW_MS: i64 = 30 * 86_400_000;
-/// Clients that stay to the end, to hear what the others leave behind.
+/// The number of clients that stay until the end, to observe the wills and status messages of the others.
 const OBSERVER_CLIENTS: usize = 2;
-/// Faults of one simulation, at most.
+/// The most faults in one simulation.
 const MAX_FAULTS: u32 = 3;
 const SUBSCRIBER_COUNT: usize = 2;
-/// In how many simulations somebody fills the disks.
+/// The probability that a simulation includes the client that fills the disks.
 const DISK_FILLER_PROBABILITY: f64 = 0.2;
-/// 2026, in seconds since 1970.
+/// The simulated wall-clock time at the start: 1 January 2026.
 const START_UNIX_SECS: u64 = 1_767_225_600;
 
-/// What one simulation came to.
+/// The results of one simulation.
 pub(super) struct SimulationReport {
     pub verdicts: Vec<Verdict>,
-    /// A hash of everything that happened.
+    /// A hash of the whole history, by which runs are compared.
     pub digest: u64,
     pub faults: Vec<FaultKind>,
+    /// The number of lifecycle events.
     pub events: usize,
+    /// The number of acknowledged publishes.
     pub acknowledged: usize,
-    /// Virtual time.
     pub simulated_time: Duration,
 }
 
-/// To be called on a thread of its own: its chance is the seed's from here on.
+/// An error that ends a simulation before the checkers can run.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SimulationError {
+    #[error("failed to create or damage a data directory: {0}")]
+    Io(#[from] io::Error),
+    /// A node or client returned an error. It is kept as text, because turmoil's errors cannot leave their thread.
+    #[error("a simulated host failed: {message}")]
+    HostFailed { message: String },
+    /// `nodes` describes the state of each node.
+    #[error("{unmet_condition} within {PHASE_TIMEOUT:?}: {nodes:?}")]
+    Timeout { unmet_condition: &'static str, nodes: Vec<String> },
+    #[error("P14: node-{node} did not exit after its disk failed")]
+    SurvivedDiskFailure { node: usize },
+}
+
+/// Runs the simulation for a seed. Call it on a new thread, because it takes over that thread's randomness and clock.
 ///
 /// # Errors
-/// When the cluster does not form, heal or come to rest.
-pub(super) fn simulate(seed: u64) -> Result<SimulationReport, String> {
+/// If the cluster does not form, heal or become quiescent in time.
+pub(super) fn simulate(seed: u64) -> Result<SimulationReport, SimulationError> {
     seeded_rng::seed_thread(seed);
     monotonic::freeze();
     let memory = Path::new("/dev/shm");
     let temp_parent = if memory.is_dir() { memory.to_path_buf() } else { std::env::temp_dir() };
-    let root = tempfile::Builder::new().prefix("rollcall-simulation-").tempdir_in(temp_parent);
-    let root = root.map_err(|error| error.to_string())?;
+    let root = tempfile::Builder::new().prefix("rollcall-simulation-").tempdir_in(temp_parent)?;
     let mut simulation = Simulation::new(seed, root.path());
     let report = simulation.run();
     simulation.crash_all();
     report
 }
 
+/// A running simulation: its hosts, its history, and the generator that picks faults.
 struct Simulation<'a> {
     sim: Sim<'a>,
     running_nodes: RunningNodes,
     recorder: HistoryRecorder,
     rng: SmallRng,
-    /// Has the data directories.
+    /// The parent of the nodes' data directories.
     root: PathBuf,
-    /// Clients that have not finished.
+    /// The number of clients that have not finished.
     active_clients: Arc<AtomicUsize>,
 }
 
@@ -118,14 +137,21 @@ impl<'a> Simulation<'a> {
             let running_nodes: RunningNodes = running_nodes.clone();
             let root: PathBuf = config.data_dir.clone();
             sim.host(node_name(node), move || {
-                NodeProcess { node, config: config.clone(), running_nodes: running_nodes.clone(), root: root.clone() }.run()
+                NodeProcess { node, config: config.clone(), running_nodes: running_nodes.clone(), root: root.clone() }
+                    .run()
             });
         }
         let recorder = HistoryRecorder::new(MAX_CONNECTIONS);
         let plan = StreamPlan { root: "streams".into(), publishers: 1, topics: 1, subscribers: SUBSCRIBER_COUNT };
         let received = (0..SUBSCRIBER_COUNT).map(|_| ReceivedMessages::default()).collect();
-        let queues = DurableHistory { started_at: Duration::ZERO, plan: plan.clone(), sent: SentMessages::default(), received, unacknowledged: 0 };
-        recorder.update(|history| history.durable = Some(queues));
+        let durable = DurableHistory {
+            started_at: Duration::ZERO,
+            plan: plan.clone(),
+            sent: SentMessages::default(),
+            received,
+            unacknowledged: 0,
+        };
+        recorder.update(|history| history.durable = Some(durable));
         let active_clients = Arc::new(AtomicUsize::new(0));
         let context = ClientContext {
             running_nodes: running_nodes.clone(),
@@ -137,30 +163,42 @@ impl<'a> Simulation<'a> {
             last_device_status: Arc::default(),
         };
         sim.client("clients", run_clients(context, seed, active_clients.clone()));
-        Simulation { sim, running_nodes, recorder, rng: SmallRng::seed_from_u64(seed), root: root.to_owned(), active_clients }
+        Simulation {
+            sim,
+            running_nodes,
+            recorder,
+            rng: SmallRng::seed_from_u64(seed),
+            root: root.to_owned(),
+            active_clients,
+        }
     }
 
-    fn run(&mut self) -> Result<SimulationReport, String> {
+    fn run(&mut self) -> Result<SimulationReport, SimulationError> {
         self.advance_until("the cluster did not form", Self::is_ready)?;
         for _ in 0..self.rng.random_range(1..=MAX_FAULTS) {
             self.inject_fault()?;
         }
         self.recorder.phase.send_replace(SimPhase::Finishing);
-        self.advance_until("clients did not finish", |simulation| simulation.active_clients.load(Ordering::Relaxed) == OBSERVER_CLIENTS)?;
+        self.advance_until("clients did not finish", |simulation| {
+            simulation.active_clients.load(Ordering::Relaxed) == OBSERVER_CLIENTS
+        })?;
         self.advance(SETTLE_TIME)?;
         self.recorder.phase.send_replace(SimPhase::Closing);
-        self.advance_until("the last clients did not finish", |simulation| simulation.active_clients.load(Ordering::Relaxed) == 0)?;
-        self.advance_until("the cluster did not come to rest", Self::is_quiescent)?;
+        self.advance_until("the last clients did not finish", |simulation| {
+            simulation.active_clients.load(Ordering::Relaxed) == 0
+        })?;
+        self.advance_until("the cluster did not become quiescent", Self::is_quiescent)?;
         Ok(self.evaluate())
     }
 
-    fn step(&mut self) -> Result<(), String> {
-        let stepped = self.sim.step().map(drop).map_err(|error| error.to_string());
+    fn step(&mut self) -> Result<(), SimulationError> {
+        let result = self.sim.step();
         super::ELAPSED_BETWEEN_STEPS.set(Some(self.sim.elapsed()));
-        stepped
+        result.map(drop).map_err(|error| SimulationError::HostFailed { message: error.to_string() })
     }
 
-    fn advance(&mut self, time: Duration) -> Result<(), String> {
+    /// Runs the simulation for a span of virtual time.
+    fn advance(&mut self, time: Duration) -> Result<(), SimulationError> {
         let end = self.sim.elapsed() + time;
         while self.sim.elapsed() < end {
             self.step()?;
@@ -168,12 +206,17 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
-    fn advance_until(&mut self, timeout_message: &str, done: impl Fn(&Self) -> bool) -> Result<(), String> {
+    /// Runs the simulation until `done` holds, or fails with `unmet_condition` after [`PHASE_TIMEOUT`].
+    fn advance_until(
+        &mut self,
+        unmet_condition: &'static str,
+        done: impl Fn(&Self) -> bool,
+    ) -> Result<(), SimulationError> {
         let end = self.sim.elapsed() + PHASE_TIMEOUT;
         while !done(self) {
             if self.sim.elapsed() > end {
                 let nodes: Vec<String> = (0..NODE_COUNT).map(|node| self.running_nodes.describe(node)).collect();
-                return Err(format!("{timeout_message} within {PHASE_TIMEOUT:?}: {nodes:?}"));
+                return Err(SimulationError::Timeout { unmet_condition, nodes });
             }
             self.advance(TICK_INTERVAL * 10)?;
         }
@@ -184,7 +227,7 @@ impl<'a> Simulation<'a> {
         (0..NODE_COUNT).all(|node| self.running_nodes.is_ready(node))
     }
 
-    /// Nobody is connected, nothing is left to reap, and all have applied the same.
+    /// Returns whether no client is connected, no orphans are left, and all nodes have applied the same entries.
     fn is_quiescent(&self) -> bool {
         let states = (0..NODE_COUNT).map(|node| {
             let broker = self.running_nodes.broker(node)?;
@@ -197,18 +240,21 @@ impl<'a> Simulation<'a> {
         states.iter().all(|state| state.is_some() && *state == states[0])
     }
 
-    /// One fault from its beginning until all nodes are ready again.
-    fn inject_fault(&mut self) -> Result<(), String> {
+    /// Injects one random fault, removes it again, and waits until all nodes are ready.
+    fn inject_fault(&mut self) -> Result<(), SimulationError> {
         let quiet = Duration::from_millis(self.rng.random_range(50..400));
         self.advance(quiet)?;
         let one = self.rng.random_range(0..NODE_COUNT);
+        // Chooses between the two forms of a fault that has them: its direction, or one node or all.
         let variant = self.rng.random_bool(0.5);
         let other = (one + self.rng.random_range(1..NODE_COUNT)) % NODE_COUNT;
         let duration = Duration::from_millis(self.rng.random_range(50..3_000));
         let started_at = self.sim.elapsed();
         let all = || (0..NODE_COUNT).collect::<Vec<_>>();
         if self.rng.random_bool(CLOCK_SKEW_PROBABILITY) {
-            clocks::set_skew(self.rng.random_range(0..NODE_COUNT), self.rng.random_range(-MAX_CLOCK_SKEW_MS..MAX_CLOCK_SKEW_MS));
+            let node = self.rng.random_range(0..NODE_COUNT);
+            let skew_ms = self.rng.random_range(-MAX_CLOCK_SKEW_MS..MAX_CLOCK_SKEW_MS);
+            clocks::set_skew(node, skew_ms);
         }
         let (fault, nodes) = match self.rng.random_range(0..15) {
             0 => (FaultKind::Kill, vec![one]),
@@ -227,14 +273,16 @@ impl<'a> Simulation<'a> {
             13 => (FaultKind::Distance, all()),
             _ => (FaultKind::RollingRestart, vec![one]),
         };
-        tracing::info!(?fault, ?nodes, variant, at = ?self.sim.elapsed(), ?duration, "a fault");
+        tracing::info!(?fault, ?nodes, variant, at = ?self.sim.elapsed(), ?duration, "injecting fault");
         match fault {
             FaultKind::Kill | FaultKind::KillAll => self.restart(&nodes, duration)?,
             FaultKind::RollingRestart => self.drain(one, duration / 4)?,
             FaultKind::SlowDisk => self.delay_syncs(&nodes, SyncMode::Slow(duration / 4), duration)?,
             FaultKind::HangingDisk => self.delay_syncs(&nodes, SyncMode::Hang, 2 * duration)?,
             FaultKind::SyncError => self.fail_syncs(one, duration)?,
-            FaultKind::FlippedBit | FaultKind::TruncatedLog | FaultKind::RolledBack => self.damage(fault, one, duration)?,
+            FaultKind::FlippedBit | FaultKind::TruncatedLog | FaultKind::RolledBack => {
+                self.damage(fault, one, duration)?
+            }
             FaultKind::Distance => self.add_wan_latency(duration)?,
             _ => self.disturb_network(fault, &nodes, variant, duration)?,
         }
@@ -245,7 +293,7 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
-    fn restart(&mut self, nodes: &[usize], after: Duration) -> Result<(), String> {
+    fn restart(&mut self, nodes: &[usize], after: Duration) -> Result<(), SimulationError> {
         for &node in nodes {
             self.crash(node);
         }
@@ -256,9 +304,10 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
-    /// The nodes with healthy disks must keep their leases. So must all, if all disks are alike.
-    fn delay_syncs(&mut self, nodes: &[usize], mode: SyncMode, duration: Duration) -> Result<(), String> {
-        // Leaders that are still being handed back after the last fault would need the disks.
+    /// Slows or hangs the disks of `nodes`. The other nodes must keep their leases, and so must all nodes if all disks
+    /// are affected.
+    fn delay_syncs(&mut self, nodes: &[usize], mode: SyncMode, duration: Duration) -> Result<(), SimulationError> {
+        // Wait first, because leadership transfers after the previous fault would need the disks.
         self.advance(SETTLE_TIME / 2)?;
         nodes.iter().for_each(|node| disks::set_sync_mode(*node, mode));
         self.advance(duration)?;
@@ -272,22 +321,23 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
-    fn fail_syncs(&mut self, node: usize, duration: Duration) -> Result<(), String> {
+    /// Makes a node's syncs fail, checks that it exits, and restarts it.
+    fn fail_syncs(&mut self, node: usize, duration: Duration) -> Result<(), SimulationError> {
         disks::set_sync_mode(node, SyncMode::Fail);
         self.advance(TICK_INTERVAL * 10 + duration / 2)?;
         if self.running_nodes.broker(node).is_none_or(|broker| broker.cluster().supervisor().failure().is_none()) {
-            return Err(format!("P14: node-{node} does not exit after its disk has failed"));
+            return Err(SimulationError::SurvivedDiskFailure { node });
         }
         disks::set_sync_mode(node, SyncMode::Normal);
         self.restart(&[node], duration / 2)
     }
 
-    /// Kills a node, and starts it again with damaged or older files.
-    fn damage(&mut self, fault: FaultKind, node: usize, duration: Duration) -> Result<(), String> {
+    /// Kills a node, and restarts it with damaged or outdated files.
+    fn damage(&mut self, fault: FaultKind, node: usize, duration: Duration) -> Result<(), SimulationError> {
         let data_dir = self.root.join(node_name(node));
         let volume_snapshot = self.root.join("volume-snapshot");
         if fault == FaultKind::RolledBack {
-            damage::copy_replicated(&data_dir, &volume_snapshot).map_err(|error| error.to_string())?;
+            damage::copy_replicated(&data_dir, &volume_snapshot)?;
             self.advance(duration)?;
         }
         self.crash(node);
@@ -297,13 +347,14 @@ impl<'a> Simulation<'a> {
             FaultKind::TruncatedLog => damage::truncate_log(&data_dir),
             _ => damage::flip_bit(&data_dir.join(dir)).map(drop),
         };
-        damaged.map_err(|error| error.to_string())?;
+        damaged?;
         self.advance(duration / 4)?;
         self.sim.bounce(node_name(node));
         Ok(())
     }
 
-    fn add_wan_latency(&mut self, duration: Duration) -> Result<(), String> {
+    /// Gives all links the latency of a wide-area network for a while.
+    fn add_wan_latency(&mut self, duration: Duration) -> Result<(), SimulationError> {
         let one_way = self.rng.random_range(SLOW_LINK_MAX_LATENCY / 2..=MAX_ROUND_TRIP / 2);
         let pairs = (0..NODE_COUNT).map(|node| (node_name(node), node_name((node + 1) % NODE_COUNT)));
         for (one, other) in pairs.clone() {
@@ -322,7 +373,8 @@ impl<'a> Simulation<'a> {
         self.sim.crash(node_name(node));
     }
 
-    fn drain(&mut self, node: usize, after: Duration) -> Result<(), String> {
+    /// Stops a node gracefully, and restarts it `after` that.
+    fn drain(&mut self, node: usize, after: Duration) -> Result<(), SimulationError> {
         let started_at = self.sim.elapsed();
         self.running_nodes.request_drain(node);
         self.advance_until("a node did not drain", |simulation| simulation.running_nodes.is_stopped(node))?;
@@ -331,16 +383,23 @@ impl<'a> Simulation<'a> {
         self.restart(&[node], after)
     }
 
-    /// The network around one node, or between two.
-    fn disturb_network(&mut self, fault: FaultKind, nodes: &[usize], outbound: bool, duration: Duration) -> Result<(), String> {
+    /// Blocks or slows the network around one node, or between two.
+    fn disturb_network(
+        &mut self,
+        fault: FaultKind,
+        nodes: &[usize],
+        outbound: bool,
+        duration: Duration,
+    ) -> Result<(), SimulationError> {
         let one = nodes[0];
         let others: Vec<usize> = match nodes.get(1) {
             Some(other) => vec![*other],
             None => (0..NODE_COUNT).filter(|node| *node != one).collect(),
         };
         let directions = others.iter().flat_map(|other| [(one, *other), (*other, one)]);
-        // One way only, of all to it or of all from it.
-        let directions: Vec<_> = directions.filter(|(from, _)| fault != FaultKind::OneWay || (*from == one) == outbound).collect();
+        // A one-way fault affects either all traffic from the node or all traffic to it.
+        let directions: Vec<_> =
+            directions.filter(|(from, _)| fault != FaultKind::OneWay || (*from == one) == outbound).collect();
         let end = self.sim.elapsed() + duration;
         while self.sim.elapsed() < end {
             let rest = end - self.sim.elapsed();
@@ -359,15 +418,21 @@ impl<'a> Simulation<'a> {
     }
 
     fn set_link_fault(&mut self, fault: FaultKind, from: usize, to: usize, is_faulty: bool) {
-        let ends = (self.sim.lookup(node_name(from)), self.sim.lookup(node_name(to)));
+        let from_ip = self.sim.lookup(node_name(from));
+        let to_ip = self.sim.lookup(node_name(to));
         match (fault, is_faulty) {
-            (FaultKind::Slow, true) => self.sim.set_link_max_message_latency(node_name(from), node_name(to), SLOW_LINK_MAX_LATENCY),
-            (FaultKind::Slow, false) => self.sim.set_link_max_message_latency(node_name(from), node_name(to), MAX_LATENCY),
-            (_, true) => gates::close(ends.0, ends.1),
-            (_, false) => gates::open(ends.0, ends.1),
+            (FaultKind::Slow, true) => {
+                self.sim.set_link_max_message_latency(node_name(from), node_name(to), SLOW_LINK_MAX_LATENCY)
+            }
+            (FaultKind::Slow, false) => {
+                self.sim.set_link_max_message_latency(node_name(from), node_name(to), MAX_LATENCY)
+            }
+            (_, true) => gates::close(from_ip, to_ip),
+            (_, false) => gates::open(from_ip, to_ip),
         }
     }
 
+    /// Adds the nodes' final states to the history, and runs the checkers.
     fn evaluate(&mut self) -> SimulationReport {
         let mut history = self.recorder.take();
         let logs: Vec<Vec<roster::LifecycleEvent>> = (0..NODE_COUNT).map(|node| self.events(node)).collect();
@@ -385,7 +450,7 @@ impl<'a> Simulation<'a> {
                 history.findings.push(format!("P5: the nodes have different states of group {group}"));
             }
         }
-        let acknowledged = |queues: &DurableHistory| queues.sent.0.values().flatten().flatten().count();
+        let acknowledged = |durable: &DurableHistory| durable.sent.0.values().flatten().flatten().count();
         SimulationReport {
             verdicts: check::check_all(&history),
             digest: digest(&history),
@@ -402,7 +467,7 @@ impl<'a> Simulation<'a> {
         read.map_or(Vec::new(), |records| records.iter().map(|record| record.event.clone()).collect())
     }
 
-    /// A hash of what the node has applied of the group, and up to where that is.
+    /// Returns the node's applied index of a group, and a hash of that group's state.
     fn state_digest(&self, node: usize, group: GroupId) -> Option<(u64, u64)> {
         let mut outline = Vec::new();
         let index = self.running_nodes.broker(node)?.cluster().write_state_fingerprint(group, &mut outline)?.ok()?;
@@ -416,7 +481,7 @@ impl<'a> Simulation<'a> {
     }
 }
 
-/// All kinds of clients until each has finished.
+/// Runs all client workloads until each has finished.
 async fn run_clients(context: ClientContext, seed: u64, active_clients: Arc<AtomicUsize>) -> turmoil::Result {
     let mut tasks = tokio::task::JoinSet::new();
     let mut number = seed.wrapping_mul(1_000);
@@ -467,24 +532,32 @@ fn hash(bytes: &[u8]) -> u64 {
     hasher.finish()
 }
 
+/// Converts a roster event to the form that the checkers use.
 fn to_history_event(event: &roster::LifecycleEvent) -> LoggedEvent {
     let (kind, reason, topic) = match &event.body {
-        Some(lifecycle_event::Body::Connected(_) | lifecycle_event::Body::Certificate(_) | lifecycle_event::Body::Client(_)) | None => {
-            (LoggedEventKind::Connected, String::new(), String::new())
-        }
+        Some(
+            lifecycle_event::Body::Connected(_)
+            | lifecycle_event::Body::Certificate(_)
+            | lifecycle_event::Body::Client(_),
+        )
+        | None => (LoggedEventKind::Connected, String::new(), String::new()),
         Some(lifecycle_event::Body::Disconnected(end)) => {
             let reason = end.reason().as_str_name().trim_start_matches("REASON_").to_lowercase();
             (LoggedEventKind::Disconnected, reason, String::new())
         }
-        Some(lifecycle_event::Body::Subscribed(subscription)) => (LoggedEventKind::Subscribed, String::new(), subscription.filter.clone()),
-        Some(lifecycle_event::Body::Unsubscribed(subscription)) => (LoggedEventKind::Unsubscribed, String::new(), subscription.filter.clone()),
+        Some(lifecycle_event::Body::Subscribed(subscription)) => {
+            (LoggedEventKind::Subscribed, String::new(), subscription.filter.clone())
+        }
+        Some(lifecycle_event::Body::Unsubscribed(subscription)) => {
+            (LoggedEventKind::Unsubscribed, String::new(), subscription.filter.clone())
+        }
     };
     let client = event.client_id.clone();
     let peer = event.peername.clone();
     LoggedEvent { seq: event.seq, kind, client, epoch: event.epoch, reason, peer, topic }
 }
 
-/// A hash of all that is in it, times included.
+/// Returns a hash of the whole history, including its timestamps.
 fn digest(history: &RunHistory) -> u64 {
     let mut hasher = DefaultHasher::new();
     format!("{history:?}").hash(&mut hasher);

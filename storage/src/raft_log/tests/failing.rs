@@ -1,3 +1,5 @@
+//! Tests of injected disk faults, after which the log must reject all operations.
+
 use super::*;
 
 fn open_with_faults(dir: &Path) -> (RaftLog, crate::fault::FaultInjector) {
@@ -46,7 +48,7 @@ fn in_flight_and_queued_operations_get_the_error() {
         started.send(()).unwrap();
         held.recv().unwrap();
     });
-    // The writer is in the callback from here on: what follows waits for its next batch.
+    // The writer is now blocked in the callback, so the following appends form its next batch.
     writing.recv().unwrap();
     faults.fail_sync_after(0);
     for index in 1..10 {
@@ -59,7 +61,7 @@ fn in_flight_and_queued_operations_get_the_error() {
 }
 
 #[test]
-fn a_torn_write_loses_nothing_acknowledged() {
+fn torn_write_loses_nothing_acknowledged() {
     for torn_at in [0, 1, 30, 124, 125, 126, 200, 300] {
         let tmp = tempfile::tempdir().unwrap();
         let (log, faults) = open_with_faults(tmp.path());
@@ -76,7 +78,7 @@ fn a_torn_write_loses_nothing_acknowledged() {
 }
 
 #[test]
-fn a_full_disk_loses_nothing_acknowledged() {
+fn full_disk_loses_nothing_acknowledged() {
     let tmp = tempfile::tempdir().unwrap();
     let (log, faults) = open_with_faults(tmp.path());
     faults.fill_disk();
