@@ -1,6 +1,7 @@
-//! Builds the live page and the runbooks into `OUT_DIR`, and lists them in `files.rs`.
+//! Builds the web UI and the runbooks into `OUT_DIR`, and lists them in `files.rs`.
 //!
-//! The page needs Node.js and npm. Without them the build still succeeds, with a page that says what is missing.
+//! The UI needs Node.js and npm. Without them the build still succeeds, with a placeholder page that says what is
+//! missing.
 
 #[path = "build/manual.rs"]
 mod manual;
@@ -27,7 +28,7 @@ fn main() -> io::Result<()> {
     fs::write(out_dir.join("files.rs"), format!("&[{}]", files.join(",\n")))
 }
 
-/// The Rust source of one `StaticFile`. `file` is relative to `OUT_DIR`.
+/// Returns the Rust source of one `StaticFile`. `file` is relative to `OUT_DIR`.
 fn static_file_source(path: &str, content_type: &str, file: &str) -> String {
     format!("StaticFile {{ path: {path:?}, content_type: {content_type:?}, text: include_str!({file:?}) }}")
 }

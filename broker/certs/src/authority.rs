@@ -1,4 +1,4 @@
-//! The authority that issues the certificates.
+//! A private certificate authority (CA) that signs certificates in memory. `directory` stores them in files.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,24 +14,26 @@ use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use super::error::CertsError;
 use super::file::{CertificateFile, CertificateSubject, KeyPurpose};
 
-/// How long the authority itself is valid: 10 years, because everybody who trusts it has to get its successor.
+/// Validity of the CA certificate: 10 years, because replacing it means updating everyone who trusts it.
 const CA_VALIDITY: Duration = Duration::from_secs(3_652 * 24 * 3_600);
-/// New certificates are valid from this long ago on, for machines whose clocks are behind.
+/// New certificates are backdated by this much, so that machines whose clocks are behind accept them.
 const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(3_600);
 
-/// A certificate and its key, in PEM.
+/// A certificate and its private key, both PEM-encoded.
 pub struct PemPair {
     pub cert: String,
     pub key: String,
 }
 
+/// A CA certificate with its private key, ready to sign certificates.
 pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
+    /// When the CA certificate expires.
     not_after: SystemTime,
 }
 
 impl CertificateAuthority {
-    /// The certificate and the key of a new one.
+    /// Generates the self-signed certificate and the private key of a new CA.
     pub fn generate() -> Result<PemPair, CertsError> {
         let key = KeyPair::generate()?;
         let mut params = base_params("Rollcall authority", Vec::new(), SystemTime::now() + CA_VALIDITY)?;
@@ -40,23 +42,28 @@ impl CertificateAuthority {
         Ok(PemPair { cert: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
     }
 
+    /// Loads an existing CA from its certificate and private key.
     pub fn new(certificate: &CertificateFile, key: KeyPair) -> Result<Self, CertsError> {
-        let unusable = |error: rcgen::Error| CertsError::Unusable { path: certificate.path.clone(), reason: error.to_string() };
-        Ok(CertificateAuthority { issuer: Issuer::from_ca_cert_der(&certificate.der, key).map_err(unusable)?, not_after: certificate.not_after })
+        let unusable =
+            |error: rcgen::Error| CertsError::Unusable { path: certificate.path.clone(), reason: error.to_string() };
+        Ok(CertificateAuthority {
+            issuer: Issuer::from_ca_cert_der(&certificate.der, key).map_err(unusable)?,
+            not_after: certificate.not_after,
+        })
     }
 
-    /// When a new certificate expires: no later than the authority itself.
+    /// Returns when a certificate issued now for `validity` would expire: never later than the CA itself.
     pub fn capped_expiry(&self, validity: Duration) -> SystemTime {
         (SystemTime::now() + validity).min(self.not_after)
     }
 
-    /// With a new key.
+    /// Generates a new key and a certificate for it.
     pub fn issue(&self, subject: &CertificateSubject, validity: Duration) -> Result<PemPair, CertsError> {
         let key = KeyPair::generate()?;
         Ok(PemPair { cert: self.sign(subject, &key, validity)?, key: key.serialize_pem() })
     }
 
-    /// A certificate for a key, in PEM.
+    /// Signs a certificate for an existing key, and returns it as PEM.
     pub fn sign(&self, subject: &CertificateSubject, key: &KeyPair, validity: Duration) -> Result<String, CertsError> {
         Ok(leaf_params(subject, self.capped_expiry(validity))?.signed_by(key, &self.issuer)?.pem())
     }
@@ -74,21 +81,22 @@ fn leaf_params(subject: &CertificateSubject, not_after: SystemTime) -> Result<Ce
     Ok(params)
 }
 
+/// Returns the parameters that CA and leaf certificates share: names, validity and a random serial number.
 fn base_params(name: &str, hosts: Vec<String>, not_after: SystemTime) -> Result<CertificateParams, CertsError> {
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params.not_before = (SystemTime::now() - CLOCK_SKEW_ALLOWANCE).into();
     params.not_after = not_after.into();
-    // Every certificate gets its own number, even if the key stays the same. The first bit makes it positive, the second
-    // gives it its full length.
+    // Every certificate gets its own serial number, even if the key stays the same. Clearing the top bit keeps the
+    // number positive, and setting the next one keeps it at full length.
     let mut serial: [u8; 16] = rand::random();
     serial[0] = serial[0] & 0x7F | 0x40;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     Ok(params)
 }
 
-/// Reads a key in PEM; errors call it `path`.
+/// Parses a PEM-encoded private key. `path` is only used in error messages.
 pub fn parse_private_key(path: &Path, text: &str) -> Result<KeyPair, CertsError> {
     let unusable = |reason: String| CertsError::Unusable { path: path.into(), reason };
     let key = match PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| unusable(error.to_string()))? {
@@ -98,13 +106,13 @@ pub fn parse_private_key(path: &Path, text: &str) -> Result<KeyPair, CertsError>
     KeyPair::try_from(&key).map_err(|error| unusable(error.to_string()))
 }
 
-/// An RSA key of its own form ("BEGIN RSA PRIVATE KEY"), in the form that `ring` reads (RFC 5208).
+/// Converts a PKCS #1 RSA key ("BEGIN RSA PRIVATE KEY") to PKCS #8 (RFC 5208), which is what `ring` reads.
 fn wrap_pkcs1_in_pkcs8(pkcs1: &[u8]) -> Vec<u8> {
     /// Version 0, then `rsaEncryption` without parameters.
     const PKCS8_RSA_HEADER: [u8; 18] = [2, 1, 0, 0x30, 13, 6, 9, 0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 1, 1, 1, 5, 0];
     const SEQUENCE: u8 = 0x30;
     const OCTET_STRING: u8 = 4;
-    // A length in two bytes: RSA keys have between 256 and 65,535.
+    // A two-byte DER length is enough: RSA keys have between 256 and 65,535 bytes.
     let der_element = |tag: u8, contents: &[u8]| {
         let length = u16::try_from(contents.len()).unwrap_or(u16::MAX).to_be_bytes();
         [&[tag, 0x82], &length[..], contents].concat()

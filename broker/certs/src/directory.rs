@@ -1,4 +1,4 @@
-//! An authority in a folder, with the certificates that it has issued.
+//! The directory that `rollcall certs` manages: `ca.pem`, `ca.key`, and the certificates issued with them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,14 +9,15 @@ use rollcall_util::text;
 
 use super::authority::{CertificateAuthority, PemPair, parse_private_key};
 use super::error::CertsError;
-use super::file::{CertificateFile, FileVisibility, CertificateSubject, write_atomically};
+use super::file::{CertificateFile, CertificateSubject, FileVisibility, write_atomically};
 
+/// A certificate directory whose CA has been loaded.
 pub struct CertificateDir {
     path: PathBuf,
     authority: CertificateAuthority,
 }
 
-/// The files of a new certificate.
+/// The paths of a newly issued certificate and its key.
 pub struct IssuedFiles {
     pub cert: PathBuf,
     pub key: PathBuf,
@@ -27,6 +28,7 @@ fn read_key(path: &Path) -> Result<KeyPair, CertsError> {
 }
 
 impl CertificateDir {
+    /// Opens the directory, after generating a CA if it has neither `ca.pem` nor `ca.key`.
     pub fn open_or_create(path: &Path) -> Result<Self, CertsError> {
         let cert = path.join("ca.pem");
         let key = path.join("ca.key");
@@ -40,6 +42,7 @@ impl CertificateDir {
         Self::open(path)
     }
 
+    /// Opens a directory that already has a CA.
     pub fn open(path: &Path) -> Result<Self, CertsError> {
         let cert = path.join("ca.pem");
         let key = path.join("ca.key");
@@ -50,10 +53,19 @@ impl CertificateDir {
         Ok(CertificateDir { path: path.into(), authority })
     }
 
-    pub fn issue(&self, file_stem: &str, subject: &CertificateSubject, validity: Duration) -> Result<IssuedFiles, CertsError> {
-        // IPv6 addresses contain colons, which are a bad idea in file names.
+    /// Issues a certificate with a new key as `FILE_STEM.pem` and `FILE_STEM.key`. Fails if either file exists.
+    pub fn issue(
+        &self,
+        file_stem: &str,
+        subject: &CertificateSubject,
+        validity: Duration,
+    ) -> Result<IssuedFiles, CertsError> {
+        // IPv6 addresses and wildcard names contain characters that do not belong in file names.
         let file_stem = file_stem.replace([':', '*'], "_");
-        let issued = IssuedFiles { cert: self.path.join(format!("{file_stem}.pem")), key: self.path.join(format!("{file_stem}.key")) };
+        let issued = IssuedFiles {
+            cert: self.path.join(format!("{file_stem}.pem")),
+            key: self.path.join(format!("{file_stem}.key")),
+        };
         if let Some(path) = [&issued.cert, &issued.key].into_iter().find(|path| path.exists()) {
             return Err(CertsError::AlreadyExists { path: path.clone() });
         }
@@ -63,9 +75,14 @@ impl CertificateDir {
         Ok(issued)
     }
 
-    /// Keeps the key, so that the two files always belong together, whenever somebody reads them.
+    /// Replaces a certificate with a newly signed one. The key is reused, so the two files match whenever they are
+    /// read.
     pub fn renew(&self, certificate: &CertificateFile, validity: Duration) -> Result<(), CertsError> {
         let key = read_key(&certificate.path.with_extension("key"))?;
-        write_atomically(&certificate.path, &self.authority.sign(&certificate.subject, &key, validity)?, FileVisibility::Public)
+        write_atomically(
+            &certificate.path,
+            &self.authority.sign(&certificate.subject, &key, validity)?,
+            FileVisibility::Public,
+        )
     }
 }

@@ -1,10 +1,11 @@
-//! Everything that can go wrong with certificates in a folder.
+//! The error type of `rollcall certs`.
 
 use std::io;
 use std::path::PathBuf;
 
 use rollcall_util::pem::PemError;
 
+/// A failure to read, write or issue a certificate or key.
 #[derive(Debug, thiserror::Error)]
 pub enum CertsError {
     #[error("{path}: {source}", path = .path.display())]

@@ -1,4 +1,4 @@
-//! Certificates and keys in a folder.
+//! Reads certificates from PEM files, and writes files atomically with restricted permissions.
 
 use std::fs;
 use std::io::Write as _;
@@ -6,53 +6,59 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use rollcall_util::pem::{PemFile, PemError};
+use rollcall_util::pem::{PemError, PemFile};
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use super::error::CertsError;
 
-/// What a certificate may be used for in TLS.
+/// An extended key usage: the side of a TLS connection on which a certificate may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyPurpose {
     Server,
     Client,
 }
 
-/// The holder of a certificate.
+/// The identity in a certificate, and what it may be used for.
 #[derive(Debug)]
 pub struct CertificateSubject {
+    /// The common name.
     pub name: String,
+    /// The DNS names and IP addresses in the subject alternative name.
     pub hosts: Vec<String>,
     pub purposes: Vec<KeyPurpose>,
 }
 
 impl CertificateSubject {
-    /// Named after the first host.
+    /// Creates a subject whose common name is the first of `hosts`, which must not be empty.
     pub fn for_hosts(hosts: &[String], purposes: &[KeyPurpose]) -> Self {
         CertificateSubject { name: hosts[0].clone(), hosts: hosts.to_vec(), purposes: purposes.to_vec() }
     }
 
+    /// Creates a subject for a client certificate, which has no hosts.
     pub fn for_client(name: &str) -> Self {
         CertificateSubject { name: name.to_owned(), hosts: Vec::new(), purposes: vec![KeyPurpose::Client] }
     }
 }
 
-/// A certificate in a file.
+/// A parsed certificate and the file that it came from.
 pub struct CertificateFile {
     pub path: PathBuf,
     pub der: CertificateDer<'static>,
     pub subject: CertificateSubject,
+    /// When the certificate expires.
     pub not_after: SystemTime,
+    /// Whether this is a CA certificate.
     pub is_authority: bool,
 }
 
 impl CertificateFile {
+    /// Reads the first certificate in a PEM file.
     pub fn read(path: &Path) -> Result<Self, CertsError> {
         Self::parse(path, &PemFile::read(path)?)
     }
 
-    /// The first certificate in `contents`, which errors call `path`.
+    /// Parses the first certificate in `contents`. `path` is only stored and used in error messages.
     pub fn parse(path: &Path, contents: &PemFile) -> Result<Self, CertsError> {
         let unusable = |reason: String| CertsError::Unusable { path: path.into(), reason };
         let chain = contents.certificates()?;
@@ -65,11 +71,18 @@ impl CertificateFile {
         let purpose_if = |is_allowed: fn(&x509_parser::extensions::ExtendedKeyUsage<'_>) -> bool, kind| {
             purposes.as_ref().filter(|purposes| is_allowed(purposes.value)).map(|_| kind)
         };
-        let purposes = [purpose_if(|purposes| purposes.server_auth, KeyPurpose::Server), purpose_if(|purposes| purposes.client_auth, KeyPurpose::Client)];
+        let purposes = [
+            purpose_if(|purposes| purposes.server_auth, KeyPurpose::Server),
+            purpose_if(|purposes| purposes.client_auth, KeyPurpose::Client),
+        ];
         Ok(CertificateFile {
             path: path.into(),
             der: first.clone(),
-            subject: CertificateSubject { name: name.to_owned(), hosts, purposes: purposes.into_iter().flatten().collect() },
+            subject: CertificateSubject {
+                name: name.to_owned(),
+                hosts,
+                purposes: purposes.into_iter().flatten().collect(),
+            },
             not_after: parsed.validity().not_after.to_datetime().into(),
             is_authority: parsed.is_ca(),
         })
@@ -88,7 +101,7 @@ fn host_from_alt_name(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-/// All certificates in the folder, by file name.
+/// Reads every `*.pem` file in `dir` as a certificate, sorted by file name.
 pub fn read_certificates(dir: &Path) -> Result<Vec<CertificateFile>, CertsError> {
     let io_error = |source| CertsError::Io { path: dir.into(), source };
     let mut files = Vec::new();
@@ -102,16 +115,19 @@ pub fn read_certificates(dir: &Path) -> Result<Vec<CertificateFile>, CertsError>
     files.iter().map(|path| CertificateFile::read(path)).collect()
 }
 
-/// Who may read a file.
+/// The read permissions of a written file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum FileVisibility {
+    /// Readable by all users.
     Public,
-    /// The owner, and the group of the folder if that is a different one: the group of a service.
+    /// Readable by the owner and, if the directory's group is not this process's group, by that group. This lets root
+    /// issue keys for a service account.
     Service,
+    /// Readable by the owner only.
     Owner,
 }
 
-/// Writes the file completely or not at all, so that a node never reads half of it.
+/// Writes a temporary file, syncs it and renames it to `path`, so that a node never reads a partial file.
 pub fn write_atomically(path: &Path, text: &str, visibility: FileVisibility) -> Result<(), CertsError> {
     let io_error = |source| CertsError::Io { path: path.into(), source };
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));

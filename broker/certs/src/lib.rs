@@ -1,9 +1,9 @@
-//! `rollcall certs`: a certificate authority of your own, and certificates for nodes, listeners and clients.
+//! `rollcall certs`: manages a private certificate authority, and issues certificates for nodes, listeners and clients.
 
 mod authority;
+mod directory;
 mod error;
 mod file;
-mod directory;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -13,18 +13,19 @@ use std::time::SystemTime;
 pub use authority::{CertificateAuthority, parse_private_key};
 use chrono::{DateTime, Utc};
 use clap::{Args, Subcommand};
-pub use error::CertsError;
-pub use file::{CertificateFile, FileVisibility, CertificateSubject, KeyPurpose, write_atomically};
 use directory::CertificateDir;
+pub use error::CertsError;
+pub use file::{CertificateFile, CertificateSubject, FileVisibility, KeyPurpose, write_atomically};
 use rollcall_config::parse_duration;
 use rollcall_terminal::TextTable;
 
-/// Certificates that expire sooner are renewed.
+/// `rollcall certs renew` renews certificates that expire within this time.
 const RENEWAL_WINDOW: Duration = Duration::from_secs(30 * 24 * 3600);
 
+/// Arguments of `rollcall certs`.
 #[derive(Debug, Args)]
 pub struct CertsOptions {
-    /// The folder for all certificates and keys. The authority is created together with the first certificate
+    /// The directory for all certificates and keys. The authority is created together with the first certificate
     #[arg(long, value_name = "FOLDER", default_value = ".", global = true)]
     folder: PathBuf,
     /// How long new certificates are valid, such as 365d
@@ -36,7 +37,7 @@ pub struct CertsOptions {
 
 #[derive(Debug, Subcommand)]
 enum CertsCommand {
-    /// Issue a certificate for a node, which the nodes use among themselves (`cluster.tls`)
+    /// Issue a certificate for TLS between nodes (`cluster.tls`)
     Node {
         /// The host in the node's cluster.rpc_advertise, and any other names or addresses that it has
         #[arg(required = true, value_parser = parse_host)]
@@ -66,7 +67,7 @@ enum CertsCommand {
 /// Runs `rollcall certs`.
 ///
 /// # Errors
-/// [`CertsError`], which names the file.
+/// Fails if a file cannot be read, written or parsed. The error names the file.
 pub fn run(options: &CertsOptions) -> Result<(), CertsError> {
     let CertsOptions { folder, lasts, command } = options;
     let issue = |file: String, subject: CertificateSubject| {
@@ -80,10 +81,13 @@ pub fn run(options: &CertsOptions) -> Result<(), CertsError> {
         Ok(())
     };
     match command {
-        CertsCommand::Node { hosts } => {
-            issue(format!("node-{}", hosts[0]), CertificateSubject::for_hosts(hosts, &[KeyPurpose::Server, KeyPurpose::Client]))
+        CertsCommand::Node { hosts } => issue(
+            format!("node-{}", hosts[0]),
+            CertificateSubject::for_hosts(hosts, &[KeyPurpose::Server, KeyPurpose::Client]),
+        ),
+        CertsCommand::Listener { hosts } => {
+            issue("listener".into(), CertificateSubject::for_hosts(hosts, &[KeyPurpose::Server]))
         }
-        CertsCommand::Listener { hosts } => issue("listener".into(), CertificateSubject::for_hosts(hosts, &[KeyPurpose::Server])),
         CertsCommand::Client { name } if !is_file_name(name) => Err(CertsError::InvalidClientName),
         CertsCommand::Client { name } => issue(format!("client-{name}"), CertificateSubject::for_client(name)),
         CertsCommand::Renew { all } => renew(options, *all),
@@ -124,7 +128,7 @@ fn list(options: &CertsOptions) -> Result<(), CertsError> {
     Ok(())
 }
 
-/// Accepts names and addresses that a certificate can contain.
+/// Validates a command-line argument that is a DNS name or an IP address, as a certificate can contain it.
 pub fn parse_host(text: &str) -> Result<String, &'static str> {
     let is_name = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._*".contains(&byte));
     if is_name || text.parse::<IpAddr>().is_ok() {

@@ -1,4 +1,4 @@
-//! `rollcall backup`: writes a backup of the whole cluster to a file, to object storage, or to another program.
+//! `rollcall backup`: downloads a backup of the whole cluster to a file, to object storage, or to standard output.
 
 #[cfg_attr(not(feature = "s3"), path = "backup/without_s3.rs")]
 mod bucket;
@@ -15,31 +15,33 @@ use clap::{
     Args,
     builder::{PathBufValueParser, TypedValueParser as _},
 };
-use rollcall_cluster::backup::{BackupRecords, BackupReadError};
-use rollcall_ctl::{self as ctl, ConnectArgs, AdminClient};
+use rollcall_cluster::backup::{BackupReadError, BackupRecords};
+use rollcall_ctl::{self as ctl, AdminClient, ConnectArgs};
 use rollcall_terminal::spinner;
 
 use bucket::Upload;
 pub(super) use location::BackupLocation;
 
+/// Arguments of `rollcall backup`.
 #[derive(Debug, Args)]
 pub struct BackupOptions {
     #[command(flatten)]
     access: ConnectArgs,
-    /// Where the backup goes: a file, `-` for standard output, or s3://BUCKET/PATH. An existing file is replaced once the new
-    /// one is complete. In a folder (DIR/ or s3://BUCKET/PATH/), its name contains the time
+    /// The destination: a file, `-` for standard output, or s3://BUCKET/PATH. An existing file is replaced once the new
+    /// one is complete. In a directory (DIR/ or s3://BUCKET/PATH/), the file name contains the time
     #[arg(long, value_name = "FILE", value_parser = location_parser())]
     out: BackupLocation,
-    /// When the backup is complete, remove all but the newest N from the folder
+    /// When the backup is complete, remove all but the newest N from the directory
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
 }
 
-/// A place as an argument.
+/// Returns the clap parser for arguments that are a backup location.
 pub(super) fn location_parser() -> impl clap::builder::TypedValueParser<Value = BackupLocation> {
     PathBufValueParser::new().try_map(BackupLocation::parse)
 }
 
+/// Why `rollcall backup` failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupCommandError {
     #[error(transparent)]
@@ -62,13 +64,14 @@ pub enum BackupCommandError {
     Prune { location: BackupLocation, cause: io::Error },
 }
 
-/// Bytes that are read from the network and written at once.
+/// How many bytes are read from the network and written in one step.
 const COPY_BUFFER_BYTES: usize = 256 << 10;
 
-/// Writes the backup.
+/// Runs `rollcall backup`.
 ///
 /// # Errors
-/// If the cluster does not send the whole backup, or it cannot be written. Then an older file stays as it was.
+/// Fails if the download is incomplete or cannot be written, in which case an existing file is left unchanged, or if
+/// older backups cannot be pruned.
 pub fn run(options: &BackupOptions) -> Result<(), BackupCommandError> {
     if options.keep.is_some() && !options.out.is_dir() {
         return Err(BackupCommandError::KeepWithoutDir);
@@ -104,7 +107,8 @@ fn write_to_stdout(node: &AdminClient<'_>) -> Result<u64, BackupCommandError> {
     Ok(bytes)
 }
 
-/// The file gets its name once the backup is complete and synced.
+/// Writes the backup to a partial file, which is renamed to `path` once it is complete and synced. Returns its size in
+/// bytes.
 fn write_to_file(node: &AdminClient<'_>, path: &Path) -> Result<u64, BackupCommandError> {
     // A device or a pipe would be replaced by a file.
     if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
@@ -121,8 +125,9 @@ fn write_to_file(node: &AdminClient<'_>, path: &Path) -> Result<u64, BackupComma
 
 fn write_and_rename(node: &AdminClient<'_>, partial_path: &Path, path: &Path) -> Result<u64, BackupCommandError> {
     let map_error = |cause| BackupCommandError::File { path: path.into(), cause };
-    // Only the owner may read it, because it contains everybody's messages.
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(partial_path).map_err(map_error)?;
+    // Only the owner may read the file, because it contains the messages of all clients.
+    let mut file =
+        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(partial_path).map_err(map_error)?;
     let bytes = download(node, &mut file, map_error)?;
     file.sync_all().and_then(|()| rename(partial_path, path)).map_err(map_error)?;
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -130,8 +135,13 @@ fn write_and_rename(node: &AdminClient<'_>, partial_path: &Path, path: &Path) ->
     Ok(bytes)
 }
 
-fn upload_to_storage(node: &AdminClient<'_>, mut upload: Upload, map_error: impl Fn(io::Error) -> BackupCommandError) -> Result<u64, BackupCommandError> {
-    let sent = download(node, &mut upload, &map_error).and_then(|bytes| upload.finish().map(|()| bytes).map_err(&map_error));
+fn upload_to_storage(
+    node: &AdminClient<'_>,
+    mut upload: Upload,
+    map_error: impl Fn(io::Error) -> BackupCommandError,
+) -> Result<u64, BackupCommandError> {
+    let sent =
+        download(node, &mut upload, &map_error).and_then(|bytes| upload.finish().map(|()| bytes).map_err(&map_error));
     if sent.is_err() {
         // The first error is the one to report.
         let _ = upload.abort();
@@ -139,8 +149,13 @@ fn upload_to_storage(node: &AdminClient<'_>, mut upload: Upload, map_error: impl
     sent
 }
 
-/// Checks the backup as it arrives, and hands everything on. Returns its size in bytes. `failed` is for errors of `to`.
-fn download(node: &AdminClient<'_>, writer: &mut dyn Write, map_error: impl FnOnce(io::Error) -> BackupCommandError) -> Result<u64, BackupCommandError> {
+/// Streams the backup from `node` to `writer`, verifying it on the way, and returns its size in bytes. `map_error`
+/// converts errors of `writer`.
+fn download(
+    node: &AdminClient<'_>,
+    writer: &mut dyn Write,
+    map_error: impl FnOnce(io::Error) -> BackupCommandError,
+) -> Result<u64, BackupCommandError> {
     let response = node.send("GET", "backup", "application/octet-stream")?;
     let bar = spinner("{spinner} {bytes}, {bytes_per_sec}, {elapsed}");
     let mut tee = TeeReader { reader: bar.wrap_read(response.into_body().into_reader()), writer, write_error: None };
@@ -158,11 +173,11 @@ fn verify(backup: impl Read) -> Result<(), BackupReadError> {
     Ok(())
 }
 
-/// Writes everything that is read from it somewhere else too.
+/// A reader that copies everything it reads to a writer.
 struct TeeReader<'a, R> {
     reader: R,
     writer: &'a mut dyn Write,
-    /// Why nothing more can be written.
+    /// The writer's error, kept so that it is not reported as a read error.
     write_error: Option<io::Error>,
 }
 

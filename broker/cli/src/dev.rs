@@ -17,21 +17,21 @@ use tokio::{
     task::JoinSet,
 };
 
-use child::{DevNodeProcess, DesiredState, OutputMode};
+use child::{DesiredState, DevNodeProcess, OutputMode};
 pub use error::DevError;
-use plan::NodePlan;
 pub use plan::DevOptions;
+use plan::NodePlan;
 
 /// All nodes must be ready this long after the first one starts.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long stopping gracefully may take in addition to `drain.timeout`.
+/// Time allowed for a graceful shutdown in addition to `drain.timeout`.
 const SHUTDOWN_MARGIN: Duration = Duration::from_secs(10);
 const RESPAWN_DELAY: Duration = Duration::from_secs(1);
 
-/// Runs the cluster until told to stop.
+/// Runs `rollcall dev`: starts the nodes, and supervises them until SIGINT or SIGTERM.
 ///
 /// # Errors
-/// If the cluster cannot be started.
+/// Fails if the cluster cannot be started.
 pub fn run(options: DevOptions) -> Result<(), DevError> {
     let plans = plan::plan_cluster(&options)?;
     plan::check_ports(&plans)?;
@@ -40,7 +40,8 @@ pub fn run(options: DevOptions) -> Result<(), DevError> {
     let output = if io::stdout().is_terminal() { OutputMode::Prefixed } else { OutputMode::File };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
-        let stop = StopSignals { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? };
+        let stop =
+            StopSignals { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? };
         let mut cluster = DevCluster::start(plans, output, options.respawn)?;
         let result = cluster.run(stop).await;
         cluster.kill_all().await;
@@ -48,6 +49,7 @@ pub fn run(options: DevOptions) -> Result<(), DevError> {
     })
 }
 
+/// Listens for SIGINT and SIGTERM.
 struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
@@ -62,12 +64,14 @@ impl StopSignals {
     }
 }
 
+/// The child processes of a development cluster.
 struct DevCluster {
     plans: Vec<NodePlan>,
     output: OutputMode,
     respawn: bool,
+    /// Watched by the task that supervises each process.
     desired_state: watch::Sender<DesiredState>,
-    /// One task per process, which returns the node's index when the process has ended.
+    /// One task per process, which returns the node's index when the process has exited.
     children: JoinSet<(usize, io::Result<ExitStatus>)>,
     pids: Vec<Option<u32>>,
 }
@@ -75,21 +79,29 @@ struct DevCluster {
 impl DevCluster {
     fn start(plans: Vec<NodePlan>, output: OutputMode, respawn: bool) -> Result<Self, DevError> {
         let pids = vec![None; plans.len()];
-        let mut cluster =
-            Self { plans, output, respawn, desired_state: watch::Sender::new(DesiredState::Run), children: JoinSet::new(), pids };
+        let mut cluster = Self {
+            plans,
+            output,
+            respawn,
+            desired_state: watch::Sender::new(DesiredState::Run),
+            children: JoinSet::new(),
+            pids,
+        };
         (0..cluster.plans.len()).try_for_each(|index| cluster.spawn(index))?;
         Ok(cluster)
     }
 
     fn spawn(&mut self, index: usize) -> Result<(), DevError> {
         let plan = &self.plans[index];
-        let child = DevNodeProcess::start(plan, self.output).map_err(|cause| DevError::Spawn { node: plan.name.clone(), cause })?;
+        let child = DevNodeProcess::start(plan, self.output)
+            .map_err(|cause| DevError::Spawn { node: plan.name.clone(), cause })?;
         self.pids[index] = child.pid();
         let desired_state = self.desired_state.subscribe();
         self.children.spawn(async move { (index, child.supervise(desired_state).await) });
         Ok(())
     }
 
+    /// Waits until all nodes are ready, supervises them until a stop signal, and then asks them to shut down.
     async fn run(&mut self, mut stop: StopSignals) -> Result<(), DevError> {
         tokio::select! {
             ready = self.wait_until_all_ready() => ready?,
@@ -113,7 +125,7 @@ impl DevCluster {
         Ok(())
     }
 
-    /// Kills all remaining processes.
+    /// Kills all remaining processes, and waits for them to exit.
     async fn kill_all(&mut self) {
         self.desired_state.send_replace(DesiredState::Kill);
         self.wait_for_all_exits().await;
@@ -154,6 +166,7 @@ impl DevCluster {
         }
     }
 
+    /// Returns a phrase for error messages that says where a node's log is.
     fn log_hint(&self, plan: &NodePlan) -> String {
         match self.output {
             OutputMode::Prefixed => "its log is above".to_owned(),
@@ -161,6 +174,7 @@ impl DevCluster {
         }
     }
 
+    /// Reports that a node has exited, and restarts it if `--respawn` is set.
     async fn handle_exit(
         &mut self,
         exited: Result<(usize, io::Result<ExitStatus>), tokio::task::JoinError>,
@@ -170,7 +184,11 @@ impl DevCluster {
         let exit_reason = status.map_or_else(|cause| cause.to_string(), |status| status.to_string());
         self.pids[index] = None;
         if !self.respawn {
-            eprintln!("rollcall dev: {} ended ({exit_reason}); to start it again:\n  {}", plan.name, plan.command_line());
+            eprintln!(
+                "rollcall dev: {} ended ({exit_reason}); to start it again:\n  {}",
+                plan.name,
+                plan.command_line()
+            );
             return Ok(());
         }
         eprintln!("rollcall dev: {} ended ({exit_reason}); starting it again", plan.name);

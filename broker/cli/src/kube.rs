@@ -1,4 +1,5 @@
-//! `rollcall kube`: what the Helm chart has to do in Kubernetes before pods start or go.
+//! `rollcall kube`: the Helm chart's hooks, which create Secrets before pods start and remove nodes before a
+//! scale-down.
 
 mod api;
 mod error;
@@ -10,20 +11,20 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use rollcall_certs::parse_host;
-use rollcall_ctl::{ConnectArgs, AdminClient};
+use rollcall_ctl::{AdminClient, ConnectArgs};
 
 use api::{KubeClient, STATEFUL_SETS};
 pub use error::KubeError;
 use secrets::{CertificateSecret, TokenSecret};
 
-/// How long the API server may take to answer, and to learn what the service account may do.
+/// How long requests are retried. It covers an unavailable API server, and RBAC rules that have not propagated yet.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Arguments of `rollcall kube`.
 #[derive(Debug, Args)]
 pub struct KubeOptions {
-    /// Where the pod finds the token of its service account, its namespace, and the authority of the API server
+    /// The directory with the service account's token, its namespace, and the API server's CA certificate
     #[arg(long, value_name = "FOLDER", default_value = "/var/run/secrets/kubernetes.io/serviceaccount", global = true)]
     service_account: PathBuf,
     #[command(subcommand)]
@@ -32,7 +33,7 @@ pub struct KubeOptions {
 
 #[derive(Debug, Subcommand)]
 enum KubeCommand {
-    /// Create Secrets with certificates and tokens. What they contain already is kept; a certificate is only replaced if its
+    /// Create Secrets with certificates and tokens. Existing values are kept; a certificate is only replaced if its
     /// names have changed, or if it expires within a year
     Secrets {
         /// A Secret with an authority and a certificate for these hosts. Can be repeated
@@ -42,7 +43,7 @@ enum KubeCommand {
         #[arg(long, value_name = "SECRET=KEY,KEY", value_parser = parse_token_secret)]
         tokens: Option<TokenSecret>,
     },
-    /// Remove nodes from the cluster before their pods go. This does nothing if no pod will go
+    /// Remove nodes from the cluster before their pods are deleted. This does nothing unless the number of pods shrinks
     ScaleDown {
         /// The StatefulSet of the nodes, which have the names of its pods
         stateful_set: String,
@@ -57,7 +58,7 @@ enum KubeCommand {
 /// Runs `rollcall kube`.
 ///
 /// # Errors
-/// If the API server or the cluster refuses, or does not answer in time.
+/// Fails if the API server or the cluster rejects a request, or does not respond in time.
 pub fn run(options: &KubeOptions) -> Result<(), KubeError> {
     let api = KubeClient::in_cluster(&options.service_account)?;
     match &options.command {
@@ -78,7 +79,7 @@ pub fn run(options: &KubeOptions) -> Result<(), KubeError> {
     }
 }
 
-/// Tries again for a while if that can help.
+/// Runs `attempt`, and repeats it after retryable errors for up to [`RETRY_TIMEOUT`].
 fn with_retries<T>(attempt: impl Fn() -> Result<T, KubeError>) -> Result<T, KubeError> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
@@ -92,7 +93,7 @@ fn with_retries<T>(attempt: impl Fn() -> Result<T, KubeError>) -> Result<T, Kube
     }
 }
 
-/// `SECRET=ITEM,ITEM`
+/// Splits an argument of the form `SECRET=ITEM,ITEM`.
 fn split_secret_argument(text: &str) -> Option<(String, Vec<String>)> {
     let (secret, items) = text.split_once('=')?;
     let items: Vec<String> = items.split(',').map(str::to_owned).collect();

@@ -1,4 +1,6 @@
-//! The command line of `rollcall`. Larger commands have crates of their own; the others are the modules here.
+//! The command line of `rollcall`: parses the arguments and runs the subcommand.
+//!
+//! Large subcommands have their own crates, and the others are modules of this one.
 
 mod backup;
 mod dev;
@@ -11,7 +13,7 @@ use std::{fmt::Display, fs, path::PathBuf, process::ExitCode};
 
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use clap_complete::Shell;
-use rollcall_config::{EffectiveConfig, ConfigSources, json_schema};
+use rollcall_config::{ConfigSources, EffectiveConfig, json_schema};
 use rollcall_http::StaticFile;
 use rollcall_server::ServerOptions;
 use rollcall_telemetry::LogFormat;
@@ -33,34 +35,35 @@ enum CliCommand {
     Dev(dev::DevOptions),
     /// Print the effective configuration and where each value comes from
     Config(ConfigCommandOptions),
-    /// Ask or control a running cluster
+    /// Inspect or control a running cluster
     Ctl(rollcall_ctl::CtlOptions),
     /// Watch the cluster live: its nodes, their load, and the latest events
     #[cfg(feature = "tui")]
     Top(rollcall_ctl::top::TopOptions),
-    /// Put load on an MQTT broker, and measure what the clients see
+    /// Generate load on an MQTT broker, and measure throughput and latency at the clients
     Bench(rollcall_bench::BenchArgs),
     /// Write a backup of the whole cluster to a file, to object storage or to standard output
     Backup(backup::BackupOptions),
     /// Create a cluster of one node from a backup, in an empty data directory
     Restore(RestoreOptions),
-    /// Create a cluster of one node from this node's data, if the majority of the nodes is lost for good
+    /// Create a cluster of one node from this node's data, if the majority of the nodes is permanently lost
     Recover(RecoverOptions),
-    /// Take over the configuration, users, rules and messages of Mosquitto or EMQX
+    /// Import the configuration, users, rules and messages of Mosquitto or EMQX
     Import(rollcall_import::ImportOptions),
     /// Create TLS certificates: your own authority, and certificates for nodes, listeners and clients
     Certs(rollcall_certs::CertsOptions),
-    /// Prepare Kubernetes for pods that start or go. The Helm chart runs this
+    /// Create Secrets, or remove nodes before a scale-down, in Kubernetes. The Helm chart runs this
     Kube(kube::KubeOptions),
     /// Print shell completions for this program. To use them: `source <(rollcall completions bash)`
     Completions { shell: Shell },
-    /// Write manual pages for all commands to a folder
+    /// Write manual pages for all commands to a directory
     Man { folder: PathBuf },
 }
 
 #[derive(Debug, Args)]
 struct RestoreOptions {
-    /// The backup: a file, `-` for standard input, or s3://BUCKET/PATH. Of a folder (DIR/ or s3://BUCKET/PATH/), the newest
+    /// The backup: a file, `-` for standard input, or s3://BUCKET/PATH. For a directory (DIR/ or s3://BUCKET/PATH/),
+    /// the newest backup in it
     #[arg(value_parser = backup::location_parser())]
     file: backup::BackupLocation,
     #[command(flatten)]
@@ -93,7 +96,7 @@ struct RecoverOptions {
 struct ServeOptions {
     #[command(flatten)]
     configuration: ConfigArgs,
-    /// The format of log lines. By default for people at a terminal, otherwise JSON
+    /// The log format. The default is `human` on a terminal, and `json` otherwise
     #[arg(long, value_enum, value_name = "FORMAT")]
     log: Option<LogFormat>,
     /// Stop when standard input ends, which happens when the parent process ends
@@ -101,7 +104,7 @@ struct ServeOptions {
     exit_with_parent: bool,
 }
 
-/// Where the configuration comes from, in addition to the environment.
+/// The arguments that supply configuration, in addition to the environment.
 #[derive(Debug, Args)]
 struct ConfigArgs {
     /// The configuration file, in TOML
@@ -122,7 +125,9 @@ impl ConfigArgs {
     }
 }
 
-/// What is wrong with a command line in a document; the first word is the program. A command without its arguments is right.
+/// Parses a command line, whose first word is the program, and returns clap's error message if it is invalid.
+///
+/// Tests use it to check the commands in the documentation, so missing required arguments are not an error.
 pub fn usage_error(words: &[String]) -> Option<String> {
     use clap::error::ErrorKind as Kind;
     let error = Cli::try_parse_from(words).err()?;
@@ -131,7 +136,7 @@ pub fn usage_error(words: &[String]) -> Option<String> {
     (!is_acceptable).then(|| error.to_string())
 }
 
-/// Lets `rollcall … | head` end without an error when `head` has read enough.
+/// Installs a panic hook, so that `rollcall … | head` exits successfully when `head` closes the pipe.
 fn exit_quietly_on_broken_pipe() {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -143,7 +148,7 @@ fn exit_quietly_on_broken_pipe() {
     }));
 }
 
-/// Runs the program. `static_files` are the live page and the runbooks, which `serve` offers.
+/// Runs the command in the process's arguments. `static_files` are the web UI and the runbooks, which `serve` serves.
 pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
     exit_quietly_on_broken_pipe();
     match Cli::parse().command {
@@ -181,7 +186,7 @@ pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
         CliCommand::Certs(options) => exit_code(rollcall_certs::run(&options)),
         CliCommand::Kube(options) => exit_code(kube::run(&options)),
         CliCommand::Completions { shell } => {
-            // Printed by `print!`, because only that ends quietly on a broken pipe.
+            // Use `print!`, because only its broken-pipe panic is turned into a quiet exit.
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "rollcall", &mut script);
             print!("{}", String::from_utf8_lossy(&script));
@@ -203,7 +208,7 @@ pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
     }
 }
 
-/// EX_CONFIG of sysexits.h, so that a supervisor can tell this from a crash.
+/// `EX_CONFIG` of `sysexits.h`, which lets a supervisor distinguish an invalid configuration from a crash.
 const EXIT_CONFIG: u8 = 78;
 
 fn report_invalid_config(errors: &impl Display) -> ExitCode {

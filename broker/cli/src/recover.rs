@@ -1,15 +1,16 @@
-//! `rollcall recover`: if the majority is lost for good, makes one node's data a cluster of one node.
+//! `rollcall recover`: turns one node's data into a single-node cluster, after the majority is permanently lost.
 
 use std::fs::{metadata, read_dir};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
 
-use rollcall_cluster::recover::{RecoverError, StoredGroupSummary, RecoveryTarget, recover, inspect_groups};
+use rollcall_cluster::recover::{RecoverError, RecoveryTarget, StoredGroupSummary, inspect_groups, recover};
 use rollcall_config::{Config, EffectiveConfig};
 use rollcall_proto::ids::GroupId;
 use rollcall_terminal::TextTable;
 
+/// Why `rollcall recover` failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverCommandError {
     #[error("cannot start the runtime: {0}")]
@@ -22,15 +23,15 @@ pub enum RecoverCommandError {
     NotAccepted,
 }
 
-/// It is done, but the node may not be able to start.
+/// The data was written, but its owner could not be changed, so the node may be unable to start.
 #[derive(Debug, thiserror::Error)]
 #[error("not all files could be given to the owner of the data directory: {0}; do that before you start the node")]
 pub struct ChownError(io::Error);
 
-/// Shows what this node has stored and, if `accepted`, makes it the whole cluster.
+/// Prints the state of this node's Raft groups and, if `accepted`, makes the node the only member of the cluster.
 ///
 /// # Errors
-/// If it is not accepted, the node is still running, or the disk fails.
+/// Fails if `accepted` is false, the node is still running, or the disk fails.
 pub fn run(effective: &EffectiveConfig, accepted: bool) -> Result<(), RecoverCommandError> {
     let survivor = survivor_from_config(&effective.config);
     let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(RecoverCommandError::Runtime)?;
@@ -50,13 +51,13 @@ pub fn run(effective: &EffectiveConfig, accepted: bool) -> Result<(), RecoverCom
         );
         Ok(())
     });
-    // Merely looking at the data creates files, too.
+    // Even reading the data creates files, so their owner is changed in any case.
     let chowned = chown_to_dir_owner(&survivor.data_dir);
     done.and(chowned.map_err(RecoverCommandError::Chown))
 }
 
-/// Gives what root has written to the owner of the data directory. Otherwise the service, which runs as another user, could
-/// not read it.
+/// When run as root, gives all files in `data_dir` to the directory's owner. Otherwise the service, which runs as that
+/// user, could not read them.
 pub(super) fn chown_to_dir_owner(data_dir: &Path) -> Result<(), ChownError> {
     if rustix::process::geteuid().is_root() { chown_recursively(data_dir).map_err(ChownError) } else { Ok(()) }
 }
@@ -73,7 +74,7 @@ fn chown_recursively(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// This node, according to its configuration.
+/// Returns this node's identity and data directory, as recovery and restore need them.
 pub(crate) fn survivor_from_config(config: &Config) -> RecoveryTarget {
     RecoveryTarget {
         data_dir: config.node.data_dir.clone(),

@@ -14,6 +14,7 @@ use rollcall_terminal::{progress_bar, spinner};
 use super::backup::BackupLocation;
 use super::recover::{ChownError, chown_to_dir_owner, survivor_from_config};
 
+/// Why `rollcall restore` failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreCommandError {
     #[error("cannot start the runtime: {0}")]
@@ -26,10 +27,10 @@ pub enum RestoreCommandError {
     Restore { from: BackupLocation, cause: Box<RestoreError> },
 }
 
-/// Fills the node's empty data directory.
+/// Restores the backup at `from` into the node's empty data directory.
 ///
 /// # Errors
-/// If the directory is not empty, or the backup is damaged or from a newer version. Then nothing is changed.
+/// Fails without changing anything if the directory is not empty, or the backup is damaged or from a newer version.
 pub fn run(from: &BackupLocation, effective: &EffectiveConfig) -> Result<(), RestoreCommandError> {
     let unreadable = |cause| RestoreCommandError::Unreadable { from: from.clone(), cause };
     let newest = from.resolve_newest().map_err(unreadable)?;

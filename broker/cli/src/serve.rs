@@ -1,4 +1,4 @@
-//! `rollcall serve`: runs one node.
+//! `rollcall serve`: runs one node, and turns signals into shutdowns and configuration reloads.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use rollcall_telemetry::LogFormat;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
+/// Why `rollcall serve` failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     #[error("cannot install signal handlers: {0}")]
@@ -20,10 +21,10 @@ pub enum ServeError {
     Failed(#[from] NodeFailure),
 }
 
-/// Returns when the node has stopped.
+/// Runs a node until it has shut down.
 ///
 /// # Errors
-/// If the node cannot start, or fails while it runs.
+/// Fails if the node cannot start, or fails while it runs.
 pub fn run(
     effective: EffectiveConfig,
     options: ServerOptions,
@@ -44,7 +45,7 @@ pub fn run(
         let server = tokio::select! {
             biased;
             server = Server::start(effective, options) => server?,
-            // A node with damaged files may wait long for its peers.
+            // Startup must be interruptible: a node with damaged files may wait a long time for its peers.
             _ = stop.wait_for(|stop| *stop) => return Ok(()),
         };
         server.node.cluster.supervisor().spawn("SIGHUP", reload_on_hangup(hangup, server.reloader.clone()));
@@ -61,13 +62,13 @@ pub fn run(
 
 async fn reload_on_hangup(mut hangup: Signal, reloader: Arc<ConfigReloader>) {
     while hangup.recv().await.is_some() {
-        // The result is logged.
+        // The reloader logs the result.
         let _ = reloader.reload().await;
     }
 }
 
-/// Becomes true at the first SIGINT, SIGTERM or, with `exit_with_parent`, end of standard input. A second signal ends the
-/// process immediately.
+/// Returns a flag that becomes true at the first SIGINT or SIGTERM or, with `exit_with_parent`, at the end of standard
+/// input. A second signal exits the process immediately.
 fn stop_signal(exit_with_parent: bool) -> io::Result<watch::Receiver<bool>> {
     let (sender, stop) = watch::channel(false);
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -91,7 +92,7 @@ fn stop_signal(exit_with_parent: bool) -> io::Result<watch::Receiver<bool>> {
     Ok(stop)
 }
 
-/// How shells report that SIGINT ended a program.
+/// The exit code by which shells report that SIGINT ended a program.
 const EXIT_INTERRUPTED: i32 = 130;
 
 async fn wait_for_parent_exit(parent: Option<oneshot::Receiver<()>>) {
@@ -102,7 +103,8 @@ async fn wait_for_parent_exit(parent: Option<oneshot::Receiver<()>>) {
     }
 }
 
-/// Reads on its own thread: the runtime could not end during a blocking read.
+/// Returns a channel that closes at the end of standard input. A dedicated thread reads it, because the runtime cannot
+/// shut down during a blocking read.
 fn watch_parent() -> io::Result<oneshot::Receiver<()>> {
     let (alive, gone) = oneshot::channel();
     std::thread::Builder::new().name("parent".into()).spawn(move || {

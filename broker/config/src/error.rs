@@ -1,4 +1,4 @@
-//! Why a configuration is refused. Each message names the key and says what to do.
+//! Configuration errors. Each message names the key, and says how to fix it.
 
 use std::{fmt, path::PathBuf};
 
@@ -15,23 +15,29 @@ pub enum ConfigError {
     SetWithoutValue(String),
     #[error("unknown key {key} ({origin}){}{}", suggestion(.nearest), listing(.siblings))]
     UnknownKey { key: String, origin: ValueOrigin, nearest: Option<String>, siblings: Vec<String> },
+    /// A value was assigned to the name of a section.
     #[error("{key} ({origin}) is a section, not a key: give one of {}", .children.join(", "))]
     NotAKey { key: String, origin: ValueOrigin, children: Vec<String> },
+    /// A listener or bridge has a name with characters that are not allowed.
     #[error("{section} name `{name}` ({origin}): use 1 to 64 of the characters a-z 0-9 _ -")]
     InvalidSectionName { section: String, name: String, origin: ValueOrigin },
     #[error("{key} = {value} ({origin}): allowed is {allowed}{}", suggestion(.nearest))]
     InvalidValue { key: String, value: String, origin: ValueOrigin, allowed: String, nearest: Option<String> },
+    /// The value is valid by itself, but contradicts another key.
     #[error("{key} = {value} ({origin}): {rule}")]
     Conflict { key: String, value: String, origin: ValueOrigin, rule: String },
+    /// Another key requires this one to be set.
     #[error("{key} is not set: {rule}")]
     MissingKey { key: String, rule: String },
+    /// The file that `key` names cannot be read or used.
     #[error("{key}: {path}: {reason}", path = .path.display())]
     File { key: &'static str, path: PathBuf, reason: String },
+    /// A key's declared value type does not match its field's Rust type, which is a bug.
     #[error("the key table and its typed form differ: {0}")]
     Deserialize(Box<toml::de::Error>),
 }
 
-/// All errors in a configuration.
+/// All errors found in a configuration, displayed one per line.
 #[derive(Debug)]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 

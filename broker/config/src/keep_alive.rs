@@ -1,4 +1,4 @@
-//! How long a client may be silent before it is disconnected.
+//! The value of `listeners.NAME.keep_alive_grace`, which turns a client's keep alive into an idle timeout.
 
 use std::{str::FromStr, time::Duration};
 
@@ -6,22 +6,25 @@ use serde::Deserialize;
 
 use super::units::parse_duration;
 
-/// How much longer than its keep alive: `"1.5x"` is the rule of MQTT [MQTT-3.1.2-22], `"+5s"` that of some device
-/// clouds.
+/// How far a client may exceed its keep alive before it is disconnected.
+///
+/// `"1.5x"` is MQTT's rule [MQTT-3.1.2-22], and `"+5s"` is that of some device clouds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub enum KeepAliveGrace {
-    /// In thousandths: 1,500 for `"1.5x"`.
+    /// Multiplies the keep alive. The factor is in thousandths: 1,500 for `"1.5x"`.
     Factor(u32),
+    /// Adds a fixed time to the keep alive.
     Plus(Duration),
 }
 
+/// The text, which this error holds, is not a valid [`KeepAliveGrace`].
 #[derive(Debug, thiserror::Error)]
 #[error("`{0}` is neither a factor from 1x to 10x as \"1.5x\" nor an addition as \"+5s\"")]
 pub struct ParseGraceError(String);
 
 impl KeepAliveGrace {
-    /// How long a client with this keep alive may be silent.
+    /// Returns how long a client with this keep alive may be idle.
     pub fn deadline(self, keep_alive: Duration) -> Duration {
         match self {
             KeepAliveGrace::Factor(thousandths) => keep_alive.saturating_mul(thousandths) / 1_000,

@@ -36,7 +36,12 @@ impl ReloadBehavior {
     }
 }
 
-pub(super) const fn key(name: &'static str, value_type: ValueType, default: &'static str, description: &'static str) -> KeySpec {
+pub(super) const fn key(
+    name: &'static str,
+    value_type: ValueType,
+    default: &'static str,
+    description: &'static str,
+) -> KeySpec {
     KeySpec { name, value_type, default, description, reload_behavior: ReloadBehavior::Restart }
 }
 

@@ -1,12 +1,11 @@
-//! Defaults of a listener that depend on other settings: on its `dialect`, and on the buffers that have to hold its
-//! packets.
+//! Listener defaults that depend on other keys: on the listener's `dialect`, and on the size of the buffers that must
+//! hold its packets.
 
-use super::value_type::RawValue;
 use super::source::Assignment;
 use super::units::parse_size;
+use super::value_type::RawValue;
 
-/// The defaults for devices of Alibaba Cloud's IoT platform that differ from the table. They are the limits of that
-/// platform.
+/// The defaults that differ for `dialect = "alibaba"`. They are the limits of Alibaba Cloud's IoT platform.
 const ALIBABA_DEFAULTS: &[(&str, &str)] = &[
     ("client_id_max_length", "64"),
     ("keep_alive_min", "30s"),
@@ -18,13 +17,13 @@ const ALIBABA_DEFAULTS: &[(&str, &str)] = &[
     ("retain", "false"),
 ];
 
-/// Keys of buffers that have to hold a whole packet.
+/// The keys of the buffers that must be able to hold a whole packet.
 const PACKET_BUFFER_KEYS: [&str; 2] = ["inbox.max_bytes", "cluster.link_window_bytes"];
-/// The default of `max_packet` in the table, in bytes, and the one that is used if a buffer is smaller.
+/// The declared default of `max_packet_size`. If a buffer is smaller, [`FALLBACK_MAX_PACKET_SIZE`] is used instead.
 const DEFAULT_MAX_PACKET_BYTES: u64 = 2 << 20;
 const FALLBACK_MAX_PACKET_SIZE: &str = "256KiB";
 
-/// The default of a listener's `key`. `None`: the one in the table.
+/// Returns the default of a listener's `key` if other keys override the declared one.
 pub(super) fn default_override(assignments: &[Assignment], listener: &str, key: &str) -> Option<&'static str> {
     let dialect = last_value(assignments, &format!("listeners.{listener}.dialect"));
     if dialect == Some(&RawValue::Text("alibaba".to_owned())) {
@@ -35,7 +34,7 @@ pub(super) fn default_override(assignments: &[Assignment], listener: &str, key: 
     (key == "max_packet" && PACKET_BUFFER_KEYS.into_iter().any(is_small)).then_some(FALLBACK_MAX_PACKET_SIZE)
 }
 
-/// The last one counts: it comes from the strongest source.
+/// Returns the value assigned to `key` by the source with the highest precedence.
 fn last_value<'a>(assignments: &'a [Assignment], key: &str) -> Option<&'a RawValue> {
     assignments.iter().rfind(|value| value.key == key).map(|value| &value.raw)
 }

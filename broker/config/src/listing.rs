@@ -3,10 +3,10 @@
 use serde::Serialize;
 use serde_json::Value;
 
-use super::value_type::ValueType;
 use super::resolve::{EffectiveConfig, ResolvedSetting};
 use super::source::ValueOrigin;
 use super::table::SECTIONS;
+use super::value_type::ValueType;
 
 /// A configuration key and its value.
 #[derive(Debug, Serialize)]

@@ -3,10 +3,10 @@
 use std::fmt::{self, Write};
 
 use super::{
-    value_type::ValueType,
     limits::limits_reference,
     resolve::{EffectiveConfig, ResolvedSetting},
     table::{KeySpec, SECTIONS, keys},
+    value_type::ValueType,
 };
 
 /// The configuration in force as TOML, each value with its origin. The program can read it again. Only the alternate
@@ -15,7 +15,8 @@ impl fmt::Display for EffectiveConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut last = "";
         for (section, _) in SECTIONS {
-            let of_section = |setting: &ResolvedSetting| setting.key.name.rsplit_once('.').is_some_and(|(of, _)| of == section);
+            let of_section =
+                |setting: &ResolvedSetting| setting.key.name.rsplit_once('.').is_some_and(|(of, _)| of == section);
             let found = self.settings.iter().filter(|(_, setting)| of_section(setting));
             for (name, setting) in found {
                 let Some((table, leaf)) = name.rsplit_once('.') else { continue };

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use toml::{Table, Value};
 
 use super::{
-    listener_defaults,
     error::{ConfigError, ConfigErrors},
-    value_type::{ValueType, RawValue, InvalidValue},
-    validation,
-    source::{Assignment, ValueOrigin, ConfigSources},
+    listener_defaults,
+    source::{Assignment, ConfigSources, ValueOrigin},
     table::{KeySpec, keys},
     typed::Config,
+    validation,
+    value_type::{InvalidValue, RawValue, ValueType},
 };
 
 /// The value of a key, and where it comes from.
@@ -127,7 +127,8 @@ fn defaults(found: &[Assignment]) -> BTreeMap<String, ResolvedSetting> {
         .into_iter()
         .map(|(name, key)| {
             let of_listener = split_named_key(&name).filter(|(section, ..)| *section == LISTENERS);
-            let of_dialect = of_listener.and_then(|(_, listener, rest)| listener_defaults::default_override(found, listener, rest));
+            let of_dialect =
+                of_listener.and_then(|(_, listener, rest)| listener_defaults::default_override(found, listener, rest));
             let default = of_dialect.unwrap_or(key.default);
             // A test checks that all defaults are allowed.
             let value = key.value_type.validate(&RawValue::Text(default.to_owned())).ok().flatten();

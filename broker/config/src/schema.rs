@@ -3,8 +3,8 @@
 use serde_json::{Map, Value, json};
 
 use super::{
-    value_type::{ValueType, RawValue},
     table::{KeySpec, SECTIONS, keys},
+    value_type::{RawValue, ValueType},
 };
 
 /// The schema of a configuration file. `x-change` says when a running node uses a changed value: after a `restart` or a
@@ -47,7 +47,10 @@ fn place<'a>(root: &'a mut Value, name: &str) -> &'a mut Value {
 
 fn of_key(key: &KeySpec) -> Value {
     let mut of = Map::new();
-    of.insert("description".into(), json!(format!("{} Allowed: {}.", key.description, key.value_type.describe_allowed())));
+    of.insert(
+        "description".into(),
+        json!(format!("{} Allowed: {}.", key.description, key.value_type.describe_allowed())),
+    );
     if let Ok(Some(default)) = key.value_type.validate(&RawValue::Text(key.default.to_owned())) {
         of.insert("default".into(), json!(default));
     }
@@ -75,7 +78,9 @@ fn values(kind: ValueType) -> Value {
             json!({ "type": "string" })
         }
         ValueType::UrlPath => json!({ "type": "string", "pattern": "^(/|[*]$)" }),
-        ValueType::Addresses | ValueType::Networks | ValueType::Texts => json!({ "type": "array", "items": { "type": "string" } }),
+        ValueType::Addresses | ValueType::Networks | ValueType::Texts => {
+            json!({ "type": "array", "items": { "type": "string" } })
+        }
         ValueType::Bool => json!({ "type": "boolean" }),
         ValueType::OptionalBool => json!({ "enum": [true, false, ""] }),
         ValueType::Integer { min, max } => json!({ "type": "integer", "minimum": min, "maximum": max }),

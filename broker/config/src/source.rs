@@ -1,4 +1,4 @@
-//! Where values come from: a file, the environment, `--set`. Later ones take precedence.
+//! Reads unvalidated values from the configuration file, the environment and `--set`, in rising order of precedence.
 
 use std::{
     collections::BTreeMap,
@@ -14,16 +14,18 @@ use toml::{
 
 use super::{error::ConfigError, value_type::RawValue};
 
-/// Where a value comes from.
+/// Where the value of a key was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ValueOrigin {
     Default,
-    /// Lines are counted from 1.
+    /// A line of the configuration file, counted from 1.
     File {
         path: PathBuf,
         line: usize,
     },
+    /// The environment variable with this name.
     Env(String),
+    /// A `--set` argument.
     Set,
 }
 
@@ -38,17 +40,18 @@ impl fmt::Display for ValueOrigin {
     }
 }
 
-/// Everything that was given to the program, before it is checked.
+/// The inputs from which a configuration is loaded.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigSources {
+    /// The path of the TOML file.
     pub file: Option<PathBuf>,
-    /// Only variables that begin with [`ENV_PREFIX`] count.
+    /// Environment variables. Only those that begin with `ROLLCALL__` are used.
     pub env: BTreeMap<String, String>,
-    /// `key=value`. Later ones take precedence.
+    /// `key=value` assignments. Later ones take precedence.
     pub set: Vec<String>,
 }
 
-/// A value, before it is checked.
+/// A value that a source assigns to a key, before either is validated.
 #[derive(Debug)]
 pub struct Assignment {
     pub key: String,
@@ -59,9 +62,9 @@ pub struct Assignment {
 pub const ENV_PREFIX: &str = "ROLLCALL__";
 
 impl ConfigSources {
-    /// The file and the `--set` arguments of a command line, and the environment of this process.
+    /// Combines a command line's file and `--set` arguments with the environment of this process.
     pub fn from_process(file: Option<PathBuf>, set: Vec<String>) -> Self {
-        // A value that is not UTF-8 is never valid. It is read all the same, so that the error names the key.
+        // A value that is not UTF-8 is never valid. It is converted anyway, so that the error names the key.
         let env = std::env::vars_os()
             .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()))
             .filter(|(name, _)| name.starts_with(ENV_PREFIX))
@@ -69,7 +72,7 @@ impl ConfigSources {
         Self { file, env, set }
     }
 
-    /// All values. Later ones take precedence.
+    /// Returns all assignments in rising order of precedence, and appends syntax and I/O errors to `errors`.
     pub fn read(&self, errors: &mut Vec<ConfigError>) -> Vec<Assignment> {
         let mut assignments = Vec::new();
         if let Some(path) = &self.file {
@@ -80,7 +83,11 @@ impl ConfigSources {
         }
         for (variable, value) in &self.env {
             if let Some(key) = key_from_env_var(variable) {
-                assignments.push(Assignment { key, raw: RawValue::Text(value.clone()), origin: ValueOrigin::Env(variable.clone()) });
+                assignments.push(Assignment {
+                    key,
+                    raw: RawValue::Text(value.clone()),
+                    origin: ValueOrigin::Env(variable.clone()),
+                });
             }
         }
         for assignment in &self.set {
@@ -97,7 +104,7 @@ impl ConfigSources {
     }
 }
 
-/// The key that an environment variable sets.
+/// Returns the key that an environment variable sets: `cluster.lease` for `ROLLCALL__CLUSTER__LEASE`.
 pub fn key_from_env_var(variable: &str) -> Option<String> {
     Some(variable.strip_prefix(ENV_PREFIX)?.to_ascii_lowercase().replace("__", "."))
 }
@@ -109,6 +116,7 @@ fn read_file(path: &Path, text: &str, assignments: &mut Vec<Assignment>, errors:
     }
 }
 
+/// Turns nested TOML tables into assignments with dotted keys and line numbers.
 struct TomlFlattener<'a> {
     path: &'a Path,
     text: &'a str,
@@ -125,7 +133,11 @@ impl TomlFlattener<'_> {
             } else {
                 let line = self.text[..name.span().start].bytes().filter(|b| *b == b'\n').count() + 1;
                 let raw = self.raw_value(value);
-                self.assignments.push(Assignment { key, raw, origin: ValueOrigin::File { path: self.path.to_owned(), line } });
+                self.assignments.push(Assignment {
+                    key,
+                    raw,
+                    origin: ValueOrigin::File { path: self.path.to_owned(), line },
+                });
             }
         }
     }

@@ -11,10 +11,10 @@ mod sinks;
 mod stored;
 mod system;
 
-pub use super::key::{ReloadBehavior, KeySpec};
+pub use super::key::{KeySpec, ReloadBehavior};
 use super::key::{bytes, count, key, live, ms, seed};
-use super::value_type::ValueType;
 use super::units::{HOUR, KIB, MIB, MINUTE, SECOND};
+use super::value_type::ValueType;
 
 /// With one second more, a session would never expire [MQTT 5.0 §3.1.2.11.2].
 const SESSION_LONGEST: u64 = (u32::MAX as u64 - 1) * SECOND;

@@ -1,9 +1,14 @@
+//! Tests of loading, validating and printing a whole configuration.
+
 use std::{fs, path::Path, time::Duration};
 
 use super::*;
 
 fn from_set(set: &[&str]) -> Result<EffectiveConfig, ConfigErrors> {
-    EffectiveConfig::load(&ConfigSources { set: set.iter().map(ToString::to_string).collect(), ..ConfigSources::default() })
+    EffectiveConfig::load(&ConfigSources {
+        set: set.iter().map(ToString::to_string).collect(),
+        ..ConfigSources::default()
+    })
 }
 
 fn error_text(set: &[&str]) -> String {
@@ -39,7 +44,9 @@ fn every_key_deserializes_into_its_field() {
         value_type::ValueType::OptionalBind => "127.0.0.1:8443",
         value_type::ValueType::OptionalUrl => "https://example.org",
         value_type::ValueType::OptionalPath => "file.pem",
-        value_type::ValueType::OptionalName | value_type::ValueType::OptionalText | value_type::ValueType::Texts => "rack-7",
+        value_type::ValueType::OptionalName | value_type::ValueType::OptionalText | value_type::ValueType::Texts => {
+            "rack-7"
+        }
         value_type::ValueType::Limit { .. } => "100",
         value_type::ValueType::SizeLimit { .. } => "100KiB",
         value_type::ValueType::DurationLimit { .. } => "7d",
@@ -65,7 +72,8 @@ fn every_key_belongs_to_a_section_of_the_reference() {
 #[test]
 fn set_wins_over_env_wins_over_file_wins_over_default() {
     let dir = tempfile::tempdir().unwrap();
-    let mut sources = file_source(&dir, "[drain]\nrate = 1\n[inbox]\nmax_messages = 1\n[session]\nreceive_maximum = 1\n");
+    let mut sources =
+        file_source(&dir, "[drain]\nrate = 1\n[inbox]\nmax_messages = 1\n[session]\nreceive_maximum = 1\n");
     sources.env.insert("ROLLCALL__INBOX__MAX_MESSAGES".into(), "2".into());
     sources.env.insert("ROLLCALL__SESSION__RECEIVE_MAXIMUM".into(), "2".into());
     sources.set = vec!["session.receive_maximum=2".into(), "session.receive_maximum=3".into()];
@@ -154,11 +162,7 @@ fn conflicting_values_are_rejected() {
     );
     let packet = |set: &[&str]| from_set(set).unwrap().config.listeners["tcp"].max_packet_size;
     assert_eq!(packet(&[]), 2 << 20);
-    assert_eq!(
-        packet(&["inbox.max_bytes=1MiB"]),
-        256 << 10,
-        "what was right before there were larger packets is still"
-    );
+    assert_eq!(packet(&["inbox.max_bytes=1MiB"]), 256 << 10, "the default shrinks to fit a small inbox");
     let text = error_text(&["listeners.tcp.max_packet=8MiB"]);
     assert!(text.contains("must not be above inbox.max_bytes"), "{text}");
     let text = error_text(&["listeners.tcp.keep_alive_min=60s", "listeners.tcp.keep_alive_max=30s"]);
@@ -277,7 +281,9 @@ fn the_printed_configuration_names_origins_and_hides_secrets() {
 fn printed_configuration_includes_secrets_only_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let first = from_set(&["http.token=s3cret"]).unwrap();
-    let read = |text: String| EffectiveConfig::load(&file_source(&dir, &text)).unwrap().config.http.token.map(|it| it.to_string());
+    let read = |text: String| {
+        EffectiveConfig::load(&file_source(&dir, &text)).unwrap().config.http.token.map(|it| it.to_string())
+    };
     assert_eq!(read(first.to_string()), None);
     assert_eq!(read(format!("{first:#}")), Some("s3cret".to_owned()));
     let text = error_text(&["http.token=<redacted>"]);
@@ -307,5 +313,8 @@ fn configuration_reference_is_up_to_date() {
         fs::write(&path, markdown_reference()).unwrap();
     }
     let written = fs::read_to_string(&path).unwrap_or_default();
-    assert!(written == markdown_reference(), "docs/configuration.md is stale: run UPDATE=1 cargo nextest run -p rollcall");
+    assert!(
+        written == markdown_reference(),
+        "docs/configuration.md is stale: run UPDATE=1 cargo nextest run -p rollcall"
+    );
 }

@@ -11,12 +11,12 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 
 use serde::Deserialize;
 
-pub use access::{AccessSection, AccessDefault, HttpAuthSection, JwtSection, JwtLocation, OcspMode, SasSection};
+pub use access::{AccessDefault, AccessSection, HttpAuthSection, JwtLocation, JwtSection, OcspMode, SasSection};
 pub use bridges::BridgeSection;
 pub use secret::SecretString;
-pub use stored::{DiskSection, InboxSection, InboxOverflowAction, RetainedSection, LowSpaceAction};
+pub use stored::{DiskSection, InboxOverflowAction, InboxSection, LowSpaceAction, RetainedSection};
 pub use system::SystemTopicsSection;
-pub use web::{DeviceHttpSection, DevicesSection, OidcSection, HttpTlsSection};
+pub use web::{DeviceHttpSection, DevicesSection, HttpTlsSection, OidcSection};
 
 use super::{
     keep_alive::KeepAliveGrace,

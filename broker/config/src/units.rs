@@ -1,10 +1,10 @@
-//! Durations and sizes as people write them. Numbers are whole: `"1500ms"`, and not `"1.5s"`.
+//! Parses and formats durations and sizes. Numbers are integers: `"1500ms"`, and not `"1.5s"`.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, de::Error};
 
-/// Durations in milliseconds, for the table of keys.
+/// Durations in milliseconds, for the ranges of keys.
 pub(super) const SECOND: u64 = 1_000;
 pub(super) const MINUTE: u64 = 60 * SECOND;
 pub(super) const HOUR: u64 = 60 * MINUTE;
@@ -17,21 +17,22 @@ pub(super) const GIB: u64 = 1 << 30;
 const DURATION_UNITS: [(&str, u64); 5] = [("ms", 1), ("s", SECOND), ("m", MINUTE), ("h", HOUR), ("d", DAY)];
 const SIZE_UNITS: [(&str, u64); 4] = [("KiB", KIB), ("MiB", MIB), ("GiB", GIB), ("B", 1)];
 
-/// A whole number and a unit: `4ms`, `2s`, `5m`, `1h`, `7d`.
+/// Parses an integer with a time unit: `4ms`, `2s`, `5m`, `1h`, `7d`.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let (number, unit) = split_number_and_unit(text)?;
     let scale = DURATION_UNITS.iter().find(|(name, _)| *name == unit)?.1;
     number.checked_mul(scale).map(Duration::from_millis)
 }
 
-/// A whole number and a unit: `512B`, `256KiB`, `64MiB`, `1GiB`. Returns bytes.
+/// Parses an integer with a size unit into bytes: `512B`, `256KiB`, `64MiB`, `1GiB`.
 pub fn parse_size(text: &str) -> Option<u64> {
     let (number, unit) = split_number_and_unit(text)?;
     let scale = SIZE_UNITS.iter().find(|(name, _)| *name == unit)?.1;
     number.checked_mul(scale)
 }
 
-/// The shortest text that [`parse_duration`] reads as `duration`, to the millisecond.
+/// Formats a duration, truncated to milliseconds, in the largest unit that divides it. [`parse_duration`] reads it
+/// back.
 pub fn format_duration(duration: Duration) -> String {
     let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let largest = DURATION_UNITS.iter().rev().find(|(_, scale)| ms >= *scale && ms.is_multiple_of(*scale));
@@ -41,7 +42,7 @@ pub fn format_duration(duration: Duration) -> String {
     }
 }
 
-/// The shortest text that [`parse_size`] reads as `bytes`.
+/// Formats a size in the largest unit that divides it. [`parse_size`] reads it back.
 pub fn format_size(bytes: u64) -> String {
     let largest = SIZE_UNITS[..3].iter().rev().find(|(_, scale)| bytes >= *scale && bytes.is_multiple_of(*scale));
     match largest {

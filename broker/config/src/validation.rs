@@ -1,4 +1,4 @@
-//! Checks that the values of different keys fit together.
+//! Validates the constraints between keys, after each value has been validated by itself.
 
 use std::{
     collections::BTreeMap,
@@ -9,14 +9,15 @@ use rollcall_outbound::web;
 
 use super::{
     error::{ConfigError, ConfigErrors},
-    value_type::REDACTED,
     resolve::ResolvedSetting,
     source::ValueOrigin,
     typed::{ClientAuth, Config, ListenerSection, OidcSection, ProxyProtocol, UsernameSource},
+    value_type::REDACTED,
 };
 
 type SettingsByName = BTreeMap<String, ResolvedSetting>;
 
+/// Checks all constraints between keys, and returns every violation.
 pub(super) fn validate(config: &Config, settings: &SettingsByName) -> Result<(), ConfigErrors> {
     let mut validator = Validator { settings, errors: Vec::new() };
     check_timing(config, &mut validator);
@@ -30,12 +31,14 @@ pub(super) fn validate(config: &Config, settings: &SettingsByName) -> Result<(),
     if validator.errors.is_empty() { Ok(()) } else { Err(ConfigErrors(validator.errors)) }
 }
 
+/// Collects the violated constraints of one configuration.
 struct Validator<'a> {
     settings: &'a SettingsByName,
     errors: Vec<ConfigError>,
 }
 
 impl Validator<'_> {
+    /// Records a conflict at `key`, explained by `rule`, unless `condition` holds.
     fn require(&mut self, condition: bool, key: &str, rule: impl FnOnce(&Self) -> String) {
         if condition {
             return;
@@ -45,6 +48,7 @@ impl Validator<'_> {
         self.errors.push(ConfigError::Conflict { key: key.to_owned(), value: self.display_value(key), origin, rule });
     }
 
+    /// Formats the value of `key` for an error message, with secrets redacted.
     fn display_value(&self, key: &str) -> String {
         let setting = self.settings.get(key);
         match setting.and_then(|setting| setting.value.as_ref()) {
@@ -54,16 +58,22 @@ impl Validator<'_> {
         }
     }
 
-    /// `lesser` must be strictly below `greater`, both durations.
+    /// Records that the key `lesser` must be below the key `greater`, unless `condition` holds.
     fn require_below(&mut self, condition: bool, lesser: &str, greater: &str) {
-        self.require(condition, lesser, |validator| format!("must be below {greater} = {}", validator.display_value(greater)));
+        self.require(condition, lesser, |validator| {
+            format!("must be below {greater} = {}", validator.display_value(greater))
+        });
     }
 }
 
 fn check_timing(config: &Config, validator: &mut Validator<'_>) {
     const ELECTIONS_PER_ROUTE_LEASE: u32 = 3;
     let cluster = &config.cluster;
-    validator.require_below(cluster.heartbeat_interval < cluster.election_timeout, "cluster.heartbeat", "cluster.election");
+    validator.require_below(
+        cluster.heartbeat_interval < cluster.election_timeout,
+        "cluster.heartbeat",
+        "cluster.election",
+    );
     validator.require(
         cluster.route_lease >= cluster.election_timeout * ELECTIONS_PER_ROUTE_LEASE,
         "cluster.route_lease",
@@ -76,8 +86,16 @@ fn check_timing(config: &Config, validator: &mut Validator<'_>) {
     );
     validator.require_below(cluster.route_lease < cluster.lease, "cluster.route_lease", "cluster.lease");
     validator.require_below(cluster.lease < cluster.node_timeout, "cluster.lease", "cluster.node_timeout");
-    validator.require_below(cluster.batch_interval < cluster.route_lease, "cluster.batch_interval", "cluster.route_lease");
-    validator.require_below(cluster.batch_interval < cluster.claim_timeout, "cluster.batch_interval", "cluster.claim_timeout");
+    validator.require_below(
+        cluster.batch_interval < cluster.route_lease,
+        "cluster.batch_interval",
+        "cluster.route_lease",
+    );
+    validator.require_below(
+        cluster.batch_interval < cluster.claim_timeout,
+        "cluster.batch_interval",
+        "cluster.claim_timeout",
+    );
 }
 
 fn check_listeners(config: &Config, validator: &mut Validator<'_>) {
@@ -92,7 +110,10 @@ fn check_listeners(config: &Config, validator: &mut Validator<'_>) {
             (config.cluster.link_window_bytes, "cluster.link_window_bytes"),
         ] {
             validator.require(listener.max_packet_size <= buffer_bytes, &key("max_packet"), |validator| {
-                format!("must not be above {buffer_key} = {}, or such a packet could never be sent on", validator.display_value(buffer_key))
+                format!(
+                    "must not be above {buffer_key} = {}, or such a packet could never be sent on",
+                    validator.display_value(buffer_key)
+                )
             });
         }
     }
@@ -116,11 +137,14 @@ fn check_transport(key: &impl Fn(&str) -> String, listener: &ListenerSection, va
     });
     validator.require(is_encrypted || tls.chain.is_none(), &key("tls.chain"), for_encrypted);
     for (leaf, is_set) in [("tls.crl", tls.crl.is_some()), ("tls.legacy_certificates", tls.legacy_certificates)] {
-        validator.require(!is_set || tls.client_ca.is_some(), &key(leaf), |_| format!("needs {}", key("tls.client_ca")));
+        validator
+            .require(!is_set || tls.client_ca.is_some(), &key(leaf), |_| format!("needs {}", key("tls.client_ca")));
     }
-    validator.require(requests_certificate || tls.username_from == UsernameSource::Connect, &key("tls.username_from"), |_| {
-        format!("needs client certificates: set {} to optional or required", key("tls.client_auth"))
-    });
+    validator.require(
+        requests_certificate || tls.username_from == UsernameSource::Connect,
+        &key("tls.username_from"),
+        |_| format!("needs client certificates: set {} to optional or required", key("tls.client_auth")),
+    );
     if listener.proxy_protocol != ProxyProtocol::Off && listener.trusted_proxies.is_empty() {
         let rule =
             "with proxy_protocol it says who may speak for others; list the load balancer's addresses".to_owned();
@@ -180,7 +204,8 @@ fn check_cluster_tls(config: &Config, validator: &mut Validator<'_>) {
     validator.require(cluster.plaintext || cluster.rpc_bind.ip().is_loopback(), "cluster.rpc_bind", rule);
 }
 
-/// Each role needs a token of its own. Without any token, the port must be on loopback, or `http.open` set.
+/// Each role needs its own token. Without tokens or OIDC, the port must be on loopback, or `http.allow_unauthenticated`
+/// set.
 fn check_http_auth(config: &Config, validator: &mut Validator<'_>) {
     let http = &config.http;
     let tokens = [
@@ -204,10 +229,10 @@ fn check_http_auth(config: &Config, validator: &mut Validator<'_>) {
     validator.require(http.allow_unauthenticated || requires_auth || http.bind.ip().is_loopback(), "http.bind", rule);
 }
 
-/// Characters of the key that signs cookies.
+/// Minimum length of the key that signs session cookies.
 const MIN_SESSION_KEY_CHARS: usize = 32;
 
-/// Signing in by a provider needs to know who Rollcall is there, a key that all nodes share, and who gets which role.
+/// OIDC needs an HTTPS issuer, a client id, a session key that all nodes share, and at least one role mapping.
 fn check_oidc(oidc: &OidcSection, validator: &mut Validator<'_>) {
     let Some(issuer) = &oidc.issuer else { return };
     validator.require(web::is_confidential(issuer), "http.oidc.issuer", |_| {
@@ -257,7 +282,11 @@ fn check_http_tls(config: &Config, validator: &mut Validator<'_>) {
             .to_owned()
     };
     validator.require(is_loopback || devices.plaintext || devices.tls.cert.is_some(), "device_http.bind", rule);
-    let host = devices.advertise_mqtt.as_deref().and_then(|address| address.rsplit_once(':')).map_or(0, |(host, _)| host.len());
+    let host = devices
+        .advertise_mqtt
+        .as_deref()
+        .and_then(|address| address.rsplit_once(':'))
+        .map_or(0, |(host, _)| host.len());
     validator.require(host <= 64, "device_http.mqtt", |_| {
         "has a host of more than 64 characters: devices cannot keep it".to_owned()
     });
@@ -280,7 +309,7 @@ fn check_bind_addresses(config: &Config, validator: &mut Validator<'_>) {
     }
 }
 
-/// Whether two sockets cannot both be bound. Port 0 stands for any free port, and so never collides.
+/// Returns whether two addresses cannot both be bound. Port 0 stands for any free port, and so never conflicts.
 pub fn addresses_conflict(a: SocketAddr, b: SocketAddr) -> bool {
     let overlap = |a: IpAddr, b: IpAddr| a == b || a.is_unspecified() || b.is_unspecified();
     a.port() != 0 && a.port() == b.port() && overlap(a.ip(), b.ip())

@@ -1,4 +1,4 @@
-//! The types of configuration keys, and which values they allow.
+//! The value types of configuration keys: validation, and descriptions for error messages and the reference.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -11,23 +11,24 @@ use super::{
     units::{format_duration, format_size, parse_duration, parse_size},
 };
 
-/// A value before it is checked. In a file it has a type; from the environment or `--set` it is always text.
+/// A value before validation. Values from a file have a TOML type; those from the environment or `--set` are always
+/// text.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RawValue {
     Text(String),
     Integer(i64),
     Bool(bool),
     List(Vec<RawValue>),
-    /// The source text of a type that no key has: a float or a date.
+    /// The source text of a value whose type no key has, such as a float or a date.
     Other(String),
 }
 
-/// The type of a key, with its range.
+/// The type of a key's value, with its allowed range.
 #[derive(Clone, Copy, Debug)]
 pub enum ValueType {
     /// 1 to 64 of `a-z A-Z 0-9 . _ -`.
     Name,
-    /// The same, or empty, which means not set.
+    /// A name, or empty for not set.
     OptionalName,
     Path,
     /// Text that is never printed; empty means not set.
@@ -36,14 +37,14 @@ pub enum ValueType {
     Password,
     /// An IP address and a port to listen on.
     Bind,
-    /// The same, or empty, which means not set.
+    /// An IP address and a port to listen on, or empty for not set.
     OptionalBind,
     /// `host:port`, the host a name or an IP address; empty means not set.
     OptionalAddress,
     /// A list of `host:port`.
     Addresses,
     Bool,
-    /// The same, or empty, which means not set.
+    /// A boolean, or empty for not set.
     OptionalBool,
     Integer {
         min: u64,
@@ -53,31 +54,32 @@ pub enum ValueType {
     Limit {
         min: u64,
     },
-    /// A size, or `"unlimited"`.
+    /// A size with a range in bytes, or `"unlimited"`.
     SizeLimit {
         min: u64,
         max: u64,
     },
-    /// In milliseconds.
+    /// A duration with a range in milliseconds.
     Duration {
         min: u64,
         max: u64,
     },
-    /// A duration, or `"unlimited"`.
+    /// A duration with a range in milliseconds, or `"unlimited"`.
     DurationLimit {
         min: u64,
         max: u64,
     },
-    /// A list of durations, in milliseconds.
+    /// A non-empty list of durations, each with a range in milliseconds.
     Durations {
         min: u64,
         max: u64,
     },
-    /// In bytes.
+    /// A size with a range in bytes.
     Size {
         min: u64,
         max: u64,
     },
+    /// One of these words.
     Choice(&'static [&'static str]),
     /// A list of some of these words. Their order matters.
     Choices(&'static [&'static str]),
@@ -85,37 +87,38 @@ pub enum ValueType {
     OptionalText,
     /// A list of printable texts.
     Texts,
-    /// Empty means not set.
+    /// An HTTP or HTTPS URL; empty means not set.
     OptionalUrl,
-    /// A file; empty means not set.
+    /// A file system path; empty means not set.
     OptionalPath,
     /// The path of a URL, or `*` for any.
     UrlPath,
     /// A list of IP addresses and networks.
     Networks,
+    /// A [`KeepAliveGrace`].
     Grace,
 }
 
 /// Shown in place of a secret.
 pub const REDACTED: &str = "<redacted>";
 
-/// The key does not allow this value.
+/// A value has the wrong type for its key, or is out of range.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct InvalidValue;
 
 impl ValueType {
-    /// The value in its canonical form; `None` if it means that the key is not set.
+    /// Validates a value, and returns it as typed TOML, or `None` if it means "not set".
     ///
     /// # Errors
-    /// If the value has the wrong type, or is out of range.
+    /// Fails if the value has the wrong type, or is out of range.
     pub fn validate(self, raw: &RawValue) -> Result<Option<Value>, InvalidValue> {
         let text = raw.as_text();
         match self {
             ValueType::Name => string_if(text, is_valid_name),
             ValueType::OptionalName => optional_string_if(text, is_valid_name),
             ValueType::Path => string_if(text, |t| !t.is_empty() && !t.contains('\0')),
-            // Earlier versions of `rollcall config` printed this in place of secrets. Copied into a file, it would be a
-            // token that everybody knows.
+            // Earlier versions of `rollcall config` printed `REDACTED` in place of secrets. Copied into a file, it
+            // would be a publicly known token.
             ValueType::Secret => optional_string_if(text, |t| t != REDACTED && t.bytes().all(|b| b.is_ascii_graphic())),
             ValueType::Password => optional_string_if(text, |t| t != REDACTED && !t.contains(char::is_control)),
             ValueType::Bind => string_if(text, |t| t.parse::<SocketAddr>().is_ok()),
@@ -130,7 +133,9 @@ impl ValueType {
                 _ => Err(InvalidValue),
             },
             ValueType::Integer { min, max } => validate_integer(raw, min, max).map(Some),
-            ValueType::Limit { .. } | ValueType::SizeLimit { .. } | ValueType::DurationLimit { .. } if text == Some("unlimited") => {
+            ValueType::Limit { .. } | ValueType::SizeLimit { .. } | ValueType::DurationLimit { .. }
+                if text == Some("unlimited") =>
+            {
                 Ok(None)
             }
             ValueType::Limit { min } => validate_integer(raw, min, i64::MAX.unsigned_abs()).map(Some),
@@ -156,14 +161,15 @@ impl ValueType {
         }
     }
 
-    /// The text as it may be shown, if it is a URL with secrets. Some keys for text take URLs, too.
+    /// Returns `text` with its credentials hidden, if it is a URL that has any. Some text keys also accept URLs.
     pub(super) fn redacted_url(self, text: &str) -> Option<String> {
-        let is_url = matches!(self, ValueType::OptionalUrl) || (matches!(self, ValueType::OptionalText) && text.contains("://"));
+        let is_url =
+            matches!(self, ValueType::OptionalUrl) || (matches!(self, ValueType::OptionalText) && text.contains("://"));
         let url = SecretUrl::from(text);
         (is_url && url.has_secrets()).then(|| url.to_string())
     }
 
-    /// The allowed values, for error messages and the reference.
+    /// Describes the allowed values, for error messages and the JSON Schema.
     pub fn describe_allowed(self) -> String {
         match self {
             ValueType::Name => "1 to 64 of the characters a-z A-Z 0-9 . _ -".into(),
@@ -240,7 +246,7 @@ impl ValueType {
         }
     }
 
-    /// How "not set" is written for this key; `None` for a key that always has a value.
+    /// Returns the text that means "not set" for this type, or `None` if a value is required.
     pub fn unset_literal(self) -> Option<&'static str> {
         match self {
             ValueType::Secret
@@ -252,7 +258,9 @@ impl ValueType {
             | ValueType::OptionalAddress
             | ValueType::OptionalUrl
             | ValueType::OptionalPath => Some(""),
-            ValueType::Limit { .. } | ValueType::SizeLimit { .. } | ValueType::DurationLimit { .. } => Some("unlimited"),
+            ValueType::Limit { .. } | ValueType::SizeLimit { .. } | ValueType::DurationLimit { .. } => {
+                Some("unlimited")
+            }
             ValueType::Name
             | ValueType::Path
             | ValueType::Bind
@@ -335,6 +343,7 @@ fn is_duration(text: &str, min: u64, max: u64) -> bool {
     parse_duration(text).is_some_and(|d| (u128::from(min)..=u128::from(max)).contains(&d.as_millis()))
 }
 
+/// Returns whether `text` consists of 1 to 64 of the characters `a-z A-Z 0-9 . _ -`.
 pub fn is_valid_name(text: &str) -> bool {
     (1..=64).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
 }
@@ -368,8 +377,11 @@ mod tests {
     #[test]
     fn addresses_parse_from_list_comma_separated_text_or_bracketed_text() {
         let from_text = ValueType::Addresses.validate(&text("a.example:7400, 127.0.0.1:7401,[::1]:7402"));
-        let from_list =
-            ValueType::Addresses.validate(&RawValue::List(vec![text("a.example:7400"), text("127.0.0.1:7401"), text("[::1]:7402")]));
+        let from_list = ValueType::Addresses.validate(&RawValue::List(vec![
+            text("a.example:7400"),
+            text("127.0.0.1:7401"),
+            text("[::1]:7402"),
+        ]));
         assert_eq!(from_text, from_list);
         assert!(from_text.is_ok());
         let in_text = ValueType::Addresses.validate(&text(r#"["a.example:7400", "127.0.0.1:7401","[::1]:7402"]"#));

@@ -1,4 +1,6 @@
-//! From EMQX 5's data export. Each part takes the settings and tables that it understands, and those that remain are reported.
+//! Translates a data export of EMQX 5 into an import plan.
+//!
+//! Each submodule removes the settings and tables that it understands. Whatever remains is reported as skipped.
 
 mod authentication;
 mod authorization;
@@ -18,12 +20,12 @@ use std::path::{Path, PathBuf};
 
 use super::error::ImportError;
 use super::plan::ImportPlan;
-use super::report::ImportOutcome::{Different, Skipped, MorePermissive};
+use super::report::ImportOutcome::{Different, MorePermissive, Skipped};
 use super::source::PathResolver;
 use export::EmqxExport;
 use section::{HoconSection, ValueFormat};
 
-/// Their key, ours, and how ours differs.
+/// Settings that map directly: EMQX's key, our key, the value's format, and how our key differs, if it does.
 const SETTING_MAPPINGS: [(&str, &str, ValueFormat, &str); 16] = [
     ("mqtt.max_packet_size", "listeners.*.max_packet", ValueFormat::Size, ""),
     ("mqtt.max_clientid_len", "listeners.*.client_id_max_length", ValueFormat::Number, ""),
@@ -43,7 +45,7 @@ const SETTING_MAPPINGS: [(&str, &str, ValueFormat, &str); 16] = [
     ("mqtt.use_username_as_clientid", "listeners.*.client_id_from_username", ValueFormat::Flag, ""),
 ];
 
-/// EMQX's defaults where ours are others. An export only has what somebody has changed.
+/// EMQX's defaults where they differ from ours. An export only contains the settings that were changed.
 const EMQX_DEFAULTS: &str = r#"
     listeners { tcp.default.bind = 1883, ssl.default.bind = 8883, ws.default.bind = 8083, wss.default.bind = 8084 }
     mqtt { max_packet_size = 1MB, max_clientid_len = 65535, session_expiry_interval = 2h }
@@ -51,7 +53,7 @@ const EMQX_DEFAULTS: &str = r#"
     authorization { deny_action = ignore, no_match = allow, sources = [{ type = file, path = "${EMQX_ETC_DIR}/acl.conf" }] }
 "#;
 
-/// Settings that restrict clients, each with the value with which it does not.
+/// Client restrictions that Rollcall lacks, each with the value that disables it.
 const UNSUPPORTED_RESTRICTIONS: [(&str, &str); 6] = [
     ("mqtt.wildcard_subscription", "true"),
     ("mqtt.shared_subscription", "true"),
@@ -61,7 +63,7 @@ const UNSUPPORTED_RESTRICTIONS: [(&str, &str); 6] = [
     ("flapping_detect.enable", "false"),
 ];
 
-/// Whole parts of the configuration that are left out, with what there is instead.
+/// Sections that are skipped entirely, as space-separated names with the advice to report.
 const UNSUPPORTED_SECTIONS: [(&str, &str); 9] = [
     (
         "rule_engine actions sources connectors bridges",
@@ -77,10 +79,16 @@ const UNSUPPORTED_SECTIONS: [(&str, &str); 9] = [
     ("license", "none is needed"),
 ];
 
-/// Why a part of the configuration is left out.
+/// The report's explanation of why a part of the configuration is skipped.
 type SkipReason = Cow<'static, str>;
 
-pub fn read(file: &Path, extra_files: &[PathBuf], root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+/// Reads the export in `file` and the configuration files of `--with`, and adds their translation to `plan`.
+pub fn read(
+    file: &Path,
+    extra_files: &[PathBuf],
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
     let mut export = EmqxExport::read(file)?;
     let mut settings = hocon::parse(EMQX_DEFAULTS).map_err(|error| ImportError::input("the defaults", error))?;
     hocon::merge(&mut settings, export.settings.take());
@@ -110,6 +118,7 @@ pub fn read(file: &Path, extra_files: &[PathBuf], root: &PathResolver, plan: &mu
     Ok(())
 }
 
+/// Reports the settings that no submodule has consumed.
 fn report_remaining(mut config: HoconSection, plan: &mut ImportPlan) {
     plan.note(Skipped, "sessions", "they are not in an export: clients subscribe again");
     config.take_section("mqtt.session_expiry_interval");
@@ -124,7 +133,9 @@ fn report_remaining(mut config: HoconSection, plan: &mut ImportPlan) {
         }
     }
     let checks = ("zones exhook plugins schema_validation rewrite", "whatever this has refused or changed now passes");
-    for (verdict, (keys, result)) in UNSUPPORTED_SECTIONS.map(|part| (Skipped, part)).into_iter().chain([(MorePermissive, checks)]) {
+    for (verdict, (keys, result)) in
+        UNSUPPORTED_SECTIONS.map(|part| (Skipped, part)).into_iter().chain([(MorePermissive, checks)])
+    {
         for part in keys.split(' ').map(|key| config.take_section(key)).filter(|part| !part.is_empty()) {
             plan.note(verdict, format!("{part}: {}", part.outline()), result);
         }

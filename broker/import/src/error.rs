@@ -1,4 +1,4 @@
-//! Why an import stops.
+//! The error type of `rollcall import`.
 
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -8,8 +8,10 @@ use rollcall_config::ConfigErrors;
 use rollcall_core::node::NodeStartError;
 use rollcall_ctl as ctl;
 
+/// Why an import failed. Each message says how far the import got.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
+    /// A file of the source broker is unreadable or invalid.
     #[error("{location}: {reason}; nothing was imported")]
     Input { location: String, reason: String },
     #[error("{} exists and has other content: remove it, or choose another folder; nothing was written", .0.display())]
@@ -27,6 +29,7 @@ pub enum ImportError {
 }
 
 impl ImportError {
+    /// Creates the error for an unreadable or invalid input at `location`.
     pub(super) fn input(location: impl Display, reason: impl Display) -> Self {
         ImportError::Input { location: location.to_string(), reason: reason.to_string() }
     }

@@ -1,12 +1,13 @@
-//! `rollcall import`: takes over what another broker has.
+//! `rollcall import`: migrates the configuration and data of Mosquitto or EMQX.
 //!
-//! - `mosquitto` and `emqx` read that broker's files (`source`, `pem`), and make a `plan` of them with its `report`
-//! - `folder` writes the plan's configuration; `upload` puts the rest into a cluster
+//! - `mosquitto` and `emqx` read the source broker's files (with `source` and `pem`), and translate them into a `plan`
+//!   with a `report`.
+//! - `output` writes the plan's configuration, and `upload` sends everything else to a running cluster.
 
 mod emqx;
 mod error;
-mod output;
 mod mosquitto;
+mod output;
 mod pem;
 mod plan;
 mod report;
@@ -18,22 +19,23 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_ctl::{self as ctl, ConnectArgs, AdminClient};
+use rollcall_ctl::{self as ctl, AdminClient, ConnectArgs};
 use rollcall_terminal::parse_duration_arg;
 
 use error::ImportError;
 use plan::ImportPlan;
 use source::PathResolver;
 
+/// Arguments of `rollcall import`.
 #[derive(Debug, Args)]
 pub struct ImportOptions {
-    /// Only print the table, even with --write or --url
+    /// Only print the report, even with --write or --url
     #[arg(long, global = true)]
     dry_run: bool,
-    /// Write rollcall.toml and the files that it names to this folder
+    /// Write rollcall.toml and the files that it references to this directory
     #[arg(long, value_name = "DIR", global = true)]
     write: Option<PathBuf>,
-    /// Put users, rules, retained messages and sessions into the cluster that has a node at this address
+    /// Upload users, rules, retained messages and sessions to the cluster that has a node at this address
     #[arg(long, global = true, value_parser = ctl::parse_url)]
     url: Option<String>,
     /// The node's `http.token`
@@ -45,10 +47,11 @@ pub struct ImportOptions {
     /// How long to wait for a cluster that is not ready
     #[arg(long, value_name = "DURATION", default_value = "60s", global = true, value_parser = parse_duration_arg)]
     wait: Duration,
-    /// Look for the files that the configuration names below this folder: for a copy from a container or another machine
+    /// Resolve the paths in the configuration below this directory: for a copy from a container or another machine
     #[arg(long, value_name = "DIR", default_value = "/", global = true)]
     root: PathBuf,
-    /// Copy certificates and keys into the written folder instead of referring to them. Renewals then do not reach the nodes
+    /// Copy certificates and keys into the written directory instead of referring to them. Renewals then do not reach
+    /// the nodes
     #[arg(long, global = true)]
     copy_tls_files: bool,
     #[command(subcommand)]
@@ -72,8 +75,10 @@ enum SourceBroker {
     },
 }
 
+/// Runs `rollcall import`.
+///
 /// # Errors
-/// If a file cannot be read or written, or the cluster refuses something.
+/// Fails if a file cannot be read or written, or the cluster rejects a request.
 pub fn run(options: ImportOptions) -> Result<(), ImportError> {
     let ImportOptions { dry_run, write, url, token, ca_file, wait, root, copy_tls_files, broker } = options;
     let mut plan = ImportPlan { copies_tls_files: copy_tls_files, ..ImportPlan::default() };

@@ -1,4 +1,6 @@
-//! From Mosquitto. Each part takes the lines of the configuration that it understands, and those that remain are reported.
+//! Translates a Mosquitto installation into an import plan.
+//!
+//! Each submodule removes the configuration lines that it understands. Whatever remains is reported.
 
 mod bridges;
 mod conf;
@@ -18,9 +20,10 @@ use super::error::ImportError;
 use super::plan::ImportPlan;
 use super::report::ImportOutcome::{Skipped, Unchanged};
 use super::source::PathResolver;
-use conf::{MosquittoConf, ConfLine, ConfLines};
+use conf::{ConfLine, ConfLines, MosquittoConf};
 use security::ListenerLines;
 
+/// Reads `mosquitto.conf` and the files that it references, and adds their translation to `plan`.
 pub fn read(file: &Path, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
     let mut conf = MosquittoConf::read(file, root)?;
     let is_local = conf.listeners.is_empty();

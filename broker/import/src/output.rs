@@ -1,4 +1,4 @@
-//! `--write`: our configuration, and the files that it names.
+//! Implements `--write`: writes `rollcall.toml` and the files that it references.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use rollcall_certs::{self as certs, FileVisibility};
-use rollcall_config::{EffectiveConfig, ConfigSources};
+use rollcall_config::{ConfigSources, EffectiveConfig};
 use rollcall_core::node::check_files;
 use rollcall_sinks::config_sync::check_bridges;
 
@@ -14,9 +14,11 @@ use super::error::ImportError;
 use super::plan::ImportPlan;
 
 const CONFIG_FILE_NAME: &str = "rollcall.toml";
-const CONFIG_HEADER: &str = "# Written by `rollcall import`. For a cluster, add `node.name` and `[cluster]` on each node.\n";
+const CONFIG_HEADER: &str =
+    "# Written by `rollcall import`. For a cluster, add `node.name` and `[cluster]` on each node.\n";
 
-/// Replaces no file: somebody may have edited it since an earlier run.
+/// Writes the plan's configuration and files to `dir`, and validates them. Existing files are never overwritten,
+/// because they may have been edited since an earlier run.
 pub fn write(plan: &ImportPlan, dir: &Path) -> Result<(), ImportError> {
     let io_error = |path: &Path, source| certs::CertsError::Io { path: path.into(), source };
     let dir = std::path::absolute(dir).map_err(|source| io_error(dir, source))?;
@@ -44,9 +46,10 @@ pub fn write(plan: &ImportPlan, dir: &Path) -> Result<(), ImportError> {
     validate(&dir.join(CONFIG_FILE_NAME))
 }
 
-/// Runs the checks that a node runs when it starts.
+/// Runs the checks that a node runs at startup.
 fn validate(file: &Path) -> Result<(), ImportError> {
-    let EffectiveConfig { config, .. } = EffectiveConfig::load(&ConfigSources { file: Some(file.into()), ..ConfigSources::default() })?;
+    let EffectiveConfig { config, .. } =
+        EffectiveConfig::load(&ConfigSources { file: Some(file.into()), ..ConfigSources::default() })?;
     check_files(&config)?;
     check_bridges(&config).map_err(|reason| ImportError::Bridge { reason })
 }

@@ -1,4 +1,4 @@
-//! Certificates and keys of the old broker.
+//! Loads the source broker's certificates and keys, and adds them to the plan.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,10 @@ use rollcall_util::pem::PemFile;
 
 use super::error::ImportError;
 use super::plan::ImportPlan;
-use super::report::ImportOutcome::{Unchanged, MorePermissive};
+use super::report::ImportOutcome::{MorePermissive, Unchanged};
 use super::source;
 
-/// PEM text, with the file that has exactly this text.
+/// PEM text, and the path of its file if it came from exactly one.
 #[derive(Clone)]
 pub struct PemText {
     pub text: String,
@@ -20,13 +20,14 @@ pub struct PemText {
 }
 
 impl PemText {
-    /// Links in the path are not resolved: certbot renews a certificate by pointing a link to a new file.
+    /// Reads a PEM file. Symlinks in the path are not resolved, because certbot renews a certificate by repointing a
+    /// link.
     pub fn read(path: &Path) -> Result<Self, ImportError> {
         let absolute = std::path::absolute(path).map_err(|cause| source::read_error(path, &cause))?;
         Ok(PemText { text: source::read(path)?, path: Some(absolute) })
     }
 
-    /// Text from a setting, or from several files.
+    /// Wraps PEM text that comes from a setting or from several files.
     pub fn inline(text: &str) -> Self {
         PemText { text: source::normalize_whitespace(text), path: None }
     }
@@ -41,7 +42,8 @@ impl PemText {
 }
 
 impl ImportPlan {
-    /// Points `key` to the original file, so that renewals reach the node. Without one, it points to a copy called `name`.
+    /// Points `key` to the original PEM file, so that renewals reach the node. If there is none, or with
+    /// `--copy-tls-files`, it points to a copy called `name`.
     pub fn set_pem(&mut self, subject: impl Display, key: &str, name: &str, set_pem: &PemText) {
         let Some(path) = set_pem.path.as_ref().filter(|_| !self.copies_tls_files) else {
             return self.add_file(subject, key, name, set_pem.text.clone());
@@ -50,21 +52,25 @@ impl ImportPlan {
         self.referenced_files.insert(path.clone());
     }
 
-    /// Turns on `legacy_certificates` in a section, because the old broker accepts such certificates.
+    /// Enables `legacy_certificates` in `section`, because the source broker accepts such certificates.
     pub fn accept_legacy_certificates(&mut self, subject: impl Display, section: &str) {
         let key = format!("{section}.legacy_certificates");
         self.note(Unchanged, subject, format!("{key} = true: certificates of X.509 version 1 are accepted, as before"));
         self.set_unreported(&key, true);
     }
 
-    /// A node trusts an authority whatever its dates are.
+    /// Reports each expired CA certificate, because a node trusts a CA regardless of its validity period.
     pub fn report_expired_authorities(&mut self, subject: impl Display, authorities: &PemText) {
         for der in PemFile::new("", &*authorities.text).certificates().unwrap_or_default() {
             let Some(expired) = parse(&der).ok().filter(|authority| expires_at_ms(authority) < wall_ms()) else {
                 continue;
             };
             let name = common_name(expired.subject());
-            self.note(MorePermissive, &subject, format!("the authority {name} has expired, but is still trusted: remove it"));
+            self.note(
+                MorePermissive,
+                &subject,
+                format!("the authority {name} has expired, but is still trusted: remove it"),
+            );
         }
     }
 }

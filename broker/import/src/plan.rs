@@ -1,4 +1,4 @@
-//! Everything that an import is going to do, whichever broker it comes from.
+//! The broker-independent result of a translation: the configuration to write, the data to upload, and the report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -7,27 +7,32 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use rollcall_access::{Account, BlockRule, MAX_NAME_CHARS, Policy};
-use rollcall_config::{Config, EffectiveConfig, ConfigError, ConfigSources, addresses_conflict, format_size, parse_size};
+use rollcall_config::{
+    Config, ConfigError, ConfigSources, EffectiveConfig, addresses_conflict, format_size, parse_size,
+};
 use rollcall_proto::topic;
 use rollcall_util::glob;
 use serde_json::{Value, json};
 
-use super::report::{ImportReport, ImportOutcome};
+use super::report::{ImportOutcome, ImportReport};
 use super::stored::{ImportedMessage, ImportedSession};
 
-/// The priority of imported rules, which their names keep in order. Those of an ACL file come after them.
+/// The priority of imported rules, whose names keep them in order. The rules of an ACL file come after them.
 const RULE_PRIORITY: u32 = 500;
-/// The priority of what applies if no rule fits.
+/// The priority of the catch-all policies that apply if no rule matches.
 pub const FALLBACK_PRIORITY: u32 = 2_000;
 
+/// Everything that an import will write and upload.
+///
+/// Methods that take a `subject` also add a report row, in which `subject` names the source broker's setting.
 #[derive(Default)]
 pub struct ImportPlan {
     pub report: ImportReport,
-    /// Our configuration, by the full names of its keys.
+    /// The configuration to write, by full key name.
     pub settings: BTreeMap<String, toml::Value>,
-    /// By the key that names it: the name of a file, and its text.
+    /// The name and contents of each file to write, by the key that references it.
     pub files: BTreeMap<String, (String, String)>,
-    /// Users and policies that are in `files`. They only go into a cluster that does not read such files.
+    /// The users in `files`. Like `file_policies`, they are only uploaded to a cluster that does not read such a file.
     pub file_users: Vec<(String, Account)>,
     pub file_policies: Vec<(String, Policy)>,
     pub users: BTreeMap<String, Account>,
@@ -35,24 +40,26 @@ pub struct ImportPlan {
     pub blocks: Vec<(String, BlockRule)>,
     pub retained: Vec<Rc<ImportedMessage>>,
     pub sessions: BTreeMap<String, ImportedSession>,
-    /// The configuration lets nobody connect: the import's last policy does, when all rules are there.
+    /// Whether the configuration denies all connections until the upload's last policy allows them, once all rules are
+    /// in place.
     pub allows_connect_last: bool,
     /// The names of the listeners.
     pub listeners: Vec<String>,
-    /// The listeners that new policies apply to. Empty: all.
+    /// The listeners that new policies apply to. Empty means all.
     pub scope: Vec<String>,
-    /// `--copy-tls-files`.
+    /// Whether `--copy-tls-files` was given.
     pub copies_tls_files: bool,
-    /// Files of the old broker that the configuration names.
+    /// The source broker's files that the configuration references in place.
     pub referenced_files: BTreeSet<PathBuf>,
 }
 
 impl ImportPlan {
+    /// Adds a row to the report.
     pub fn note(&mut self, verdict: ImportOutcome, subject: impl Display, result: impl Display) {
         self.report.add(verdict, &subject.to_string(), &result.to_string());
     }
 
-    /// Sets a key without a row in the table. `listeners.*.…` sets it for all listeners that do not have it yet.
+    /// Sets a key without validating or reporting it. `listeners.*.…` sets it on all listeners that do not have it yet.
     pub fn set_unreported(&mut self, key: &str, value: impl Into<toml::Value>) {
         let value = value.into();
         if !key.contains('*') {
@@ -64,13 +71,20 @@ impl ImportPlan {
         }
     }
 
-    /// Sets a key that means the same as `what`.
+    /// Sets a key that means the same as `subject`, and reports it as unchanged.
     pub fn set(&mut self, subject: impl Display, key: &str, value: impl Into<toml::Value>) {
         self.set_with_difference(subject, key, value, "");
     }
 
-    /// Sets a key, unless the value is not allowed here. Returns whether it is.
-    pub fn set_with_difference(&mut self, subject: impl Display, key: &str, value: impl Into<toml::Value>, difference: &str) -> bool {
+    /// Sets a key, and reports how it differs from `subject`, if `difference` is not empty. If the value is invalid for
+    /// the key, reports it as skipped and returns false.
+    pub fn set_with_difference(
+        &mut self,
+        subject: impl Display,
+        key: &str,
+        value: impl Into<toml::Value>,
+        difference: &str,
+    ) -> bool {
         let value = value.into();
         if let Some(allowed) = allowed_values_if_invalid(key, &value) {
             self.note(ImportOutcome::Skipped, subject, format!("{key} must be {allowed}"));
@@ -86,23 +100,27 @@ impl ImportPlan {
         true
     }
 
-    /// Sets a key that restricts clients. If the value is not allowed here, they are no longer restricted.
+    /// Sets a key that restricts clients. An invalid value is reported as more permissive, because the restriction is
+    /// lost.
     pub fn set_limit(&mut self, subject: impl Display, key: &str, value: impl Into<toml::Value>, difference: &str) {
         let value = value.into();
         match allowed_values_if_invalid(key, &value) {
-            Some(allowed) => {
-                self.note(ImportOutcome::MorePermissive, subject, format!("the default applies, as {key} must be {allowed}"))
-            }
+            Some(allowed) => self.note(
+                ImportOutcome::MorePermissive,
+                subject,
+                format!("the default applies, as {key} must be {allowed}"),
+            ),
             None => _ = self.set_with_difference(subject, key, value, difference),
         }
     }
 
+    /// Adds a file called `name` to the output directory, and points `key` to it.
     pub fn add_file(&mut self, subject: impl Display, key: &str, name: &str, text: String) {
         self.note(ImportOutcome::Unchanged, subject, format!("{key}, as the file {name}"));
         self.files.insert(key.to_owned(), (name.to_owned(), text));
     }
 
-    /// Adds a listener, and returns its name: the first one of each type is called like the type.
+    /// Adds a listener, and returns its name: the type, followed by a number from the second listener of that type on.
     pub fn add_listener(&mut self, kind: &str) -> String {
         let same = self.listeners.iter().filter(|name| name.split('-').next() == Some(kind)).count();
         let name = if same == 0 { kind.to_owned() } else { format!("{kind}-{}", same + 1) };
@@ -111,13 +129,16 @@ impl ImportPlan {
         name
     }
 
-    /// Other brokers believe a PROXY header from anybody.
+    /// Enables the PROXY protocol on a listener. Other brokers trust any sender, so this trusts loopback and reports
+    /// that the load balancer must be added.
     pub fn set_proxy_protocol(&mut self, subject: impl Display, listener: &str, version: &str) {
         let advice = "add your load balancer to trusted_proxies";
         self.set_with_difference(subject, &format!("listeners.{listener}.proxy_protocol"), version, advice);
         self.set_unreported(&format!("listeners.{listener}.trusted_proxies"), vec!["127.0.0.1"]);
     }
 
+    /// Adds a user, or reports it as skipped if its name or hash is invalid. An `Err` in `hash` is the reason for
+    /// skipping it.
     pub fn add_user(&mut self, name: &str, hash: Result<String, String>, superuser: bool) {
         let is_name = (1..=MAX_NAME_CHARS).contains(&name.chars().count()) && !name.contains(char::is_control);
         let reason = match hash.and_then(|hash| Account::with_hash(&hash)) {
@@ -132,7 +153,8 @@ impl ImportPlan {
         self.note(ImportOutcome::Skipped, format!("the user {name}"), reason);
     }
 
-    /// Adds a policy after the earlier ones. One that denies is never left out: then it denies more.
+    /// Appends a policy. An invalid allow policy is skipped, while an invalid deny policy is broadened until it is
+    /// valid.
     pub fn policy(&mut self, subject: &str, mut policy: Value) {
         let is_deny = policy["effect"] == "deny";
         if policy.get("priority").is_none() {
@@ -147,7 +169,11 @@ impl ImportPlan {
         match read.and_then(|read| read.check().map(|()| read)) {
             Ok(read) => self.policies.push((self.next_policy_name(), read.on_listeners(self.scope.clone()))),
             Err(reason) if is_deny => {
-                self.note(ImportOutcome::Different, subject, format!("{reason}; the policy {} denies more", self.next_policy_name()));
+                self.note(
+                    ImportOutcome::Different,
+                    subject,
+                    format!("{reason}; the policy {} denies more", self.next_policy_name()),
+                );
                 let narrowing = policy.as_object_mut().and_then(|fields| {
                     fields.remove("match");
                     ["ip", "qos", "resources"].into_iter().find_map(|field| fields.remove(field))
@@ -160,30 +186,40 @@ impl ImportPlan {
         }
     }
 
-    /// The name that the next policy gets.
+    /// Returns the name that the next added policy will get.
     pub fn next_policy_name(&self) -> String {
         format!("imported-{:07}", self.policies.len() + 1)
     }
 
+    /// Adds a block rule, or reports that it is invalid and no longer blocks anyone.
     pub fn block(&mut self, subject: &str, block: Value) {
         let read = serde_json::from_value::<BlockRule>(block).map_err(|error| error.to_string());
         match read.and_then(|read| read.check().map(|()| read)) {
             Ok(read) => self.blocks.push((format!("imported-{:07}", self.blocks.len() + 1), read)),
-            Err(reason) => self.note(ImportOutcome::MorePermissive, subject, format!("it is no longer blocked: {reason}")),
+            Err(reason) => {
+                self.note(ImportOutcome::MorePermissive, subject, format!("it is no longer blocked: {reason}"))
+            }
         }
     }
 
+    /// Adds a retained message, or reports it as skipped if the cluster would reject it.
     pub fn add_retained(&mut self, message: Rc<ImportedMessage>) {
         match message.rejection_reason() {
-            Some(reason) => self.note(ImportOutcome::Skipped, format!("the retained message {}", message.topic), reason),
+            Some(reason) => {
+                self.note(ImportOutcome::Skipped, format!("the retained message {}", message.topic), reason)
+            }
             None => self.retained.push(message),
         }
     }
 
-    /// Adds what follows from the plan as a whole.
+    /// Adds the policies, settings and warnings that depend on the whole plan. Call it once, after the translation.
     pub fn finish(&mut self) {
         if self.listeners.is_empty() {
-            self.note(ImportOutcome::MorePermissive, "listeners", "none is taken over, so a node listens on 127.0.0.1:1883");
+            self.note(
+                ImportOutcome::MorePermissive,
+                "listeners",
+                "none is taken over, so a node listens on 127.0.0.1:1883",
+            );
         }
         if !self.policies.is_empty() {
             let resources = topic::EVENT_TOPIC_ROOTS.map(|events| format!("{events}/#"));
@@ -194,7 +230,11 @@ impl ImportPlan {
             self.note(ImportOutcome::Different, "$events/…", result);
             self.policy("$events/…", events);
         } else if !self.listeners.iter().all(|name| self.has_acl_file(name)) || self.listeners.is_empty() {
-            self.note(ImportOutcome::MorePermissive, "$events/…", "no policy keeps clients from reading there who connects");
+            self.note(
+                ImportOutcome::MorePermissive,
+                "$events/…",
+                "no policy keeps clients from reading there who connects",
+            );
         }
         let has_rules = !self.policies.is_empty() || !self.blocks.is_empty();
         if self.allows_connect_last {
@@ -205,7 +245,11 @@ impl ImportPlan {
                 "nobody can connect until the import with --url is done",
             );
         } else if has_rules {
-            self.note(ImportOutcome::MorePermissive, "policies and block rules", "they only apply after the import with --url");
+            self.note(
+                ImportOutcome::MorePermissive,
+                "policies and block rules",
+                "they only apply after the import with --url",
+            );
         }
         if self
             .settings
@@ -216,7 +260,9 @@ impl ImportPlan {
             let result = "clients need TLS 1.2 or 1.3 with ECDHE and GCM or ChaCha20, and a valid server name or none";
             self.note(ImportOutcome::Different, "TLS", result);
         }
-        let Ok(EffectiveConfig { config: defaults, .. }) = EffectiveConfig::load(&ConfigSources::default()) else { return };
+        let Ok(EffectiveConfig { config: defaults, .. }) = EffectiveConfig::load(&ConfigSources::default()) else {
+            return;
+        };
         self.avoid_used_port("the HTTP interface", "http.bind", defaults.http.bind);
         self.avoid_used_port("the links between nodes", "cluster.rpc_bind", defaults.cluster.rpc_bind);
         self.raise_limits(&defaults);
@@ -226,7 +272,8 @@ impl ImportPlan {
         self.files.contains_key("access.acl_file") || self.files.contains_key(&format!("listeners.{listener}.acl_file"))
     }
 
-    /// Moves one of the node's own servers to the next free port, if a listener or a server on this machine has its default.
+    /// Moves the bind address in `key` to the next free port, if a listener or a local server in the settings uses its
+    /// default.
     fn avoid_used_port(&mut self, subject: &str, key: &str, default: SocketAddr) {
         let is_used = |address: SocketAddr| {
             let local = ["127.0.0.1", "localhost"].map(|host| format!("://{host}:{}", address.port()));
@@ -238,16 +285,25 @@ impl ImportPlan {
         let mut candidates = (default.port()..u16::MAX).map(|port| SocketAddr::new(default.ip(), port));
         let Some(free) = candidates.find(|address| !is_used(*address)).filter(|free| *free != default) else { return };
         let advice = if key == "http.bind" { format!(", so write --url http://{free}") } else { String::new() };
-        self.set_with_difference(subject, key, free.to_string(), &format!("the port {} is in use{advice}", default.port()));
+        self.set_with_difference(
+            subject,
+            key,
+            free.to_string(),
+            &format!("the port {} is in use{advice}", default.port()),
+        );
     }
 
-    /// Raises limits that are too low for what is imported, or for each other.
+    /// Raises the limits that are too low for the imported packets, queues and retained messages.
     fn raise_limits(&mut self, defaults: &Config) {
         let size = |value: &toml::Value| value.as_str().and_then(parse_size);
         let packets = self.settings.iter().filter(|(key, _)| key.ends_with(".max_packet"));
         let packet = packets.filter_map(|(_, value)| size(value)).max();
         let packet = packet.or(defaults.listeners.values().map(|listener| listener.max_packet_size).max()).unwrap_or(0);
-        let stored = self.sessions.values().map(ImportedSession::size_bytes).chain(self.retained.iter().map(|one| one.size_bytes()));
+        let stored = self
+            .sessions
+            .values()
+            .map(ImportedSession::size_bytes)
+            .chain(self.retained.iter().map(|one| one.size_bytes()));
         let stored = stored.max().unwrap_or(0) as u64;
         for (key, default, needed) in [
             ("inbox.max_bytes", defaults.inbox.max_bytes, packet.max(stored)),
@@ -270,20 +326,22 @@ impl ImportPlan {
     }
 }
 
-/// What is allowed for a key, if this value is not.
+/// Validates `value` for `key`, and returns the description of the allowed values if it is invalid.
 fn allowed_values_if_invalid(key: &str, value: &toml::Value) -> Option<String> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let sources = ConfigSources { set: vec![format!("{}={text}", key.replace('*', "tcp"))], ..ConfigSources::default() };
+    let sources =
+        ConfigSources { set: vec![format!("{}={text}", key.replace('*', "tcp"))], ..ConfigSources::default() };
     let mut errors = EffectiveConfig::load(&sources).err()?.0.into_iter();
     errors.find_map(|error| if let ConfigError::InvalidValue { allowed, .. } = error { Some(allowed) } else { None })
 }
 
-/// The fields of a policy or a block rule for exactly this `username` or `client_id`.
+/// Returns the policy or block rule fields that match exactly this `username` or `client_id`, even if it contains
+/// wildcards.
 pub fn exact_match(field: &str, name: &str) -> Value {
     if glob::has_wildcard(name) { json!({ field: name, "literal": true }) } else { json!({ field: name }) }
 }
 
-/// An object with the fields of both.
+/// Merges two JSON objects. The fields of `other` take precedence.
 pub fn merge_objects(one: &Value, other: &Value) -> Value {
     let fields = [one, other].into_iter().filter_map(Value::as_object).flatten();
     fields.map(|(name, value)| (name.clone(), value.clone())).collect()

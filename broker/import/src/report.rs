@@ -1,29 +1,33 @@
-//! The table that says what becomes of each setting. It names the old settings without their values, which may be secrets.
+//! The report that lists what the import does with each setting. It omits the source broker's values, which may be
+//! secrets.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use rollcall_terminal::format_value;
 
-/// In the order in which they are printed: what matters most comes last, and stays on the screen.
+/// How faithfully a setting was imported. The report prints the variants in this order, so the most important stay on
+/// the screen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ImportOutcome {
     Unchanged,
     Different,
     Skipped,
-    /// Somebody may do what the other broker has refused.
+    /// Clients may do something that the source broker denied.
     MorePermissive,
 }
 
-/// Characters of the first column. After a longer entry, the second column begins on the next line.
+/// Maximum width of the first column. After a longer subject, the second column begins on the next line.
 const MAX_SUBJECT_CHARS: usize = 48;
-/// How many earlier rows a new one is compared with. An import can have millions.
+/// How many earlier rows a new one is compared with to drop duplicates. An import can have millions of rows.
 const MAX_DUPLICATE_DISTANCE: usize = 32;
 
+/// The report's rows, each a subject and its result, grouped by outcome.
 #[derive(Default)]
 pub struct ImportReport(BTreeMap<ImportOutcome, Vec<[String; 2]>>);
 
 impl ImportReport {
+    /// Adds a row, unless it repeats a recent one.
     pub fn add(&mut self, outcome: ImportOutcome, subject: &str, result: &str) {
         let rows = self.0.entry(outcome).or_default();
         let row = [subject, result].map(|text| format_value(&text.into()));

@@ -1,4 +1,4 @@
-//! Messages and sessions of the other broker, and how they are sent to `/api/v1/import`.
+//! The source broker's messages and sessions, and their JSON form for `/api/v1/import`.
 
 use std::rc::Rc;
 
@@ -8,19 +8,21 @@ use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::topic;
 use serde_json::{Value, json};
 
-/// Bytes of a retained message, or of all messages for one session: they are sent in one request.
+/// Maximum size of a retained message, or of all messages of one session, because each is sent in a single request.
 pub const MAX_IMPORT_BYTES: usize = 128 << 20;
 
+/// A retained or queued message from the source broker.
 pub struct ImportedMessage {
     pub topic: String,
     pub payload: Vec<u8>,
     pub qos: u8,
     pub publisher: String,
-    /// Milliseconds since 1970. The cluster decides what has expired, so that each run sends the same.
+    /// The expiry as a Unix time. The cluster drops expired messages, so that every run sends the same requests.
     pub expires_at_ms: Option<u64>,
     pub properties: PublishProperties,
 }
 
+/// A message in a session's queue, with the options of its delivery to that session.
 pub struct ImportedDelivery {
     pub message: Rc<ImportedMessage>,
     pub qos: u8,
@@ -28,10 +30,11 @@ pub struct ImportedDelivery {
     pub subscription_ids: Vec<u32>,
 }
 
+/// A persistent session from the source broker.
 #[derive(Default)]
 pub struct ImportedSession {
     pub username: Option<String>,
-    /// Seconds; `None`: never.
+    /// The session expiry interval, or `None` if the session never expires.
     pub expiry_secs: Option<u32>,
     pub expires_at_ms: Option<u64>,
     pub subscriptions: Vec<Value>,
@@ -39,7 +42,7 @@ pub struct ImportedSession {
 }
 
 impl ImportedMessage {
-    /// At least as many bytes as it takes in an inbox.
+    /// Returns an upper bound on the message's size in an inbox.
     pub fn size_bytes(&self) -> usize {
         const OVERHEAD_BYTES: usize = 192;
         let PublishProperties { response_topic, correlation_data, user, content_type, .. } = &self.properties;
@@ -49,13 +52,18 @@ impl ImportedMessage {
         OVERHEAD_BYTES + self.topic.len() + self.payload.len() + self.publisher.len() + properties
     }
 
-    /// Why the cluster would not take it.
+    /// Returns why the cluster would reject the message, if it would.
     pub fn rejection_reason(&self) -> Option<String> {
         let mut topics = self.properties.response_topic.as_deref().into_iter().chain([self.topic.as_str()]);
         let invalid = topics.find_map(|name| topic::validate_name(name).err()).map(|error| error.to_string());
         invalid
-            .or_else(|| topic::is_reserved(&self.topic).then(|| "only the broker itself publishes on this topic".into()))
-            .or_else(|| (self.size_bytes() > MAX_IMPORT_BYTES).then(|| format!("it is larger than {} MiB", MAX_IMPORT_BYTES >> 20)))
+            .or_else(|| {
+                topic::is_reserved(&self.topic).then(|| "only the broker itself publishes on this topic".into())
+            })
+            .or_else(|| {
+                (self.size_bytes() > MAX_IMPORT_BYTES)
+                    .then(|| format!("it is larger than {} MiB", MAX_IMPORT_BYTES >> 20))
+            })
     }
 
     pub fn to_json(&self) -> Value {
@@ -66,7 +74,7 @@ impl ImportedMessage {
         let given = &self.properties;
         if *given != PublishProperties::default() {
             let user = given.user.iter().map(|(name, value)| json!({ "name": name, "value": value }));
-            // Other brokers do not check that a payload is the text that it claims to be.
+            // Other brokers do not verify that a payload marked as UTF-8 is valid UTF-8.
             let format = given.payload_format.map(|is_text| is_text && str::from_utf8(&self.payload).is_ok());
             message["properties"] = json!({
                 "content_type": given.content_type.as_deref(),

@@ -1,4 +1,4 @@
-//! `--url`: puts users, rules, retained messages and sessions into a running cluster.
+//! Implements `--url`: uploads users, rules, retained messages and sessions to a running cluster.
 
 use std::time::{Duration, Instant};
 
@@ -9,11 +9,14 @@ use serde_json::{Value, json};
 use super::error::ImportError;
 use super::plan::{FALLBACK_PRIORITY, ImportPlan};
 
-/// Items and bytes of one request; a larger item is sent alone. The cluster recognises a request that it has had, so
-/// other numbers would make it import again what has been removed since.
+/// Maximum number of items in one request.
+///
+/// Do not change the batch limits. The cluster deduplicates whole requests, so different batches would import again
+/// what has been removed since an earlier run.
 const MAX_BATCH_ITEMS: usize = 500;
+/// Maximum size of one request. A larger item is sent alone.
 const MAX_BATCH_BYTES: usize = 2 << 20;
-/// Before a cluster that is not ready is asked again.
+/// The delay between requests to a cluster that is not ready.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 struct Uploader<'a> {
@@ -21,7 +24,7 @@ struct Uploader<'a> {
     ready_timeout: Duration,
 }
 
-/// Users come late, so that no client connects before its session and its rules are there.
+/// Uploads the plan's data. Users come after sessions and rules, so that no client can connect before those exist.
 pub fn upload(plan: &ImportPlan, node: &AdminClient<'_>, ready_timeout: Duration) -> Result<(), ImportError> {
     let uploader = Uploader { node, ready_timeout };
     uploader.with_retries(|| node.post("import", r#"{"items":[]}"#))?;
@@ -34,21 +37,28 @@ pub fn upload(plan: &ImportPlan, node: &AdminClient<'_>, ready_timeout: Duration
     let needs = |kind: &str, key: &str| {
         let file = setting(key);
         if !file.is_null() && plan.files.contains_key(key) {
-            println!("{kind}: the cluster reads {} ({key}), so those of the old file are not sent", format_value(&file));
+            println!(
+                "{kind}: the cluster reads {} ({key}), so those of the old file are not sent",
+                format_value(&file)
+            );
         }
         file.is_null()
     };
     let file_policies = if needs("policies", "access.acl_file") { &plan.file_policies[..] } else { &[] };
     let file_users = if needs("users", "access.users_file") { &plan.file_users[..] } else { &[] };
 
-    uploader.send_all("retained messages", plan.retained.iter().map(|message| json!({ "retained": message.to_json() })))?;
-    uploader.send_all("sessions", plan.sessions.iter().map(|(id, session)| json!({ "session": session.to_json(id) })))?;
+    uploader
+        .send_all("retained messages", plan.retained.iter().map(|message| json!({ "retained": message.to_json() })))?;
+    uploader
+        .send_all("sessions", plan.sessions.iter().map(|(id, session)| json!({ "session": session.to_json(id) })))?;
     let blocks = plan.blocks.iter();
-    let mut kept = uploader
-        .send_all("block rules", blocks.map(|(name, entry)| json!({ "block_rule": { "name": name, "entry": entry } })))?;
+    let mut kept = uploader.send_all(
+        "block rules",
+        blocks.map(|(name, entry)| json!({ "block_rule": { "name": name, "entry": entry } })),
+    )?;
     let policies = plan.policies.iter().chain(file_policies);
-    kept +=
-        uploader.send_all("policies", policies.map(|(name, entry)| json!({ "policy": { "name": name, "entry": entry } })))?;
+    kept += uploader
+        .send_all("policies", policies.map(|(name, entry)| json!({ "policy": { "name": name, "entry": entry } })))?;
     if kept > 0 {
         println!("WARNING: these rules are now mixed with those of another import, which may allow more: check them");
     }
@@ -67,7 +77,8 @@ pub fn upload(plan: &ImportPlan, node: &AdminClient<'_>, ready_timeout: Duration
     Ok(())
 }
 
-/// The keys that restrict clients in the written configuration, but not on a node with these settings.
+/// Returns the keys that restrict clients in the written configuration, but not on the node whose values `setting`
+/// returns.
 fn looser_settings<'a>(plan: &'a ImportPlan, setting: &dyn Fn(&str) -> Value) -> Vec<&'a str> {
     let is_looser = |(key, wanted): &(&String, &toml::Value)| {
         let actual = setting(key);
@@ -85,14 +96,17 @@ fn looser_settings<'a>(plan: &'a ImportPlan, setting: &dyn Fn(&str) -> Value) ->
 }
 
 impl Uploader<'_> {
-    /// Returns how many items are left out because the cluster has others with their names.
+    /// Sends `items` in batches. Returns how many were skipped because the cluster has different items with the same
+    /// names.
     fn send_all(&self, kind: &str, items: impl Iterator<Item = Value>) -> Result<usize, ImportError> {
         let progress = spinner("{spinner} {msg}: {pos}").with_message(kind.to_owned());
         let mut items = items.map(|item| item.to_string()).peekable();
         let mut responses = Vec::new();
         while let Some(mut batch) = items.next() {
             let mut count = 1;
-            while let Some(item) = items.next_if(|item| count < MAX_BATCH_ITEMS && batch.len() + item.len() <= MAX_BATCH_BYTES) {
+            while let Some(item) =
+                items.next_if(|item| count < MAX_BATCH_ITEMS && batch.len() + item.len() <= MAX_BATCH_BYTES)
+            {
                 batch.extend([",", &item]);
                 count += 1;
             }
@@ -113,7 +127,7 @@ impl Uploader<'_> {
         Ok(kept.len())
     }
 
-    /// Asks until the cluster is ready, or `--wait` is over.
+    /// Repeats `request` while the cluster is unavailable, for up to `--wait`.
     fn with_retries(&self, request: impl Fn() -> Result<Value, ctl::CtlError>) -> Result<Value, ctl::CtlError> {
         let mut failing_since = None;
         loop {

@@ -1,5 +1,6 @@
-//! Samples of what this node has counted, for the charts on the live page: the recent ones in memory, and coarser ones of
-//! the last 30 days in a file.
+//! The history of this node's traffic and resource usage, for the charts in the web UI.
+//!
+//! Recent samples are kept in memory. `archive` keeps downsampled ones for 30 days, in a file.
 
 mod archive;
 
@@ -20,19 +21,21 @@ use tokio::time::interval;
 
 use crate::traffic;
 pub use archive::downsample;
-use archive::{RecordWrite, SampleArchive, MINUTE_MS, TIERS};
+use archive::{MINUTE_MS, RecordWrite, SampleArchive, TIERS};
 
 /// The time between two samples.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Periodic samples of this node's connections, traffic, CPU time and memory.
 pub struct ActivityHistory {
+    /// The recent samples at full resolution, oldest first.
     samples: Mutex<VecDeque<ActivitySample>>,
     max_samples: usize,
     archive: Mutex<SampleArchive>,
 }
 
-/// The shortest time between two samples that go back so far, if the recent ones go back to `recent`. In milliseconds; 0
-/// stands for the recent ones.
+/// Returns the finest step between samples that is available for the last `span`. It is 0 if the full-resolution
+/// samples, which cover `recent`, reach back far enough.
 pub fn finest_step_ms(span: Duration, recent: Duration) -> u64 {
     let [(minute, count), (longer, _)] = TIERS;
     match span.as_millis() {
@@ -43,14 +46,14 @@ pub fn finest_step_ms(span: Duration, recent: Duration) -> u64 {
 }
 
 impl ActivityHistory {
-    /// `reach`: the age of the oldest sample that is kept.
+    /// Creates an empty history that keeps full-resolution samples for `retention`.
     pub fn new(retention: Duration) -> Self {
         let max_samples = (retention.as_millis() / SAMPLE_INTERVAL.as_millis()).max(1) as usize;
         ActivityHistory { samples: Mutex::default(), max_samples, archive: Mutex::default() }
     }
 
-    /// The samples after that time, which is in milliseconds since 1970. The oldest comes first. If `step` is a minute or
-    /// longer, there are fewer of them, and they go back further.
+    /// Returns the samples taken after the Unix time `after_ms`, oldest first. If `step_ms` is a minute or more, they
+    /// come from the downsampled archive, which goes back further.
     pub fn samples_after(&self, after_ms: u64, step_ms: u64) -> Vec<ActivitySample> {
         if step_ms >= MINUTE_MS {
             return self.archive.lock().samples_after(after_ms, step_ms, wall_ms());
@@ -59,7 +62,8 @@ impl ActivityHistory {
         samples.range(samples.partition_point(|sample| sample.time_ms <= after_ms)..).copied().collect()
     }
 
-    /// Takes samples as long as it is polled. Without the file, those of earlier runs are missing.
+    /// Takes a sample every [`SAMPLE_INTERVAL`], forever, and persists the archive at `path`. If that file cannot be
+    /// used, sampling continues in memory.
     pub async fn run_sampler(&self, path: PathBuf, connections: impl Fn() -> usize) {
         let opened = spawn_blocking(move || SampleArchive::open(&path)).await;
         let mut file = match opened.unwrap_or_else(|cause| Err(io::Error::other(cause))) {
@@ -95,14 +99,15 @@ impl ActivityHistory {
     }
 }
 
-/// Not synced: a power cut may cost the last minute.
+/// Writes records to the archive file. It is not synced, so a power failure may lose the last minute.
 async fn write_records(file: Arc<File>, writes: Vec<RecordWrite>) -> io::Result<()> {
     let write = move || writes.iter().try_for_each(|(offset, record)| file.write_all_at(record, *offset));
     spawn_blocking(write).await.unwrap_or_else(|cause| Err(io::Error::other(cause)))
 }
 
+/// Logs why the archive file is no longer used, and returns `None` to replace its handle.
 fn disable_archive_file(error: &io::Error) -> Option<Arc<File>> {
-    tracing::warn!(%error, "the charts on the live page will begin anew after the next start: their file cannot be used");
+    tracing::warn!(%error, "failed to access activity history file; charts will reset at the next restart");
     None
 }
 

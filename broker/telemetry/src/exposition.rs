@@ -1,21 +1,28 @@
-//! Metrics that are read when somebody asks for them, in Prometheus's text format. Unlike a counter in the recorder,
-//! such a series disappears together with what it is about, for example a node or a Raft group.
+//! Writes metrics that are computed at scrape time in the Prometheus text format.
+//!
+//! Unlike a series in the recorder, such a series disappears together with its subject, for example a node or a Raft
+//! group.
 
 use std::fmt::Write as _;
 
 use super::metric::MetricSpec;
 
+/// A builder for text in the Prometheus exposition format.
 #[derive(Debug, Default)]
 pub struct MetricsText(String);
 
 impl MetricsText {
-    /// Adds a metric without labels.
+    /// Appends a metric that has no labels.
     pub fn add(&mut self, metric: &MetricSpec, value: f64) {
         self.add_labeled(metric, [([], value)]);
     }
 
-    /// Adds all samples of a metric, each with the values of its labels.
-    pub fn add_labeled<'a, const N: usize>(&mut self, metric: &MetricSpec, samples: impl IntoIterator<Item = ([&'a str; N], f64)>) {
+    /// Appends all samples of a metric, each with its label values.
+    pub fn add_labeled<'a, const N: usize>(
+        &mut self,
+        metric: &MetricSpec,
+        samples: impl IntoIterator<Item = ([&'a str; N], f64)>,
+    ) {
         debug_assert_eq!(metric.labels.len(), N, "{}", metric.name);
         let MetricSpec { name, description, .. } = metric;
         // Writing to a String cannot fail.
@@ -23,7 +30,13 @@ impl MetricsText {
         for (values, value) in samples {
             self.0.push_str(name);
             for (index, (label, text)) in metric.labels.iter().zip(values).enumerate() {
-                let _ = write!(self.0, "{}{}=\"{}\"", if index == 0 { '{' } else { ',' }, label.name, escape_label_value(text));
+                let _ = write!(
+                    self.0,
+                    "{}{}=\"{}\"",
+                    if index == 0 { '{' } else { ',' },
+                    label.name,
+                    escape_label_value(text)
+                );
             }
             let _ = writeln!(self.0, "{} {value}", if N == 0 { "" } else { "}" });
         }
@@ -41,7 +54,7 @@ fn escape_label_value(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::metric::{MetricKind, LabelSpec, LabelValues};
+    use super::super::metric::{LabelSpec, LabelValues, MetricKind};
     use super::*;
 
     #[test]
@@ -50,7 +63,8 @@ mod tests {
             LabelSpec { name: "group", values: LabelValues::Dynamic("groups") },
             LabelSpec { name: "node", values: LabelValues::Dynamic("nodes") },
         ];
-        let plain = MetricSpec { name: "a_total", kind: MetricKind::Counter, unit: "", labels: &[], description: "One." };
+        let plain =
+            MetricSpec { name: "a_total", kind: MetricKind::Counter, unit: "", labels: &[], description: "One." };
         let labelled = MetricSpec { name: "b", kind: MetricKind::Gauge, unit: "", labels: LABELS, description: "Two." };
         let mut page = MetricsText::default();
         page.add(&plain, 3.0);

@@ -1,19 +1,19 @@
-//! Logs and metrics.
+//! Logging and Prometheus metrics.
 //!
-//! - `table`: all metrics; `reference`: the same for people
-//! - `meters`, `traffic` and `probe`: what is counted and measured as it happens
-//! - `page` and `process`: values that are read when somebody asks for the metrics
-//! - `totals`: counters as numbers, for the system topics
-//! - `activity`: samples of these values, for the charts on the live page
-//! - `log_format`: how clients' text is written to the log
-//! - `log_tail`: the last lines of the log, for the live page
+//! - `table` declares all metrics, and `reference` renders `docs/metrics.md` from it.
+//! - `meters`, `traffic` and `probe` count and time events as they happen.
+//! - `exposition` and `process` produce the values that are read at scrape time.
+//! - `totals` reads counters back as numbers, for the `$SYS` topics.
+//! - `activity` keeps a history of samples, for the charts in the web UI.
+//! - `log_format` escapes client-supplied text in log lines.
+//! - `log_tail` keeps the latest log lines in memory, for the admin API.
 
 pub mod activity;
+pub mod exposition;
 mod log_format;
 pub mod log_tail;
 pub mod meters;
 mod metric;
-pub mod exposition;
 pub mod probe;
 pub mod process;
 mod reference;
@@ -35,24 +35,25 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
 
 use log_format::JsonLineWriter;
-pub use metric::{MetricKind, MetricSpec, LabelValues};
+pub use metric::{LabelValues, MetricKind, MetricSpec};
 pub use metrics_exporter_prometheus::BuildError as MetricsError;
 pub use reference::markdown_reference;
 
-/// The format of the log.
+/// The output format of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people to read.
+    /// Human-readable text.
     Human,
-    /// One JSON object on each line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Logs go to stderr, and the last lines stay in memory. The default format is for people if that is a terminal, and JSON otherwise. `RUST_LOG` sets the
-/// level.
+/// Installs the global `tracing` subscriber, which writes to stderr and to the in-memory log tail.
+///
+/// Without a `format`, logs are human-readable on a terminal and JSON otherwise. `RUST_LOG` sets the level.
 pub fn init_logging(format: Option<LogFormat>) {
-    // openraft reports errors whenever a group stops, also at a shutdown. Why a group has failed, we log ourselves.
-    // The same goes for the Kafka client, which reports each retry.
+    // openraft logs errors whenever a group stops, even in a normal shutdown, and we log real group failures ourselves.
+    // Likewise, the Kafka client logs every retry.
     let filter = EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| EnvFilter::new("info,openraft=off,rdkafka=off,librdkafka=off"));
     let terminal = std::io::stderr().is_terminal();
@@ -64,16 +65,16 @@ pub fn init_logging(format: Option<LogFormat>) {
         }
         LogFormat::Json => logs.with_writer(|| JsonLineWriter(std::io::stderr())).json().flatten_event(true).boxed(),
     };
-    // This only fails if there is a subscriber already. Then the logs go there.
+    // This only fails if a subscriber is already installed, which then receives the logs.
     let _ = tracing_subscriber::registry().with(logs).with(log_tail::layer()).with(filter).try_init();
 }
 
-/// Installs the recorder for the `metrics` macros, with the descriptions in the table. Later calls return the same one.
+/// Installs the global Prometheus recorder and registers the metric descriptions. Later calls return the same handle.
 ///
-/// If the program that embeds the broker has installed a recorder of its own, counters and histograms go to that one.
+/// If a program that embeds the broker has installed its own recorder, counters and histograms go to that one.
 ///
 /// # Errors
-/// If a histogram in the table has no buckets.
+/// Fails if a histogram in the table has no buckets.
 pub fn init_metrics() -> Result<PrometheusHandle, MetricsError> {
     static INSTALLED: Mutex<Option<PrometheusHandle>> = Mutex::new(None);
     let mut installed = INSTALLED.lock();

@@ -1,4 +1,4 @@
-//! Keeps the text of clients from acting on a terminal, or from looking like further lines or fields of the log.
+//! Escapes log output, so that client-supplied text can neither control a terminal nor forge log lines or fields.
 
 use std::{fmt, io};
 
@@ -8,7 +8,8 @@ use tracing_subscriber::field::MakeExt as _;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
 
-/// Formats the fields of the log for people: the message, and then `name=value`.
+/// Returns the field formatter of the human-readable log, which writes the message and then `name=value` pairs. It
+/// formats the fields of spans too.
 pub(crate) fn human_fields() -> impl for<'a> FormatFields<'a> + Send + Sync + 'static {
     debug_fn(|writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug| {
         writer.write_str(&human_field(field.name(), &format!("{value:?}")))
@@ -31,7 +32,7 @@ fn human_field(name: &str, value: &str) -> String {
     }
 }
 
-/// Writes the lines of the JSON log. The subscriber writes each line in one piece.
+/// A writer that escapes control characters in the JSON log. It relies on the subscriber writing each line in one call.
 pub(crate) struct JsonLineWriter<W>(pub W);
 
 impl<W: io::Write> io::Write for JsonLineWriter<W> {

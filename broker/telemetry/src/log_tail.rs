@@ -1,4 +1,4 @@
-//! The last lines of this process's log, for operators who ask over HTTP.
+//! Keeps the latest log lines in memory, so that operators can read them through the admin API.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,13 +10,15 @@ use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{Layer, filter};
 
-/// How many lines are kept, and how many bytes they may have together.
+/// Maximum number of lines kept.
 pub const MAX_TAIL_LINES: usize = 5_000;
+/// Maximum total size of the lines kept.
 pub const MAX_TAIL_BYTES: usize = 2 << 20;
 
-/// The lines of this process. There is one log, as there is one recorder of metrics.
+/// The log tail of this process. It is global because the `tracing` subscriber is.
 pub static LOG_TAIL: LogTail = LogTail(Mutex::new(LineBuffer { lines: VecDeque::new(), bytes: 0 }));
 
+/// A bounded, searchable buffer of the latest log lines.
 pub struct LogTail(Mutex<LineBuffer>);
 
 #[derive(Default)]
@@ -25,25 +27,28 @@ struct LineBuffer {
     bytes: usize,
 }
 
+/// One line in the [`LogTail`].
 #[derive(Clone, Debug)]
 pub struct TailLine {
-    /// Milliseconds since 1970.
+    /// When the line was logged, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     pub level: Level,
-    /// As in the log in JSON.
+    /// The line as the JSON log prints it.
     pub json: Box<str>,
 }
 
-/// Adds each event to [`LOG_TAIL`]. Libraries may log what they send and receive below the level `info`: that is left out.
+/// Returns a `tracing` layer that appends events to [`LOG_TAIL`]. Events of other crates below `info` are dropped,
+/// because they may contain the data that those crates send and receive.
 pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
-    let is_kept = |metadata: &Metadata<'_>| *metadata.level() <= Level::INFO || metadata.target().starts_with("rollcall");
+    let is_kept =
+        |metadata: &Metadata<'_>| *metadata.level() <= Level::INFO || metadata.target().starts_with("rollcall");
     let layer = tracing_subscriber::fmt::layer().json().flatten_event(true).with_writer(&LOG_TAIL);
     layer.with_filter(filter::filter_fn(is_kept))
 }
 
 impl LogTail {
-    /// The last `most` lines that match, the oldest first. `level`: the least important that counts. `search`: what the line
-    /// has to contain, in small or capital letters.
+    /// Returns the last `limit` lines that are at least as severe as `level` and contain `search`, ignoring case. The
+    /// oldest comes first.
     pub fn find(&self, level: Level, search: &str, limit: usize) -> Vec<TailLine> {
         let search = search.to_lowercase();
         let lines = self.0.lock();
@@ -65,7 +70,7 @@ impl LineBuffer {
     }
 }
 
-/// Takes one line, which the subscriber writes in one piece.
+/// Appends one log line to a [`LogTail`]. It relies on the subscriber writing each line in one call.
 pub struct TailWriter {
     tail: &'static LogTail,
     level: Level,

@@ -1,5 +1,6 @@
-//! The handles of metrics that are counted as it happens. They are created at the start, so that the series exist with
-//! the value 0. What clients send and receive is counted in `traffic`.
+//! Handles for the metrics that are updated as events happen. Client traffic is counted in `traffic` instead.
+//!
+//! The handles are created at startup, so that every series exists with the value 0.
 
 use metrics::{Counter, Gauge, Histogram};
 use rollcall_cluster::meters::GroupMetrics;
@@ -8,14 +9,22 @@ use rollcall_proto::reason::DisconnectReason;
 use crate::probe::LatencyProbe;
 use crate::{MetricSpec, table};
 
+/// The metric handles that connections and the router update. `table` describes each metric.
 pub struct BrokerMeters {
     pub dropped: DropCounters,
+    /// Publishes delayed because the route lease had expired.
     pub held_lease: Counter,
+    /// Publishes delayed because the link to another node was full.
     pub held_link: Counter,
+    /// Publishes delayed because a shard was busy.
     pub held_shard: Counter,
+    /// Publishes delayed because a disk was almost full.
     pub held_disk: Counter,
+    /// Messages in memory for connected clients.
     pub queued: Gauge,
+    /// Messages sent to other nodes.
     pub forwarded: Counter,
+    /// Shared-subscription messages that were reassigned to another member.
     pub passed_on: Counter,
     pub delivery: LatencyProbe,
     pub connected: Counter,
@@ -29,7 +38,7 @@ pub struct BrokerMeters {
     pub subscribe_seconds: Histogram,
 }
 
-/// Messages that a subscriber will not get.
+/// The counters of `rollcall_messages_dropped_total`, one for each reason.
 pub struct DropCounters {
     pub link_full: Counter,
     pub mailbox_full: Counter,
@@ -45,12 +54,14 @@ pub struct DropCounters {
     pub retained_full: Counter,
 }
 
-/// One counter for each reason.
+/// A counter for each [`DisconnectReason`].
 pub struct ReasonCounters(Vec<(DisconnectReason, Counter)>);
 
 impl ReasonCounters {
     fn new(metric: &MetricSpec) -> Self {
-        ReasonCounters(DisconnectReason::ALL.iter().map(|reason| (*reason, metric.counter(&[reason.as_str()]))).collect())
+        ReasonCounters(
+            DisconnectReason::ALL.iter().map(|reason| (*reason, metric.counter(&[reason.as_str()]))).collect(),
+        )
     }
 
     pub fn increment(&self, reason: DisconnectReason) {
@@ -59,7 +70,7 @@ impl ReasonCounters {
 }
 
 impl BrokerMeters {
-    /// Call this after the recorder is installed: handles that were created before do not count.
+    /// Registers all handles. Call this after the recorder is installed: handles created earlier record nothing.
     pub fn new() -> Self {
         BrokerMeters {
             dropped: DropCounters::new(),
@@ -110,7 +121,8 @@ impl Default for BrokerMeters {
     }
 }
 
-/// The handles for the cluster crate. Without `cluster.tls` there is no certificate that could expire.
+/// Registers the handles that the cluster crate updates. The certificate expiry gauge only exists if `has_certificate`,
+/// that is, with `cluster.tls`.
 pub fn cluster_meters(has_certificate: bool) -> rollcall_cluster::meters::ClusterMetrics {
     let group_meters = |log: &str| GroupMetrics {
         commit_latency: table::RAFT_COMMIT_SECONDS.histogram(&[log]),

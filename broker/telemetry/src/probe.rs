@@ -1,5 +1,7 @@
-//! Measures how long messages take through this node. One message at a time is followed, from its arrival until it is
-//! written to the first client that gets it. All others only cost a comparison.
+//! Samples the latency of messages through this node.
+//!
+//! One message at a time is tracked, from its arrival until it is written to its first subscriber. All other messages
+//! only cost a comparison.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -10,24 +12,25 @@ use metrics::Histogram;
 use parking_lot::Mutex;
 use rollcall_proto::message::Message;
 
-/// In each thread, one message in 64 is followed.
+/// Each thread offers one message in this many for tracking.
 const SAMPLING_PERIOD: u32 = 64;
-/// After this time, another message may be followed: the first one was dropped, or its client does not read.
+/// After this time, the tracked message may be replaced: it was probably dropped, or its subscriber is not reading.
 const TRACKING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where a message came to this node from.
+/// Whether a message reached this node directly from a client or from another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArrivalPath {
     Client,
     Node,
 }
 
+/// Measures the time from the arrival of sampled messages to their first delivery.
 pub struct LatencyProbe {
-    /// The memory address of the message that is followed, or 0. No other message can have it, because this one is
-    /// kept.
+    /// The memory address of the tracked message, or 0. No other message can have this address, because `tracked` keeps
+    /// the allocation alive.
     address: AtomicUsize,
     tracked: Mutex<Option<TrackedMessage>>,
-    /// One for each [`ArrivalPath`].
+    /// The latency in seconds, indexed by [`ArrivalPath`].
     histograms: [Histogram; 2],
 }
 
@@ -38,16 +41,17 @@ struct TrackedMessage {
 }
 
 thread_local! {
-    /// How many messages come before the next one that is followed.
+    /// How many messages this thread skips before it samples the next one.
     static MESSAGES_UNTIL_SAMPLE: Cell<u32> = const { Cell::new(0) };
 }
 
 impl LatencyProbe {
+    /// Creates a probe that records to `histograms`, which are indexed by [`ArrivalPath`].
     pub fn new(histograms: [Histogram; 2]) -> Self {
         LatencyProbe { address: AtomicUsize::new(0), tracked: Mutex::default(), histograms }
     }
 
-    /// A message has arrived for a client of this node.
+    /// Notes that a message has arrived for a client of this node, and starts tracking it if it is sampled.
     pub fn on_arrival(&self, message: &Arc<Message>, source: ArrivalPath) {
         let remaining = MESSAGES_UNTIL_SAMPLE.get();
         if remaining > 0 {
@@ -68,7 +72,7 @@ impl LatencyProbe {
         }
     }
 
-    /// A message has been written to a client.
+    /// Notes that a message has been written to a client, and records its latency if it is the tracked one.
     pub fn on_delivery(&self, message: &Arc<Message>) {
         if self.address.load(Ordering::Relaxed) == address(message) {
             self.record_latency(message);
@@ -78,7 +82,9 @@ impl LatencyProbe {
     #[cold]
     fn record_latency(&self, message: &Arc<Message>) {
         let mut tracked = self.tracked.lock();
-        if let Some(TrackedMessage { source, arrived_at, .. }) = tracked.take_if(|one| Arc::ptr_eq(&one.message, message)) {
+        if let Some(TrackedMessage { source, arrived_at, .. }) =
+            tracked.take_if(|one| Arc::ptr_eq(&one.message, message))
+        {
             self.address.store(0, Ordering::Relaxed);
             self.histograms[source as usize].record(arrived_at.elapsed());
         }
@@ -144,6 +150,6 @@ mod tests {
         }
         probe.start_tracking(&next, ArrivalPath::Client);
         assert_eq!(probe.address.load(Ordering::Relaxed), address(&next));
-        assert_eq!(Arc::strong_count(&lost), 1, "it is not kept");
+        assert_eq!(Arc::strong_count(&lost), 1, "the probe released the message");
     }
 }

@@ -1,5 +1,5 @@
-//! What the operating system and the allocator know about this process. The `process_…` names are those that all Prometheus clients
-//! use.
+//! Process metrics from the operating system and the allocator. The `process_…` names are the standard ones of
+//! Prometheus client libraries.
 
 use std::sync::LazyLock;
 use std::time::SystemTime;
@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::exposition::MetricsText;
 use super::table;
 
-/// Adds these metrics to the page. Those that cannot be read are left out.
+/// Appends the process metrics to `page`, omitting those that cannot be read.
 pub fn collect(page: &mut MetricsText) {
     page.add(&table::PROCESS_CPU, process_cpu_time().as_secs_f64());
     page.add(&table::PROCESS_START, *START_TIME_SECS);
@@ -37,11 +37,12 @@ pub fn collect(page: &mut MetricsText) {
     }
 }
 
-/// When this was read for the first time, in seconds since 1970. The program does that when it starts.
+/// The start time of the process, in seconds since the Unix epoch. It is set on first use, which `init_metrics` forces
+/// at startup.
 pub static START_TIME_SECS: LazyLock<f64> =
     LazyLock::new(|| SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64());
 
-/// The bytes that the allocator holds now, and the most that it has ever held.
+/// Returns the allocator's current and peak committed bytes.
 fn allocator_stats() -> Option<(u64, u64)> {
     let stats = MiMalloc::stats_json().ok()?;
     let stats: Value = serde_json::from_slice(stats.to_bytes()).ok()?;

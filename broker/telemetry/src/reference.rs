@@ -1,11 +1,11 @@
-//! The table of metrics for people.
+//! Renders the metrics reference from the table of metrics.
 
 use std::fmt::Write;
 
-use super::metric::{MetricKind, LabelSpec, MetricSpec, LabelValues};
+use super::metric::{LabelSpec, LabelValues, MetricKind, MetricSpec};
 use super::table::SECTIONS;
 
-/// `docs/metrics.md`.
+/// Returns the contents of `docs/metrics.md`.
 pub fn markdown_reference() -> String {
     let mut out = String::from(INTRODUCTION);
     for (section, metrics) in SECTIONS {
@@ -26,7 +26,7 @@ pub fn markdown_reference() -> String {
     out
 }
 
-/// All different sets of buckets, with their units.
+/// Formats each distinct set of histogram buckets, with its unit.
 fn all_buckets() -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for metric in SECTIONS.iter().flat_map(|(_, metrics)| *metrics) {
@@ -45,7 +45,8 @@ fn labels(metric: &MetricSpec) -> String {
     metric.labels.iter().map(|label| format!("`{}`", label.name)).collect::<Vec<_>>().join(", ")
 }
 
-/// All labels with their values. A label that has different values in different metrics is listed for each of them.
+/// Returns each label's name and values as Markdown. A label whose values differ between metrics gets a row for each
+/// set of values.
 fn all_labels() -> Vec<(String, String)> {
     let mut found: Vec<(&LabelSpec, Vec<&str>)> = Vec::new();
     for metric in SECTIONS.iter().flat_map(|(_, metrics)| *metrics) {

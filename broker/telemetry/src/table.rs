@@ -1,13 +1,15 @@
-//! All metrics. What is not in this table is not exported; descriptions, buckets and `docs/metrics.md` come from here.
-//! Names are similar to those of EMQX, with the suffixes and base units of Prometheus.
+//! Declares every exported metric. Help texts, histogram buckets and `docs/metrics.md` are derived from this table.
+//!
+//! Names resemble those of EMQX, with the suffixes and base units of Prometheus.
 
-use super::metric::{MetricKind, LabelSpec, MetricSpec, LabelValues};
+use super::metric::{LabelSpec, LabelValues, MetricKind, MetricSpec};
 
 const fn label(name: &'static str, values: LabelValues) -> LabelSpec {
     LabelSpec { name, values }
 }
 
-const CERT: LabelSpec = label("cert", LabelValues::Dynamic("listeners with TLS, and `cluster` for the links between nodes"));
+const CERT: LabelSpec =
+    label("cert", LabelValues::Dynamic("listeners with TLS, and `cluster` for the links between nodes"));
 const GROUP: LabelSpec = label("group", LabelValues::Dynamic("Raft groups: `roster` and `shard-…`"));
 const LEASE: LabelSpec = label("lease", LabelValues::Fixed(&["route", "node"]));
 const LISTENER: LabelSpec = label("listener", LabelValues::Dynamic("listeners"));
@@ -39,20 +41,21 @@ const DROP: LabelSpec = label(
 );
 const HOLD: LabelSpec = label("reason", LabelValues::Fixed(&["lease", "link_full", "shard_busy", "disk_low"]));
 
-/// For durations from a fraction of a millisecond up to the longest that anybody waits.
+/// Buckets for latencies, from a fraction of a millisecond up to the longest timeouts.
 const SECONDS: MetricKind = MetricKind::Histogram(&[
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ]);
 const COMMANDS: MetricKind =
     MetricKind::Histogram(&[1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 500.0, 1_000.0, 2_500.0, 5_000.0]);
 
-/// Sections of rows: `CONSTANT: name, kind, unit, [labels], meaning;`
+/// Defines a constant for each row `CONSTANT: name, kind, unit, [labels], description;`, and `SECTIONS` with all of
+/// them.
 macro_rules! table {
     ($($section:literal { $($row:ident: $name:literal, $kind:expr, $unit:literal, [$($label:expr),*], $description:literal;)* })*) => {
         $($(pub const $row: MetricSpec =
             MetricSpec { name: $name, kind: $kind, unit: $unit, labels: &[$($label),*], description: $description };)*)*
 
-        /// The table, section by section.
+        /// All metrics, grouped under the headings of the reference.
         pub const SECTIONS: &[(&str, &[MetricSpec])] = &[$(($section, &[$($row),*])),*];
     };
 }

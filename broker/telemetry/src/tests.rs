@@ -1,3 +1,5 @@
+//! Checks the table of metrics against Prometheus conventions and the generated reference.
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -21,10 +23,14 @@ fn metrics_reference_is_up_to_date() {
 #[test]
 fn names_follow_the_conventions_of_prometheus() {
     let names: BTreeSet<&str> = all_metrics().map(|metric| metric.name).collect();
-    assert_eq!(names.len(), all_metrics().count(), "a name that is there twice");
+    assert_eq!(names.len(), all_metrics().count(), "duplicate metric name");
     for MetricSpec { name, kind, unit, description, .. } in all_metrics() {
         assert!(name.starts_with("rollcall_") || name.starts_with("process_"), "{name}");
-        assert_eq!(name.ends_with("_total"), *kind == MetricKind::Counter, "{name}: counters, and only they, end in _total");
+        assert_eq!(
+            name.ends_with("_total"),
+            *kind == MetricKind::Counter,
+            "{name}: counters, and only they, end in _total"
+        );
         for base in ["seconds", "bytes"] {
             assert_eq!(*unit == base, name.contains(&format!("_{base}")), "{name}");
         }

@@ -1,4 +1,4 @@
-//! What this node has counted since its start, for those who do not read `/metrics`.
+//! Reads this node's uptime and counter totals as numbers, for consumers other than `/metrics`.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -9,15 +9,18 @@ use super::metric::MetricSpec;
 
 static RECORDER: OnceLock<(PrometheusHandle, Instant)> = OnceLock::new();
 
+/// Stores the recorder to read from, and starts the uptime clock. Later calls do nothing.
 pub(super) fn init(recorder: PrometheusHandle) {
     RECORDER.get_or_init(|| (recorder, Instant::now()));
 }
 
+/// Returns the time since the metrics were initialized.
 pub fn uptime() -> Duration {
     RECORDER.get().map(|(_, started_at)| started_at.elapsed()).unwrap_or_default()
 }
 
-/// Each counter, summed over its labels. The recorder only gives its values away as text.
+/// Returns the value of each counter, summed over its labels. It parses the rendered text, because the recorder exposes
+/// its values in no other form.
 pub fn read_counters<const N: usize>(counters: [&MetricSpec; N]) -> [u64; N] {
     let page = RECORDER.get().map(|(recorder, _)| recorder.render()).unwrap_or_default();
     counters.map(|counter| {

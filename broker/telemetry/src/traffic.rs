@@ -1,39 +1,43 @@
-//! How much clients send and receive. Every connection counts here all the time, so these are plain atomic counters:
-//! those of the recorder cost several times as much.
+//! Counts the bytes, packets and messages exchanged with clients.
+//!
+//! Every connection updates these counters on its hot path, so they are plain atomics: the recorder's counters cost
+//! several times as much.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use super::metric::MetricSpec;
 use super::exposition::MetricsText;
+use super::metric::MetricSpec;
 use super::table;
 
+/// Everything that this process has received from clients.
 pub static TRAFFIC_RECEIVED: TrafficCounters = TrafficCounters::new();
+/// Everything that this process has sent to clients.
 pub static TRAFFIC_SENT: TrafficCounters = TrafficCounters::new();
 
-/// One direction. Aligned, so that the two do not share a cache line.
+/// Process-wide traffic counters for one direction. The alignment keeps the two directions on separate cache lines.
 #[repr(align(128))]
 pub struct TrafficCounters {
     bytes: AtomicU64,
     packets: AtomicU64,
-    /// By QoS.
+    /// Indexed by QoS, as is `payload_bytes`.
     messages: [AtomicU64; 3],
     payload_bytes: [AtomicU64; 3],
 }
 
-/// Totals since the start of the node.
+/// A snapshot of the bytes and messages counted in one direction.
 pub struct TrafficTotals {
     pub bytes: u64,
     pub messages: u64,
 }
 
-/// What one connection has received and sent.
+/// The traffic counters of one connection, in both directions.
 #[derive(Debug, Default)]
 pub struct ConnectionTraffic {
     pub received: ConnectionCounters,
     pub sent: ConnectionCounters,
 }
 
-/// One direction of a connection, which alone adds to it.
+/// Traffic counters for one direction of a connection. Only that connection may add to them.
 #[derive(Debug, Default)]
 pub struct ConnectionCounters {
     messages: AtomicU64,
@@ -42,7 +46,7 @@ pub struct ConnectionCounters {
 
 impl ConnectionCounters {
     pub fn add(&self, messages: u32, bytes: u64) {
-        // There is one writer, so nothing has to be locked.
+        // There is a single writer, so a load and a store can replace the more expensive atomic addition.
         self.messages.store(self.messages.load(Relaxed) + u64::from(messages), Relaxed);
         self.bytes.store(self.bytes.load(Relaxed) + bytes, Relaxed);
     }
@@ -70,13 +74,13 @@ impl TrafficCounters {
         self.packets.fetch_add(packets, Relaxed);
     }
 
-    /// `payload`: the bytes of all of them together.
+    /// Counts `messages` messages at `qos`, whose payloads have `payload_bytes` in total.
     pub fn add_messages(&self, qos: usize, messages: u64, payload_bytes: u64) {
         self.messages[qos].fetch_add(messages, Relaxed);
         self.payload_bytes[qos].fetch_add(payload_bytes, Relaxed);
     }
 
-    /// The sum over all QoS.
+    /// Returns the bytes and the messages of all QoS levels.
     pub fn total(&self) -> TrafficTotals {
         let messages = self.messages.iter().map(|counter| counter.load(Relaxed)).sum();
         TrafficTotals { bytes: self.bytes.load(Relaxed), messages }
@@ -86,7 +90,7 @@ impl TrafficCounters {
         self.packets.load(Relaxed)
     }
 
-    /// The bytes of all payloads.
+    /// Returns the payload bytes of all QoS levels.
     pub fn payload_bytes(&self) -> u64 {
         self.payload_bytes.iter().map(|counter| counter.load(Relaxed)).sum()
     }
@@ -102,6 +106,7 @@ impl TrafficCounters {
     }
 }
 
+/// Appends the traffic metrics of both directions to `page`.
 pub fn collect(page: &mut MetricsText) {
     let received =
         [&table::BYTES_RECEIVED, &table::PACKETS_RECEIVED, &table::MESSAGES_RECEIVED, &table::PAYLOAD_RECEIVED];

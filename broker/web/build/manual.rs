@@ -1,4 +1,4 @@
-//! Makes pages of the runbooks and of the documents that they lead to. Alerts link to them, and every node serves them.
+//! Renders the runbooks, and the documents that they link to, as HTML. Every node serves them, and alerts link to them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,7 +9,7 @@ use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd, html};
 const DOCS_DIR: &str = "../../docs";
 const RUNBOOKS_NAME: &str = "runbooks";
 
-/// Writes the pages into a folder as `NAME.html`, and returns their names.
+/// Writes each document to `dir` as `NAME.html`, and returns their names.
 pub fn build(dir: &Path) -> io::Result<BTreeSet<String>> {
     fs::create_dir_all(dir)?;
     let runbooks = read_document(RUNBOOKS_NAME)?;
@@ -34,13 +34,14 @@ fn events(text: &str) -> impl Iterator<Item = Event<'_>> {
     Parser::new_ext(text, Options::ENABLE_TABLES)
 }
 
-/// The name and the anchor, with its `#`, if a link leads to a document in the same folder.
+/// Splits a link to a sibling Markdown document into its name and its anchor, including the `#`. Returns `None` for
+/// other links.
 fn parse_document_link(link: &str) -> Option<(&str, &str)> {
     let (path, anchor) = link.split_at(link.find('#').unwrap_or(link.len()));
     path.strip_suffix(".md").filter(|name| !name.contains('/')).map(|name| (name, anchor))
 }
 
-/// Where a link leads on a node; `None`: to something that only the repository has.
+/// Returns the target that a link has on a node, or `None` if the target only exists in the repository.
 fn rewrite_link(link: &str, names: &BTreeSet<String>) -> Option<String> {
     if link.starts_with('#') || link.contains("://") {
         return Some(link.to_owned());
@@ -49,6 +50,8 @@ fn rewrite_link(link: &str, names: &BTreeSet<String>) -> Option<String> {
     Some(format!("{name}{anchor}"))
 }
 
+/// Renders a Markdown document as an HTML page. Images, and links to documents outside `names`, are reduced to their
+/// text.
 fn render_page(text: &str, names: &BTreeSet<String>) -> String {
     let mut events: Vec<Event<'_>> = events(text).collect();
     let mut is_kept = true;
@@ -83,7 +86,7 @@ fn render_page(text: &str, names: &BTreeSet<String>) -> String {
     page + "</main>\n</html>\n"
 }
 
-/// A heading's anchor, as code hosts make it, from what follows its beginning.
+/// Returns a heading's anchor as GitHub derives it. `events` begin just after the heading's start tag.
 fn heading_anchor(events: &[Event<'_>]) -> String {
     let inside = events.iter().take_while(|event| !matches!(event, Event::End(TagEnd::Heading(_))));
     let text: String = inside

@@ -1,4 +1,5 @@
-//! Bundles the live page with Node.js. The sources are copied to `OUT_DIR` first, so that npm never writes to the source tree.
+//! Bundles the web UI with Node.js. The sources are copied to `OUT_DIR` first, so that npm never writes to the source
+//! tree.
 
 use std::path::Path;
 use std::process::Command;
@@ -60,7 +61,7 @@ fn copy(source: &Path, target: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Fails with the program's name and the last line of its error output.
+/// Runs a command. On failure, the error has the program's name and the last line of its standard error.
 fn run(command: &mut Command) -> io::Result<()> {
     let program = command.get_program().display().to_string();
     let output = command.output().map_err(|error| io::Error::other(format!("{program}: {error}")))?;

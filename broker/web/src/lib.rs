@@ -1,4 +1,4 @@
-//! The live page and the runbooks as static files. `build.rs` makes them from `page/` and `docs/`.
+//! The web UI and the runbooks as static files. `build.rs` generates them from `page/` and `docs/`.
 //!
 //! Only the top crate depends on this one, so that editing them does not recompile the broker.
 

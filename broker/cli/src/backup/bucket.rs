@@ -1,4 +1,4 @@
-//! Object storage that speaks the protocol of Amazon S3.
+//! A minimal client for S3-compatible object storage, which stores backups.
 
 use std::cell::RefCell;
 use std::env::var;
@@ -15,36 +15,39 @@ use rusty_s3::{Credentials, S3Action, UrlStyle};
 use ureq::http::{Request, Response, header::ETAG};
 use ureq::{Agent, Body};
 
-/// Bytes that are uploaded at once, and held in memory until then. Object storage takes 10,000 such parts for one object.
+/// Size of one part of a multipart upload, which is buffered in memory. S3 allows 10,000 parts per object.
 const PART_BYTES: usize = 16 << 20;
-/// How long a signed request is valid. The clocks may differ by as much.
+/// How long a presigned request is valid, which is also the tolerated clock skew.
 const SIGNATURE_VALIDITY: Duration = Duration::from_secs(900);
-/// For a part to be sent, and for each answer. A node does not wait longer for somebody who takes its backup.
+/// Timeout for connecting, for sending a part, and for each response. A node waits no longer than this for the reader
+/// of its backup.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// For one request, if the storage does not answer or is busy.
+/// Attempts per request, after network errors and 5xx responses.
 const MAX_ATTEMPTS: u32 = 4;
-/// After the first attempt. It doubles each time.
+/// Delay before the first retry. It doubles with each further one.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Temporary credentials may expire during a long upload.
 const CREDENTIALS_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
-/// A bucket, as the environment describes the way to it.
+/// An S3 bucket, with the endpoint, region and credentials from the standard AWS settings.
 pub struct Bucket {
     agent: Agent,
     bucket: rusty_s3::Bucket,
-    /// With the time at which they were fetched.
+    /// The current credentials, and when they were fetched.
     credentials: RefCell<(Credentials, Instant)>,
 }
 
 impl Bucket {
+    /// Fetches credentials and creates a client for the bucket `name`.
     pub fn open(name: &str) -> io::Result<Self> {
         let invalid_input = |message: String| io::Error::new(io::ErrorKind::InvalidInput, message);
         let non_empty_var = |key| var(key).ok().filter(|value| !value.is_empty());
         let credentials = RefCell::new((fetch_credentials()?, Instant::now()));
         let region = aws::region().unwrap_or_else(|| "us-east-1".into());
         let endpoint = non_empty_var("AWS_ENDPOINT_URL_S3").or_else(|| non_empty_var("AWS_ENDPOINT_URL"));
-        // Servers of one's own seldom have a host name for each bucket. Some clouds accept nothing else.
-        let is_virtual_hosted = endpoint.is_none() || non_empty_var("AWS_VIRTUAL_HOSTED_STYLE_REQUEST").as_deref() == Some("true");
+        // Self-hosted servers seldom have a host name per bucket, while some clouds accept nothing else.
+        let is_virtual_hosted =
+            endpoint.is_none() || non_empty_var("AWS_VIRTUAL_HOSTED_STYLE_REQUEST").as_deref() == Some("true");
         let style = if is_virtual_hosted { UrlStyle::VirtualHost } else { UrlStyle::Path };
         let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
         let url = endpoint.parse().map_err(|cause| invalid_input(format!("AWS_ENDPOINT_URL is not a URL: {cause}")))?;
@@ -65,7 +68,7 @@ impl Bucket {
 
     fn credentials(&self) -> Credentials {
         let (credentials, fetched_at) = &mut *self.credentials.borrow_mut();
-        // After an error, the old ones may still be valid.
+        // If the refresh fails, the old credentials may still be valid.
         if fetched_at.elapsed() > CREDENTIALS_REFRESH_INTERVAL
             && let Ok(fresh) = fetch_credentials()
         {
@@ -75,7 +78,7 @@ impl Bucket {
         credentials.clone()
     }
 
-    /// Signs a request and sends it, again if the storage is busy or does not answer. Errors do not show the URL, because it
+    /// Signs and sends a request, and retries after network errors and 5xx responses. Errors omit the URL, because it
     /// contains the signature.
     fn send<'a>(&self, action: &impl S3Action<'a>, body: &[u8]) -> io::Result<Response<Body>> {
         let mut pause = INITIAL_RETRY_DELAY;
@@ -104,14 +107,14 @@ impl Bucket {
         response.map_err(|cause| io::Error::other(format!("no answer from {server}: {cause}")))
     }
 
-    /// The content of an object, and its length.
+    /// Opens an object for reading, and returns its length if the server reports one.
     pub fn read(&self, key: &str) -> io::Result<(Box<dyn Read>, Option<u64>)> {
         let body = self.send(&self.bucket.get_object(Some(&self.credentials()), key), &[])?.into_body();
         let length = body.content_length();
         Ok((Box::new(body.into_reader()), length))
     }
 
-    /// The names of the objects in a folder.
+    /// Lists the objects directly below `prefix`, by their names without it.
     pub fn list(&self, prefix: &str) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         let mut continuation_token = None;
@@ -123,9 +126,11 @@ impl Bucket {
             if let Some(token) = continuation_token {
                 page.with_continuation_token(token);
             }
-            let response = ListObjectsV2::parse_response(&body_text(self.send(&page, &[])?)?).map_err(io::Error::other)?;
-            names
-                .extend(response.contents.iter().filter_map(|object| object.key.strip_prefix(prefix)).map(str::to_owned));
+            let response =
+                ListObjectsV2::parse_response(&body_text(self.send(&page, &[])?)?).map_err(io::Error::other)?;
+            names.extend(
+                response.contents.iter().filter_map(|object| object.key.strip_prefix(prefix)).map(str::to_owned),
+            );
             continuation_token = response.next_continuation_token;
             if continuation_token.is_none() {
                 return Ok(names);
@@ -138,20 +143,22 @@ impl Bucket {
     }
 }
 
-/// An object that is being uploaded. It exists when everything has arrived.
+/// A multipart upload in progress. The object only exists after `finish`.
 pub struct Upload {
     bucket: Bucket,
     key: String,
     id: String,
-    /// What the storage calls the parts that it has.
+    /// The ETag of each uploaded part, in order.
     etags: Vec<String>,
+    /// The bytes of the next part.
     buffer: Vec<u8>,
 }
 
 impl Upload {
     pub fn begin(bucket: &str, key: &str) -> io::Result<Self> {
         let bucket = Bucket::open(bucket)?;
-        let response = body_text(bucket.send(&bucket.bucket.create_multipart_upload(Some(&bucket.credentials()), key), &[])?)?;
+        let response =
+            body_text(bucket.send(&bucket.bucket.create_multipart_upload(Some(&bucket.credentials()), key), &[])?)?;
         let id = CreateMultipartUpload::parse_response(&response).map_err(io::Error::other)?.upload_id().to_owned();
         Ok(Self { bucket, key: key.into(), id, etags: vec![], buffer: Vec::with_capacity(PART_BYTES) })
     }
@@ -168,6 +175,7 @@ impl Upload {
         Ok(())
     }
 
+    /// Uploads the last part and completes the object.
     pub fn finish(&mut self) -> io::Result<()> {
         self.send_part()?;
         let bucket = &self.bucket.bucket;
@@ -175,11 +183,11 @@ impl Upload {
         let parts = self.etags.iter().map(String::as_str);
         let action = bucket.complete_multipart_upload(Some(credentials), &self.key, &self.id, parts);
         let response = body_text(self.bucket.send(&action, action.clone().body().as_bytes())?)?;
-        // It answers before it knows whether it succeeds.
+        // S3 sends status 200 before it knows the result, and reports a failure in the body.
         if response.contains("<Error>") { Err(status_error(200, &response)) } else { Ok(()) }
     }
 
-    /// Has the storage forget the parts.
+    /// Cancels the upload, so that the server deletes its parts.
     pub fn abort(&self) -> io::Result<()> {
         let bucket = &self.bucket.bucket;
         let credentials = &self.bucket.credentials();
@@ -219,7 +227,7 @@ fn check_status(response: Response<Body>) -> io::Result<Response<Body>> {
     if status.is_success() { Ok(response) } else { Err(status_error(status.as_u16(), &body_text(response)?)) }
 }
 
-/// What the storage says about it.
+/// Builds an error from the code and message in an S3 error response.
 fn status_error(status: u16, response: &str) -> io::Error {
     let field = |name| aws::xml_field(response, name);
     let code = field("Code").unwrap_or("no reason");

@@ -1,4 +1,4 @@
-//! Where backups are: in files, in object storage, or on their way through a pipe.
+//! Backup locations for `rollcall backup` and `rollcall restore`: local files, object storage, or standard I/O.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -11,25 +11,26 @@ use chrono::{NaiveDateTime, Utc};
 
 use super::bucket::Bucket;
 
-/// The names of backups in a folder. In this order, the newest is the last.
+/// The `strftime` format of backup names in a directory. Sorting by name sorts by time.
 const FILE_NAME_FORMAT: &str = "rollcall-%Y%m%dT%H%M%SZ.backup";
-/// What is added to the name of a file until it is complete.
+/// The extension that a file has until it is complete.
 const PARTIAL_EXTENSION: &str = "part";
-/// Nobody writes to an unfinished file any more that has not changed for so long.
+/// A partial file that has not been modified for this long is left over from an interrupted backup.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
 
+/// Where a backup is written to or read from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupLocation {
     /// Standard output or standard input.
     Stdio,
-    /// A file or a folder.
+    /// A local file or directory.
     Disk(PathBuf),
-    /// An object or, if the key is empty or ends with a slash, a folder of objects.
+    /// An S3 object or, if the key is empty or ends with a slash, a directory of objects.
     ObjectStorage { bucket: String, key: String },
 }
 
 impl BackupLocation {
-    /// Understands an argument of the command line.
+    /// Parses a command-line argument: `-`, `s3://BUCKET/PATH`, or a local path.
     pub fn parse(argument: PathBuf) -> Result<Self, &'static str> {
         if argument == Path::new("-") {
             return Ok(BackupLocation::Stdio);
@@ -57,16 +58,18 @@ impl BackupLocation {
         match self {
             BackupLocation::Stdio => BackupLocation::Stdio,
             BackupLocation::Disk(dir) => BackupLocation::Disk(dir.join(name)),
-            BackupLocation::ObjectStorage { bucket, key } => BackupLocation::ObjectStorage { bucket: bucket.clone(), key: format!("{key}{name}") },
+            BackupLocation::ObjectStorage { bucket, key } => {
+                BackupLocation::ObjectStorage { bucket: bucket.clone(), key: format!("{key}{name}") }
+            }
         }
     }
 
-    /// Where a new backup goes. In a folder, it is named after the time.
+    /// Returns the location of a new backup: a timestamped name if this is a directory, and otherwise `self`.
     pub fn resolve_destination(&self) -> Self {
         if self.is_dir() { self.join(&Utc::now().format(FILE_NAME_FORMAT).to_string()) } else { self.clone() }
     }
 
-    /// The backup to read. In a folder, it is the newest.
+    /// Returns the backup to restore: the newest if this is a directory, and otherwise `self`.
     pub fn resolve_newest(&self) -> io::Result<Self> {
         if !self.is_dir() {
             return Ok(self.clone());
@@ -75,7 +78,7 @@ impl BackupLocation {
         self.list_backups()?.pop().ok_or_else(none)
     }
 
-    /// The backups in this folder, the oldest first.
+    /// Lists the backups in this directory, oldest first.
     fn list_backups(&self) -> io::Result<Vec<Self>> {
         let mut names = match self {
             BackupLocation::Stdio => vec![],
@@ -87,7 +90,8 @@ impl BackupLocation {
         Ok(names.iter().map(|name| self.join(name)).collect())
     }
 
-    /// Removes all but the newest backups from this folder, and what interrupted ones have left. `latest` always stays.
+    /// Removes all but `keep` backups from this directory, oldest first, and abandoned partial files. `latest` is
+    /// always kept.
     pub fn prune(&self, latest: &Self, keep: usize) -> io::Result<()> {
         let mut others = self.list_backups()?;
         others.retain(|backup| backup != latest);
@@ -97,7 +101,9 @@ impl BackupLocation {
             for name in list_file_names(dir)? {
                 let backup = name.strip_suffix(PARTIAL_EXTENSION).and_then(|name| name.strip_suffix('.'));
                 let path = dir.join(&name);
-                if backup.is_some_and(|name| NaiveDateTime::parse_from_str(name, FILE_NAME_FORMAT).is_ok()) && is_abandoned(&path) {
+                if backup.is_some_and(|name| NaiveDateTime::parse_from_str(name, FILE_NAME_FORMAT).is_ok())
+                    && is_abandoned(&path)
+                {
                     fs::remove_file(path)?;
                 }
             }
@@ -113,7 +119,7 @@ impl BackupLocation {
         }
     }
 
-    /// The content, and its length if that is known.
+    /// Opens the backup for reading, and returns its length in bytes if that is known.
     pub fn read(&self) -> io::Result<(Box<dyn Read>, Option<u64>)> {
         match self {
             BackupLocation::Stdio => Ok((Box::new(io::stdin().lock()), None)),
@@ -127,14 +133,14 @@ impl BackupLocation {
     }
 }
 
-/// The name of a file until it is complete.
+/// Returns the path under which a backup is written until it is complete.
 pub fn partial_path(path: &Path) -> PathBuf {
     path.with_added_extension(PARTIAL_EXTENSION)
 }
 
 fn list_file_names(dir: &Path) -> io::Result<Vec<String>> {
     let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().into_string()));
-    // A name that is not text is not ours.
+    // A name that is not UTF-8 cannot be that of a backup.
     Ok(names.collect::<io::Result<Vec<_>>>()?.into_iter().flatten().collect())
 }
 
@@ -163,11 +169,16 @@ mod tests {
 
     #[test]
     fn s3_url_requires_bucket_and_rejects_dot_segments() {
-        assert_eq!(location("s3://b/a/c.backup"), BackupLocation::ObjectStorage { bucket: "b".into(), key: "a/c.backup".into() });
+        assert_eq!(
+            location("s3://b/a/c.backup"),
+            BackupLocation::ObjectStorage { bucket: "b".into(), key: "a/c.backup".into() }
+        );
         assert!(
             location("s3://b").is_dir() && location("s3://b/daily/").is_dir() && !location("s3://b/daily").is_dir()
         );
-        assert!(BackupLocation::parse("s3:///a".into()).is_err() && BackupLocation::parse("s3://b/../c".into()).is_err());
+        assert!(
+            BackupLocation::parse("s3:///a".into()).is_err() && BackupLocation::parse("s3://b/../c".into()).is_err()
+        );
     }
 
     #[test]
@@ -183,7 +194,7 @@ mod tests {
         File::create(dir.path().join("rollcall-20260105T000000Z.backup.part")).unwrap();
 
         let location = BackupLocation::Disk(dir.path().into());
-        // Written by a clock that was wrong.
+        // The latest backup has the oldest name, as if the clock had been wrong.
         location.prune(&location.join(&name(days[0])), 3).unwrap();
         let mut left = list_file_names(dir.path()).unwrap();
         left.sort();

@@ -1,4 +1,4 @@
-//! Takes the place of `bucket.rs` in a build without the feature `s3`. Opening a bucket fails, so no value of these types exists.
+//! Stub for `bucket.rs` in builds without the `s3` feature. The constructors always fail, so the types are uninhabited.
 
 use std::io::{self, Read, Write};
 

@@ -1,4 +1,4 @@
-//! The process of one node: starts it, passes on its output, and stops it.
+//! The child process of one development node: spawning, output forwarding, readiness polling and shutdown.
 
 use std::{
     fs::File,
@@ -27,7 +27,7 @@ pub(super) enum OutputMode {
     File,
 }
 
-/// What all nodes should do.
+/// Whether the node processes should keep running, get SIGTERM, or be killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DesiredState {
     Run,
@@ -35,9 +35,10 @@ pub(super) enum DesiredState {
     Kill,
 }
 
+/// A running `rollcall serve` child process.
 pub(super) struct DevNodeProcess {
     process: tokio::process::Child,
-    /// The node stops when this is closed, which also happens when this process is killed.
+    /// The node exits when its standard input is closed, which also happens when this process is killed.
     _stdin: Option<ChildStdin>,
 }
 
@@ -75,7 +76,7 @@ impl DevNodeProcess {
         self.process.id()
     }
 
-    /// Carries out orders until the process has ended.
+    /// Applies changes of `desired_state` until the process exits, and returns its exit status.
     pub async fn supervise(mut self, mut desired_state: watch::Receiver<DesiredState>) -> io::Result<ExitStatus> {
         loop {
             tokio::select! {
@@ -92,7 +93,7 @@ impl DevNodeProcess {
     }
 
     fn terminate(&self) -> io::Result<()> {
-        // None once the process has ended: its id may belong to another process by then.
+        // `None` once the process has exited: its id may belong to another process by then.
         let pid = self.process.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
         pid.map_or(Ok(()), |pid| Ok(kill_process(pid, Signal::TERM)?))
     }
@@ -108,12 +109,15 @@ async fn forward_output(name: String, reader: impl AsyncRead + Unpin) {
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const READY_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Asks `/readyz` until the node is ready.
+/// Polls `/readyz` until the node is ready.
 ///
 /// # Errors
-/// If the node is not ready in time; with its last answer.
+/// Returns the result of the last request if the node is not ready within `timeout`.
 pub(super) async fn wait_until_ready(http: SocketAddr, timeout: Duration) -> Result<(), String> {
-    let agent = ureq::Agent::config_builder().proxy(None).http_status_as_error(false).timeout_global(Some(READY_REQUEST_TIMEOUT));
+    let agent = ureq::Agent::config_builder()
+        .proxy(None)
+        .http_status_as_error(false)
+        .timeout_global(Some(READY_REQUEST_TIMEOUT));
     let agent = agent.build().new_agent();
     let started = Instant::now();
     loop {
@@ -136,7 +140,7 @@ pub(super) async fn wait_until_ready(http: SocketAddr, timeout: Duration) -> Res
     }
 }
 
-/// A wildcard address is only for listening: this returns the loopback address instead.
+/// Replaces a wildcard address, which is only good for listening, with the loopback address.
 fn connectable_address(http: SocketAddr) -> SocketAddr {
     match http {
         SocketAddr::V4(v4) if v4.ip().is_unspecified() => SocketAddr::from(([127, 0, 0, 1], v4.port())),

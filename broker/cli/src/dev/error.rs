@@ -1,4 +1,4 @@
-//! Everything that can go wrong when a cluster is started on this machine.
+//! The error type of `rollcall dev`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rollcall_config::ConfigErrors;
 
+/// Why a development cluster could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
     #[error(

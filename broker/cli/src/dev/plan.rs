@@ -1,4 +1,4 @@
-//! What each node of a development cluster is started with.
+//! Computes the configuration of each development node from the arguments of `rollcall dev`.
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -7,10 +7,11 @@ use std::{
 };
 
 use clap::Args;
-use rollcall_config::{EffectiveConfig, ConfigSources, key_from_env_var};
+use rollcall_config::{ConfigSources, EffectiveConfig, key_from_env_var};
 
 use super::error::DevError;
 
+/// Arguments of `rollcall dev`.
 #[derive(Debug, Args)]
 pub struct DevOptions {
     /// The number of nodes
@@ -22,26 +23,25 @@ pub struct DevOptions {
     /// The HTTP port of node-0
     #[arg(long, default_value_t = 8080)]
     http_port: u16,
-    /// The port of node-0 for other nodes
+    /// The node-to-node port of node-0
     #[arg(long, default_value_t = 7400)]
     rpc_port: u16,
     /// The directory for the data of all nodes. Each node has its own subdirectory
     #[arg(long, default_value = "./rollcall-dev", value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// Set a configuration key of every node. Can be repeated. In addresses to listen on, each further node gets the next
-    /// port
+    /// Set a configuration key on every node. Can be repeated. In bind addresses, each further node gets the next port
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
-    /// Restart nodes that have died
+    /// Restart nodes that have exited
     #[arg(long)]
     pub respawn: bool,
 }
 
-/// How one node is started.
+/// The arguments, environment and addresses of one node's process.
 pub(super) struct NodePlan {
     pub name: String,
     pub program: PathBuf,
-    /// `key=value`, without secrets.
+    /// The `--set` arguments as `key=value`, without secrets.
     pub set: Vec<String>,
     /// Secrets, as environment variables and values: arguments would be visible in a process list.
     pub secrets: Vec<(String, String)>,
@@ -53,8 +53,8 @@ pub(super) struct NodePlan {
     pub drain_timeout: Duration,
 }
 
-/// Keys that `--set` cannot change: they differ between the nodes; or they would turn on HTTPS, but this program asks over
-/// plain HTTP whether nodes are ready.
+/// Keys that `--set` must not change. They either differ between the nodes, or would enable HTTPS, while readiness is
+/// polled over plain HTTP.
 const RESERVED_KEYS: [&str; 7] = [
     "node.name",
     "node.data_dir",
@@ -65,6 +65,7 @@ const RESERVED_KEYS: [&str; 7] = [
     "http.tls.key",
 ];
 
+/// Returns a plan for each node, after validating its configuration.
 pub(super) fn plan_cluster(options: &DevOptions) -> Result<Vec<NodePlan>, DevError> {
     for (flag, first) in
         [("--mqtt-port", options.mqtt_port), ("--http-port", options.http_port), ("--rpc-port", options.rpc_port)]
@@ -84,13 +85,19 @@ pub(super) fn plan_cluster(options: &DevOptions) -> Result<Vec<NodePlan>, DevErr
     (0..options.nodes).map(|index| plan_node(options, &program, &sources, index)).collect()
 }
 
-fn plan_node(options: &DevOptions, program: &Path, inherited: &ConfigSources, index: u16) -> Result<NodePlan, DevError> {
+fn plan_node(
+    options: &DevOptions,
+    program: &Path,
+    inherited: &ConfigSources,
+    index: u16,
+) -> Result<NodePlan, DevError> {
     let name = format!("node-{index}");
     let mut assignments: Vec<String> = inherited_binds(inherited).map(|bind| offset_bind_port(&bind, index)).collect();
     assignments.extend(generated_assignments(options, &name, index));
     assignments.extend(options.set.iter().map(|assignment| offset_bind_port(assignment, index)));
     let sources = ConfigSources { set: assignments.clone(), ..inherited.clone() };
-    let effective = EffectiveConfig::load(&sources).map_err(|errors| DevError::Config { node: name.clone(), errors })?;
+    let effective =
+        EffectiveConfig::load(&sources).map_err(|errors| DevError::Config { node: name.clone(), errors })?;
     let (secrets, set): (Vec<String>, Vec<String>) = assignments.into_iter().partition(|assignment| {
         let key = assignment.split('=').next().unwrap_or_default().trim();
         effective.settings.get(key).is_some_and(|setting| setting.is_secret())
@@ -110,6 +117,7 @@ fn plan_node(options: &DevOptions, program: &Path, inherited: &ConfigSources, in
     })
 }
 
+/// Returns the `key=value` assignments that give a node its own name, directory and ports, and its peers.
 fn generated_assignments(options: &DevOptions, name: &str, index: u16) -> Vec<String> {
     let port = |first: u16| first + index;
     let mut set = vec![
@@ -126,13 +134,13 @@ fn generated_assignments(options: &DevOptions, name: &str, index: u16) -> Vec<St
     set
 }
 
-/// Addresses to listen on from the environment, which all nodes would use.
+/// Returns the bind addresses set in the environment, which would otherwise be the same on all nodes.
 fn inherited_binds(sources: &ConfigSources) -> impl Iterator<Item = String> {
     let keys = sources.env.iter().filter_map(|(variable, value)| Some((key_from_env_var(variable)?, value)));
     keys.filter(|(key, _)| key.ends_with(".bind")).map(|(key, value)| format!("{key}={value}"))
 }
 
-/// An address to listen on from `--set` or the environment is for node-0. Each further node gets the next port.
+/// Adds `index` to the port if `assignment` sets a bind address. The given address is that of node-0.
 fn offset_bind_port(assignment: &str, index: u16) -> String {
     let Some((key, value)) = assignment.split_once('=') else { return assignment.to_owned() };
     let bind = if key.trim().ends_with(".bind") { value.parse::<SocketAddr>().ok() } else { None };
@@ -147,7 +155,7 @@ fn to_env_var(assignment: &str) -> Option<(String, String)> {
     Some((format!("ROLLCALL__{}", key.trim().replace('.', "__").to_uppercase()), value.to_owned()))
 }
 
-/// Checks all ports before the first node is started.
+/// Checks that all ports are free, before the first node is started.
 pub(super) fn check_ports(plans: &[NodePlan]) -> Result<(), DevError> {
     for plan in plans {
         let mqtt = plan.mqtt.iter().map(|bind| (*bind, "--mqtt-port (or --set listeners.NAME.bind)"));
@@ -166,7 +174,7 @@ pub(super) fn check_ports(plans: &[NodePlan]) -> Result<(), DevError> {
 }
 
 impl NodePlan {
-    /// The command that starts this node by hand, with `…` in place of secrets.
+    /// Returns the shell command that starts this node by hand, with `…` in place of secrets.
     pub fn command_line(&self) -> String {
         let mut words: Vec<String> = self.secrets.iter().map(|(name, _)| format!("{name}=…")).collect();
         words.push(shell_quote(&self.program.display().to_string()));
@@ -260,7 +268,8 @@ mod tests {
     fn bind_error_names_address_and_flag() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let bind = format!("http.bind={}", taken.local_addr().unwrap());
-        let plans = plan_cluster(&DevOptions { nodes: 1, mqtt_port: 0, rpc_port: 0, ..options(&[&bind]) }).ok().unwrap();
+        let plans =
+            plan_cluster(&DevOptions { nodes: 1, mqtt_port: 0, rpc_port: 0, ..options(&[&bind]) }).ok().unwrap();
         let error = check_ports(&plans).unwrap_err().to_string();
         assert!(error.contains(&taken.local_addr().unwrap().to_string()), "{error}");
         assert!(error.contains("--http-port"), "{error}");

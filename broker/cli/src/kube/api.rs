@@ -1,4 +1,4 @@
-//! The Kubernetes API, as a pod reaches it with its service account.
+//! A minimal Kubernetes API client that authenticates with the pod's service account.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,10 +11,9 @@ use ureq::http::Request;
 
 use super::error::KubeError;
 
-/// For one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A kind of object, by its place in the API.
+/// A Kubernetes resource type, identified by its path in the API.
 #[derive(Clone, Copy)]
 pub struct ResourceKind {
     group: &'static str,
@@ -24,6 +23,7 @@ pub struct ResourceKind {
 pub const SECRETS: ResourceKind = ResourceKind { group: "api/v1", plural: "secrets" };
 pub const STATEFUL_SETS: ResourceKind = ResourceKind { group: "apis/apps/v1", plural: "statefulsets" };
 
+/// A client for the objects in the pod's own namespace.
 pub struct KubeClient {
     agent: Agent,
     server: String,
@@ -32,6 +32,7 @@ pub struct KubeClient {
 }
 
 impl KubeClient {
+    /// Creates a client from the pod's environment variables and its mounted service account.
     pub fn in_cluster(service_account_dir: &Path) -> Result<Self, KubeError> {
         let variable = |name| std::env::var(name).map_err(|_| KubeError::NotInPod(name));
         let host = variable("KUBERNETES_SERVICE_HOST")?;
@@ -39,7 +40,9 @@ impl KubeClient {
         let host = if host.contains(':') { format!("[{host}]") } else { host };
         let read = |name: &str| {
             let path = service_account_dir.join(name);
-            text::read(&path).map(|text| text.trim().to_owned()).map_err(|cause| KubeError::ReadServiceAccount { path, cause })
+            text::read(&path)
+                .map(|text| text.trim().to_owned())
+                .map_err(|cause| KubeError::ReadServiceAccount { path, cause })
         };
         let agent = Agent::config_builder()
             .tls_config(web::tls_config(Some(&read("ca.crt")?)))
@@ -53,7 +56,7 @@ impl KubeClient {
         Ok(KubeClient { agent, server: format!("https://{host}:{port}"), namespace, token })
     }
 
-    /// `None` if there is no object with this name.
+    /// Fetches an object, or returns `None` if it does not exist.
     pub fn get(&self, kind: ResourceKind, name: &str) -> Result<Option<Value>, KubeError> {
         match self.send("GET", kind, name, "application/json", None) {
             Err(KubeError::Refused { status: 404, .. }) => Ok(None),
@@ -65,13 +68,20 @@ impl KubeClient {
         self.send("POST", kind, "", "application/json", Some(object)).map(drop)
     }
 
-    /// Changes the fields that `changes` contains (RFC 7396). With a `resourceVersion`, it is refused if the object has
-    /// changed since then.
+    /// Applies a JSON merge patch (RFC 7396). If `changes` has a `resourceVersion`, the server rejects the patch when
+    /// the object has changed since that version.
     pub fn merge_patch(&self, kind: ResourceKind, name: &str, changes: &Value) -> Result<(), KubeError> {
         self.send("PATCH", kind, name, "application/merge-patch+json", Some(changes)).map(drop)
     }
 
-    fn send(&self, method: &str, kind: ResourceKind, name: &str, content_type: &str, body: Option<&Value>) -> Result<Value, KubeError> {
+    fn send(
+        &self,
+        method: &str,
+        kind: ResourceKind,
+        name: &str,
+        content_type: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, KubeError> {
         let name_segment = if name.is_empty() { String::new() } else { format!("/{name}") };
         let url = format!("{}/{}/namespaces/{}/{}{name_segment}", self.server, kind.group, self.namespace, kind.plural);
         let unreachable = |cause| KubeError::Unreachable { url: url.clone(), cause: Box::new(cause) };

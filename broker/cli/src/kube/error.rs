@@ -1,4 +1,4 @@
-//! Everything that can go wrong in Kubernetes, with what to do about it.
+//! The error type of `rollcall kube`.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,6 +7,7 @@ use rollcall_certs as certs;
 use rollcall_ctl as ctl;
 use rollcall_util::pem::PemError;
 
+/// Why `rollcall kube` failed.
 #[derive(Debug, thiserror::Error)]
 pub enum KubeError {
     #[error("{0} is not set: this command only works in a pod")]
@@ -33,8 +34,8 @@ pub enum KubeError {
 }
 
 impl KubeError {
-    /// Whether another attempt can succeed: the API server is away or busy, somebody else has just changed the object, or
-    /// the rights of the service account are so new that they are not known everywhere.
+    /// Returns whether a retry can succeed: the API server is unreachable or overloaded, the object was modified
+    /// concurrently, or the service account's permissions have not propagated yet.
     pub fn is_retryable(&self) -> bool {
         match self {
             KubeError::Unreachable { .. } => true,

@@ -1,4 +1,6 @@
-//! Secrets that a release needs before its pods can start. What is in them is never lost: nodes and clients trust it.
+//! Creates the Secrets that a Helm release needs before its pods can start.
+//!
+//! Existing authorities and tokens are never replaced, because nodes and clients already trust them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -8,36 +10,39 @@ use std::time::SystemTime;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rand::distr::{Alphanumeric, SampleString as _};
-use rollcall_certs::{self as certs, CertificateAuthority, CertificateFile, CertificateSubject, KeyPurpose, parse_private_key};
+use rollcall_certs::{
+    self as certs, CertificateAuthority, CertificateFile, CertificateSubject, KeyPurpose, parse_private_key,
+};
 use rollcall_util::pem::PemFile;
 use serde_json::{Value, json};
 
 use super::api::{KubeClient, SECRETS};
 use super::error::KubeError;
 
-/// How long a certificate is valid: as long as its authority, because it is only replaced when the release changes.
+/// Validity of an issued certificate. It matches the CA's, because certificates are only replaced when the release
+/// changes.
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(3_650 * SECONDS_PER_DAY);
-/// A certificate that expires sooner is replaced.
+/// A certificate that expires within this time is replaced.
 const RENEWAL_WINDOW: Duration = Duration::from_secs(365 * SECONDS_PER_DAY);
 const SECONDS_PER_DAY: u64 = 24 * 3_600;
 const TOKEN_LENGTH: usize = 40;
 
-/// No tool that installs the release may delete these Secrets, although they are not among its manifests. Helm reads the
-/// first annotation, Argo CD the others.
+/// Annotations that keep deployment tools from deleting these Secrets, which are not among the release's manifests.
+/// Helm reads the first, and Argo CD the others.
 const KEEP_ANNOTATIONS: [(&str, &str); 3] = [
     ("helm.sh/resource-policy", "keep"),
     ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),
     ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
 ];
 
-/// A Secret with an authority and a certificate.
+/// A Secret that should hold a CA and a certificate for `hosts`.
 #[derive(Clone, Debug)]
 pub struct CertificateSecret {
     pub secret: String,
     pub hosts: Vec<String>,
 }
 
-/// A Secret with tokens under these keys.
+/// A Secret that should hold a random token under each of `keys`.
 #[derive(Clone, Debug)]
 pub struct TokenSecret {
     pub secret: String,
@@ -45,6 +50,7 @@ pub struct TokenSecret {
 }
 
 impl CertificateSecret {
+    /// Creates the CA if it is missing, and issues a certificate unless a current one exists.
     pub fn reconcile(&self, api: &KubeClient) -> Result<(), KubeError> {
         let stored = StoredSecret::get(api, &self.secret)?;
         let mut new_values = BTreeMap::new();
@@ -57,7 +63,10 @@ impl CertificateSecret {
                 (generated.cert, generated.key)
             }
         };
-        let authority = CertificateAuthority::new(&self.parse("ca.crt", &cert)?, parse_private_key(&self.error_label("ca.key"), &key)?)?;
+        let authority = CertificateAuthority::new(
+            &self.parse("ca.crt", &cert)?,
+            parse_private_key(&self.error_label("ca.key"), &key)?,
+        )?;
         let existing = stored.value("tls.crt")?.map(|cert| self.parse("tls.crt", &cert)).transpose()?;
         if !existing.is_some_and(|existing| self.is_current(&existing, &authority)) {
             let purposes = vec![KeyPurpose::Server, KeyPurpose::Client];
@@ -68,7 +77,7 @@ impl CertificateSecret {
         stored.upsert(api, &new_values)
     }
 
-    /// For the same hosts, and valid for a while, or for as long as a new one would be.
+    /// Returns whether `existing` names the same hosts and outlasts the renewal window, or at least the CA.
     fn is_current(&self, existing: &CertificateFile, authority: &CertificateAuthority) -> bool {
         let hosts = |hosts: &[String]| hosts.iter().cloned().collect::<BTreeSet<_>>();
         let min_expiry = (SystemTime::now() + RENEWAL_WINDOW).min(authority.capped_expiry(CERTIFICATE_VALIDITY));
@@ -80,13 +89,14 @@ impl CertificateSecret {
         CertificateFile::parse(&error_label, &PemFile::new(&error_label, text))
     }
 
-    /// What errors call a value.
+    /// Returns the pseudo-path by which error messages refer to one value of the Secret.
     fn error_label(&self, key: &str) -> PathBuf {
         PathBuf::from(format!("Secret {}, {key}", self.secret))
     }
 }
 
 impl TokenSecret {
+    /// Generates the tokens that are missing.
     pub fn reconcile(&self, api: &KubeClient) -> Result<(), KubeError> {
         let stored = StoredSecret::get(api, &self.secret)?;
         let mut new_values = BTreeMap::new();
@@ -99,9 +109,10 @@ impl TokenSecret {
     }
 }
 
-/// A Secret as it is in Kubernetes; null if there is none.
+/// The current state of a Secret in Kubernetes.
 struct StoredSecret<'a> {
     name: &'a str,
+    /// The API object, or null if the Secret does not exist.
     object: Value,
 }
 
@@ -110,6 +121,7 @@ impl<'a> StoredSecret<'a> {
         Ok(StoredSecret { name, object: api.get(SECRETS, name)?.unwrap_or_default() })
     }
 
+    /// Returns the decoded value under `key`, or `None` if it is missing or empty.
     fn value(&self, key: &str) -> Result<Option<String>, KubeError> {
         let Some(text) = self.object["data"][key].as_str().filter(|text| !text.is_empty()) else { return Ok(None) };
         let decoded = STANDARD.decode(text).ok().and_then(|bytes| String::from_utf8(bytes).ok());
@@ -117,7 +129,7 @@ impl<'a> StoredSecret<'a> {
         decoded.map(Some).ok_or_else(damaged)
     }
 
-    /// Adds values, and sees to it that the Secret stays.
+    /// Creates or patches the Secret, so that it has `new_values` and the [`KEEP_ANNOTATIONS`].
     fn upsert(&self, api: &KubeClient, new_values: &BTreeMap<&str, String>) -> Result<(), KubeError> {
         let name = self.name;
         let data: BTreeMap<_, _> = new_values.iter().map(|(key, value)| (key, STANDARD.encode(value))).collect();

@@ -1,8 +1,8 @@
 //! The keys of who may connect, what they may do, and how fast.
 
 use super::super::key::{KeySpec, count, key, live, ms};
-use super::super::value_type::ValueType;
 use super::super::units::{KIB, MINUTE, SECOND};
+use super::super::value_type::ValueType;
 
 pub const KEYS: &[KeySpec] = &[
     live(
@@ -19,7 +19,12 @@ pub const KEYS: &[KeySpec] = &[
         "How many messages all clients of this node together may publish each second. If there are more, whatever \
          their QoS, the node waits before it reads the next packet from the clients that publish.",
     ),
-    live("node.publish_bytes", ValueType::SizeLimit { min: KIB, max: 1 << 40 }, "unlimited", "The same limit in bytes."),
+    live(
+        "node.publish_bytes",
+        ValueType::SizeLimit { min: KIB, max: 1 << 40 },
+        "unlimited",
+        "The same limit in bytes.",
+    ),
     live(
         "listeners.NAME.connect_rate",
         ValueType::Limit { min: 1 },
@@ -134,7 +139,12 @@ pub const KEYS: &[KeySpec] = &[
          certificate (OCSP). If there is no answer, the client may connect with `asked`, but not with `required`.",
     ),
     key("access.ocsp_timeout", ms(100, MINUTE), "3s", "How long such a responder may take to answer."),
-    key("access.jwt.secret", ValueType::Secret, "", "The secret for tokens that are signed by HMAC (HS256, HS384, HS512)."),
+    key(
+        "access.jwt.secret",
+        ValueType::Secret,
+        "",
+        "The secret for tokens that are signed by HMAC (HS256, HS384, HS512).",
+    ),
     key(
         "access.jwt.public_key",
         ValueType::OptionalPath,

@@ -85,5 +85,10 @@ pub const KEYS: &[KeySpec] = &[
         "Whether that certificate must name the host in `url`. If not, anyone with a certificate from `ca` can pose as the \
          other broker.",
     ),
-    key("bridges.NAME.tls.alpn", ValueType::OptionalText, "", "The ALPN protocol to ask for, such as `x-amzn-mqtt-ca`."),
+    key(
+        "bridges.NAME.tls.alpn",
+        ValueType::OptionalText,
+        "",
+        "The ALPN protocol to ask for, such as `x-amzn-mqtt-ca`.",
+    ),
 ];

@@ -1,8 +1,8 @@
 //! The keys of what devices of Alibaba Cloud's IoT platform get from the broker.
 
 use super::super::key::{KeySpec, bytes, count, key, ms};
-use super::super::value_type::ValueType;
 use super::super::units::{DAY, GIB, KIB, MINUTE, SECOND};
+use super::super::value_type::ValueType;
 
 pub const KEYS: &[KeySpec] = &[
     key(

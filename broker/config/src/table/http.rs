@@ -1,8 +1,8 @@
 //! The keys of the HTTP interfaces for operators and for devices.
 
 use super::super::key::{KeySpec, count, key, live, ms};
-use super::super::value_type::ValueType;
 use super::super::units::{DAY, MINUTE, SECOND};
+use super::super::value_type::ValueType;
 
 pub const KEYS: &[KeySpec] = &[
     key("http.bind", ValueType::Bind, "127.0.0.1:8080", "The address and port of this interface."),

@@ -1,8 +1,8 @@
 //! The keys of MQTT listeners, except those in `access`.
 
 use super::super::key::{KeySpec, bytes, count, key, live, ms};
-use super::super::value_type::ValueType;
 use super::super::units::{DAY, GIB, KIB, MIB, SECOND};
+use super::super::value_type::ValueType;
 
 /// The longest remaining length that MQTT can express is 268,435,455 bytes; the fixed header adds five.
 const MQTT_LARGEST: u64 = 256 * MIB;

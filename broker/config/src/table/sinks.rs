@@ -1,8 +1,8 @@
 //! The keys of how events are sent to sinks.
 
 use super::super::key::{KeySpec, bytes, count, key, ms};
-use super::super::value_type::ValueType;
 use super::super::units::{DAY, GIB, KIB, SECOND};
+use super::super::value_type::ValueType;
 
 pub const KEYS: &[KeySpec] = &[
     key(

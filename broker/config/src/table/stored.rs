@@ -1,8 +1,8 @@
 //! The keys of what nodes store: waiting and retained messages, and events.
 
 use super::super::key::{KeySpec, bytes, count, key, live, ms};
-use super::super::value_type::ValueType;
 use super::super::units::{DAY, GIB, KIB, MIB, SECOND};
+use super::super::value_type::ValueType;
 
 pub const KEYS: &[KeySpec] = &[
     key(

@@ -1,11 +1,16 @@
 //! The keys of the topics below `$SYS`.
 
 use super::super::key::{KeySpec, key, ms};
-use super::super::value_type::ValueType;
 use super::super::units::{HOUR, SECOND};
+use super::super::value_type::ValueType;
 
 pub const KEYS: &[KeySpec] = &[
-    key("system_topics.mosquitto", ValueType::Bool, "true", "Whether Mosquitto's counters are sent on `$SYS/broker/…`."),
+    key(
+        "system_topics.mosquitto",
+        ValueType::Bool,
+        "true",
+        "Whether Mosquitto's counters are sent on `$SYS/broker/…`.",
+    ),
     key(
         "system_topics.emqx",
         ValueType::Bool,

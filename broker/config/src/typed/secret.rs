@@ -1,8 +1,8 @@
-//! Tokens, keys and passwords in the configuration.
+//! A string type for the tokens, keys and passwords in the configuration.
 
 use serde::Deserialize;
 
-/// Text that is never logged.
+/// A string whose `Debug` output is redacted, so that it cannot end up in a log by accident.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 pub struct SecretString(String);
 

@@ -1,4 +1,4 @@
-//! EMQX's chain of authenticators, and the users of its built-in database.
+//! Translates EMQX's authenticator chain, and the users of its built-in database.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -9,10 +9,11 @@ use super::section::{HoconSection, ValueFormat};
 use super::{SkipReason, http};
 use crate::error::ImportError;
 use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, Skipped, Unchanged, MorePermissive};
+use crate::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
 use crate::source::PathResolver;
 
-/// How the passwords of the built-in database are hashed. Its records do not say so.
+/// How the built-in database hashes passwords. It comes from the configuration, because the user records do not store
+/// it.
 struct HashAlgorithm {
     name: String,
     salt_position: String,
@@ -20,14 +21,20 @@ struct HashAlgorithm {
     iterations: String,
 }
 
-pub fn translate(config: &mut HoconSection, export: &mut EmqxExport, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+/// Translates the `authentication` chain and the user table, and decides whether anonymous clients may connect.
+pub fn translate(
+    config: &mut HoconSection,
+    export: &mut EmqxExport,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
     let chain = config.take_section("authentication");
     let chain = if chain.peek("mechanism").is_some() { vec![(String::new(), chain)] } else { chain.into_children() };
     let is_unknown = chain.is_empty();
     let mut is_open = true;
     let mut methods = Vec::new();
     let mut hashing = None;
-    // Authenticators that are left out, and whose refusals a later one would now overrule.
+    // Skipped authenticators, whose denials a later authenticator could now override.
     let mut skipped = Vec::new();
     for (_, mut entry) in chain {
         let kind = ["mechanism", "backend"].map(|key| entry.take_text(key).unwrap_or_default()).join(" ");
@@ -41,7 +48,11 @@ pub fn translate(config: &mut HoconSection, export: &mut EmqxExport, root: &Path
             Ok(method) => {
                 plan.note(Unchanged, &subject, format!("{method} in listeners.*.authentication"));
                 for earlier in skipped.drain(..) {
-                    plan.note(MorePermissive, earlier, format!("clients that it has refused are now judged by {subject}"));
+                    plan.note(
+                        MorePermissive,
+                        earlier,
+                        format!("clients that it has refused are now judged by {subject}"),
+                    );
                 }
                 methods.push(method);
                 entry.report_remaining(plan);
@@ -62,9 +73,14 @@ pub fn translate(config: &mut HoconSection, export: &mut EmqxExport, root: &Path
     if !methods.is_empty() {
         plan.set_unreported("listeners.*.authentication", methods);
     }
-    // Users without any authenticator: that is probably in emqx.conf.
+    // If there are users but no authenticator, it is probably configured in emqx.conf.
     if translate_users(export, hashing.as_ref(), plan)? > 0 && is_unknown {
-        plan.set_with_difference("no authentication", "access.anonymous", false, "there are users, so add emqx.conf with --with");
+        plan.set_with_difference(
+            "no authentication",
+            "access.anonymous",
+            false,
+            "there are users, so add emqx.conf with --with",
+        );
     } else {
         plan.set("authentication", "access.anonymous", is_open);
         if is_open {
@@ -74,7 +90,8 @@ pub fn translate(config: &mut HoconSection, export: &mut EmqxExport, root: &Path
     Ok(())
 }
 
-/// Translates one authenticator, and returns its method or why it is left out. `methods` are those of the earlier ones.
+/// Translates one authenticator, and returns its authentication method, or the reason for skipping it. `methods` are
+/// those of the earlier authenticators.
 fn translate_authenticator(
     kind: &str,
     entry: &mut HoconSection,
@@ -96,7 +113,9 @@ fn translate_authenticator(
     let translated = match method {
         _ if methods.contains(&method) => Err("a cluster has one authenticator of each kind".into()),
         _ if entry.take_text("precondition").is_some() => Err("there are no preconditions".into()),
-        _ if entry.take_equals("user_id_type", "clientid") => Err("users are found by their usernames, not by client ids".into()),
+        _ if entry.take_equals("user_id_type", "clientid") => {
+            Err("users are found by their usernames, not by client ids".into())
+        }
         "password" => {
             *hashing = Some(HashAlgorithm::from_authenticator(entry, plan));
             Ok(())
@@ -110,8 +129,13 @@ fn translate_authenticator(
     Ok(translated.map(|()| method))
 }
 
-/// Returns how many users belong to no authenticator that is taken over.
-fn translate_users(export: &mut EmqxExport, hashing: Option<&HashAlgorithm>, plan: &mut ImportPlan) -> Result<usize, ImportError> {
+/// Adds the built-in database's users to the plan. Returns how many were skipped because their authenticator was not
+/// imported.
+fn translate_users(
+    export: &mut EmqxExport,
+    hashing: Option<&HashAlgorithm>,
+    plan: &mut ImportPlan,
+) -> Result<usize, ImportError> {
     const USERS_TABLE: &str = "emqx_authn_mnesia";
     let mut skipped_count = 0;
     export.for_each_record(USERS_TABLE, |fields| {
@@ -153,7 +177,7 @@ impl HashAlgorithm {
         Self { name, salt_position, mac, iterations }
     }
 
-    /// The hash in the form that our API takes.
+    /// Converts an EMQX password hash to the notation that our API accepts. Returns `None` if it is malformed.
     fn encode(&self, user: &str, hash: &[u8], salt: &[u8]) -> Option<String> {
         let (kind, salt, hash) = match (self.name.as_str(), self.salt_position.as_str()) {
             ("bcrypt", _) => return String::from_utf8(hash.into()).ok(),
@@ -164,7 +188,7 @@ impl HashAlgorithm {
                     "suffix" => hash.strip_suffix(salt)?,
                     _ => hash,
                 };
-                // The name is the salt, so that each run makes the same hash.
+                // The username is the salt, so that every run produces the same hash.
                 let hash = Sha512::new_with_prefix(user).chain_update(password).finalize();
                 ("salted-sha512$prefix".into(), user.as_bytes(), hash.to_vec())
             }
@@ -179,7 +203,12 @@ fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
     text.chunks(2).map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
-fn translate_jwt(jwt: &mut HoconSection, public_key: Option<String>, plan: &mut ImportPlan) -> Result<(), &'static str> {
+/// Translates a JWT authenticator into `access.jwt`, or returns the reason for skipping it.
+fn translate_jwt(
+    jwt: &mut HoconSection,
+    public_key: Option<String>,
+    plan: &mut ImportPlan,
+) -> Result<(), &'static str> {
     let mut claims = Vec::new();
     for (name, claim) in jwt.take_section("verify_claims").into_children() {
         let name = claim.peek("name").unwrap_or(&name);
@@ -194,7 +223,8 @@ fn translate_jwt(jwt: &mut HoconSection, public_key: Option<String>, plan: &mut 
         claims.push((claim.to_string(), format!("access.jwt.{key}"), value.to_owned()));
     }
     let is_usable = if jwt.take_equals("use_jwks", "true") {
-        jwt.take_text("endpoint").is_some_and(|url| plan.set_with_difference(jwt.path("endpoint"), "access.jwt.jwks", url, ""))
+        jwt.take_text("endpoint")
+            .is_some_and(|url| plan.set_with_difference(jwt.path("endpoint"), "access.jwt.jwks", url, ""))
     } else if jwt.take_equals("algorithm", "public-key") {
         public_key.map(|key| plan.add_file(jwt.path("public_key"), "access.jwt.public_key", "jwt.pem", key)).is_some()
     } else {
@@ -209,6 +239,10 @@ fn translate_jwt(jwt: &mut HoconSection, public_key: Option<String>, plan: &mut 
     claims.into_iter().for_each(|(subject, key, value)| plan.set(subject, &key, value));
     jwt.translate_setting("from", "access.jwt.from", ValueFormat::Text, "", plan);
     plan.note(Different, &jwt, "the username comes from the claim access.jwt.username, not from the CONNECT");
-    plan.note(MorePermissive, jwt.take_section("acl_claim_name"), "EMQX's rules in a token are not read: policies decide");
+    plan.note(
+        MorePermissive,
+        jwt.take_section("acl_claim_name"),
+        "EMQX's rules in a token are not read: policies decide",
+    );
     Ok(())
 }

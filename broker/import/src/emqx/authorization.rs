@@ -1,4 +1,4 @@
-//! EMQX's sources of permissions, which it asks in their order.
+//! Translates EMQX's authorization sources into policies, preserving the order in which EMQX consults them.
 
 use serde_json::json;
 
@@ -8,13 +8,19 @@ use super::term::ErlangTerm;
 use super::{http, rule};
 use crate::error::ImportError;
 use crate::plan::{FALLBACK_PRIORITY, ImportPlan};
-use crate::report::ImportOutcome::{Skipped, Unchanged, MorePermissive};
+use crate::report::ImportOutcome::{MorePermissive, Skipped, Unchanged};
 use crate::source::PathResolver;
 
-/// What a new installation refuses.
+/// The deny rule in the `acl.conf` of a new EMQX installation.
 const DEFAULT_ACL_RULES: &str = r##"{deny, all, subscribe, ["$SYS/#", {eq, "#"}, {eq, "+/#"}]}."##;
 
-pub fn translate(mut authorization: HoconSection, export: &mut EmqxExport, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+/// Translates the `authorization` section and the rules of its sources.
+pub fn translate(
+    mut authorization: HoconSection,
+    export: &mut EmqxExport,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
     let forbidden = if authorization.take_equals("deny_action", "disconnect") { "disconnect" } else { "drop" };
     plan.set(authorization.path("deny_action"), "access.forbidden", forbidden);
     let mut allows = authorization.take_equals("no_match", "allow");
@@ -55,7 +61,7 @@ pub fn translate(mut authorization: HoconSection, export: &mut EmqxExport, root:
     }
     let subject = authorization.path("no_match");
     let effect = if allows { "allow" } else { "deny" };
-    // A last policy would decide before the server is asked.
+    // A catch-all policy would decide before the HTTP server is consulted.
     if uses_http_source {
         plan.set(subject, "access.default", effect);
     } else {
@@ -71,7 +77,7 @@ pub fn translate(mut authorization: HoconSection, export: &mut EmqxExport, root:
     Ok(())
 }
 
-/// A listener only asks `access.http.acl_url` if `http` is among its methods.
+/// Adds `http` to the listeners' authentication methods, without which they do not consult `access.http.acl_url`.
 fn enable_http_method(plan: &mut ImportPlan) {
     let lists = plan.settings.iter_mut().filter(|(key, _)| key.ends_with(".authentication"));
     for methods in lists.filter_map(|(_, methods)| methods.as_array_mut()) {
@@ -96,7 +102,12 @@ fn translate_cache(mut translate_cache: HoconSection, plan: &mut ImportPlan) {
     translate_cache.report_remaining(plan);
 }
 
-fn translate_acl_file(source: &mut HoconSection, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+/// Adds the rules of an `acl.conf` source as policies.
+fn translate_acl_file(
+    source: &mut HoconSection,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
     let text = match source.take_section("rules").as_text() {
         Some(rules) => rules.to_owned(),
         None => source.take_pem("path", root)?.map(|file| file.text).unwrap_or_else(|| {
@@ -105,7 +116,8 @@ fn translate_acl_file(source: &mut HoconSection, root: &PathResolver, plan: &mut
             DEFAULT_ACL_RULES.into()
         }),
     };
-    let invalid_rule = |line| ImportError::input(format!("acl.conf of {source}"), format!("line {line}: this is not a rule"));
+    let invalid_rule =
+        |line| ImportError::input(format!("acl.conf of {source}"), format!("line {line}: this is not a rule"));
     for (line, term) in ErlangTerm::parse_all(&text).map_err(invalid_rule)? {
         let subject = format!("acl.conf:{line}");
         let all = &ErlangTerm::Atom("all".into());
@@ -119,7 +131,8 @@ fn translate_acl_file(source: &mut HoconSection, root: &PathResolver, plan: &mut
     Ok(())
 }
 
-/// The rules for a client id come first, then those for a username, and then those for everybody.
+/// Adds the rules of the built-in database as policies, in EMQX's order: by client id, then by username, then for all
+/// clients.
 fn translate_acl_table(export: &mut EmqxExport, plan: &mut ImportPlan) -> Result<(), ImportError> {
     let atom = |name: &str| ErlangTerm::Atom(name.into());
     let mut lists = Vec::new();
@@ -127,7 +140,9 @@ fn translate_acl_table(export: &mut EmqxExport, plan: &mut ImportPlan) -> Result
         let [key, rules, ..] = fields else { return None };
         let (rank, name, principal) = match key.tuple() {
             [ErlangTerm::Integer(2), id] => (0, id.text()?, ErlangTerm::Tuple(vec![atom("clientid"), id.clone()])),
-            [ErlangTerm::Integer(1), name] => (1, name.text()?, ErlangTerm::Tuple(vec![atom("username"), name.clone()])),
+            [ErlangTerm::Integer(1), name] => {
+                (1, name.text()?, ErlangTerm::Tuple(vec![atom("username"), name.clone()]))
+            }
             _ => (*key == ErlangTerm::Integer(0)).then(|| (2, "everybody", atom("all")))?,
         };
         lists.push((rank, format!("emqx_acl, for {name}"), principal, rules.list()?.to_vec()));
@@ -140,7 +155,10 @@ fn translate_acl_table(export: &mut EmqxExport, plan: &mut ImportPlan) -> Result
             let added = match rule.tuple() {
                 [effect, action, topic] => rule::add(&subject, [effect, &principal, action, &list(topic)], plan),
                 [effect, condition, action, topic] => {
-                    let both = ErlangTerm::Tuple(vec![atom("and"), ErlangTerm::List(vec![principal.clone(), condition.clone()])]);
+                    let both = ErlangTerm::Tuple(vec![
+                        atom("and"),
+                        ErlangTerm::List(vec![principal.clone(), condition.clone()]),
+                    ]);
                     rule::add(&subject, [effect, &both, action, &list(topic)], plan)
                 }
                 _ => None,

@@ -1,5 +1,5 @@
-//! The archive of an export: `META.hocon`, `cluster.hocon`, and a backup of each table in `mnesia/`. Nothing is unpacked to
-//! the disk.
+//! Reads the archive of an EMQX export in memory: `META.hocon`, `cluster.hocon`, and a backup of each table in
+//! `mnesia/`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,27 +12,36 @@ use serde_json::{Value, json};
 
 use super::{hocon, term::ErlangTerm};
 use crate::error::ImportError;
-use crate::source::{self, take_number, take_bytes};
+use crate::source::{self, take_bytes, take_number};
 
-/// Bytes of an archive when it is unpacked.
+/// Maximum size of an archive after decompression.
 const MAX_UNPACKED_BYTES: u64 = 4 << 30;
 
+/// An unpacked EMQX data export. Reading a file removes it, so that the unread ones can be reported.
 pub struct EmqxExport {
     path: PathBuf,
+    /// The contents of `cluster.hocon`.
     pub settings: Value,
-    /// The files that nobody has taken yet, by their paths below the archive's folder.
+    /// The unread files, by their paths below the archive's top directory.
     files: BTreeMap<String, Vec<u8>>,
 }
 
 impl EmqxExport {
+    /// Unpacks the archive at `path`, and checks that it comes from EMQX 5.
     pub fn read(path: &Path) -> Result<Self, ImportError> {
         let file = File::open(path).map_err(|cause| ImportError::input(path.display(), cause))?;
-        let invalid_export = |reason: &str| ImportError::input(path.display(), format!("{reason}: give the file of `emqx ctl data export`"));
-        let files = unpack(file).map_err(|_| invalid_export("this is not a complete .tar.gz with at most 4 GiB in it"))?;
+        let invalid_export = |reason: &str| {
+            ImportError::input(path.display(), format!("{reason}: give the file of `emqx ctl data export`"))
+        };
+        let files =
+            unpack(file).map_err(|_| invalid_export("this is not a complete .tar.gz with at most 4 GiB in it"))?;
         let mut export = EmqxExport { path: path.into(), settings: Value::Null, files };
         let meta = export.take_hocon("META.hocon")?.ok_or_else(|| invalid_export("there is no META.hocon in it"))?;
         if !meta["version"].as_str().is_some_and(|version| version.starts_with("5.")) {
-            return Err(ImportError::input(path.display(), format!("it is from EMQX {}, not from EMQX 5", meta["version"])));
+            return Err(ImportError::input(
+                path.display(),
+                format!("it is from EMQX {}, not from EMQX 5", meta["version"]),
+            ));
         }
         export.settings = export.take_hocon("cluster.hocon")?.unwrap_or(json!({}));
         Ok(export)
@@ -48,12 +57,17 @@ impl EmqxExport {
         hocon::parse(&source::normalize_whitespace(&text)).map(Some).map_err(|reason| self.file_error(name, reason))
     }
 
-    /// Takes a table, and gives the fields of each record to `read`, which returns `None` if they have an unknown form.
-    pub fn for_each_record(&mut self, table: &str, mut read: impl FnMut(&[ErlangTerm]) -> Option<()>) -> Result<(), ImportError> {
+    /// Removes a Mnesia table from the export, and calls `read` with the fields of each record. `read` returns `None`
+    /// if a record is malformed.
+    pub fn for_each_record(
+        &mut self,
+        table: &str,
+        mut read: impl FnMut(&[ErlangTerm]) -> Option<()>,
+    ) -> Result<(), ImportError> {
         let name = format!("mnesia/{table}");
         let Some(bytes) = self.files.remove(&name) else { return Ok(()) };
-        let records =
-            parse_records(&bytes, table).ok_or_else(|| self.file_error(&name, "this is not a whole backup of Mnesia"))?;
+        let records = parse_records(&bytes, table)
+            .ok_or_else(|| self.file_error(&name, "this is not a whole backup of Mnesia"))?;
         for (record, number) in records.iter().zip(1..) {
             read(&record.tuple()[1..])
                 .ok_or_else(|| self.file_error(&name, format!("record {number} has an unknown form")))?;
@@ -61,7 +75,7 @@ impl EmqxExport {
         Ok(())
     }
 
-    /// The names of the files that nobody has taken, except for empty tables.
+    /// Returns the names of the unread files, except for empty tables.
     pub fn remaining_files(&self) -> impl Iterator<Item = &str> {
         let files = self.files.iter().map(|(name, bytes)| (name.trim_start_matches("mnesia/"), bytes));
         files.filter(|(name, bytes)| parse_records(bytes, name).is_none_or(|all| !all.is_empty())).map(|(name, _)| name)
@@ -80,18 +94,20 @@ fn unpack(file: File) -> io::Result<BTreeMap<String, Vec<u8>>> {
             files.insert(path.trim_start_matches("./").split_once('/').unwrap_or(("", &path)).1.to_owned(), bytes);
         }
     }
-    // The checksum comes last.
+    // Read to the end, because that is where gzip's checksum is verified.
     let mut rest = archive.into_inner();
     io::copy(&mut rest, &mut io::sink())?;
     if rest.limit() == 0 { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(files) }
 }
 
-/// A backup is a `disk_log` of terms: a header, the schema, and then `{Table, Key, …}` for each record. A record that was
-/// changed during the backup comes again, after `{Table, Key}`, which removes it.
+/// Parses a Mnesia backup into its records, or returns `None` if it is malformed.
+///
+/// A backup is a `disk_log` of terms: a header, the schema, and then `{Table, Key, …}` for each record. A record that
+/// changed during the backup appears again, after a `{Table, Key}` that deletes it.
 fn parse_records(bytes: &[u8], table: &str) -> Option<Vec<ErlangTerm>> {
     const DISK_LOG_MAGIC: [u8; 4] = [1, 2, 3, 4];
     const ITEM_MAGIC: &[u8] = b"bWLA";
-    /// From this size on, an item has an MD5 of its size.
+    /// From this size on, an item's header includes an MD5 of its size.
     const MIN_CHECKSUMMED_ITEM_BYTES: usize = 65_528;
     let mut rest = bytes.strip_prefix(&DISK_LOG_MAGIC)?.get(4..)?;
     let mut records = BTreeMap::new();

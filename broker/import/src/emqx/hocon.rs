@@ -1,10 +1,10 @@
-//! HOCON as EMQX writes it. Its dialect has its own strings of several lines, which libraries for standard HOCON misread.
+//! A parser for EMQX's dialect of HOCON, whose multi-line strings are misread by standard HOCON libraries.
 //!
-//! Every single value becomes text. Substitutions are refused: an export has none.
+//! Every scalar becomes a string. Substitutions are rejected: an export has none.
 
 use serde_json::{Map, Value, json};
 
-/// Levels of objects and lists.
+/// Maximum nesting of objects and lists.
 const MAX_DEPTH: usize = 64;
 
 type ParseResult<T> = Result<T, &'static str>;
@@ -15,22 +15,25 @@ pub struct IncludeDirective {
     pub is_required: bool,
 }
 
-/// Returns the settings of an included file, or `None` if it cannot be read.
+/// A callback that returns the settings of an included file, or `None` if it cannot be read.
 type IncludeResolver<'a> = &'a mut dyn FnMut(&IncludeDirective) -> Option<Value>;
 
-/// For text without includes.
+/// Parses a document that has no includes.
 pub fn parse(text: &str) -> Result<Value, String> {
     parse_with_includes(text, &mut |_| None)
 }
 
+/// Parses a document, and calls `resolve` for each include.
 pub fn parse_with_includes<'a>(text: &'a str, resolve: IncludeResolver<'a>) -> Result<Value, String> {
     let mut parser = HoconParser { rest: text, resolve };
     let parsed = if parser.eat("{") { parser.parse_object(Some("}"), 0) } else { parser.parse_object(None, 0) };
     let parsed = parsed.and_then(|value| if parser.eat_terminator(None) { Ok(value) } else { Err("expected the end") });
-    parsed.map_err(|reason| format!("line {}: {reason}", text[..text.len() - parser.rest.len()].matches('\n').count() + 1))
+    parsed.map_err(|reason| {
+        format!("line {}: {reason}", text[..text.len() - parser.rest.len()].matches('\n').count() + 1)
+    })
 }
 
-/// Objects are combined, and everything else is replaced.
+/// Merges `later` into `earlier`. Objects are merged recursively, and all other values are replaced.
 pub fn merge(earlier: &mut Value, later: Value) {
     match (earlier, later) {
         (Value::Object(earlier), Value::Object(later)) => {
@@ -46,7 +49,7 @@ struct HoconParser<'a> {
 }
 
 impl HoconParser<'_> {
-    /// Skips blanks and comments, and then `token` if it is there.
+    /// Skips whitespace and comments, and consumes `token` if it follows. Returns whether it did.
     fn eat(&mut self, token: &str) -> bool {
         self.rest = self.rest.trim_start();
         while self.rest.starts_with('#') || self.rest.starts_with("//") {
@@ -55,7 +58,7 @@ impl HoconParser<'_> {
         self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
     }
 
-    /// `None` is the end of the text.
+    /// Consumes an optional comma and then `end`, if it follows. `None` stands for the end of the input.
     fn eat_terminator(&mut self, end: Option<&str>) -> bool {
         self.eat(",");
         self.eat(end.unwrap_or_default()) && (end.is_some() || self.rest.is_empty())
@@ -79,7 +82,7 @@ impl HoconParser<'_> {
         Ok(object)
     }
 
-    /// The rest of an include, after a `key` that no value follows.
+    /// Parses the rest of an include directive. `key` is the word before it, which no value followed.
     fn parse_include(&mut self, key: &[String]) -> ParseResult<IncludeDirective> {
         if key != ["include"] {
             return Err("expected = or {");
@@ -106,7 +109,7 @@ impl HoconParser<'_> {
         }
     }
 
-    /// Without quotes, it also ends at the characters of `ends`.
+    /// Parses a quoted or unquoted string. An unquoted one also ends at any character in `ends`.
     fn parse_string(&mut self, ends: &str) -> ParseResult<String> {
         const TRIPLE_QUOTE: &str = r#"""""#;
         if self.eat(TRIPLE_QUOTE) {
@@ -133,7 +136,8 @@ fn unindent(text: &str) -> String {
     lines.map(|line| line.get(indent..).unwrap_or_default()).collect::<Vec<_>>().join("\n")
 }
 
-/// Takes a string up to its closing quote, with the escapes that HOCON and Erlang share. Others stay as they are.
+/// Consumes a string up to its closing `quote`. Escapes that HOCON and Erlang share are decoded, and others are kept as
+/// written.
 pub fn take_quoted(rest: &mut &str, quote: char) -> Option<String> {
     let mut text = String::new();
     let mut chars = rest.chars();

@@ -1,8 +1,8 @@
-//! A server that EMQX asks who a client is, or what it may do.
+//! Translates EMQX's HTTP authenticator and HTTP authorization source into `access.http`.
 
 use rollcall_access::AuthenticationBackends;
 use rollcall_config::access::HttpFormat;
-use rollcall_config::{EffectiveConfig, ConfigSources};
+use rollcall_config::{ConfigSources, EffectiveConfig};
 
 use super::SkipReason;
 use super::section::{HoconSection, ValueFormat};
@@ -11,7 +11,8 @@ use crate::report::ImportOutcome::{Different, Unchanged};
 
 const TOKEN_KEY: &str = "access.http.token";
 
-/// `prefix` begins our keys: empty for authentication, `acl_` for authorization.
+/// Translates the settings of one HTTP server, or returns the reason for skipping it. `prefix` is prepended to our
+/// keys: empty for authentication, and `acl_` for authorization.
 pub fn translate(server: &mut HoconSection, prefix: &str, plan: &mut ImportPlan) -> Result<(), SkipReason> {
     let key = |leaf: &str| format!("access.http.{prefix}{leaf}");
     let mut pairs = |key: &str| {
@@ -34,11 +35,11 @@ pub fn translate(server: &mut HoconSection, prefix: &str, plan: &mut ImportPlan)
         );
     }
     if prefix.is_empty() {
-        // EMQX asks the server at every connect.
+        // EMQX does not cache: it sends a request for every connect.
         plan.set_unreported("access.http.cache", "0s");
     }
     plan.set_unreported("access.http.format", "emqx");
-    // Unlike headers, the token is never shown.
+    // Move credentials into `access.http.token`, which, unlike the headers, is never displayed.
     for (_, value) in
         headers.iter_mut().filter(|(name, value)| name.eq_ignore_ascii_case("authorization") && !value.contains("${"))
     {
@@ -63,9 +64,15 @@ fn to_lines(pairs: &[(String, String)], separator: &str) -> Vec<String> {
     pairs.iter().map(|(name, value)| format!("{name}{separator}{value}")).collect()
 }
 
-/// Checks the request's template with the code that a node runs when it starts.
-fn validate_templates(prefix: &str, url: &str, headers: &[(String, String)], body: &[(String, String)]) -> Result<(), SkipReason> {
-    let mut config = EffectiveConfig::load(&ConfigSources::default()).map_err(|errors| errors.to_string())?.config.access.http;
+/// Validates the request templates with the code that a node runs at startup.
+fn validate_templates(
+    prefix: &str,
+    url: &str,
+    headers: &[(String, String)],
+    body: &[(String, String)],
+) -> Result<(), SkipReason> {
+    let mut config =
+        EffectiveConfig::load(&ConfigSources::default()).map_err(|errors| errors.to_string())?.config.access.http;
     config.format = HttpFormat::Emqx;
     if prefix.is_empty() {
         config.url = Some(url.into());

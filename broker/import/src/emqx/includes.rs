@@ -8,21 +8,21 @@ use serde_json::{Value, json};
 use super::hocon::{self, IncludeDirective};
 use crate::error::ImportError;
 use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Unchanged, MorePermissive};
+use crate::report::ImportOutcome::{MorePermissive, Unchanged};
 use crate::source::{self, PathResolver};
 
-/// Levels of includes. It also ends a cycle.
+/// Maximum nesting of includes, which also stops include cycles.
 const MAX_DEPTH: usize = 16;
 
 struct IncludeReader<'a> {
     command_line_files: &'a [PathBuf],
     root: &'a PathResolver,
     plan: &'a mut ImportPlan,
-    /// Canonical paths.
+    /// The canonical paths of the files that another file has included.
     included: BTreeSet<PathBuf>,
 }
 
-/// The settings of each file. One that another includes only counts in that place.
+/// Returns the settings of each file. A file that another one includes is only applied where it is included.
 pub fn read_all(files: &[PathBuf], root: &PathResolver, plan: &mut ImportPlan) -> Result<Vec<Value>, ImportError> {
     let mut reader = IncludeReader { command_line_files: files, root, plan, included: BTreeSet::new() };
     let mut parsed = Vec::new();
@@ -51,7 +51,11 @@ impl IncludeReader<'_> {
             if include.is_required {
                 return Err(ImportError::input(subject, "the file is not found: add it with --with, or see --root"));
             }
-            self.plan.note(MorePermissive, subject, "the file is not found, so its restrictions are missing: add it with --with");
+            self.plan.note(
+                MorePermissive,
+                subject,
+                "the file is not found, so its restrictions are missing: add it with --with",
+            );
             return Ok(json!({}));
         };
         self.plan.note(Unchanged, subject, "it is read");
@@ -59,7 +63,8 @@ impl IncludeReader<'_> {
         self.read(&file, depth + 1)
     }
 
-    /// A path counts from the including file. A copy from another machine may also be given with `--with`.
+    /// Locates an included file. Relative paths start at the including file. As a fallback, a file of the same name
+    /// given with `--with` is used, which may be a copy from another machine.
     fn find(&self, from: &Path, path: &str) -> Option<PathBuf> {
         let written = if path.starts_with('/') { self.root.resolve(path) } else { from.with_file_name(path) };
         let has_name = |file: &&PathBuf| file.file_name() == Path::new(path).file_name() && *file != from;

@@ -1,13 +1,14 @@
-//! EMQX's listeners, with their TLS files.
+//! Translates EMQX's listeners and their TLS settings.
 
 use std::net::SocketAddr;
 
 use super::section::{HoconSection, ValueFormat};
 use crate::error::ImportError;
 use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, Skipped, MorePermissive};
+use crate::report::ImportOutcome::{Different, MorePermissive, Skipped};
 use crate::source::PathResolver;
 
+/// Adds every supported listener to the plan, and reports the others as skipped.
 pub fn translate(listeners: HoconSection, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
     for (kind, group) in listeners.into_children() {
         for (_, mut listener) in group.into_children() {
@@ -20,14 +21,17 @@ pub fn translate(listeners: HoconSection, root: &PathResolver, plan: &mut Import
     Ok(())
 }
 
-/// Why the listener cannot be taken over, or would be less safe if it were.
+/// Returns why the listener cannot be imported, or would be less secure if it were.
 fn skip_reason(kind: &str, listener: &mut HoconSection) -> Option<&'static str> {
     let rules = listener.take_section("access_rules").into_children();
     let skip_reasons = [
         (listener.is_empty() || listener.as_text().is_some(), "it was deleted"),
         (listener.take_equals("enable", "false") || listener.take_equals("enabled", "false"), "it is switched off"),
         (!["tcp", "ssl", "ws", "wss"].contains(&kind), "listeners speak TCP, TLS and WebSocket"),
-        (listener.take_text("mountpoint").is_some(), "there are no mount points, so its clients would reach all topics"),
+        (
+            listener.take_text("mountpoint").is_some(),
+            "there are no mount points, so its clients would reach all topics",
+        ),
         (!listener.take_section("authentication").is_empty(), "it has its own authentication, and a cluster has one"),
         (
             rules.iter().any(|(_, rule)| rule.as_text() != Some("allow all")),
@@ -37,7 +41,12 @@ fn skip_reason(kind: &str, listener: &mut HoconSection) -> Option<&'static str> 
     skip_reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }
 
-fn add_listener(kind: &str, mut listener: HoconSection, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+fn add_listener(
+    kind: &str,
+    mut listener: HoconSection,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
     let bind = listener.take_text("bind").unwrap_or_default();
     let only_port = format!("0.0.0.0:{}", bind.trim_start_matches(':'));
     let Ok(bind) = bind.parse::<SocketAddr>().or_else(|_| only_port.parse()) else {
@@ -83,7 +92,8 @@ fn add_listener(kind: &str, mut listener: HoconSection, root: &PathResolver, pla
     }
     if let Some(authorities) = authorities.filter(|_| verifies) {
         let subject = listener.path("ssl_options.verify");
-        let client_auth = if listener.take_equals("ssl_options.fail_if_no_peer_cert", "true") { "required" } else { "optional" };
+        let client_auth =
+            if listener.take_equals("ssl_options.fail_if_no_peer_cert", "true") { "required" } else { "optional" };
         plan.set(&subject, &key("tls.client_auth"), client_auth);
         plan.set(&subject, &key("tls.client_cert_authenticates"), false);
         plan.accept_legacy_certificates(&subject, &key("tls"));
@@ -94,7 +104,8 @@ fn add_listener(kind: &str, mut listener: HoconSection, root: &PathResolver, pla
     Ok(())
 }
 
-/// `mqtt.peer_cert_as_username`, for the listeners that ask for certificates. Other values than these stay, to be reported.
+/// Translates `mqtt.peer_cert_as_username` for the listeners that request client certificates. Values other than `cn`
+/// and `dn` are left in place, to be reported.
 pub fn translate_peer_cert_as_username(config: &mut HoconSection, plan: &mut ImportPlan) {
     const EMQX_KEY: &str = "mqtt.peer_cert_as_username";
     let (source, difference) = match config.peek(EMQX_KEY) {
@@ -116,7 +127,12 @@ pub fn translate_peer_cert_as_username(config: &mut HoconSection, plan: &mut Imp
 fn translate_options(name: &str, listener: &mut HoconSection, plan: &mut ImportPlan) {
     // In EMQX's paths, `[...]` stands for any rest.
     if listener.peek("websocket.mqtt_path").is_some_and(|path| path.contains("[...]")) {
-        plan.set_with_difference(listener.take_section("websocket.mqtt_path"), &format!("listeners.{name}.path"), "*", "any path");
+        plan.set_with_difference(
+            listener.take_section("websocket.mqtt_path"),
+            &format!("listeners.{name}.path"),
+            "*",
+            "any path",
+        );
     }
     for (emqx_key, leaf, unit) in [
         ("max_connections", "max_connections", ValueFormat::Number),
@@ -138,7 +154,12 @@ fn translate_options(name: &str, listener: &mut HoconSection, plan: &mut ImportP
             plan.set_unreported(&format!("listeners.{name}.authentication"), Vec::<String>::new());
         }
         Some("quick_deny_anonymous") => {
-            plan.set_with_difference(subject, &format!("listeners.{name}.anonymous"), false, "a username alone is not enough");
+            plan.set_with_difference(
+                subject,
+                &format!("listeners.{name}.anonymous"),
+                false,
+                "a username alone is not enough",
+            );
         }
         _ => {}
     }

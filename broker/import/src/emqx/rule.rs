@@ -1,4 +1,4 @@
-//! One of EMQX's rules, as policies. Where they cannot say the same, they allow less.
+//! Translates one EMQX ACL rule into policies. What policies cannot express exactly is approximated by allowing less.
 
 use rollcall_access::PolicyEffect;
 use rollcall_access::emqx::RuleTopics;
@@ -8,16 +8,17 @@ use super::term::ErlangTerm;
 use crate::plan::{ImportPlan, exact_match, merge_objects};
 use crate::report::ImportOutcome::Different;
 
-/// Combinations that one `and` may have.
+/// Maximum number of policies into which one `and` condition may expand.
 const MAX_COMBINATIONS: usize = 1_000;
 
+/// The state of translating one ACL rule.
 struct RuleTranslator {
     is_deny: bool,
-    /// The policies say just what the rule says.
+    /// Whether the policies so far mean exactly the same as the rule.
     is_exact: bool,
 }
 
-/// `None` if this is not a rule.
+/// Adds the policies for one rule to `plan`. Returns `None` if the terms are not a valid rule.
 pub fn add(subject: &str, [effect, principal, action, topics]: [&ErlangTerm; 4], plan: &mut ImportPlan) -> Option<()> {
     let effect = Some(effect.atom()).filter(|effect| ["allow", "deny"].contains(effect))?;
     let mut rule = RuleTranslator { is_deny: effect == "deny", is_exact: true };
@@ -59,13 +60,13 @@ fn translate_actions(action: &ErlangTerm) -> Option<Value> {
 }
 
 impl RuleTranslator {
-    /// In place of a condition that we do not have: everything if the rule denies, otherwise nothing.
+    /// Approximates an unsupported condition: it matches `everything` in a deny rule, and nothing in an allow rule.
     fn approximate(&mut self, everything: Value) -> Vec<Value> {
         self.is_exact = false;
         if self.is_deny { vec![everything] } else { Vec::new() }
     }
 
-    /// The fields of one policy for each case.
+    /// Translates a rule's client condition into alternatives, each being the fields of one policy.
     fn translate_principal(&mut self, principal: &ErlangTerm) -> Vec<Value> {
         let address = |network: &ErlangTerm| Some(json!({ "ip": network.text()? }));
         let named = |field: &str, name: &ErlangTerm| match name.tagged() {
@@ -78,7 +79,9 @@ impl RuleTranslator {
             Some(("client" | "clientid", id)) => named("client_id", id),
             Some(("ipaddr", network)) => address(network).map(|case| vec![case]),
             Some(("ipaddrs", networks)) => networks.list().and_then(|all| all.iter().map(address).collect()),
-            Some(("or", any)) => any.list().map(|any| any.iter().flat_map(|principal| self.translate_principal(principal)).collect()),
+            Some(("or", any)) => {
+                any.list().map(|any| any.iter().flat_map(|principal| self.translate_principal(principal)).collect())
+            }
             Some(("and", all)) => all.list().and_then(|all| self.translate_conjunction(all)),
             _ => None,
         };
@@ -88,16 +91,19 @@ impl RuleTranslator {
     fn translate_conjunction(&mut self, conditions: &[ErlangTerm]) -> Option<Vec<Value>> {
         let mut cases = vec![json!({})];
         for condition in conditions {
-            let others = Some(self.translate_principal(condition)).filter(|others| others.len() * cases.len() <= MAX_COMBINATIONS)?;
+            let others = Some(self.translate_principal(condition))
+                .filter(|others| others.len() * cases.len() <= MAX_COMBINATIONS)?;
             let pairs = cases.iter().flat_map(|one| others.iter().map(move |other| (one, other)));
             cases = pairs
-                .flat_map(|(one, other)| intersect(one, other).map_or_else(|| self.approximate(one.clone()), |case| vec![case]))
+                .flat_map(|(one, other)| {
+                    intersect(one, other).map_or_else(|| self.approximate(one.clone()), |case| vec![case])
+                })
                 .collect();
         }
         Some(cases)
     }
 
-    /// The fields of one policy for each way to match.
+    /// Translates a rule's topics into alternatives, each being the fields of one policy.
     fn translate_topics(&mut self, translate_topics: &ErlangTerm) -> Option<Vec<Value>> {
         if translate_topics.atom() == "all" {
             return Some(vec![json!({})]);
@@ -118,7 +124,8 @@ impl RuleTranslator {
     }
 }
 
-/// A policy has each field once, and its `literal` is about both names.
+/// Combines two conditions into one policy's fields. Returns `None` if that is impossible: a policy has each field
+/// once, and `literal` applies to both username and client id.
 fn intersect(one: &Value, other: &Value) -> Option<Value> {
     let both = merge_objects(one, other);
     let has_duplicate_field = one.as_object()?.keys().any(|field| other.get(field).is_some());
@@ -126,7 +133,8 @@ fn intersect(one: &Value, other: &Value) -> Option<Value> {
     (!has_duplicate_field && !is_mixed).then_some(both)
 }
 
-/// A regular expression as a pattern with `*` and `?`, if it only has text, anchors, `.`, `.*` and `.+`.
+/// Converts a regular expression to a pattern with `*` and `?`. Returns `None` unless it only has literals, anchors,
+/// `.`, `.*` and `.+`.
 pub fn regex_to_glob(expression: &str) -> Option<String> {
     let mut pattern = String::from(if expression.starts_with('^') { "" } else { "*" });
     let mut chars = expression.trim_start_matches('^').chars().peekable();

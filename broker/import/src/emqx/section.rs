@@ -1,4 +1,4 @@
-//! A part of EMQX's configuration. Reading a setting takes it out, so that all others can be reported.
+//! Consuming access to EMQX's configuration: reading a setting removes it, so that the unread ones can be reported.
 
 use std::fmt;
 
@@ -11,11 +11,13 @@ use crate::plan::ImportPlan;
 use crate::report::ImportOutcome::{Different, Skipped};
 use crate::source::PathResolver;
 
+/// A subtree of EMQX's configuration. It is displayed as its dotted path.
 pub struct HoconSection {
     path: String,
     value: Value,
 }
 
+/// The format of an EMQX value, which determines how it is converted.
 #[derive(Clone, Copy)]
 pub enum ValueFormat {
     Text,
@@ -26,7 +28,7 @@ pub enum ValueFormat {
 }
 
 impl ValueFormat {
-    /// The value as we write it. A rate counts for one second.
+    /// Converts an EMQX value to our notation. Rates must be per second, and lose that suffix.
     fn convert(self, text: &str) -> Option<toml::Value> {
         let amount = text.trim_end_matches("/s").trim_end_matches("/1s");
         match self {
@@ -63,6 +65,7 @@ impl HoconSection {
         Self { path: String::new(), value }
     }
 
+    /// Returns the full dotted path of `key` below this section.
     pub fn path(&self, key: &str) -> String {
         if self.path.is_empty() { key.to_owned() } else { format!("{self}.{key}") }
     }
@@ -75,41 +78,48 @@ impl HoconSection {
         self.value.as_str()
     }
 
-    /// Looks at a setting without taking it.
+    /// Returns a non-empty string setting without removing it.
     pub fn peek(&self, key: &str) -> Option<&str> {
         key.split('.').fold(&self.value, |value, name| &value[name]).as_str().filter(|text| !text.is_empty())
     }
 
+    /// Removes and returns the subtree at the dotted path `key`, which is empty if there is none.
     pub fn take_section(&mut self, key: &str) -> HoconSection {
         let value = key.split('.').try_fold(&mut self.value, |value, name| value.get_mut(name)).map(Value::take);
         HoconSection { path: self.path(key), value: value.unwrap_or_default() }
     }
 
+    /// Removes a setting, and returns it if it is a non-empty string.
     pub fn take_text(&mut self, key: &str) -> Option<String> {
         self.take_section(key).as_text().filter(|text| !text.is_empty()).map(str::to_owned)
     }
 
+    /// Removes a setting, and returns whether it equals `wanted`.
     pub fn take_equals(&mut self, key: &str, wanted: &str) -> bool {
         self.take_text(key).as_deref() == Some(wanted)
     }
 
-    /// The fields of an object, or the items of a list with their numbers.
+    /// Splits an object into its fields, or a list into its items, which are named by their position from 1.
     pub fn into_children(mut self) -> Vec<(String, HoconSection)> {
         let children: Vec<(String, Value)> = match self.value.take() {
             Value::Object(fields) => fields.into_iter().collect(),
             Value::Array(items) => (1..).map(|number: usize| number.to_string()).zip(items).collect(),
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Vec::new(),
         };
-        children.into_iter().map(|(name, value)| (name.clone(), HoconSection { path: self.path(&name), value })).collect()
+        children
+            .into_iter()
+            .map(|(name, value)| (name.clone(), HoconSection { path: self.path(&name), value }))
+            .collect()
     }
 
-    /// Takes a setting that has PEM text or names a file. `None` if it is not set, or the file is not on this machine.
+    /// Removes a setting that holds PEM text or a file name, and loads it. Returns `None` if it is not set, or the file
+    /// does not exist here.
     pub fn take_pem(&mut self, key: &str, root: &PathResolver) -> Result<Option<PemText>, ImportError> {
         let Some(text) = self.take_text(key) else { return Ok(None) };
         if text.contains("-----BEGIN") {
             return Ok(Some(PemText::inline(&text)));
         }
-        // Where the packages and the image have it.
+        // The directories that EMQX's packages and container image use.
         let mut paths = ["/etc/emqx", "/opt/emqx/etc"].map(|folder| text.replace("${EMQX_ETC_DIR}", folder)).to_vec();
         if !text.starts_with(['/', '$']) {
             paths.extend(["/opt/emqx", "/var/lib/emqx"].map(|folder| format!("{folder}/{text}")));
@@ -118,8 +128,15 @@ impl HoconSection {
         paths.find(|path| path.try_exists().unwrap_or(true)).map(|path| PemText::read(&path)).transpose()
     }
 
-    /// Makes one of our settings of one of theirs.
-    pub fn translate_setting(&mut self, emqx_key: &str, key: &str, unit: ValueFormat, difference: &str, plan: &mut ImportPlan) {
+    /// Removes the setting `emqx_key`, and sets our `key` to its converted value. A non-empty `difference` is reported.
+    pub fn translate_setting(
+        &mut self,
+        emqx_key: &str,
+        key: &str,
+        unit: ValueFormat,
+        difference: &str,
+        plan: &mut ImportPlan,
+    ) {
         let Some(text) = self.take_text(emqx_key) else { return };
         match unit.convert(&text) {
             Some(value) if key.contains(".max_") || key.ends_with("_rate") => {
@@ -130,7 +147,7 @@ impl HoconSection {
         }
     }
 
-    /// Whether some setting in it has this value.
+    /// Returns whether any setting in this subtree has the value `wanted`.
     pub fn contains(&self, wanted: &str) -> bool {
         fn search(value: &Value, wanted: &str) -> bool {
             let mut children = value
@@ -143,7 +160,7 @@ impl HoconSection {
         search(&self.value, wanted)
     }
 
-    /// The names in it, down to the second level.
+    /// Lists the names in this section, down to the second level, for the report.
     pub fn outline(&self) -> String {
         let mut names = Vec::new();
         for (name, value) in self.value.as_object().into_iter().flatten().filter(|(_, value)| !is_empty(value)) {
@@ -155,7 +172,7 @@ impl HoconSection {
         if names.is_empty() { "all of it".into() } else { names.join(", ") }
     }
 
-    /// Reports the settings that nobody has taken, in one row for each object.
+    /// Reports the unread settings as skipped, with one row for each object.
     pub fn report_remaining(self, plan: &mut ImportPlan) {
         let subject = self.path("…");
         let children = self.into_children().into_iter().filter(|(_, child)| !child.is_empty());

@@ -1,4 +1,4 @@
-//! EMQX's tables of banned clients, retained messages, API keys and dashboard users.
+//! Translates EMQX's tables of banned clients, retained messages, API keys and dashboard users.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,15 +15,18 @@ use super::rule::regex_to_glob;
 use super::term::ErlangTerm;
 use crate::error::ImportError;
 use crate::plan::{ImportPlan, exact_match, merge_objects};
-use crate::report::ImportOutcome::{Different, Skipped, Unchanged, MorePermissive};
+use crate::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
 use crate::stored::ImportedMessage;
 
+/// Adds these tables to the plan, and reports the export's remaining files as skipped.
 pub fn translate(mut export: EmqxExport, plan: &mut ImportPlan) -> Result<(), ImportError> {
     for table in ["emqx_banned", "emqx_banned_rules"] {
         export.for_each_record(table, |fields| translate_ban(fields, plan))?;
     }
     plan.note(Unchanged, "emqx_banned", format!("block rules: {}", plan.blocks.len()));
-    export.for_each_record("emqx_retainer_message", |fields| parse_retained_message(fields).map(|message| plan.add_retained(Rc::new(message))))?;
+    export.for_each_record("emqx_retainer_message", |fields| {
+        parse_retained_message(fields).map(|message| plan.add_retained(Rc::new(message)))
+    })?;
     match plan.retained.len() {
         0 => plan.note(
             Skipped,
@@ -45,6 +48,7 @@ pub fn translate(mut export: EmqxExport, plan: &mut ImportPlan) -> Result<(), Im
     Ok(())
 }
 
+/// Adds a block rule for a record of `emqx_banned`. Returns `None` if the record is malformed.
 fn translate_ban(fields: &[ErlangTerm], plan: &mut ImportPlan) -> Option<()> {
     let [principal, _by, _reason, _at, until, ..] = fields else { return None };
     let block = match principal.tagged()? {
@@ -58,7 +62,11 @@ fn translate_ban(fields: &[ErlangTerm], plan: &mut ImportPlan) -> Option<()> {
         (kind @ ("clientid_re" | "username_re"), compiled_and_text) => {
             let expression = compiled_and_text.tuple().last().unwrap_or(compiled_and_text).text()?;
             let Some(pattern) = regex_to_glob(expression) else {
-                plan.note(MorePermissive, format!("banned {kind} {expression}"), "not blocked: add block rules with * and ?");
+                plan.note(
+                    MorePermissive,
+                    format!("banned {kind} {expression}"),
+                    "not blocked: add block rules with * and ?",
+                );
                 return Some(());
             };
             let field = if kind == "clientid_re" { "client_id" } else { "username" };
@@ -104,7 +112,7 @@ fn parse_retained_message(fields: &[ErlangTerm]) -> Option<ImportedMessage> {
     })
 }
 
-/// An API key, or a user of the dashboard.
+/// An EMQX API key or dashboard user.
 struct ApiCredential<'a> {
     name: &'a ErlangTerm,
     /// Four bytes of salt, and the SHA-256 of salt and secret.
@@ -112,18 +120,19 @@ struct ApiCredential<'a> {
     role: &'a ErlangTerm,
     extra: &'a ErlangTerm,
     is_enabled: bool,
-    /// Seconds since 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     expires_at_secs: Option<u64>,
 }
 
 impl ApiCredential<'_> {
-    /// Its name, and the rest of its line in `http.api_keys_file`.
+    /// Returns the name and the rest of its line in `http.api_keys_file`, or the reason for skipping it.
     fn to_file_line(&self) -> Result<(String, String), &'static str> {
         let name = self.name.text().ok_or("for single sign-on, see http.oidc")?;
         let hash = self.hash.bytes().filter(|hash| hash.len() == 36).ok_or("its hash has an unknown form")?;
-        // Before there were roles, everybody was an administrator.
+        // Records from before EMQX had roles are administrators.
         let role = self.role.text().filter(|role| *role != "superuser").unwrap_or("administrator");
-        let is_set = |field: &str| *self.extra.get(field) != ErlangTerm::Other && self.extra.get(field).atom().is_empty();
+        let is_set =
+            |field: &str| *self.extra.get(field) != ErlangTerm::Other && self.extra.get(field).atom().is_empty();
         let skip_reasons = [
             (!self.is_enabled, "it is switched off"),
             (name.is_empty() || name.contains([':', '#', '\n', ' ']), "its name cannot be written to the file"),
@@ -153,7 +162,10 @@ fn translate_api_keys(export: &mut EmqxExport, plan: &mut ImportPlan) -> Result<
         let role = extra.get("role");
         let is_enabled = enabled.atom() == "true";
         let expires_at_secs = expires_at_secs.integer();
-        add(format!("the API key {}", label.text()?), ApiCredential { name, hash, role, extra, is_enabled, expires_at_secs });
+        add(
+            format!("the API key {}", label.text()?),
+            ApiCredential { name, hash, role, extra, is_enabled, expires_at_secs },
+        );
         Some(())
     })?;
     export.for_each_record("emqx_admin", |fields| {
@@ -165,7 +177,11 @@ fn translate_api_keys(export: &mut EmqxExport, plan: &mut ImportPlan) -> Result<
     if !lines.is_empty() {
         let text = lines.iter().map(|(name, line)| format!("{name}:{line}\n")).collect();
         plan.add_file(format!("API keys and dashboard users: {}", lines.len()), "http.api_keys_file", "api-keys", text);
-        plan.note(Different, "the HTTP interface", "it needs credentials now: set http.token, and give it with --token");
+        plan.note(
+            Different,
+            "the HTTP interface",
+            "it needs credentials now: set http.token, and give it with --token",
+        );
     }
     Ok(())
 }

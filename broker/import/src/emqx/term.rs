@@ -1,16 +1,17 @@
-//! Erlang's values: in its binary format, as in tables, and as text, as in `acl.conf`.
+//! Parses Erlang terms: in the binary External Term Format, as in Mnesia tables, and as text, as in `acl.conf`.
 
 use super::hocon::take_quoted;
-use crate::source::{take_number, take_bytes};
+use crate::source::{take_bytes, take_number};
 
-/// Levels of tuples, lists and maps.
+/// Maximum nesting of tuples, lists and maps.
 const MAX_DEPTH: usize = 64;
 
+/// An Erlang value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ErlangTerm {
     Atom(String),
     Integer(i64),
-    /// A binary, a string, or a list of numbers below 256: Erlang cannot tell the last two apart.
+    /// A binary, a string, or a list of numbers below 256: Erlang does not distinguish the last two.
     Bytes(Vec<u8>),
     Tuple(Vec<ErlangTerm>),
     List(Vec<ErlangTerm>),
@@ -20,7 +21,7 @@ pub enum ErlangTerm {
 }
 
 impl ErlangTerm {
-    /// Empty if it is something else.
+    /// Returns the atom's name, or an empty string if this is not an atom.
     pub fn atom(&self) -> &str {
         if let ErlangTerm::Atom(name) = self { name } else { "" }
     }
@@ -37,7 +38,7 @@ impl ErlangTerm {
         if let ErlangTerm::Integer(number) = self { T::try_from(*number).ok() } else { None }
     }
 
-    /// Empty if it is something else.
+    /// Returns the tuple's items, or none if this is not a tuple.
     pub fn tuple(&self) -> &[ErlangTerm] {
         if let ErlangTerm::Tuple(items) = self { items } else { &[] }
     }
@@ -46,30 +47,31 @@ impl ErlangTerm {
         if let ErlangTerm::List(items) = self { Some(items) } else { None }
     }
 
-    /// `{tag, Value}`
+    /// Splits a pair `{tag, Value}` into the tag's name and the value.
     pub fn tagged(&self) -> Option<(&str, &ErlangTerm)> {
         if let [tag, value] = self.tuple() { Some((tag.atom(), value)) } else { None }
     }
 
-    /// The value of a map's key; [`ErlangTerm::Other`] if there is none.
+    /// Looks up the atom `key` in a map. Returns [`ErlangTerm::Other`] if it is missing, or if this is not a map.
     pub fn get(&self, key: &str) -> &ErlangTerm {
         let ErlangTerm::Map(pairs) = self else { return &ErlangTerm::Other };
         pairs.iter().find(|(name, _)| name.atom() == key).map_or(&ErlangTerm::Other, |(_, value)| value)
     }
 
-    /// The bytes of a payload, which may be in pieces.
+    /// Concatenates iodata, that is, nested lists of binaries and bytes.
     pub fn flatten_iodata(&self) -> Option<Vec<u8>> {
         let pieces = || Some(self.list()?.iter().map(ErlangTerm::flatten_iodata).collect::<Option<Vec<_>>>()?.concat());
         self.bytes().map(Vec::from).or_else(|| self.integer().map(|byte| vec![byte])).or_else(pieces)
     }
 
-    /// From the External Term Format.
+    /// Decodes a term from the External Term Format.
     pub fn decode(bytes: &[u8]) -> Option<ErlangTerm> {
         const FORMAT_VERSION: [u8; 1] = [131];
         decode(&mut bytes.strip_prefix(&FORMAT_VERSION)?, 0)
     }
 
-    /// The terms of a text, each with the number of its line. The error is a line, too.
+    /// Parses a sequence of terms in Erlang syntax, each with its line number. The error is the line of the first
+    /// invalid term.
     pub fn parse_all(text: &str) -> Result<Vec<(usize, ErlangTerm)>, usize> {
         let mut rest = text;
         let mut terms = Vec::new();
@@ -84,12 +86,15 @@ impl ErlangTerm {
     }
 }
 
-/// Reserves no memory for the lengths that the input claims.
+/// Decodes one binary term. It does not preallocate, because the lengths in the input are untrusted.
 fn decode(rest: &mut &[u8], depth: usize) -> Option<ErlangTerm> {
     let next = |rest: &mut &[u8]| (depth < MAX_DEPTH).then(|| decode(rest, depth + 1))?;
-    let items = |rest: &mut &[u8], width| (0..take_number(rest, width)?).map(|_| next(rest)).collect::<Option<Vec<_>>>();
-    let bytes = |rest: &mut &[u8], width| take_number(rest, width).and_then(|length| take_bytes(rest, length)).map(Vec::from);
-    let after_node = |rest: &mut &[u8], length| next(rest).and_then(|_| take_bytes(rest, length)).map(|_| ErlangTerm::Other);
+    let items =
+        |rest: &mut &[u8], width| (0..take_number(rest, width)?).map(|_| next(rest)).collect::<Option<Vec<_>>>();
+    let bytes =
+        |rest: &mut &[u8], width| take_number(rest, width).and_then(|length| take_bytes(rest, length)).map(Vec::from);
+    let after_node =
+        |rest: &mut &[u8], length| next(rest).and_then(|_| take_bytes(rest, length)).map(|_| ErlangTerm::Other);
     Some(match take_number(rest, 1)? {
         97 => ErlangTerm::Integer(take_number(rest, 1)? as i64),
         98 => ErlangTerm::Integer((take_number(rest, 4)? as i32).into()),
@@ -112,19 +117,23 @@ fn decode(rest: &mut &[u8], depth: usize) -> Option<ErlangTerm> {
             ErlangTerm::List(list)
         }
         109 => ErlangTerm::Bytes(bytes(rest, 4)?),
-        116 => ErlangTerm::Map((0..take_number(rest, 4)?).map(|_| Some((next(rest)?, next(rest)?))).collect::<Option<_>>()?),
+        116 => ErlangTerm::Map(
+            (0..take_number(rest, 4)?).map(|_| Some((next(rest)?, next(rest)?))).collect::<Option<_>>()?,
+        ),
         // Floats, process ids, ports, references and functions.
         70 => take_bytes(rest, 8).map(|_| ErlangTerm::Other)?,
         88 | 120 => after_node(rest, 12)?,
         89 => after_node(rest, 8)?,
         90 => take_number(rest, 2).and_then(|words| after_node(rest, 4 + 4 * words))?,
-        112 => take_number(rest, 4).and_then(|size| take_bytes(rest, size.checked_sub(4)?)).map(|_| ErlangTerm::Other)?,
+        112 => {
+            take_number(rest, 4).and_then(|size| take_bytes(rest, size.checked_sub(4)?)).map(|_| ErlangTerm::Other)?
+        }
         113 => (0..3).try_fold(ErlangTerm::Other, |other, _| next(rest).map(|_| other))?,
         _ => return None,
     })
 }
 
-/// Skips blanks and comments, and then `token` if it is there.
+/// Skips whitespace and comments, and consumes `token` if it follows. Returns whether it did.
 fn eat(rest: &mut &str, token: &str) -> bool {
     *rest = rest.trim_start();
     while rest.starts_with('%') {
@@ -147,7 +156,9 @@ fn parse(rest: &mut &str, depth: usize) -> Option<ErlangTerm> {
     } else if eat(rest, "[") {
         items(rest, "]").map(ErlangTerm::List)
     } else if eat(rest, "<<\"") {
-        take_quoted(rest, '"').filter(|_| eat(rest, ">>") || eat(rest, "/utf8>>")).map(|text| ErlangTerm::Bytes(text.into()))
+        take_quoted(rest, '"')
+            .filter(|_| eat(rest, ">>") || eat(rest, "/utf8>>"))
+            .map(|text| ErlangTerm::Bytes(text.into()))
     } else if eat(rest, "\"") {
         take_quoted(rest, '"').map(|text| ErlangTerm::Bytes(text.into()))
     } else if eat(rest, "'") {

@@ -1,4 +1,4 @@
-//! Mosquitto's bridges: the lines from `connection` on become `[bridges.NAME]`.
+//! Translates Mosquitto's bridges: the lines from each `connection` on become a `[bridges.NAME]` section.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,16 @@ use crate::report::ImportOutcome::{Different, Skipped, Unchanged};
 use crate::source::PathResolver;
 use crate::stored::ImportedSession;
 
-/// Characters of Mosquitto's name that are kept. A number may follow.
+/// How many characters of Mosquitto's bridge name are kept, which leaves room for a numeric suffix.
 const MAX_NAME_CHARS: usize = 60;
 
-pub fn translate(first: &ConfLine, lines: &mut ConfLines, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+/// Translates one bridge. `first` is its `connection` line.
+pub fn translate(
+    first: &ConfLine,
+    lines: &mut ConfLines,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
     let subject = format!("{first} {}", first.first_word());
     let address = lines.take("address").ok_or_else(|| first.error_expecting("an address"))?;
     let topic_lines = lines.take_all(|line| line.key == "topic");
@@ -55,8 +61,11 @@ pub fn translate(first: &ConfLine, lines: &mut ConfLines, root: &PathResolver, p
         None => plan.set_unreported(&key("version"), "3.1.1"),
     }
     if lines.get("remote_clientid").is_none() {
-        let result =
-            format!("its client id is no longer HOST.{}: if that matters, set {}", first.first_word(), key("client_id"));
+        let result = format!(
+            "its client id is no longer HOST.{}: if that matters, set {}",
+            first.first_word(),
+            key("client_id")
+        );
         plan.note(Different, &subject, result);
     }
     if lines.get("remote_username").is_none()
@@ -79,8 +88,12 @@ pub fn translate(first: &ConfLine, lines: &mut ConfLines, root: &PathResolver, p
     translate_notifications(lines, &key, plan)
 }
 
-/// In Mosquitto, notifications are on by default.
-fn translate_notifications(lines: &mut ConfLines, key: &dyn Fn(&str) -> String, plan: &mut ImportPlan) -> Result<(), ImportError> {
+/// Translates the bridge's state notifications, which Mosquitto enables by default.
+fn translate_notifications(
+    lines: &mut ConfLines,
+    key: &dyn Fn(&str) -> String,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
     let is_on = lines.get("notifications").map_or(Ok(true), ConfLine::parse_bool)?;
     match lines.take("notifications") {
         Some(line) => plan.set(line, &key("notifications"), is_on),
@@ -98,11 +111,16 @@ fn translate_notifications(lines: &mut ConfLines, key: &dyn Fn(&str) -> String, 
     Ok(())
 }
 
-/// Removes the bridge's own session from `sessions`: no client would ever come for it.
-pub fn remove_session(first: &ConfLine, lines: &ConfLines, sessions: &mut BTreeMap<String, ImportedSession>, plan: &mut ImportPlan) {
+/// Removes the bridge's own local session from `sessions`, because no client would ever resume it.
+pub fn remove_session(
+    first: &ConfLine,
+    lines: &ConfLines,
+    sessions: &mut BTreeMap<String, ImportedSession>,
+    plan: &mut ImportPlan,
+) {
     let value = |key: &str| lines.get(key).map(|line| line.value.clone());
     let local = value("local_clientid").or(value("remote_clientid").map(|id| format!("local.{id}")));
-    // By default, the name of the machine is in between.
+    // The default id is `local.HOSTNAME.BRIDGE`.
     let is_default = |id: &str| id.starts_with("local.") && id.ends_with(&format!(".{}", first.first_word()));
     for (id, session) in
         sessions.extract_if(.., |id, _| local.as_ref().map_or_else(|| is_default(id), |local| local == id))
@@ -112,7 +130,7 @@ pub fn remove_session(first: &ConfLine, lines: &ConfLines, sessions: &mut BTreeM
     }
 }
 
-/// A name that a section may have, and that no other bridge has.
+/// Derives a valid section name that no other bridge has.
 fn unique_name(mosquitto_name: &str, plan: &ImportPlan) -> String {
     let allowed = |c: char| if c.is_ascii_alphanumeric() || c == '_' { c.to_ascii_lowercase() } else { '-' };
     let name: String = mosquitto_name.chars().take(MAX_NAME_CHARS).map(allowed).collect();
@@ -120,7 +138,7 @@ fn unique_name(mosquitto_name: &str, plan: &ImportPlan) -> String {
     names.find(|name| !plan.settings.contains_key(&format!("bridges.{name}.url"))).unwrap_or_default()
 }
 
-/// The same line without its comment, and with Mosquitto's defaults written out.
+/// Returns the value of a `topic` line without its comment, and with Mosquitto's defaults written out.
 fn normalize_topic(line: &ConfLine) -> Result<String, ImportError> {
     let all = split_words(&line.value).unwrap_or_default().into_iter().enumerate();
     let mut words: Vec<_> =
@@ -133,5 +151,7 @@ fn normalize_topic(line: &ConfLine) -> Result<String, ImportError> {
     let quoted = |word: &str| if word.is_empty() || word.contains(' ') { format!("\"{word}\"") } else { word.into() };
     let text = words.into_iter().map(quoted).collect::<Vec<_>>().join(" ");
     let mapping = TopicMapping::new(std::slice::from_ref(&text));
-    mapping.map(|_| text).map_err(|_| line.error_expecting("a filter, then in, out or both, then 0, 1 or 2, then two prefixes"))
+    mapping
+        .map(|_| text)
+        .map_err(|_| line.error_expecting("a filter, then in, out or both, then 0, 1 or 2, then two prefixes"))
 }

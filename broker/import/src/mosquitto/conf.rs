@@ -1,4 +1,4 @@
-//! `mosquitto.conf` and the files that it includes, sorted by what their lines belong to.
+//! Parses `mosquitto.conf` and its includes, and groups the lines by the listener or bridge that they belong to.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
@@ -6,17 +6,17 @@ use std::{fmt, fs};
 use crate::error::ImportError;
 use crate::source::{self, PathResolver};
 
-/// The keys that belong to the last `listener` before them.
+/// The keys that belong to the preceding `listener`.
 const LISTENER_KEYS: &str = "accept_protocol_versions bind_interface cafile capath certfile ciphers ciphers_tls1.3 crlfile \
     dhparamfile disable_client_cert_date_checks enable_proxy_protocol http_dir keyfile listener_allow_anonymous \
     listener_auto_id_prefix max_connections max_qos max_topic_alias max_topic_alias_broker mount_point plugin_use protocol \
     proxy_protocol_v2_require_tls psk_hint require_certificate socket_domain tls_engine tls_engine_kpass_sha1 tls_keyform \
     tls_version use_identity_as_username use_subject_as_username use_username_as_clientid websockets_origin";
-/// With those that begin with `bridge_`: the keys that belong to the last `connection`.
+/// The keys that belong to the preceding `connection`, in addition to those that begin with `bridge_`.
 const BRIDGE_KEYS: &str = "address cleansession idle_timeout keepalive_interval local_cleansession local_clientid \
     local_password local_username notification_topic notifications notifications_local_only remote_clientid remote_password \
     remote_username restart_timeout round_robin start_type threshold topic try_private";
-/// With those that begin with `plugin_opt_`: the keys that say who may do what.
+/// The authentication and authorization keys, in addition to those that begin with `plugin_opt_`.
 const SECURITY_KEYS: &str = "acl_file allow_anonymous allow_zero_length_clientid global_plugin listener_allow_anonymous \
     password_file plugin plugin_load plugin_use";
 /// Any of these before the first `listener` makes Mosquitto open port 1883, unless it has the value in [`DEFAULT_VALUES`].
@@ -34,6 +34,7 @@ const DEFAULT_VALUES: [(&str, &str); 8] = [
     ("use_subject_as_username", "false"),
     ("use_username_as_clientid", "false"),
 ];
+/// Former names of settings, each with its current name.
 const LEGACY_NAMES: [(&str, &str); 7] = [
     ("addresses", "address"),
     ("auth_plugin", "plugin"),
@@ -44,30 +45,35 @@ const LEGACY_NAMES: [(&str, &str); 7] = [
     ("username", "remote_username"),
 ];
 
+/// One setting in a Mosquitto configuration file. It is displayed as its file, line number and name.
 #[derive(Clone)]
 pub struct ConfLine {
-    /// Today's name of the setting.
+    /// The current name of the setting, even if the file uses a former one.
     pub key: String,
     pub value: String,
-    /// The name as it is written.
+    /// The name as the file spells it.
     written_key: String,
     file: PathBuf,
     line_number: usize,
 }
 
-/// Lines that belong together.
+/// A group of configuration lines, from which translators remove those that they handle.
 #[derive(Default)]
 pub struct ConfLines {
-    /// Nobody has taken these yet.
+    /// The lines that no translator has taken yet.
     pub unprocessed: Vec<ConfLine>,
+    /// The lines that a later line with the same key overrides.
     pub overridden: Vec<ConfLine>,
 }
 
+/// A parsed Mosquitto configuration.
 #[derive(Default)]
 pub struct MosquittoConf {
+    /// The lines that belong to no listener or bridge.
     pub general: ConfLines,
-    /// Each with the line that begins it.
+    /// Each listener's first line, and its other lines.
     pub listeners: Vec<(ConfLine, ConfLines)>,
+    /// Each bridge's `connection` line, and its other lines.
     pub bridges: Vec<(ConfLine, ConfLines)>,
     /// Lines about a default listener that Mosquitto does not open.
     pub without_effect: Vec<ConfLine>,
@@ -80,6 +86,7 @@ impl fmt::Display for ConfLine {
 }
 
 impl ConfLine {
+    /// Returns the first word of the value.
     pub fn first_word(&self) -> &str {
         self.value.split_whitespace().next().unwrap_or_default()
     }
@@ -96,8 +103,12 @@ impl ConfLine {
         self.first_word().parse().map_err(|_| self.error_expecting("a whole number"))
     }
 
+    /// Returns an error that says this line needs `expected`.
     pub fn error_expecting(&self, expected: &str) -> ImportError {
-        ImportError::input(self.file.display(), format!("line {}: {} needs {expected}", self.line_number, self.written_key))
+        ImportError::input(
+            self.file.display(),
+            format!("line {}: {} needs {expected}", self.line_number, self.written_key),
+        )
     }
 
     pub fn is_security_setting(&self) -> bool {
@@ -114,7 +125,7 @@ impl ConfLine {
 }
 
 impl ConfLines {
-    /// The last line with this key.
+    /// Removes all lines with this key, and returns the last one, which is the one that Mosquitto applies.
     pub fn take(&mut self, key: &str) -> Option<ConfLine> {
         let mut all = self.take_all(|line| line.key == key);
         let last = all.pop();
@@ -126,16 +137,17 @@ impl ConfLines {
         self.unprocessed.extract_if(.., |line| is_wanted(line)).collect()
     }
 
-    /// Moves some lines into a group of their own.
+    /// Moves the matching lines into a new group.
     pub fn split_off(&mut self, is_wanted: impl Fn(&ConfLine) -> bool) -> ConfLines {
         ConfLines { unprocessed: self.take_all(is_wanted), overridden: Vec::new() }
     }
 
-    /// Takes a flag, and returns its line if it is on. One that is off stays, to be reported.
+    /// Removes and returns a boolean setting if it is true. A false one is left in place, to be reported.
     pub fn take_if_on(&mut self, key: &str) -> Result<Option<ConfLine>, ImportError> {
         Ok(if self.is_on(key)? { self.take(key) } else { None })
     }
 
+    /// Returns the last line with this key, without removing it.
     pub fn get(&self, key: &str) -> Option<&ConfLine> {
         self.unprocessed.iter().rfind(|line| line.key == key)
     }
@@ -146,6 +158,7 @@ impl ConfLines {
 }
 
 impl MosquittoConf {
+    /// Reads `file` and the files in its `include_dir`s.
     pub fn read(file: &Path, root: &PathResolver) -> Result<Self, ImportError> {
         let mut all = ConfLines::default();
         for line in read_lines(file)? {
@@ -193,7 +206,8 @@ impl MosquittoConf {
         Ok(conf)
     }
 
-    /// The lines before the first `listener` are about one that needs no such line.
+    /// Adds Mosquitto's implicit default listener if `lines`, which precede the first `listener`, make Mosquitto open
+    /// it.
     fn add_default_listener(&mut self, mut lines: ConfLines) {
         let Some(opening) = lines.unprocessed.iter().find(|line| line.opens_default_listener()).cloned() else {
             if self.listeners.is_empty() {
@@ -221,25 +235,37 @@ fn read_lines(file: &Path) -> Result<Vec<ConfLine>, ImportError> {
             continue;
         }
         let is_key = |key: &str| key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte));
-        // The line is not quoted: this may be the password file, given by mistake.
-        let invalid_line =
-            || ImportError::input(file.display(), format!("line {line_number}: expected the name of a setting and its value"));
-        let (written_key, value) = text.split_once([' ', '\t']).filter(|(key, _)| is_key(key)).ok_or_else(invalid_line)?;
+        // The error must not quote the line: this may be the password file, given by mistake.
+        let invalid_line = || {
+            ImportError::input(
+                file.display(),
+                format!("line {line_number}: expected the name of a setting and its value"),
+            )
+        };
+        let (written_key, value) =
+            text.split_once([' ', '\t']).filter(|(key, _)| is_key(key)).ok_or_else(invalid_line)?;
         let key = LEGACY_NAMES.iter().find(|(older, _)| *older == written_key).map_or(written_key, |(_, key)| key);
         // This one belongs to the plugin before it, like an option.
         let key = if key == "auth_plugin_deny_special_chars" { "plugin_opt_deny_special_chars" } else { key };
         let key = key.replacen("auth_opt_", "plugin_opt_", 1);
-        lines.push(ConfLine { key, value: value.trim().into(), written_key: written_key.into(), file: file.into(), line_number });
+        lines.push(ConfLine {
+            key,
+            value: value.trim().into(),
+            written_key: written_key.into(),
+            file: file.into(),
+            line_number,
+        });
     }
     Ok(lines)
 }
 
-/// The files of a folder that have one of these extensions, in Mosquitto's order: `A`, `a`, `B`, `b`.
+/// Lists the files in `dir` that have one of these extensions, in Mosquitto's order: `A`, `a`, `B`, `b`.
 pub fn list_files(dir: &Path, extensions: &[&str]) -> Result<Vec<PathBuf>, ImportError> {
     let files = fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let mut files: Vec<PathBuf> = files.map_err(|cause| source::read_error(dir, &cause))?;
     files.retain(|file| extensions.iter().any(|wanted| file.extension().is_some_and(|given| given == *wanted)));
-    files
-        .sort_by_cached_key(|file| source::file_name(file).bytes().map(|b| (b.to_ascii_uppercase(), b)).collect::<Vec<_>>());
+    files.sort_by_cached_key(|file| {
+        source::file_name(file).bytes().map(|b| (b.to_ascii_uppercase(), b)).collect::<Vec<_>>()
+    });
     Ok(files)
 }

@@ -1,7 +1,7 @@
-//! `mosquitto.db` in its formats 5 and 6, which Mosquitto writes since version 1.6.
+//! Reads `mosquitto.db` in the formats 5 and 6, which Mosquitto has written since version 1.6.
 //!
-//! After a header come chunks, each with its type and length. A chunk is a C struct followed by its strings. Numbers of 8
-//! bytes are in the byte order of the machine, and all others in that of the network.
+//! A header is followed by chunks, each with its type and length. A chunk is a C struct followed by its strings. 8-byte
+//! numbers are in host byte order, and all others in network byte order.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::ErrorKind;
@@ -18,27 +18,33 @@ use super::conf::ConfLines;
 use crate::error::ImportError;
 use crate::plan::ImportPlan;
 use crate::report::ImportOutcome::{Different, Skipped, Unchanged};
-use crate::source::{self, PathResolver, take_number, take_bytes};
-use crate::stored::{MAX_IMPORT_BYTES, ImportedMessage, ImportedDelivery, ImportedSession};
+use crate::source::{self, PathResolver, take_bytes, take_number};
+use crate::stored::{ImportedDelivery, ImportedMessage, ImportedSession, MAX_IMPORT_BYTES};
 
 const FILE_MAGIC: &[u8] = b"\0\xB5\0mosquitto db";
 
+/// The sessions and retained messages in Mosquitto's persistence file.
 #[derive(Default)]
 pub struct MosquittoDatabase {
-    /// The name of the file, if there is one.
+    /// The file's name, or `None` if no database was read.
     name: Option<String>,
-    /// Mosquitto wrote it when it stopped.
+    /// Whether Mosquitto wrote the file at shutdown, so that it is complete.
     is_clean_shutdown: bool,
     messages: HashMap<u64, Rc<ImportedMessage>>,
     retained: Vec<Rc<ImportedMessage>>,
     pub sessions: BTreeMap<String, ImportedSession>,
-    /// How many things are left out, by the reason.
+    /// The number of skipped records, by their description in the report.
     skipped_counts: BTreeMap<String, usize>,
-    /// Messages that were sent, but not acknowledged.
+    /// The number of messages that were sent, but not acknowledged.
     in_flight: usize,
 }
 
-pub fn read(lines: &mut ConfLines, root: &PathResolver, plan: &mut ImportPlan) -> Result<MosquittoDatabase, ImportError> {
+/// Reads the database that the `persistence…` lines name. Returns an empty one, and reports why, if there is none.
+pub fn read(
+    lines: &mut ConfLines,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<MosquittoDatabase, ImportError> {
     let is_on = lines.is_on("persistence")?;
     if let Some(line) = lines.take("persistence") {
         plan.note(if is_on { Unchanged } else { Different }, line, "sessions and retained messages are always stored");
@@ -46,15 +52,15 @@ pub fn read(lines: &mut ConfLines, root: &PathResolver, plan: &mut ImportPlan) -
     let [dir, file] = ["persistence_location", "persistence_file"].map(|key| lines.take(key));
     dir.iter().chain(&file).for_each(|line| plan.note(Different, line, "each node stores its data in node.data_dir"));
     let file = file.map_or("mosquitto.db".into(), |line| line.value);
-    let path =
-        root.resolve(&dir.map_or(file.clone(), |dir| format!("{}/{file}", dir.value.trim_end_matches('/'))));
+    let path = root.resolve(&dir.map_or(file.clone(), |dir| format!("{}/{file}", dir.value.trim_end_matches('/'))));
     let reason = match is_on.then(|| std::fs::read(&path)) {
         None => "Mosquitto does not store them without `persistence true`".into(),
         Some(Err(cause)) if cause.kind() == ErrorKind::NotFound => format!("there is no {}", path.display()),
         Some(Err(cause)) => return Err(source::read_error(&path, &cause)),
         Some(Ok(bytes)) if bytes.is_empty() => format!("{} is empty", path.display()),
         Some(Ok(bytes)) => {
-            let database = MosquittoDatabase::parse(&bytes).map_err(|reason| ImportError::input(path.display(), reason))?;
+            let database =
+                MosquittoDatabase::parse(&bytes).map_err(|reason| ImportError::input(path.display(), reason))?;
             return Ok(MosquittoDatabase { name: Some(source::file_name(&path)), ..database });
         }
     };
@@ -73,11 +79,14 @@ impl MosquittoDatabase {
         let mut database = MosquittoDatabase::default();
         while !rest.is_empty() {
             let offset = bytes.len() - rest.len();
-            database.read_chunk(&mut rest, format).ok_or_else(|| format!("the file is damaged or cut off at byte {offset}"))?;
+            database
+                .read_chunk(&mut rest, format)
+                .ok_or_else(|| format!("the file is damaged or cut off at byte {offset}"))?;
         }
         Ok(database)
     }
 
+    /// Reads one chunk from `rest`. Returns `None` if it is corrupt or truncated.
     fn read_chunk(&mut self, rest: &mut &[u8], format: usize) -> Option<()> {
         let [kind, length] = take_numbers(rest, [4, 4])?;
         let chunk = &mut take_bytes(rest, length)?;
@@ -116,15 +125,18 @@ impl MosquittoDatabase {
             self.count_skipped("properties of messages that MQTT does not allow");
             PublishProperties::default()
         });
-        self.messages
-            .insert(id, Rc::new(ImportedMessage { topic, payload, qos: qos as u8, publisher, expires_at_ms, properties }));
+        self.messages.insert(
+            id,
+            Rc::new(ImportedMessage { topic, payload, qos: qos as u8, publisher, expires_at_ms, properties }),
+        );
         Some(())
     }
 
     fn read_queued_message(&mut self, chunk: &mut &[u8]) -> Option<()> {
         const DIRECTION_INCOMING: usize = 0;
-        /// States in which the client has sent PUBREC, and those in which it has not answered yet.
+        /// The states in which the client has sent PUBREC.
         const RECEIVED_STATES: [usize; 2] = [6, 9];
+        /// The states in which the message was sent, but the client has not responded yet.
         const SENT_STATES: [usize; 2] = [3, 5];
         let message = self.messages.get(&take_u64(chunk)?).cloned();
         let [_packet_id, client_id, qos, state, flags, direction] = take_numbers(chunk, [2, 2, 1, 1, 1, 1])?;
@@ -132,8 +144,12 @@ impl MosquittoDatabase {
         let subscription_ids = decode_properties(chunk)?.subscription_ids;
         match message.map(|message| (message.rejection_reason(), message)) {
             _ if qos > 2 => return None,
-            _ if direction == DIRECTION_INCOMING => self.count_skipped("QoS 2 messages whose publishers have not sent PUBREL"),
-            _ if RECEIVED_STATES.contains(&state) => self.count_skipped("QoS 2 messages that their clients have received"),
+            _ if direction == DIRECTION_INCOMING => {
+                self.count_skipped("QoS 2 messages whose publishers have not sent PUBREL")
+            }
+            _ if RECEIVED_STATES.contains(&state) => {
+                self.count_skipped("QoS 2 messages that their clients have received")
+            }
             _ if qos == 0 => self.count_skipped("queued QoS 0 messages, which are not kept for clients that are away"),
             None => self.count_skipped("queued messages that are not in the file"),
             Some((Some(reason), _)) => self.count_skipped(&format!("queued messages ({reason})")),
@@ -167,12 +183,13 @@ impl MosquittoDatabase {
         let session = self.sessions.entry(client_id).or_default();
         session.username = Some(username).filter(|name| !name.is_empty());
         session.expiry_secs = Some(expiry as u32).filter(|expiry| *expiry != u32::MAX);
-        // For a session that never ends, the time has overflowed on machines with 32 bits.
+        // For a session that never expires, the time has overflowed on 32-bit machines.
         session.expires_at_ms = session.expiry_secs.and(expires_at);
         Some(())
     }
 
-    /// `longest` is the number of seconds for which any session may be kept.
+    /// Moves the retained messages and sessions into `plan`. `max_expiry_secs` caps the expiry interval of every
+    /// session.
     pub fn add_to(self, plan: &mut ImportPlan, max_expiry_secs: Option<u32>) {
         let Some(name) = self.name else { return };
         self.retained.into_iter().for_each(|message| plan.add_retained(message));
@@ -205,7 +222,9 @@ impl MosquittoDatabase {
             &name,
             format!("sessions: {sessions}, subscriptions: {subscriptions}, queued messages: {queued}"),
         );
-        self.skipped_counts.iter().for_each(|(description, count)| plan.note(Skipped, &name, format!("{description}: {count}")));
+        self.skipped_counts
+            .iter()
+            .for_each(|(description, count)| plan.note(Skipped, &name, format!("{description}: {count}")));
         if self.in_flight > 0 {
             plan.note(Different, &name, format!("unacknowledged messages, which may arrive twice: {}", self.in_flight));
         }
@@ -215,6 +234,7 @@ impl MosquittoDatabase {
     }
 }
 
+/// Reads consecutive big-endian numbers with these widths in bytes.
 fn take_numbers<const N: usize>(chunk: &mut &[u8], mut widths: [usize; N]) -> Option<[usize; N]> {
     for width in &mut widths {
         *width = take_number(chunk, *width)?;
@@ -226,7 +246,8 @@ fn take_u64(chunk: &mut &[u8]) -> Option<u64> {
     take_bytes(chunk, 8)?.try_into().ok().map(u64::from_le_bytes)
 }
 
-/// In milliseconds since 1970. Read in the wrong byte order, a time is far too large.
+/// Reads a Unix time and converts it to milliseconds; 0 becomes `Some(None)`. The byte order is detected by choosing
+/// the smaller value, because a time in the wrong order is far too large.
 fn take_time_ms(chunk: &mut &[u8]) -> Option<Option<u64>> {
     take_u64(chunk).map(|seconds| (seconds != 0).then(|| seconds.min(seconds.swap_bytes()).saturating_mul(1000)))
 }
@@ -235,13 +256,13 @@ fn take_string(chunk: &mut &[u8], length: usize) -> Option<String> {
     String::from_utf8(take_bytes(chunk, length)?.to_vec()).ok()
 }
 
-/// The two strings at the end of a chunk. The padding before them depends on the processor.
+/// Reads the two strings at the end of a chunk, skipping the padding before them, whose size depends on the CPU.
 fn take_trailing_strings(chunk: &mut &[u8], first: usize, second: usize) -> Option<(String, String)> {
     take_bytes(chunk, chunk.len().checked_sub(first + second)?)?;
     Some((take_string(chunk, first)?, take_string(chunk, second)?))
 }
 
-/// They are written as in a packet, so they are put into one for our decoder.
+/// Decodes MQTT 5 properties. They are stored in wire format, so they are wrapped in a PUBLISH packet for our decoder.
 fn decode_properties(bytes: &[u8]) -> Option<PublishProperties> {
     const PUBLISH_HEADER: &[u8] = &[0x30];
     const DUMMY_TOPIC: &[u8] = b"\0\x01t";

@@ -1,5 +1,7 @@
-//! The JSON file of Mosquitto's dynamic security. There are no roles here, so each user gets the rules of its roles as
-//! policies, in the order in which Mosquitto tries them.
+//! Translates the JSON file of Mosquitto's dynamic security plugin.
+//!
+//! Rollcall has no roles, so each user gets the rules of its roles as policies, in the order in which Mosquitto
+//! evaluates them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,10 +13,10 @@ use serde_json::{Value, json};
 
 use crate::error::ImportError;
 use crate::plan::{FALLBACK_PRIORITY, ImportPlan, exact_match, merge_objects};
-use crate::report::ImportOutcome::{Different, Skipped, MorePermissive};
+use crate::report::ImportOutcome::{Different, MorePermissive, Skipped};
 use crate::source;
 
-/// The types of rules with our action and way to match. Literal subscriptions are tried before patterns.
+/// Each ACL type with our action and match mode. Literal subscriptions are evaluated before patterns.
 const ACL_TYPES: [(&str, &str, Option<&str>); 4] = [
     ("publishClientSend", "pub", None),
     ("publishClientReceive", "receive", None),
@@ -55,7 +57,7 @@ struct GroupRecord {
     clients: Vec<PrioritizedName>,
 }
 
-/// Names a role of a client or a group, or a member of a group.
+/// A reference to a role or to a group's member, with its priority.
 #[derive(Deserialize)]
 struct PrioritizedName {
     #[serde(alias = "rolename", alias = "username")]
@@ -95,10 +97,13 @@ fn effect(allows: bool) -> &'static str {
     if allows { "allow" } else { "deny" }
 }
 
+/// Adds the users, block rules and policies of the dynamic security file at `path` to `plan`.
 pub fn translate(subject: &str, path: &Path, plan: &mut ImportPlan) -> Result<(), ImportError> {
     // The parser's own message may quote a hash.
-    let invalid_json = |line| ImportError::input(path.display(), format!("line {line}: this is not the JSON of dynamic security"));
-    let file: DynamicSecurityFile = serde_json::from_str(&source::read(path)?).map_err(|error| invalid_json(error.line()))?;
+    let invalid_json =
+        |line| ImportError::input(path.display(), format!("line {line}: this is not the JSON of dynamic security"));
+    let file: DynamicSecurityFile =
+        serde_json::from_str(&source::read(path)?).map_err(|error| invalid_json(error.line()))?;
     let roles: BTreeMap<&str, _> = file.roles.iter().map(|role| (&*role.rolename, role.policies(plan))).collect();
     let mut unused: BTreeSet<&str> = roles.keys().copied().collect();
     let mut grant_role = |principal: &Value, role: &str, plan: &mut ImportPlan| {
@@ -126,7 +131,10 @@ pub fn translate(subject: &str, path: &Path, plan: &mut ImportPlan) -> Result<()
     unused.iter().for_each(|role| plan.note(Skipped, format!("the role {role}"), "nobody has it"));
     let allows = |kind: &str| file.defaults.get(kind).copied().unwrap_or(false);
     for (kind, action) in [("publishClientSend", "pub"), ("publishClientReceive", "receive"), ("subscribe", "sub")] {
-        plan.policy(kind, json!({ "priority": FALLBACK_PRIORITY, "effect": effect(allows(kind)), "actions": [action] }));
+        plan.policy(
+            kind,
+            json!({ "priority": FALLBACK_PRIORITY, "effect": effect(allows(kind)), "actions": [action] }),
+        );
     }
     if !allows("unsubscribe") {
         plan.note(MorePermissive, "defaultACLAccess.unsubscribe", "clients may always unsubscribe");
@@ -142,32 +150,49 @@ impl ClientRecord {
     fn add_to_plan(&self, principal: &Value, plan: &mut ImportPlan) {
         let subject = format!("the user {}", self.username);
         let legacy_hash = self.password.as_ref().map(|hash| format!("$7${}${}${hash}", self.iterations, self.salt));
-        plan.add_user(&self.username, self.encoded_password.clone().or(legacy_hash).ok_or("it has no password".into()), false);
+        plan.add_user(
+            &self.username,
+            self.encoded_password.clone().or(legacy_hash).ok_or("it has no password".into()),
+            false,
+        );
         if self.disabled {
             plan.note(Different, &subject, "it is disabled by a block rule");
             plan.block(&subject, principal.clone());
         }
         if let Some(client_id) = self.clientid.as_ref().filter(|id| !id.is_empty()) {
-            for (principal, allows) in [(&merge_objects(principal, &exact_match("client_id", client_id)), true), (principal, false)] {
-                plan.policy(&subject, merge_objects(principal, &json!({ "effect": effect(allows), "actions": ["connect"] })));
+            for (principal, allows) in
+                [(&merge_objects(principal, &exact_match("client_id", client_id)), true), (principal, false)]
+            {
+                plan.policy(
+                    &subject,
+                    merge_objects(principal, &json!({ "effect": effect(allows), "actions": ["connect"] })),
+                );
             }
         }
     }
 }
 
 impl RoleRecord {
-    /// The role's rules as policies. The caller adds the user that they apply to.
+    /// Converts the role's rules to policies. The caller adds the user that they apply to.
     fn policies(&self, plan: &mut ImportPlan) -> Vec<Value> {
         let subject = format!("the role {}", self.rolename);
         if self.allowwildcardsubs == Some(false) {
-            plan.note(MorePermissive, &subject, "allowwildcardsubs has no effect: its rules alone decide about wildcards");
+            plan.note(
+                MorePermissive,
+                &subject,
+                "allowwildcardsubs has no effect: its rules alone decide about wildcards",
+            );
         }
         for rule in &self.acls {
             if !ACL_TYPES.iter().any(|(kind, ..)| rule.acltype.eq_ignore_ascii_case(kind)) {
                 let verdict = if rule.allow { Skipped } else { MorePermissive };
                 plan.note(verdict, &subject, format!("{}: clients may always unsubscribe", rule.acltype));
             } else if rule.allow && pattern_resource(&rule.topic) != literal_resource(&rule.topic) {
-                plan.note(MorePermissive, &subject, "%c and %u are filled in, which Mosquitto only does since version 2.1");
+                plan.note(
+                    MorePermissive,
+                    &subject,
+                    "%c and %u are filled in, which Mosquitto only does since version 2.1",
+                );
             }
         }
         let mut policies = Vec::new();
@@ -177,7 +202,8 @@ impl RoleRecord {
             for same_effect in rules.chunk_by(|one, next| one.allow == next.allow) {
                 let resource = if matching == Some("exact") { literal_resource } else { pattern_resource };
                 let resources: Vec<_> = same_effect.iter().map(|rule| resource(&rule.topic)).collect();
-                let policy = json!({ "effect": effect(same_effect[0].allow), "actions": [action], "resources": resources });
+                let policy =
+                    json!({ "effect": effect(same_effect[0].allow), "actions": [action], "resources": resources });
                 policies.push(merge_objects(&policy, &matching.map(|how| json!({ "match": how })).unwrap_or_default()));
             }
         }

@@ -1,6 +1,6 @@
-//! The plugin mosquitto-go-auth, with its backends `files` and `http`.
+//! Translates the mosquitto-go-auth plugin with its `files` and `http` backends.
 //!
-//! It allows what any of its backends allows, so leaving a backend out never lets in more.
+//! The plugin allows what any of its backends allows, so skipping a backend never grants more access.
 
 mod files;
 
@@ -8,18 +8,18 @@ use super::conf::{ConfLine, ConfLines};
 use super::security::ListenerAccess;
 use crate::error::ImportError;
 use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, Skipped, Unchanged, MorePermissive};
+use crate::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
 use crate::source::PathResolver;
 
 /// The plugin's `auth_cache_seconds` and `acl_cache_seconds` if they are not set.
 const DEFAULT_CACHE_SECONDS: u64 = 30;
-/// The highest value of `access.http.cache` and `acl_cache`.
+/// The maximum of `access.http.cache_ttl` and `acl_cache_ttl`.
 const MAX_CACHE_SECONDS: u64 = 3_600;
 
 /// The options of the plugin, by their names without `auth_opt_`.
 struct PluginOptions<'a>(&'a mut ConfLines);
 
-/// What a backend is asked about.
+/// The checks for which a backend is registered.
 #[derive(Clone, Copy, Default)]
 struct BackendChecks {
     user: bool,
@@ -32,7 +32,7 @@ impl PluginOptions<'_> {
         self.0.take(&format!("plugin_opt_{name}"))
     }
 
-    /// Takes an option that is carried over unchanged.
+    /// Removes an option, reports it as imported unchanged, and returns its value.
     fn take_value(&mut self, name: &str, plan: &mut ImportPlan) -> Option<String> {
         let line = self.take_line(name)?;
         plan.note(Unchanged, &line, "with the plugin's other options");
@@ -57,6 +57,8 @@ fn split_list(value: &str) -> Vec<String> {
     value.split(',').map(|name| name.trim().to_owned()).collect()
 }
 
+/// Returns whether the plugin can be imported: it uses `files` or `http`, without prefixes, and needs no second HTTP
+/// server.
 pub fn is_supported(lines: &ConfLines, plan: &ImportPlan) -> bool {
     let backends = lines.get("plugin_opt_backends").map(|line| split_list(&line.value)).unwrap_or_default();
     let has = |backend: &str| backends.iter().any(|name| name == backend);
@@ -66,6 +68,7 @@ pub fn is_supported(lines: &ConfLines, plan: &ImportPlan) -> bool {
     (has("files") || has("http")) && !is_server_taken && !has_prefixes
 }
 
+/// Translates the plugin's options, and applies them to the `listeners` that use it.
 pub fn translate(
     plugin: &ConfLine,
     lines: &mut ConfLines,
@@ -91,12 +94,14 @@ pub fn translate(
         translate_http_backend(plugin, from_server, &mut options, plan)?;
     }
     let users = if from_files.user { files::translate_users(&mut options, root, plan)? } else { None };
-    let acl_line = options.take_line("files_acl_path").or_else(|| options.take_line("acl_path")).filter(|_| from_files.acl);
+    let acl_line =
+        options.take_line("files_acl_path").or_else(|| options.take_line("acl_path")).filter(|_| from_files.acl);
     // Without an ACL file, the backend `files` allows everything if it is the only one.
     let needs_acl = acl_line.is_some() || !(from_server.acl || backends == ["files"]);
     let denies_wildcard_names = options.take_value("deny_special_chars", plan).as_deref() != Some("false");
     let fallback = files::AclFallback { denies_wildcard_names, uses_http_backend: from_server.acl };
-    let acl = needs_acl.then(|| files::translate_acl(acl_line.as_ref(), users.as_ref(), fallback, root, plan)).transpose()?;
+    let acl =
+        needs_acl.then(|| files::translate_acl(acl_line.as_ref(), users.as_ref(), fallback, root, plan)).transpose()?;
     if acl.is_none() && denies_wildcard_names {
         plan.note(MorePermissive, plugin, "clients with + or # in their id or username are not denied every topic");
     }
@@ -120,8 +125,13 @@ pub fn translate(
     Ok(())
 }
 
-/// The backend `http`.
-fn translate_http_backend(plugin: &ConfLine, checks: BackendChecks, options: &mut PluginOptions<'_>, plan: &mut ImportPlan) -> Result<(), ImportError> {
+/// Translates the `http` backend into `access.http`.
+fn translate_http_backend(
+    plugin: &ConfLine,
+    checks: BackendChecks,
+    options: &mut PluginOptions<'_>,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
     let key = |leaf: &str| format!("access.http.{leaf}");
     plan.set(plugin, &key("format"), "go-auth");
     let scheme = if options.take_flag("http_with_tls", plan) { "https" } else { "http" };
@@ -159,7 +169,12 @@ fn translate_http_backend(plugin: &ConfLine, checks: BackendChecks, options: &mu
     if let Some(line) = options.take_line("http_method") {
         let is_get = line.first_word().eq_ignore_ascii_case("get");
         for leaf in ["method", "acl_method"] {
-            plan.set_with_difference(&line, &key(leaf), if is_get { "get" } else { "post" }, "check that the server accepts it");
+            plan.set_with_difference(
+                &line,
+                &key(leaf),
+                if is_get { "get" } else { "post" },
+                "check that the server accepts it",
+            );
         }
     }
     let has_cache = options.take_flag("cache", plan);

@@ -1,17 +1,18 @@
-//! Mosquitto's limits on packets, queues and sessions.
+//! Translates Mosquitto's limits on packets, queues and sessions.
 
 use rollcall_config::format_size;
 
 use super::conf::{ConfLine, ConfLines};
 use crate::error::ImportError;
 use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, Unchanged, MorePermissive};
+use crate::report::ImportOutcome::{Different, MorePermissive, Unchanged};
 
-/// The lowest value of `listeners.NAME.max_packet`.
+/// The minimum of `listeners.NAME.max_packet_size`.
 const MIN_PACKET_BYTES: u64 = 1_024;
-/// The highest.
+/// The maximum of `listeners.NAME.max_packet_size`.
 const MAX_PACKET_BYTES: u64 = 256 << 20;
 
+/// Translates the global limits, and sets the keys whose defaults differ from Mosquitto's.
 pub fn translate(lines: &mut ConfLines, plan: &mut ImportPlan) -> Result<(), ImportError> {
     for (mosquitto_key, key, unit, difference) in [
         ("max_queued_messages", "inbox.max_messages", "", "messages in flight count too"),
@@ -41,7 +42,7 @@ pub fn translate(lines: &mut ConfLines, plan: &mut ImportPlan) -> Result<(), Imp
                 plan.set_unreported(key, format!("{}s", line.parse_integer()?.min(u16::MAX.into())));
             }
             "max_inflight_messages" => {
-                // It counts in both directions.
+                // Mosquitto applies this limit in both directions.
                 plan.set(&line, "session.max_inflight", value.clone());
                 plan.set(&line, key, value);
             }
@@ -57,7 +58,7 @@ pub fn translate(lines: &mut ConfLines, plan: &mut ImportPlan) -> Result<(), Imp
     Ok(())
 }
 
-/// Mosquitto has one limit for packets and one for payloads. The smaller one becomes the limit for packets.
+/// Sets `max_packet_size` to the smaller of Mosquitto's two limits, for packets and for payloads.
 fn translate_packet_size(lines: &mut ConfLines, plan: &mut ImportPlan) -> Result<(), ImportError> {
     const MAX_PACKET_KEY: &str = "listeners.*.max_packet";
     let mut limits = Vec::new();
@@ -94,7 +95,14 @@ fn translate_packet_size(lines: &mut ConfLines, plan: &mut ImportPlan) -> Result
 /// Translates `persistent_client_expiration`, and returns it in seconds.
 pub fn translate_session_expiry(line: &ConfLine, plan: &mut ImportPlan) -> Result<u32, ImportError> {
     const SECONDS_PER_DAY: u32 = 86_400;
-    let units = [('s', 1), ('h', 3_600), ('d', SECONDS_PER_DAY), ('w', 7 * SECONDS_PER_DAY), ('m', 30 * SECONDS_PER_DAY), ('y', 365 * SECONDS_PER_DAY)];
+    let units = [
+        ('s', 1),
+        ('h', 3_600),
+        ('d', SECONDS_PER_DAY),
+        ('w', 7 * SECONDS_PER_DAY),
+        ('m', 30 * SECONDS_PER_DAY),
+        ('y', 365 * SECONDS_PER_DAY),
+    ];
     let seconds =
         |(unit, seconds): (char, u32)| line.first_word().strip_suffix(unit)?.parse::<u32>().ok()?.checked_mul(seconds);
     let seconds = units.into_iter().find_map(seconds).filter(|seconds| *seconds > 0);

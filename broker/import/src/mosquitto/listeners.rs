@@ -1,4 +1,4 @@
-//! Mosquitto's listeners.
+//! Translates Mosquitto's listeners.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -6,11 +6,16 @@ use super::conf::{ConfLine, ConfLines};
 use super::tls;
 use crate::error::ImportError;
 use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, Skipped, Unchanged, MorePermissive};
+use crate::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
 use crate::source::PathResolver;
 
-/// Returns the name of the new listener. The lines about security stay in `lines`.
-pub fn translate(first: &ConfLine, lines: &mut ConfLines, root: &PathResolver, plan: &mut ImportPlan) -> Result<String, ImportError> {
+/// Adds one listener to the plan, and returns its name. Its security settings are left in `lines`.
+pub fn translate(
+    first: &ConfLine,
+    lines: &mut ConfLines,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<String, ImportError> {
     let port: u16 = first.first_word().parse().map_err(|_| first.error_expecting("a port"))?;
     let protocol = lines.take("protocol");
     let is_websocket = protocol.as_ref().is_some_and(|line| line.first_word() == "websockets");
@@ -40,7 +45,9 @@ pub fn translate(first: &ConfLine, lines: &mut ConfLines, root: &PathResolver, p
         ("max_topic_alias_broker", "session.topic_aliases_sent".into(), "for all listeners"),
     ] {
         match lines.take(mosquitto_key) {
-            Some(line) if line.parse_integer()? < 0 => plan.note(Different, line, format!("the default of {target_key} applies")),
+            Some(line) if line.parse_integer()? < 0 => {
+                plan.note(Different, line, format!("the default of {target_key} applies"))
+            }
             Some(line) => plan.set_limit(&line, &target_key, line.parse_integer()?, difference),
             None => {}
         }
@@ -57,7 +64,8 @@ pub fn translate(first: &ConfLine, lines: &mut ConfLines, root: &PathResolver, p
     Ok(name)
 }
 
-/// Reports a listener that cannot be taken over, or would be less safe if it were.
+/// Returns whether a listener can be imported without becoming less secure. If not, reports it and its lines as
+/// skipped.
 pub fn check_supported(first: &ConfLine, lines: &mut ConfLines, plan: &mut ImportPlan) -> bool {
     let is_on = |key| lines.is_on(key).unwrap_or(false);
     let needs_name = is_on("use_identity_as_username") || is_on("use_subject_as_username");
@@ -80,11 +88,14 @@ pub fn check_supported(first: &ConfLine, lines: &mut ConfLines, plan: &mut Impor
     false
 }
 
-/// The address to listen on, and how it differs.
+/// Returns the IP address to listen on, and how that differs from Mosquitto, if it does.
 fn bind_address(first: &ConfLine, lines: &ConfLines) -> (IpAddr, &'static str) {
     let own = first.value.split_whitespace().nth(1).filter(|word| !word.starts_with('#'));
     let unknown = (Ipv4Addr::LOCALHOST.into(), "names of hosts and interfaces are not looked up, so enter the address");
-    match (own.or(lines.get("bind_address").map(ConfLine::first_word)), lines.get("socket_domain").map(ConfLine::first_word)) {
+    match (
+        own.or(lines.get("bind_address").map(ConfLine::first_word)),
+        lines.get("socket_domain").map(ConfLine::first_word),
+    ) {
         _ if lines.get("bind_interface").is_some() => unknown,
         (Some("localhost"), _) => (Ipv4Addr::LOCALHOST.into(), "without ::1"),
         (Some(host), _) => host.parse().map_or(unknown, |address| (address, "")),

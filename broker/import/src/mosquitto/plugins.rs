@@ -1,4 +1,4 @@
-//! Mosquitto's plugins, and the listeners that use each of them.
+//! Finds Mosquitto's plugins and the listeners that use them, and dispatches each to its translator.
 
 use std::path::Path;
 
@@ -12,6 +12,7 @@ use crate::plan::{FALLBACK_PRIORITY, ImportPlan};
 use crate::report::ImportOutcome::{Different, Skipped, Unchanged};
 use crate::source::{self, PathResolver};
 
+/// A plugin that the configuration loads, with its options.
 pub struct LoadedPlugin {
     line: ConfLine,
     options: ConfLines,
@@ -20,7 +21,8 @@ pub struct LoadedPlugin {
 }
 
 impl LoadedPlugin {
-    /// The name of its library. `plugin_load` has a name before the path.
+    /// Returns the file name of the plugin's library. The path is the last word, because `plugin_load` has a name
+    /// before it.
     fn library(&self) -> String {
         let path = self.line.value.split_whitespace().last().unwrap_or_default();
         source::file_name(Path::new(path)).replace('-', "_")
@@ -28,7 +30,8 @@ impl LoadedPlugin {
 
     fn is_same_as(&self, other: &LoadedPlugin) -> bool {
         let options = |plugin: &LoadedPlugin| {
-            let mut options: Vec<_> = plugin.options.unprocessed.iter().map(|line| (line.key.clone(), line.value.clone())).collect();
+            let mut options: Vec<_> =
+                plugin.options.unprocessed.iter().map(|line| (line.key.clone(), line.value.clone())).collect();
             options.sort();
             options
         };
@@ -36,12 +39,14 @@ impl LoadedPlugin {
     }
 }
 
-/// Takes the lines of all plugins. Listeners that load a plugin with the same options share one entry.
+/// Removes and returns the lines of all plugins. Listeners that load a plugin with the same options share one entry.
 pub fn collect(shared: &mut ConfLines, listeners: &mut [ListenerLines], plan: &mut ImportPlan) -> Vec<LoadedPlugin> {
     let mut plugins = split_plugins(shared);
     for plugin in &mut plugins {
         for listener in listeners.iter_mut() {
-            let uses = listener.lines.take_all(|line| line.key == "plugin_use" && line.first_word() == plugin.line.first_word());
+            let uses = listener
+                .lines
+                .take_all(|line| line.key == "plugin_use" && line.first_word() == plugin.line.first_word());
             uses.iter().for_each(|line| plan.note(Unchanged, line, format!("see {}", plugin.line)));
             if plugin.line.key != "plugin_load" || !uses.is_empty() {
                 plugin.listeners.push(listener.name.clone());
@@ -63,7 +68,7 @@ pub fn collect(shared: &mut ConfLines, listeners: &mut [ListenerLines], plan: &m
     plugins
 }
 
-/// Options belong to the last plugin before them.
+/// Removes the plugin lines from `lines`, and groups each option with the preceding plugin.
 fn split_plugins(lines: &mut ConfLines) -> Vec<LoadedPlugin> {
     let mut plugins = Vec::<LoadedPlugin>::new();
     for line in std::mem::take(&mut lines.unprocessed) {
@@ -78,7 +83,14 @@ fn split_plugins(lines: &mut ConfLines) -> Vec<LoadedPlugin> {
     plugins
 }
 
-pub fn translate(plugins: Vec<LoadedPlugin>, access: &mut [ListenerAccess], root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+/// Translates each plugin for the listeners that use it. An unknown plugin blocks their connections, because it may
+/// have denied clients.
+pub fn translate(
+    plugins: Vec<LoadedPlugin>,
+    access: &mut [ListenerAccess],
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
     for mut plugin in plugins {
         if plugin.listeners.is_empty() {
             let lines = plugin.options.unprocessed.iter().chain([&plugin.line]);
@@ -90,7 +102,8 @@ pub fn translate(plugins: Vec<LoadedPlugin>, access: &mut [ListenerAccess], root
         remaining::report(&plugin.options, plan);
     }
     // `access.default` is now `deny`, which must not restrict the listeners that have no rules in the registry.
-    let unrestricted = access.iter().filter(|listener| !listener.has_dynamic_security && !listener.uses_http_authorization);
+    let unrestricted =
+        access.iter().filter(|listener| !listener.has_dynamic_security && !listener.uses_http_authorization);
     let unrestricted: Vec<_> = unrestricted.map(|listener| listener.name.clone()).collect();
     if plan.allows_connect_last && !unrestricted.is_empty() {
         plan.scope = policy_scope(unrestricted, access);
@@ -103,15 +116,20 @@ pub fn translate(plugins: Vec<LoadedPlugin>, access: &mut [ListenerAccess], root
     Ok(())
 }
 
-/// The value of [`ImportPlan::scope`] for these listeners.
+/// Returns the value of [`ImportPlan::scope`] for the listeners `names`: empty if they are all listeners.
 fn policy_scope(names: Vec<String>, access: &[ListenerAccess]) -> Vec<String> {
     if access.iter().all(|listener| names.contains(&listener.name)) { Vec::new() } else { names }
 }
 
-fn translate_plugin(plugin: &mut LoadedPlugin, access: &mut [ListenerAccess], root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+fn translate_plugin(
+    plugin: &mut LoadedPlugin,
+    access: &mut [ListenerAccess],
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
     let library = plugin.library();
     let LoadedPlugin { line, options, listeners } = plugin;
-    // A cluster has one registry and one HTTP server, so only the first plugin of each kind is taken over.
+    // A cluster has one registry and one HTTP server, so only the first plugin of each kind is imported.
     let has_dynamic_security = access.iter().any(|listener| listener.has_dynamic_security);
     let mut users: Vec<_> = access.iter_mut().filter(|listener| listeners.contains(&listener.name)).collect();
     let mut file_option = |name: &str| {

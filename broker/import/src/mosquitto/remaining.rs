@@ -1,18 +1,22 @@
-//! What the report says about lines that become no setting.
+//! The report's explanations for Mosquitto settings that have no equivalent key.
 
 use super::conf::{ConfLine, ConfLines};
 use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{self, Different, Skipped, Unchanged, MorePermissive};
+use crate::report::ImportOutcome::{self, Different, MorePermissive, Skipped, Unchanged};
 
+/// Adds a report row for each line that was overridden, or that no translator has taken.
 pub fn report(lines: &ConfLines, plan: &mut ImportPlan) {
     lines.overridden.iter().for_each(|line| plan.note(Skipped, line, "a later line replaces it"));
     for line in &lines.unprocessed {
-        let known = describe_general(line).or_else(|| describe_listener_setting(line)).or_else(|| describe_bridge_setting(line));
+        let known = describe_general(line)
+            .or_else(|| describe_listener_setting(line))
+            .or_else(|| describe_bridge_setting(line));
         let (verdict, result) = known.unwrap_or((Skipped, "this is not a setting of Mosquitto 2.1"));
         plan.note(verdict, line, result);
     }
 }
 
+/// The outcome and explanation for a line, or `None` if its setting is unknown.
 type ReportRow = Option<(ImportOutcome, &'static str)>;
 
 const ALWAYS_THE_CASE: ReportRow = Some((Unchanged, "it is always so"));

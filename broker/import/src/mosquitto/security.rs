@@ -1,4 +1,5 @@
-//! Who may do what on each of Mosquitto's listeners. A setting that all listeners share goes into `[access]`.
+//! Translates the authentication and authorization of each Mosquitto listener. Settings that all listeners share go
+//! into `[access]`.
 
 use rollcall_access::{Account, Policy, mosquitto};
 
@@ -6,36 +7,37 @@ use super::conf::{ConfLine, ConfLines};
 use super::{plugins, remaining};
 use crate::error::ImportError;
 use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, Skipped, MorePermissive};
+use crate::report::ImportOutcome::{Different, MorePermissive, Skipped};
 use crate::source::{self, PathResolver};
 
-/// An imported listener with its own lines about security.
+/// An imported listener's name, and its own security settings.
 pub struct ListenerLines {
     pub name: String,
     pub lines: ConfLines,
 }
 
-/// A file of users or permissions, in a format that a node reads.
+/// A users file or ACL file, in a format that a node reads.
 #[derive(Clone, Default)]
 pub struct AccessFile {
-    /// Its row in the report.
+    /// How the report refers to the file.
     pub subject: String,
     pub text: String,
     pub users: Vec<(String, Account)>,
     pub policies: Vec<(String, Policy)>,
 }
 
+/// The authentication and authorization of one listener, collected from its settings and plugins.
 #[derive(Default)]
 pub struct ListenerAccess {
     pub name: String,
-    /// Whether anonymous clients may connect, and the line that says so.
+    /// Whether anonymous clients may connect, and the line that sets this.
     pub anonymous: (bool, Option<ConfLine>),
     users: Option<AccessFile>,
     acl: Option<AccessFile>,
     pub has_dynamic_security: bool,
-    /// An HTTP server checks passwords.
+    /// Whether an HTTP server checks passwords.
     pub uses_http_authentication: bool,
-    /// An HTTP server decides about topics.
+    /// Whether an HTTP server authorizes publishes and subscriptions.
     pub uses_http_authorization: bool,
 }
 
@@ -59,7 +61,7 @@ impl AccessFile {
     }
 }
 
-/// A node takes an empty file for one that is being written.
+/// Replaces empty text with a comment, because a node treats an empty file as one that is still being written.
 pub fn ensure_non_empty(text: String) -> String {
     if text.is_empty() { "# There are no entries.\n".into() } else { text }
 }
@@ -67,7 +69,9 @@ pub fn ensure_non_empty(text: String) -> String {
 impl ListenerAccess {
     pub fn add_users(&mut self, file: &AccessFile, plan: &mut ImportPlan) {
         match &self.users {
-            Some(first) => plan.note(Skipped, &file.subject, format!("a listener has one file of users: {}", first.subject)),
+            Some(first) => {
+                plan.note(Skipped, &file.subject, format!("a listener has one file of users: {}", first.subject))
+            }
             None => self.users = Some(file.clone()),
         }
     }
@@ -88,13 +92,16 @@ impl ListenerAccess {
     }
 
     fn methods(&self) -> Vec<&'static str> {
-        let methods =
-            [(self.has_accounts(), "password"), (self.uses_http_authentication || self.uses_http_authorization, "http")];
+        let methods = [
+            (self.has_accounts(), "password"),
+            (self.uses_http_authentication || self.uses_http_authorization, "http"),
+        ];
         methods.into_iter().filter_map(|(is_used, method)| is_used.then_some(method)).collect()
     }
 }
 
-/// `shared` has the lines that apply to all listeners. `is_local`: the configuration has no listener.
+/// Translates the security settings of all listeners. `shared` has the lines that apply to all of them, and `is_local`
+/// is true if the configuration declares no listener.
 pub fn translate(
     mut shared: ConfLines,
     mut listeners: Vec<ListenerLines>,
@@ -109,7 +116,10 @@ pub fn translate(
     let is_open_by_default = is_local && shared.unprocessed.iter().all(|line| line.key.starts_with("allow_"));
     let plugins = plugins::collect(&mut shared, &mut listeners, plan);
     let keys = ["allow_anonymous", "allow_zero_length_clientid", "password_file", "acl_file"];
-    let common = ConfLines { unprocessed: keys.into_iter().filter_map(|key| shared.take(key)).collect(), overridden: Vec::new() };
+    let common = ConfLines {
+        unprocessed: keys.into_iter().filter_map(|key| shared.take(key)).collect(),
+        overridden: Vec::new(),
+    };
     let mut all = Vec::new();
     for listener in &mut listeners {
         all.push(read_listener(listener, &common, is_open_by_default, root, plan)?);
@@ -175,12 +185,19 @@ fn write_anonymous(all: &[ListenerAccess], plan: &mut ImportPlan) {
         match line {
             Some(line) => plan.set(line, &key, *is_anonymous),
             None if *is_anonymous => plan.set("no allow_anonymous", &key, true),
-            None => _ = plan.set_with_difference("no allow_anonymous", &key, false, "as in Mosquitto 2; version 1.6 allowed them"),
+            None => {
+                _ = plan.set_with_difference(
+                    "no allow_anonymous",
+                    &key,
+                    false,
+                    "as in Mosquitto 2; version 1.6 allowed them",
+                )
+            }
         }
         if !is_anonymous {
             continue;
         }
-        // Mosquitto believes any username if nothing can check it, and refuses unknown ones otherwise.
+        // Mosquitto trusts any username if nothing can verify it, and rejects unknown ones otherwise.
         if listener.has_accounts() || listener.uses_http_authentication {
             plan.set("an unknown username", &listener.key("unknown_username"), "refuse");
         } else if listener.acl.is_some() {
@@ -189,7 +206,8 @@ fn write_anonymous(all: &[ListenerAccess], plan: &mut ImportPlan) {
     }
 }
 
-/// Users in the registry and the HTTP server count on every listener, unless it leaves out their method.
+/// Sets each listener's `authentication` if they differ, because registry users and the HTTP server otherwise apply to
+/// every listener.
 fn write_methods(all: &[ListenerAccess], plan: &mut ImportPlan) {
     let has_registry_users = all.iter().any(|listener| listener.has_dynamic_security);
     let has_server = all.iter().any(|listener| listener.methods().contains(&"http"));
@@ -206,7 +224,7 @@ fn write_methods(all: &[ListenerAccess], plan: &mut ImportPlan) {
     }
 }
 
-/// Copies the listeners' files of one kind. Returns the file if all of them have the same.
+/// Adds the listeners' users files or ACL files to the plan. Returns the file if all listeners share the same one.
 fn write_files<'a>(
     all: &'a [ListenerAccess],
     kind: &str,

@@ -1,16 +1,23 @@
-//! The TLS settings of Mosquitto's listeners and bridges.
+//! Translates the TLS settings of Mosquitto's listeners and bridges.
 
 use super::conf::{ConfLine, ConfLines, list_files};
 use crate::error::ImportError;
 use crate::pem::PemText;
 use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, Skipped, Unchanged, MorePermissive};
+use crate::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
 use crate::source::{self, PathResolver};
 
-/// The folders in which distributions keep the system's authorities.
+/// The directories in which Linux distributions keep the system's CA certificates.
 const SYSTEM_CA_DIRS: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"];
 
-pub fn translate_listener(name: &str, first: &ConfLine, lines: &mut ConfLines, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+/// Translates a listener's TLS settings into `listeners.NAME.tls`.
+pub fn translate_listener(
+    name: &str,
+    first: &ConfLine,
+    lines: &mut ConfLines,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
     let key = |leaf: &str| format!("listeners.{name}.tls.{leaf}");
     let mut take_file = |mosquitto_key, leaf, extension| {
         let line = lines.take(mosquitto_key).ok_or_else(|| first.error_expecting("both certfile and keyfile"))?;
@@ -49,7 +56,11 @@ pub fn translate_listener(name: &str, first: &ConfLine, lines: &mut ConfLines, r
     plan.accept_legacy_certificates(&required, &format!("listeners.{name}.tls"));
     if let Some(line) = lines.take("crlfile") {
         plan.set_pem(&line, &key("crl"), &format!("{name}.crl"), &PemText::read(&root.resolve(&line.value))?);
-        plan.note(MorePermissive, line, "if an authority's list is missing or outdated, its other certificates still work");
+        plan.note(
+            MorePermissive,
+            line,
+            "if an authority's list is missing or outdated, its other certificates still work",
+        );
     }
     // `use_identity_as_username` wins if both are on.
     let subject = lines.take_if_on("use_subject_as_username")?;
@@ -63,8 +74,13 @@ pub fn translate_listener(name: &str, first: &ConfLine, lines: &mut ConfLines, r
     Ok(())
 }
 
-/// Returns whether the bridge uses TLS.
-pub fn translate_bridge(name: &str, lines: &mut ConfLines, root: &PathResolver, plan: &mut ImportPlan) -> Result<bool, ImportError> {
+/// Translates a bridge's TLS settings into `bridges.NAME.tls`, and returns whether it uses TLS.
+pub fn translate_bridge(
+    name: &str,
+    lines: &mut ConfLines,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<bool, ImportError> {
     let key = |leaf: &str| format!("bridges.{name}.tls.{leaf}");
     let given = ["bridge_cafile", "bridge_capath"].into_iter().filter_map(|key| lines.take(key));
     let (mut system, own): (Vec<_>, Vec<_>) =
@@ -73,7 +89,9 @@ pub fn translate_bridge(name: &str, lines: &mut ConfLines, root: &PathResolver, 
     let Some(first) = own.first().or(system.first()) else { return Ok(false) };
     plan.accept_legacy_certificates(first, &format!("bridges.{name}.tls"));
     if own.is_empty() {
-        system.iter().for_each(|line| plan.note(Unchanged, line, "without tls.ca, the system's authorities are trusted"));
+        system
+            .iter()
+            .for_each(|line| plan.note(Unchanged, line, "without tls.ca, the system's authorities are trusted"));
     } else {
         let authorities = read_authorities(&own, root)?.ok_or_else(|| first.error_expecting("certificates"))?;
         own.iter().for_each(|line| plan.set_pem(line, &key("ca"), &format!("bridge-{name}-ca.pem"), &authorities));
@@ -95,7 +113,7 @@ pub fn translate_bridge(name: &str, lines: &mut ConfLines, root: &PathResolver, 
     Ok(true)
 }
 
-/// The certificates of a `cafile`, a `capath`, or both. `None` if there are none.
+/// Reads the certificates of a `cafile`, a `capath`, or both. Returns `None` if there are none.
 fn read_authorities(lines: &[ConfLine], root: &PathResolver) -> Result<Option<PemText>, ImportError> {
     let pem = match lines {
         [only] if only.key.ends_with("cafile") => PemText::read(&root.resolve(&only.value))?,
@@ -103,7 +121,7 @@ fn read_authorities(lines: &[ConfLine], root: &PathResolver) -> Result<Option<Pe
             let mut text = String::new();
             for line in lines {
                 let path = root.resolve(&line.value);
-                // OpenSSL only trusts the files of a folder that `openssl rehash` has named.
+                // OpenSSL only trusts the files in a directory that `openssl rehash` has named.
                 let files =
                     if line.key.ends_with("capath") { list_files(&path, &["0", "1", "2", "3"])? } else { vec![path] };
                 for file in files {

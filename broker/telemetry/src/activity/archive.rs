@@ -1,7 +1,8 @@
-//! Coarse samples of the last 30 days. They are in a file too, and so outlast a restart.
+//! Downsampled activity of the last 30 days, stored in a fixed-size ring file so that it survives restarts.
 //!
-//! Each period has its place in the file, which follows from the time alone. So a clock that was wrong for an hour spoils
-//! an hour's places, and no more; what seems to be from the future is left out until its time has come and replaces it.
+//! A period's slot in the file is computed from its time alone. A clock that was wrong for an hour therefore overwrites
+//! only an hour's slots. Samples that seem to be from the future are not returned, and are overwritten when their slot
+//! is due.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
@@ -11,49 +12,54 @@ use std::path::Path;
 use rollcall_proto::schema::node::ActivitySample;
 
 pub const MINUTE_MS: u64 = 60_000;
-/// Of each period in milliseconds, so many are kept: a day of minutes, and 30 days of ten minutes.
+/// The period in milliseconds and the slot count of each tier: one day of minutes, and 30 days of ten minutes.
 pub const TIERS: [(u64, usize); 2] = [(MINUTE_MS, 1_440), (10 * MINUTE_MS, 4_320)];
-/// Eight numbers and their checksum.
+/// A record is eight 64-bit numbers and their CRC-32.
 const RECORD_BYTES: usize = 8 * 8 + 4;
 const FILE_BYTES: usize = (TIERS[0].1 + TIERS[1].1) * RECORD_BYTES;
 
-/// Where a record belongs in the file.
+/// A pending write to the archive file: the byte offset and the encoded record.
 pub type RecordWrite = (u64, [u8; RECORD_BYTES]);
 
-/// The samples of one period so far.
+/// Accumulates the samples of one period.
 #[derive(Clone, Copy, Default)]
 struct PeriodAggregate {
     last: ActivitySample,
+    /// The sum of `connections` over all samples.
     connections: u64,
     count: u64,
 }
 
 impl PeriodAggregate {
+    /// Returns this aggregate with one more sample added.
     fn with(self, last: &ActivitySample) -> Self {
         PeriodAggregate { last: *last, connections: self.connections + last.connections, count: self.count + 1 }
     }
 
-    /// One sample for all: the mean of the connections, and the latest of everything else.
+    /// Returns one sample for the whole period: the mean of the connections, and the latest value of everything else.
     fn sample(&self) -> ActivitySample {
         ActivitySample { connections: (self.connections + self.count / 2) / self.count.max(1), ..self.last }
     }
 
+    /// Returns whether the time `at` falls into the same period as the accumulated samples.
     fn contains(&self, at: u64, period_ms: u64) -> bool {
         self.count > 0 && self.last.time_ms / period_ms == at / period_ms
     }
 }
 
-/// One sample for each `step`, which is in milliseconds.
+/// Merges time-ordered samples into one for each `step_ms`.
 pub fn downsample(samples: &[ActivitySample], step_ms: u64) -> Vec<ActivitySample> {
     let step_ms = step_ms.max(1);
     let periods = samples.chunk_by(|one, next| one.time_ms / step_ms == next.time_ms / step_ms);
     periods.map(|period| period.iter().fold(PeriodAggregate::default(), PeriodAggregate::with).sample()).collect()
 }
 
+/// The in-memory copy of the archive file, and the periods that are still being accumulated.
 pub struct SampleArchive {
-    /// Of all tiers, one after the other. Those that are empty have the time 0.
+    /// The slots of all tiers, one tier after the other. Empty slots have the time 0.
     slots: Vec<ActivitySample>,
-    /// What was counted before this start of the node, so that totals go on.
+    /// The totals reached before this process started. They are added to new samples, so that totals keep rising across
+    /// restarts.
     baseline: ActivitySample,
     current_periods: [PeriodAggregate; 2],
 }
@@ -65,23 +71,23 @@ impl Default for SampleArchive {
 }
 
 impl SampleArchive {
-    /// Opens the file or creates it.
+    /// Opens or creates the archive file, and loads its samples.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on any I/O error.
     pub fn open(path: &Path) -> io::Result<(File, SampleArchive)> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let mut bytes = Vec::with_capacity(FILE_BYTES);
         (&file).take(FILE_BYTES as u64).read_to_end(&mut bytes)?;
         if bytes.len() < FILE_BYTES {
-            // Written in full now, so that later on a full disk has room for it.
+            // Allocate the whole file now, so that later writes also succeed on a full disk.
             bytes.resize(FILE_BYTES, 0);
             file.write_all_at(&bytes, 0)?;
         }
         Ok((file, SampleArchive::parse(&bytes)))
     }
 
-    /// Records that are damaged or in a wrong place count as empty.
+    /// Loads an archive from the file's bytes. Records that are corrupt or in the wrong slot count as empty.
     fn parse(bytes: &[u8]) -> Self {
         let mut records = bytes.chunks_exact(RECORD_BYTES);
         let mut slots: Vec<ActivitySample> = Vec::with_capacity(TIERS[0].1 + TIERS[1].1);
@@ -103,7 +109,8 @@ impl SampleArchive {
         SampleArchive { slots, baseline, current_periods: Default::default() }
     }
 
-    /// Takes a sample whose totals are those since the start of the node. Returns what has to be written.
+    /// Adds a sample whose totals count from the start of this process. Returns the records to write if it completes a
+    /// minute.
     pub fn add(&mut self, sample: &ActivitySample) -> Vec<RecordWrite> {
         let sample = ActivitySample {
             messages_received: self.baseline.messages_received + sample.messages_received,
@@ -132,8 +139,8 @@ impl SampleArchive {
         ((slot * RECORD_BYTES) as u64, encode(&sample))
     }
 
-    /// The samples after that time, the oldest first: of minutes if `step` is shorter than ten of them. Times are in
-    /// milliseconds.
+    /// Returns the samples between the Unix times `after` and `now` in milliseconds, oldest first. They come from the
+    /// one-minute tier if `step_ms` is below ten minutes.
     pub fn samples_after(&self, samples_after: u64, step_ms: u64, now: u64) -> Vec<ActivitySample> {
         let (minutes, longer) = self.slots.split_at(TIERS[0].1);
         let (slots, (period_ms, count)) = if step_ms < TIERS[1].0 { (minutes, TIERS[0]) } else { (longer, TIERS[1]) };
@@ -151,9 +158,26 @@ fn slot_index(tier: usize, at: u64) -> usize {
 }
 
 fn encode(sample: &ActivitySample) -> [u8; RECORD_BYTES] {
-    let ActivitySample { time_ms, connections, messages_received, messages_sent, bytes_received, bytes_sent, cpu_time_ms, resident_bytes } =
-        *sample;
-    let numbers = [time_ms, connections, messages_received, messages_sent, bytes_received, bytes_sent, cpu_time_ms, resident_bytes];
+    let ActivitySample {
+        time_ms,
+        connections,
+        messages_received,
+        messages_sent,
+        bytes_received,
+        bytes_sent,
+        cpu_time_ms,
+        resident_bytes,
+    } = *sample;
+    let numbers = [
+        time_ms,
+        connections,
+        messages_received,
+        messages_sent,
+        bytes_received,
+        bytes_sent,
+        cpu_time_ms,
+        resident_bytes,
+    ];
     let mut record = [0; RECORD_BYTES];
     record.chunks_exact_mut(8).zip(numbers).for_each(|(bytes, number)| bytes.copy_from_slice(&number.to_le_bytes()));
     let checksum = crc32fast::hash(&record[..RECORD_BYTES - 4]);
@@ -189,7 +213,7 @@ mod tests {
         ActivitySample { time_ms, connections, messages_received, ..ActivitySample::default() }
     }
 
-    /// A sample every 30 s from one time to the other, and their records in a file.
+    /// Adds a sample every 30 s during `times`, and applies the resulting writes to `file`.
     fn run(archive: &mut SampleArchive, file: &mut [u8], times: std::ops::Range<u64>) {
         for (number, at) in times.step_by(30_000).enumerate() {
             for (slot, record) in archive.add(&sample(at, 10 * (number as u64 % 2), number as u64)) {
@@ -238,7 +262,9 @@ mod tests {
         file[torn * RECORD_BYTES + 20..][..RECORD_BYTES - 20].fill(0);
         let left = times(&SampleArchive::parse(&file).samples_after(0, MINUTE_MS, NOW_MS));
         assert_eq!(left.len(), whole.len() - 1);
-        assert!(SampleArchive::parse(&file[..FILE_BYTES / 2]).samples_after(0, MINUTE_MS, NOW_MS).len() >= left.len() - 1);
+        assert!(
+            SampleArchive::parse(&file[..FILE_BYTES / 2]).samples_after(0, MINUTE_MS, NOW_MS).len() >= left.len() - 1
+        );
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! The password file and the ACL file of mosquitto-go-auth. They look like Mosquitto's, but have other hashes and rules.
+//! Converts the password and ACL files of mosquitto-go-auth. They resemble Mosquitto's, but have different hashes and
+//! rules.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::error::ImportError;
 use crate::mosquitto::conf::ConfLine;
 use crate::mosquitto::security::{AccessFile, ensure_non_empty};
 use crate::plan::{ImportPlan, exact_match, merge_objects};
-use crate::report::ImportOutcome::{Different, Skipped, MorePermissive};
+use crate::report::ImportOutcome::{Different, MorePermissive, Skipped};
 use crate::source::{self, PathResolver};
 
 const DENY_PRIORITY: u32 = 1_000;
@@ -21,7 +22,12 @@ const ALLOW_PRIORITY: u32 = 1_001;
 const DEFAULT_PRIORITY: u32 = 1_002;
 const ALL_ACTIONS: &[&str] = &["pub", "sub", "receive"];
 
-pub(super) fn translate_users(options: &mut PluginOptions<'_>, root: &PathResolver, plan: &mut ImportPlan) -> Result<Option<AccessFile>, ImportError> {
+/// Converts the plugin's password file to our hash notation. Returns `None` if none is configured.
+pub(super) fn translate_users(
+    options: &mut PluginOptions<'_>,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<Option<AccessFile>, ImportError> {
     let Some(line) = options.take_line("files_password_path").or_else(|| options.take_line("password_path")) else {
         return Ok(None);
     };
@@ -43,10 +49,15 @@ pub(super) fn translate_users(options: &mut PluginOptions<'_>, root: &PathResolv
     plan.note(Different, &line, "the copy has the same hashes in another notation; new users need mosquitto_passwd");
     let text = accounts.iter().flat_map(|(name, account)| [name, ":", account.password_hash(), "\n"]).collect();
     let subject = format!("{line} (users: {})", accounts.len());
-    Ok(Some(AccessFile { subject, text: ensure_non_empty(text), users: accounts.into_iter().collect(), policies: Vec::new() }))
+    Ok(Some(AccessFile {
+        subject,
+        text: ensure_non_empty(text),
+        users: accounts.into_iter().collect(),
+        policies: Vec::new(),
+    }))
 }
 
-/// bcrypt and argon2id already have our notation.
+/// Converts a PBKDF2 hash to our notation. bcrypt and argon2id hashes already have it.
 fn convert_hash(hash: &str, has_text_salt: bool) -> String {
     let fields: Vec<_> = hash.split('$').filter(|field| !field.is_empty()).collect();
     let (function, iterations, salt, digest) = match fields[..] {
@@ -61,16 +72,16 @@ fn convert_hash(hash: &str, has_text_salt: bool) -> String {
     format!("$pbkdf2-{function}${iterations}${salt}${digest}")
 }
 
-/// What applies besides the rules of an ACL file.
+/// The behavior that applies in addition to the rules of an ACL file.
 #[derive(Clone, Copy)]
 pub(super) struct AclFallback {
     /// `auth_plugin_deny_special_chars`: clients with `+` or `#` in their names may do nothing.
     pub denies_wildcard_names: bool,
-    /// The HTTP server decides where no rule applies. Otherwise that is denied.
+    /// Whether the HTTP server decides if no rule matches. Otherwise access is denied.
     pub uses_http_backend: bool,
 }
 
-/// The rules as a file of policies.
+/// Converts the ACL file that `line` names, if any, and the `fallback` into a TOML file of policies.
 pub(super) fn translate_acl(
     line: Option<&ConfLine>,
     users: Option<&AccessFile>,
@@ -85,7 +96,8 @@ pub(super) fn translate_acl(
     };
     for field in ["username", "client_id"].into_iter().filter(|_| fallback.denies_wildcard_names) {
         policies.extend(
-            ["*+*", "*#*"].map(|names| merge_objects(&policy(DENY_PRIORITY, "deny", ALL_ACTIONS), &json!({ field: names }))),
+            ["*+*", "*#*"]
+                .map(|names| merge_objects(&policy(DENY_PRIORITY, "deny", ALL_ACTIONS), &json!({ field: names }))),
         );
     }
     if !fallback.uses_http_backend {
@@ -97,7 +109,8 @@ pub(super) fn translate_acl(
         policy.check().map_err(|error| ImportError::input(&subject, error))?;
         named.insert(format!("go-auth-{:05}", index + 1), policy);
     }
-    let text = toml::to_string(&BTreeMap::from([("policies", &named)])).map_err(|error| ImportError::input(&subject, error))?;
+    let text = toml::to_string(&BTreeMap::from([("policies", &named)]))
+        .map_err(|error| ImportError::input(&subject, error))?;
     plan.note(
         Different,
         &subject,
@@ -110,14 +123,23 @@ fn policy(priority: u32, effect: &str, actions: &[&str]) -> Value {
     json!({ "priority": priority, "effect": effect, "actions": actions })
 }
 
-fn parse_rules(line: &ConfLine, users: Option<&AccessFile>, root: &PathResolver, plan: &mut ImportPlan) -> Result<Vec<Value>, ImportError> {
+fn parse_rules(
+    line: &ConfLine,
+    users: Option<&AccessFile>,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<Vec<Value>, ImportError> {
     let path = root.resolve(&line.value);
     let text = source::read(&path)?;
     let mut policies = Vec::new();
     let mut user = None;
     for (number, entry) in content_lines(&text) {
-        let invalid_line =
-            || ImportError::input(path.display(), format!("line {number}: write user NAME, or topic or pattern [ACCESS] TOPIC"));
+        let invalid_line = || {
+            ImportError::input(
+                path.display(),
+                format!("line {number}: write user NAME, or topic or pattern [ACCESS] TOPIC"),
+            )
+        };
         let (word, rest) = first_word(entry).ok_or_else(invalid_line)?;
         let (access, filter) = first_word(rest).unwrap_or(("readwrite", rest));
         // Unlike in Mosquitto's own file, topics before the first user are for all clients.
@@ -129,7 +151,9 @@ fn parse_rules(line: &ConfLine, users: Option<&AccessFile>, root: &PathResolver,
             ("topic", Some(name)) if users.is_some_and(|file| file.users.iter().all(|(known, _)| known != name)) => {
                 continue;
             }
-            ("topic", Some(name)) => merge_objects(&exact_match("username", name), &json!({ "resources": [literal_resource(filter)] })),
+            ("topic", Some(name)) => {
+                merge_objects(&exact_match("username", name), &json!({ "resources": [literal_resource(filter)] }))
+            }
             ("topic" | "pattern", _) => json!({ "resources": [pattern_resource(filter)] }),
             _ => return Err(invalid_line()),
         };
