@@ -13,7 +13,7 @@ pub enum ConfigError {
     InvalidToml { path: PathBuf, cause: Box<toml::de::Error> },
     #[error("--set {0} has no `=`: write --set section.key=value")]
     SetWithoutValue(String),
-    #[error("unknown key {key} ({origin}){}{}", suggestion(.nearest), listing(.siblings))]
+    #[error("unknown key {key} ({origin}){}{}", suggestion(.nearest), sibling_list(.siblings))]
     UnknownKey { key: String, origin: ValueOrigin, nearest: Option<String>, siblings: Vec<String> },
     /// A value was assigned to the name of a section.
     #[error("{key} ({origin}) is a section, not a key: give one of {}", .children.join(", "))]
@@ -23,6 +23,11 @@ pub enum ConfigError {
     InvalidSectionName { section: String, name: String, origin: ValueOrigin },
     #[error("{key} = {value} ({origin}): allowed is {allowed}{}", suggestion(.nearest))]
     InvalidValue { key: String, value: String, origin: ValueOrigin, allowed: String, nearest: Option<String> },
+    /// One source assigns different values to a key's current and former name.
+    #[error(
+        "{former_key} ({former_origin}) is the former name of {key} ({origin}), but their values differ: set only {key}"
+    )]
+    FormerNameConflict { key: String, origin: ValueOrigin, former_key: String, former_origin: ValueOrigin },
     /// The value is valid by itself, but contradicts another key.
     #[error("{key} = {value} ({origin}): {rule}")]
     Conflict { key: String, value: String, origin: ValueOrigin, rule: String },
@@ -33,7 +38,7 @@ pub enum ConfigError {
     #[error("{key}: {path}: {reason}", path = .path.display())]
     File { key: &'static str, path: PathBuf, reason: String },
     /// A key's declared value type does not match its field's Rust type, which is a bug.
-    #[error("the key table and its typed form differ: {0}")]
+    #[error("internal error: a key's declared type does not match its field: {0}")]
     Deserialize(Box<toml::de::Error>),
 }
 
@@ -59,6 +64,6 @@ fn suggestion(nearest: &Option<String>) -> String {
     nearest.as_ref().map(|near| format!("; did you mean {near}?")).unwrap_or_default()
 }
 
-fn listing(siblings: &[String]) -> String {
+fn sibling_list(siblings: &[String]) -> String {
     if siblings.is_empty() { String::new() } else { format!(" Allowed here: {}", siblings.join(", ")) }
 }

@@ -1,11 +1,11 @@
-//! The configuration.
+//! Loads, validates and documents a node's configuration.
 //!
-//! - `table`: all keys, each with its `kind` of value, its default and its description
-//! - `source`: where values come from: a TOML file, the environment, `--set`
-//! - `resolve`: the values that are in force, each with its origin; `rules`: how they must fit together; `change`:
-//!   after a reload
-//! - `typed`: the configuration as the program uses it
-//! - `reference` and `schema`: the table for people and for programs; `listing`: the values in force for both
+//! - `sections` declares every key once, as a field of a typed section. `key` has the macro for that, `value_type` the
+//!   types of values, and `table` the resulting table of keys.
+//! - `source` reads the TOML file, the environment and `--set`.
+//! - `resolve` combines these with the defaults, and `validation` checks the constraints between keys.
+//! - `reload` applies a changed configuration to a running node.
+//! - `reference`, `schema` and `listing` render the keys as Markdown, as a JSON Schema and for the admin API.
 
 mod error;
 mod keep_alive;
@@ -18,9 +18,9 @@ mod reference;
 mod reload;
 mod resolve;
 mod schema;
+mod sections;
 mod source;
 mod table;
-mod typed;
 mod units;
 mod validation;
 mod value_type;
@@ -33,8 +33,7 @@ pub use reference::markdown_reference;
 pub use reload::Changes;
 pub use resolve::{EffectiveConfig, ResolvedSetting};
 pub use schema::json_schema;
-pub use source::{ConfigSources, ValueOrigin, key_from_env_var};
-pub use typed::{
+pub use sections::{
     AccessDefault, AccessSection, AuthenticationMethod, BridgeSection, ClientAuth, ClientIdPolicy, ClusterSection,
     ClusterTlsSection, Config, DeviceHttpSection, DevicesSection, DiskSection, DrainSection, EventNodeFormat,
     EventsSection, HttpAuthSection, HttpSection, HttpTlsSection, InboxOverflowAction, InboxSection, JwtLocation,
@@ -43,6 +42,8 @@ pub use typed::{
     SasSection, SecretString, SessionSection, SinksSection, SystemTopicsSection, UnknownUsernameAction, UsernameSource,
     access,
 };
+pub use source::{ConfigSources, ValueOrigin, key_from_env_var};
+pub use table::key_names;
 pub use units::{format_duration, format_size, parse_duration, parse_size};
 pub use validation::addresses_conflict;
 pub use value_type::is_valid_name;

@@ -11,8 +11,8 @@ const ALIBABA_DEFAULTS: &[(&str, &str)] = &[
     ("keep_alive_min", "30s"),
     ("keep_alive_max", "1200s"),
     ("keep_alive_grace", "+5s"),
-    ("max_packet", "256KiB"),
-    ("oversize", "drop"),
+    ("max_packet_size", "256KiB"),
+    ("oversize_action", "drop"),
     ("max_qos", "1"),
     ("retain", "false"),
 ];
@@ -31,10 +31,10 @@ pub(super) fn default_override(assignments: &[Assignment], listener: &str, key: 
     }
     let size_of = |buffer_key| parse_size(last_value(assignments, buffer_key)?.as_text()?);
     let is_small = |buffer_key| size_of(buffer_key).is_some_and(|bytes| bytes < DEFAULT_MAX_PACKET_BYTES);
-    (key == "max_packet" && PACKET_BUFFER_KEYS.into_iter().any(is_small)).then_some(FALLBACK_MAX_PACKET_SIZE)
+    (key == "max_packet_size" && PACKET_BUFFER_KEYS.into_iter().any(is_small)).then_some(FALLBACK_MAX_PACKET_SIZE)
 }
 
 /// Returns the value assigned to `key` by the source with the highest precedence.
 fn last_value<'a>(assignments: &'a [Assignment], key: &str) -> Option<&'a RawValue> {
-    assignments.iter().rfind(|value| value.key == key).map(|value| &value.raw)
+    assignments.iter().rfind(|assignment| assignment.key == key).map(|assignment| &assignment.raw)
 }

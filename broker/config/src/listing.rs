@@ -1,62 +1,84 @@
-//! The configuration in force as a list, for people who cannot run `rollcall config` on the node's machine.
+//! Lists the effective configuration for the admin API, with secrets redacted.
 
 use serde::Serialize;
 use serde_json::Value;
 
 use super::resolve::{EffectiveConfig, ResolvedSetting};
 use super::source::ValueOrigin;
-use super::table::SECTIONS;
-use super::value_type::ValueType;
+use super::table::sections;
 
-/// A configuration key and its value.
-#[derive(Debug, Serialize)]
+/// A configuration key and its effective value.
+#[derive(Clone, Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SettingView {
-    /// The full name, with the names of listeners.
+    /// The full name, including the name of its listener or bridge.
     key: String,
-    /// The value in force; null if the key is not set. Secrets are shown as `…`.
+    /// The effective value; null if the key is not set. Secrets are shown as `…`.
     value: Value,
     /// The default as it would be written after `--set KEY=`; empty if the key is not set by default.
     default: &'static str,
-    /// Whether nobody has set the key.
+    /// Whether no source sets the key.
     is_default: bool,
-    /// Where the value comes from: `default`, a file with the number of the line, `env` and a variable, or `--set`.
+    /// Where the value comes from: `default`, a file with a line number, `env` and a variable, or `--set`.
     origin: String,
-    /// When a running node uses a changed value: `restart`, `reload`, or `over HTTP`.
+    /// When a changed value takes effect on a running node: `restart`, `reload`, or `over HTTP`.
     change: &'static str,
-    /// What the key does.
+    /// The key's description.
     about: &'static str,
+    /// The key's current name, if `key` is its former name. The list has an entry with the same value for each.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replaced_by: Option<String>,
 }
 
 impl EffectiveConfig {
-    /// All keys in the order of `docs/configuration.md`, without secrets.
+    /// Lists all keys without secrets, with sections in the order of `docs/configuration.md`. A renamed key is followed
+    /// by an entry for its former name, which existing API clients look for.
     pub fn listing(&self) -> Vec<SettingView> {
-        let within = |section: &str, setting: &ResolvedSetting| {
-            setting.key.name.rsplit_once('.').is_some_and(|(table, _)| table == section)
-        };
-        let of = |section| self.settings.iter().filter(move |(_, setting)| within(section, setting));
-        SECTIONS.iter().flat_map(|(section, _)| of(section)).map(|(name, setting)| view(name, setting)).collect()
+        let mut views = Vec::new();
+        for (name, setting) in self.settings_by_section() {
+            let view = SettingView::new(name, setting);
+            let former_view = setting.key.former_name(name).map(|former_name| SettingView {
+                key: former_name,
+                replaced_by: Some(name.clone()),
+                ..view.clone()
+            });
+            views.push(view);
+            views.extend(former_view);
+        }
+        views
+    }
+
+    /// Returns all settings with sections in the order of the reference, and sorted by name within each.
+    pub(super) fn settings_by_section(&self) -> impl Iterator<Item = (&String, &ResolvedSetting)> {
+        sections().iter().flat_map(|section| {
+            self.settings.iter().filter(|(_, setting)| {
+                setting.key.name.rsplit_once('.').is_some_and(|(section_name, _)| section_name == section.name)
+            })
+        })
     }
 }
 
-fn view(name: &str, setting: &ResolvedSetting) -> SettingView {
-    let ResolvedSetting { key, value, origin } = setting;
-    let value = match (value, key.value_type) {
-        (None, kind) => kind.unset_literal().filter(|word| !word.is_empty()).map_or(Value::Null, Value::from),
-        (Some(_), ValueType::Secret | ValueType::Password) => "…".into(),
-        (Some(value), _) => match setting.redacted_url() {
-            Some(url) => url.into(),
-            None => serde_json::to_value(value).unwrap_or_default(),
-        },
-    };
-    SettingView {
-        key: name.to_owned(),
-        value,
-        default: key.default,
-        is_default: *origin == ValueOrigin::Default,
-        origin: origin.to_string(),
-        change: key.reload_behavior.as_str(),
-        about: key.description,
+impl SettingView {
+    fn new(name: &str, setting: &ResolvedSetting) -> Self {
+        let ResolvedSetting { key, value, origin } = setting;
+        let value = match value {
+            None => key.value_type.unset_literal().filter(|word| !word.is_empty()).map_or(Value::Null, Value::from),
+            Some(_) if key.value_type.is_secret() => "…".into(),
+            Some(value) => match setting.redacted_url() {
+                Some(url) => url.into(),
+                None => serde_json::to_value(value).unwrap_or_default(),
+            },
+        };
+        SettingView {
+            key: name.to_owned(),
+            value,
+            default: key.default,
+            is_default: *origin == ValueOrigin::Default,
+            origin: origin.to_string(),
+            change: key.reload_behavior.as_str(),
+            about: key.description,
+            replaced_by: None,
+        }
     }
 }
 
@@ -69,6 +91,7 @@ mod tests {
     fn listing_has_every_key_and_redacts_secrets() {
         let set = [
             "http.token=top-secret",
+            "access.sas.secondary_key=top-secret",
             "access.http.url=https://ann:top-secret@auth.example.org/ask?key=top-secret",
             "http.grafana_url=https://grafana.example.org",
             "cluster.lease=9s",
@@ -77,18 +100,15 @@ mod tests {
         let effective = EffectiveConfig::load(&sources).unwrap();
         let listing = serde_json::to_value(effective.listing()).unwrap();
         assert!(!listing.to_string().contains("top-secret"), "{listing}");
-        let listed = |key: &str| listing.as_array().unwrap().iter().find(|setting| setting["key"] == key).unwrap();
-        assert_eq!(listing.as_array().unwrap().len(), effective.settings.len());
-        assert_eq!(
-            (&listed("http.token")["value"], &listed("http.viewer_token")["value"]),
-            (&"…".into(), &Value::Null)
-        );
+        let entries = listing.as_array().unwrap();
+        let listed = |key: &str| entries.iter().find(|entry| entry["key"] == key).unwrap();
+        assert_eq!(entries.iter().filter(|entry| entry["replaced_by"].is_null()).count(), effective.settings.len());
+        assert_eq!(listed("http.token")["value"], "…");
+        assert_eq!(listed("http.viewer_token")["value"], Value::Null);
         assert_eq!(listed("access.http.url")["value"], "https://…@auth.example.org/ask?…");
         assert_eq!(listed("http.grafana_url")["value"], "https://grafana.example.org");
-        assert_eq!(
-            (&listed("cluster.lease")["value"], &listed("cluster.lease")["is_default"]),
-            (&"9s".into(), &false.into())
-        );
+        assert_eq!(listed("cluster.lease")["value"], "9s");
+        assert_eq!(listed("cluster.lease")["is_default"], false);
         assert_eq!(listed("limits.max_connections")["value"], "unlimited");
     }
 }

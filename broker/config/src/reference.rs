@@ -1,89 +1,114 @@
-//! The table of keys for people: the configuration in force as TOML, and the reference as Markdown.
+//! Renders the configuration for operators: the effective values as TOML, and the key table as Markdown.
 
 use std::fmt::{self, Write};
 
-use super::{
-    limits::limits_reference,
-    resolve::{EffectiveConfig, ResolvedSetting},
-    table::{KeySpec, SECTIONS, keys},
-    value_type::ValueType,
-};
+use super::key::KeySpec;
+use super::limits::limits_reference;
+use super::resolve::{EffectiveConfig, ResolvedSetting};
+use super::table::{keys, sections};
+use super::value_type::ValueType;
 
-/// The configuration in force as TOML, each value with its origin. The program can read it again. Only the alternate
-/// form (`{:#}`) contains secrets.
+/// Prints the configuration as TOML that can be loaded again, with each value's origin in a comment. Secrets are only
+/// included in the alternate form (`{:#}`).
 impl fmt::Display for EffectiveConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut last = "";
-        for (section, _) in SECTIONS {
-            let of_section =
-                |setting: &ResolvedSetting| setting.key.name.rsplit_once('.').is_some_and(|(of, _)| of == section);
-            let found = self.settings.iter().filter(|(_, setting)| of_section(setting));
-            for (name, setting) in found {
-                let Some((table, leaf)) = name.rsplit_once('.') else { continue };
-                if table != last {
-                    writeln!(f, "{}[{table}]", if last.is_empty() { "" } else { "\n" })?;
-                    last = table;
-                }
-                let is_left_out = setting.is_secret() && setting.value.is_some() && !f.alternate();
-                let shown = if is_left_out { left_out(leaf) } else { shown(leaf, setting) };
-                writeln!(f, "{shown:<44} # {}", setting.origin)?;
+        let mut previous_table = "";
+        for (name, setting) in self.settings_by_section() {
+            let Some((table, leaf)) = name.rsplit_once('.') else { continue };
+            if table != previous_table {
+                writeln!(f, "{}[{table}]", if previous_table.is_empty() { "" } else { "\n" })?;
+                previous_table = table;
             }
+            let line = toml_line(leaf, setting, f.alternate());
+            writeln!(f, "{line:<44} # {}", setting.origin)?;
         }
         Ok(())
     }
 }
 
-fn shown(leaf: &str, setting: &ResolvedSetting) -> String {
-    match (&setting.value, setting.key.value_type) {
-        (Some(value), _) => format!("{leaf} = {value}"),
-        (None, kind) => format!("{leaf} = \"{}\"", kind.unset_literal().unwrap_or_default()),
+fn toml_line(leaf: &str, setting: &ResolvedSetting, includes_secrets: bool) -> String {
+    match &setting.value {
+        Some(_) if setting.is_secret() && !includes_secrets => format!("# {leaf} is set, and secret: see --secrets"),
+        Some(value) => format!("{leaf} = {value}"),
+        None => format!("{leaf} = \"{}\"", setting.key.value_type.unset_literal().unwrap_or_default()),
     }
 }
 
-fn left_out(leaf: &str) -> String {
-    format!("# {leaf} is set, and secret: see --secrets")
-}
-
-/// `docs/configuration.md`.
+/// Returns the contents of `docs/configuration.md`.
 pub fn markdown_reference() -> String {
     let mut out = String::from(INTRODUCTION);
-    for (section, about) in SECTIONS {
-        let within = |key: &&KeySpec| key.name.rsplit_once('.').is_some_and(|(table, _)| table == section);
-        // Writing to a String cannot fail.
-        let _ =
-            write!(out, "\n## `{section}`\n\n{about}\n\n| key | type | default | change | |\n|---|---|---|---|---|\n");
-        for key in keys().filter(within) {
-            let default = match (key.value_type, key.default) {
-                (ValueType::Addresses, "") => "`[]`".to_owned(),
-                (_, "") => "not set".to_owned(),
-                (_, default) => format!("`{default}`"),
-            };
-            let about = format!("{} Allowed: {}.", key.description, key.value_type.describe_allowed());
-            let kind = key.value_type.name();
-            let change = key.reload_behavior.as_str();
-            let _ = writeln!(out, "| `{}` | {kind} | {default} | {change} | {} |", key.name, about.replace('|', "\\|"));
+    // Writing to a String cannot fail.
+    for section in sections() {
+        let _ = write!(out, "\n## `{}`\n\n{}\n\n{KEY_TABLE_HEADER}", section.name, section.description);
+        out.extend(section.keys.iter().map(key_row));
+    }
+    out += &limits_reference();
+    out += RENAMED_KEYS_INTRODUCTION;
+    for key in keys() {
+        if let Some(former_name) = key.former_name(&key.name) {
+            let _ = writeln!(out, "|`{former_name}`|`{}`|", key.name);
         }
     }
-    out + &limits_reference()
+    out
 }
 
-const INTRODUCTION: &str = "# Configuration
+fn key_row(key: &KeySpec) -> String {
+    let default = match (key.value_type, key.default) {
+        (ValueType::Addresses | ValueType::Networks | ValueType::Texts, "") => "`[]`".to_owned(),
+        (_, "") => "unset".to_owned(),
+        (_, default) => format!("`{default}`"),
+    };
+    let values = key.value_type.summarize_allowed();
+    let change = key.reload_behavior.as_str();
+    let description = key.description.replace('|', "\\|");
+    format!("|`{}`|{values}|{default}|{change}|{description}|\n", key.name)
+}
 
-Generated from the table of keys in the program (`UPDATE=1 cargo test -p rollcall` writes it anew).
+const KEY_TABLE_HEADER: &str = "|Key|Values|Default|Change|Description|\n|---|---|---|---|---|\n";
 
-You can set a key in three places. A later one takes precedence over an earlier one, and each of them over the default:
+const INTRODUCTION: &str = "# Configuration reference
 
-1. in the TOML file that `rollcall serve --config FILE` names: `[cluster]`, `lease = \"7s\"`;
-2. in the environment: `ROLLCALL__CLUSTER__LEASE=7s`;
-3. on the command line: `--set cluster.lease=7s`.
+Generated by `UPDATE=1 cargo test -p rollcall-config`.
 
-If a key does not exist, a value is not allowed or values contradict each other, the program does not start. It names the key,
-what is allowed, and the right key or value that is most similar. `rollcall config` prints all values that are in force, and where
-each of them comes from.
+A key can be set in three places. Later ones take precedence:
 
-The column *change* says when a running node uses a changed value: after its next *restart*; after a *reload* (SIGHUP, or
-`rollcall ctl reload`), where values about connections are used for new connections; or never, because it is only changed *over
-HTTP*. A reload first checks the whole configuration: if one value is wrong, nothing changes.
+1. the TOML file of `rollcall serve --config FILE`: `[cluster]`, `lease = \"7s\"`;
+2. the environment: `ROLLCALL__CLUSTER__LEASE=7s`;
+3. the command line: `--set cluster.lease=7s`.
 
-Durations are written as a whole number with `ms`, `s`, `m`, `h` or `d`, sizes as a whole number with `B`, `KiB`, `MiB` or `GiB`.
+A node does not start with unknown keys, or invalid or conflicting values. The error names the key, the allowed values and the closest
+match. `rollcall config` prints the effective values and their origins. [Former key names](#renamed-keys) are still accepted.
+
+The *Change* column says when a new value takes effect:
+
+- *restart*: at the next start.
+- *reload*: after SIGHUP or `rollcall ctl reload`. Settings of connections apply to new ones. If any value is invalid, nothing changes.
+- *over HTTP*: never, because the value is changed through the API.
+
+## Value types
+
+|Type|Format|
+|---|---|
+|duration|An integer with `ms`, `s`, `m`, `h` or `d`.|
+|size|An integer with `B`, `KiB`, `MiB` or `GiB`.|
+|list|A TOML array, or comma-separated text.|
+|name|1 to 64 of the characters `a-z A-Z 0-9 . _ -`.|
+|IP:port|`127.0.0.1:1883` or `[::]:1883`.|
+|network|An address, network or pattern: `10.0.0.0/8`, `10.0.*`.|
+|URL|Begins with `https://` or `http://`.|
+|text|Printable characters.|
+|secret|Printable ASCII without spaces, but not `<redacted>`.|
+|password|Printable text, but not `<redacted>`.|
+
+An empty string unsets an optional key.
+";
+
+const RENAMED_KEYS_INTRODUCTION: &str = "
+## Renamed keys
+
+Former names work in the file, the environment, `--set` and the Helm chart, and the API lists both names. Giving both names different
+values in the same place is an error. Earlier versions only accept the former names, so keep those until all nodes are upgraded.
+
+|Former name|Current name|
+|---|---|
 ";

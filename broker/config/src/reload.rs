@@ -1,30 +1,31 @@
-//! A changed configuration for a running node.
+//! Determines which changes of a reloaded configuration a running node can apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use super::error::ConfigErrors;
-use super::resolve::{EffectiveConfig, ResolvedSetting};
-use super::table::ReloadBehavior;
+use super::key::ReloadBehavior;
+use super::resolve::EffectiveConfig;
+use super::table::key_names;
 
-/// The keys whose values have changed.
+/// The keys whose values a reload found changed. A renamed key is listed under both its current and its former name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Changes {
-    /// The new values are in force.
+    /// Keys whose new values are now in effect.
     pub applied: Vec<String>,
-    /// The node keeps the old values until it is restarted.
+    /// Keys that keep their old values until the node is restarted.
     pub needs_restart: Vec<String>,
-    /// These values are only used when a cluster is formed. Change them over HTTP.
+    /// Keys that are only used when a cluster is formed. Change their values through the API instead.
     pub only_seeds: Vec<String>,
 }
 
 impl EffectiveConfig {
-    /// The configuration of a node that runs with `self` and has read `wanted`: with all changes that need no restart.
+    /// Returns this configuration with every change from `reloaded` that needs no restart, and the changed keys.
     ///
     /// # Errors
-    /// If the values that change at once contradict those that do not.
+    /// Fails if the new values conflict with the old values that stay in effect.
     pub fn apply_reload(&self, reloaded: &EffectiveConfig) -> Result<(EffectiveConfig, Changes), ConfigErrors> {
         let mut settings = BTreeMap::new();
         let mut changes = Changes::default();
@@ -32,29 +33,31 @@ impl EffectiveConfig {
         for name in names {
             let old = self.settings.get(name);
             let new = reloaded.settings.get(name);
-            let change = match (old, new) {
+            let behavior = match (old, new) {
                 (Some(old), Some(new)) if old.value == new.value => None,
                 (Some(_), Some(new)) => Some(new.key.reload_behavior),
-                // Its listener is new, or was removed.
+                // The key's listener or bridge was added or removed.
                 (_, _) => Some(ReloadBehavior::Restart),
             };
-            let setting_in_effect = match change {
-                None => new,
-                Some(ReloadBehavior::Reload) => {
-                    changes.applied.push(name.clone());
-                    new
-                }
-                Some(ReloadBehavior::Bootstrap) => {
-                    changes.only_seeds.push(name.clone());
-                    new
-                }
-                Some(ReloadBehavior::Restart) => {
-                    changes.needs_restart.push(name.clone());
-                    old
-                }
-            };
-            settings.extend(setting_in_effect.map(|setting: &ResolvedSetting| (name.clone(), setting.clone())));
+            if let Some(behavior) = behavior {
+                changes.record(name, behavior);
+            }
+            let in_effect = if behavior == Some(ReloadBehavior::Restart) { old } else { new };
+            settings.extend(in_effect.map(|setting| (name.clone(), setting.clone())));
         }
         Ok((EffectiveConfig::from_settings(settings)?, changes))
+    }
+}
+
+impl Changes {
+    /// Adds both names of a changed key to the list for its `behavior`, which stays sorted.
+    fn record(&mut self, name: &str, behavior: ReloadBehavior) {
+        let list = match behavior {
+            ReloadBehavior::Reload => &mut self.applied,
+            ReloadBehavior::Restart => &mut self.needs_restart,
+            ReloadBehavior::Bootstrap => &mut self.only_seeds,
+        };
+        list.extend(key_names(name));
+        list.sort();
     }
 }

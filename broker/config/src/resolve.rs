@@ -1,64 +1,71 @@
-//! Builds the configuration from the values that were found, and knows the origin of each.
+//! Resolves the assignments of all sources into the effective configuration, and records the origin of each value.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
 
 use toml::{Table, Value};
 
-use super::{
-    error::{ConfigError, ConfigErrors},
-    listener_defaults,
-    source::{Assignment, ConfigSources, ValueOrigin},
-    table::{KeySpec, keys},
-    typed::Config,
-    validation,
-    value_type::{InvalidValue, RawValue, ValueType},
-};
+use super::error::{ConfigError, ConfigErrors};
+use super::key::KeySpec;
+use super::sections::Config;
+use super::source::{Assignment, ConfigSources, ValueOrigin};
+use super::table::{LISTENERS_SECTION, NAMED_SECTIONS, find_key, keys, split_named_key};
+use super::value_type::{InvalidValue, RawValue, ValueType};
+use super::{listener_defaults, validation};
 
-/// The value of a key, and where it comes from.
+/// The listener that exists if none is configured.
+const DEFAULT_LISTENER: &str = "tcp";
+
+/// Settings by the current full name of their key, with the names of listeners and bridges in place of `NAME`.
+pub(super) type SettingsByName = BTreeMap<String, ResolvedSetting>;
+
+/// The validated value of one key, and where it was set.
 #[derive(Clone, Debug)]
 pub struct ResolvedSetting {
     pub key: &'static KeySpec,
-    /// `None`: not set.
+    /// `None` if the key is not set.
     pub value: Option<Value>,
     pub origin: ValueOrigin,
 }
 
-/// A configuration without errors.
-#[derive(Clone, Debug)]
-pub struct EffectiveConfig {
-    pub config: Config,
-    /// By full name, with the names of listeners in place of `FILE_NAME_FORMAT`.
-    pub settings: BTreeMap<String, ResolvedSetting>,
-}
-
 impl ResolvedSetting {
-    /// Whether the value must not be shown.
+    /// Returns whether the value must not be displayed: it is a secret, or a URL that contains one.
     pub fn is_secret(&self) -> bool {
-        matches!(self.key.value_type, ValueType::Secret | ValueType::Password) || self.redacted_url().is_some()
+        self.key.value_type.is_secret() || self.redacted_url().is_some()
     }
 
-    /// The value as it may be shown, if it is a URL with secrets.
+    /// Returns the value with its credentials hidden, if it is a URL that has any.
     pub(super) fn redacted_url(&self) -> Option<String> {
         self.key.value_type.redacted_url(self.value.as_ref()?.as_str()?)
     }
 }
 
-const LISTENERS: &str = "listeners";
-/// Sections of which there is one for each name.
-const NAMED_SECTIONS: [&str; 2] = [LISTENERS, "bridges"];
-const DEFAULT_LISTENER: &str = "tcp";
+/// A validated configuration, both as typed sections and as individual settings with their origins.
+#[derive(Clone, Debug)]
+pub struct EffectiveConfig {
+    pub config: Config,
+    /// Every key's setting, by its current full name, such as `listeners.tcp.bind`.
+    pub settings: BTreeMap<String, ResolvedSetting>,
+}
 
 impl EffectiveConfig {
-    /// Reads all sources and checks the result.
+    /// Reads all sources, applies the defaults, and validates the result.
     ///
     /// # Errors
-    /// Everything that is wrong; each problem with its key, its origin and what is allowed.
+    /// Returns all unknown keys and invalid values or, if there are none, all conflicts between keys.
     pub fn load(sources: &ConfigSources) -> Result<Self, ConfigErrors> {
         let mut errors = Vec::new();
-        let found = sources.read(&mut errors);
-        let mut settings = defaults(&found);
-        for value in found {
-            errors.extend(apply(&mut settings, value).err().map(|problem| *problem));
+        let assignments = sources.read(&mut errors);
+        let mut settings = default_settings(&assignments);
+        // Between sources, the usual precedence decides, whichever name each uses. Otherwise a script that overrides a
+        // key by its former name would fail once the file has the current one.
+        for same_source in assignments.chunk_by(|a, b| discriminant(&a.origin) == discriminant(&b.origin)) {
+            errors.extend(former_name_conflicts(same_source));
+        }
+        for assignment in assignments {
+            if let Err(error) = apply_assignment(&mut settings, assignment) {
+                errors.push(*error);
+            }
         }
         if !errors.is_empty() {
             return Err(ConfigErrors(errors));
@@ -66,33 +73,48 @@ impl EffectiveConfig {
         Self::from_settings(settings)
     }
 
+    /// Builds the typed sections from individually valid settings.
+    ///
     /// # Errors
-    /// The values that contradict each other.
-    pub(super) fn from_settings(settings: BTreeMap<String, ResolvedSetting>) -> Result<Self, ConfigErrors> {
-        let config = typed(&settings).map_err(|cause| ConfigErrors(vec![ConfigError::Deserialize(Box::new(cause))]))?;
+    /// Returns all conflicts between keys.
+    pub(super) fn from_settings(settings: SettingsByName) -> Result<Self, ConfigErrors> {
+        let config = deserialize_config(&settings)
+            .map_err(|cause| ConfigErrors(vec![ConfigError::Deserialize(Box::new(cause))]))?;
         validation::validate(&config, &settings)?;
         Ok(Self { config, settings })
     }
 
-    /// Whether all values are defaults.
+    /// Returns the setting of a key, by its current or former full name.
+    pub fn setting(&self, name: &str) -> Option<&ResolvedSetting> {
+        let (current_name, _) = find_key(name)?;
+        self.settings.get(&current_name)
+    }
+
+    /// Returns whether no source sets any key.
     pub fn is_default(&self) -> bool {
         self.settings.values().all(|setting| setting.origin == ValueOrigin::Default)
     }
 }
 
-/// The key with this full name.
-fn lookup(name: &str) -> Option<&'static KeySpec> {
-    let pattern = match split_named_key(name) {
-        Some((section, _, rest)) => format!("{section}.NAME.{rest}"),
-        None => name.to_owned(),
+/// Returns an error for each key to which one source assigns different values under its current and its former name.
+fn former_name_conflicts(assignments: &[Assignment]) -> Vec<ConfigError> {
+    // If a name is assigned several times, its last value counts.
+    let by_name: BTreeMap<&str, &Assignment> =
+        assignments.iter().map(|assignment| (assignment.key.as_str(), assignment)).collect();
+    let conflict = |current: &Assignment| {
+        let (_, key) = find_key(&current.key)?;
+        let former = by_name.get(key.former_name(&current.key)?.as_str())?;
+        // Compare what the values mean, so that `60s` equals `1m`. Invalid values get their own error.
+        let meaning =
+            |raw| key.value_type.validate(raw).map(|value| value.map(|value| key.value_type.to_field(&value)));
+        (meaning(&current.raw).ok()? != meaning(&former.raw).ok()?).then(|| ConfigError::FormerNameConflict {
+            key: current.key.clone(),
+            origin: current.origin.clone(),
+            former_key: former.key.clone(),
+            former_origin: former.origin.clone(),
+        })
     };
-    keys().find(|key| key.name == pattern)
-}
-
-/// `listeners.tcp.bind` → (`listeners`, `tcp`, `bind`).
-fn split_named_key(key: &str) -> Option<(&str, &str, &str)> {
-    let (section, rest) = key.split_once('.').filter(|(section, _)| NAMED_SECTIONS.contains(section))?;
-    rest.split_once('.').map(|(name, rest)| (section, name, rest))
+    by_name.values().filter_map(|assignment| conflict(assignment)).collect()
 }
 
 fn is_section_name(name: &str) -> bool {
@@ -100,120 +122,135 @@ fn is_section_name(name: &str) -> bool {
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"_-".contains(&b))
 }
 
-fn names_in<'a>(section: &str, found: &'a [Assignment]) -> BTreeSet<&'a str> {
-    let keys = found.iter().filter_map(|value| split_named_key(&value.key));
-    let mut names: BTreeSet<_> =
-        keys.filter(|(of, name, _)| *of == section && is_section_name(name)).map(|(_, name, _)| name).collect();
-    if names.is_empty() && section == LISTENERS {
+/// Returns the names of the listeners or bridges, depending on `section`, that the assignments mention.
+fn instance_names<'a>(section: &str, assignments: &'a [Assignment]) -> BTreeSet<&'a str> {
+    let mut names: BTreeSet<_> = assignments
+        .iter()
+        .filter_map(|assignment| split_named_key(&assignment.key))
+        .filter(|(assigned_section, name, _)| *assigned_section == section && is_section_name(name))
+        .map(|(_, name, _)| name)
+        .collect();
+    if names.is_empty() && section == LISTENERS_SECTION {
         names.insert(DEFAULT_LISTENER);
     }
     names
 }
 
-/// All keys with their full names, for the listeners and bridges that were found.
-fn full_names(found: &[Assignment]) -> Vec<(String, &'static KeySpec)> {
-    keys()
-        .flat_map(|key| match split_named_key(key.name) {
-            Some((section, _, rest)) => {
-                names_in(section, found).iter().map(|name| (format!("{section}.{name}.{rest}"), key)).collect()
-            }
-            None => vec![(key.name.to_owned(), key)],
-        })
-        .collect()
+/// Returns the default of every key, for each listener and bridge that the assignments mention.
+fn default_settings(assignments: &[Assignment]) -> SettingsByName {
+    let mut settings = SettingsByName::new();
+    let mut insert = |name: String, key: &'static KeySpec, default: &str| {
+        // A test checks that all defaults are valid.
+        let value = key.value_type.validate(&RawValue::Text(default.to_owned())).ok().flatten();
+        settings.insert(name, ResolvedSetting { key, value, origin: ValueOrigin::Default });
+    };
+    for key in keys() {
+        let Some((section, _, rest)) = split_named_key(&key.name) else {
+            insert(key.name.clone(), key, key.default);
+            continue;
+        };
+        for instance in instance_names(section, assignments) {
+            let default = match section {
+                LISTENERS_SECTION => listener_defaults::default_override(assignments, instance, rest),
+                _ => None,
+            };
+            insert(format!("{section}.{instance}.{rest}"), key, default.unwrap_or(key.default));
+        }
+    }
+    settings
 }
 
-fn defaults(found: &[Assignment]) -> BTreeMap<String, ResolvedSetting> {
-    full_names(found)
-        .into_iter()
-        .map(|(name, key)| {
-            let of_listener = split_named_key(&name).filter(|(section, ..)| *section == LISTENERS);
-            let of_dialect =
-                of_listener.and_then(|(_, listener, rest)| listener_defaults::default_override(found, listener, rest));
-            let default = of_dialect.unwrap_or(key.default);
-            // A test checks that all defaults are allowed.
-            let value = key.value_type.validate(&RawValue::Text(default.to_owned())).ok().flatten();
-            (name, ResolvedSetting { key, value, origin: ValueOrigin::Default })
-        })
-        .collect()
-}
-
-fn apply(settings: &mut BTreeMap<String, ResolvedSetting>, found: Assignment) -> Result<(), Box<ConfigError>> {
-    let Assignment { key: name, raw, origin } = found;
-    if let Some((section, given, _)) = split_named_key(&name)
-        && !is_section_name(given)
+/// Validates an assignment, and stores it under its key's current name. Errors use the name as it was written.
+fn apply_assignment(settings: &mut SettingsByName, assignment: Assignment) -> Result<(), Box<ConfigError>> {
+    let Assignment { key: name, raw, origin } = assignment;
+    if let Some((section, instance, _)) = split_named_key(&name)
+        && !is_section_name(instance)
     {
         return Err(Box::new(ConfigError::InvalidSectionName {
             section: section.trim_end_matches('s').to_owned(),
-            name: given.to_owned(),
+            name: instance.to_owned(),
             origin,
         }));
     }
-    let Some(key) = lookup(&name) else { return Err(Box::new(unknown_key_error(settings, name, origin))) };
-    let shown = match raw.as_text().and_then(|text| key.value_type.redacted_url(text)) {
-        _ if matches!(key.value_type, ValueType::Secret | ValueType::Password) => "…".to_owned(),
-        Some(url) => format!("\"{url}\""),
-        None => raw.to_string(),
+    let Some((current_name, key)) = find_key(&name) else {
+        return Err(Box::new(unknown_key_error(settings, name, origin)));
     };
-    let allowed = || key.value_type.describe_allowed();
     match key.value_type.validate(&raw) {
         Ok(value) => {
-            settings.insert(name, ResolvedSetting { key, value, origin });
+            settings.insert(current_name, ResolvedSetting { key, value, origin });
             Ok(())
         }
-        Err(InvalidValue) => {
-            let nearest = nearest_word(key, &raw);
-            Err(Box::new(ConfigError::InvalidValue { key: name, value: shown, origin, allowed: allowed(), nearest }))
-        }
+        Err(InvalidValue) => Err(Box::new(ConfigError::InvalidValue {
+            key: name,
+            value: display_redacted(key.value_type, &raw),
+            origin,
+            allowed: key.value_type.describe_allowed(),
+            nearest: nearest_choice(key.value_type, &raw),
+        })),
     }
 }
 
-fn unknown_key_error(settings: &BTreeMap<String, ResolvedSetting>, name: String, origin: ValueOrigin) -> ConfigError {
-    let within = |section: &str| -> Vec<String> {
+/// Formats an invalid value for an error message, without its secrets.
+fn display_redacted(value_type: ValueType, raw: &RawValue) -> String {
+    if value_type.is_secret() {
+        return "…".to_owned();
+    }
+    match raw.as_text().and_then(|text| value_type.redacted_url(text)) {
+        Some(url) => format!("\"{url}\""),
+        None => raw.to_string(),
+    }
+}
+
+/// Builds the error for a name that is not a key, with the most similar key or else the keys of its section.
+fn unknown_key_error(settings: &SettingsByName, name: String, origin: ValueOrigin) -> ConfigError {
+    let keys_in = |section: &str| -> Vec<String> {
         let prefix = format!("{section}.");
         settings.keys().filter(|key| key.starts_with(&prefix)).cloned().collect()
     };
-    let children = within(&name);
+    let children = keys_in(&name);
     if !children.is_empty() {
         return ConfigError::NotAKey { key: name, origin, children };
     }
-    let leaf = name.rsplit('.').next().unwrap_or_default();
+    let (section, leaf) = name.rsplit_once('.').unwrap_or(("", &name));
     let same_leaf = || settings.keys().find(|key| key.rsplit('.').next() == Some(leaf)).cloned();
-    let nearest = nearest(&name, settings.keys().map(String::as_str)).or_else(same_leaf);
-    let section = name.rsplit_once('.').map_or("", |(section, _)| section);
-    let siblings = if nearest.is_some() { Vec::new() } else { within(section) };
+    let nearest = most_similar(&name, settings.keys().map(String::as_str)).or_else(same_leaf);
+    let siblings = if nearest.is_some() { Vec::new() } else { keys_in(section) };
     ConfigError::UnknownKey { key: name, origin, nearest, siblings }
 }
 
-fn nearest_word(key: &KeySpec, raw: &RawValue) -> Option<String> {
-    let (ValueType::Choice(words), RawValue::Text(text)) = (key.value_type, raw) else { return None };
-    nearest(text, words.iter().copied())
+fn nearest_choice(value_type: ValueType, raw: &RawValue) -> Option<String> {
+    let (ValueType::Choice(words), RawValue::Text(text)) = (value_type, raw) else { return None };
+    most_similar(text, words.iter().copied())
 }
 
-fn nearest<'a>(wrong: &str, right: impl Iterator<Item = &'a str>) -> Option<String> {
+/// Returns the candidate that `input` is most likely a typo of, if any is similar enough.
+fn most_similar<'a>(input: &str, candidates: impl Iterator<Item = &'a str>) -> Option<String> {
     const MIN_SIMILARITY: f64 = 0.7;
-    right
-        .map(|name| (strsim::normalized_damerau_levenshtein(wrong, name), name))
-        .filter(|(likeness, _)| *likeness >= MIN_SIMILARITY)
+    candidates
+        .map(|candidate| (strsim::normalized_damerau_levenshtein(input, candidate), candidate))
+        .filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
         .max_by(|a, b| a.0.total_cmp(&b.0))
-        .map(|(_, name)| name.to_owned())
+        .map(|(_, candidate)| candidate.to_owned())
 }
 
-fn typed(settings: &BTreeMap<String, ResolvedSetting>) -> Result<Config, toml::de::Error> {
-    let mut root = Table::new();
+fn deserialize_config(settings: &SettingsByName) -> Result<Config, toml::de::Error> {
+    // A named section may have no instances, but its field is still required.
+    let mut root: Table = NAMED_SECTIONS.into_iter().map(|name| (name.to_owned(), Table::new().into())).collect();
     for (name, setting) in settings {
-        insert(&mut root, name, setting.value.as_ref());
+        let value = setting.value.as_ref().map(|value| setting.key.value_type.to_field(value));
+        insert_at_path(&mut root, name, value);
     }
     Value::Table(root).try_into()
 }
 
-/// Also creates the sections of the path if the value is not set.
-fn insert(table: &mut Table, path: &str, value: Option<&Value>) {
+/// Inserts `value` at a dotted path. The tables on the path are created even if there is no value.
+fn insert_at_path(table: &mut Table, path: &str, value: Option<Value>) {
     if let Some((section, rest)) = path.split_once('.') {
         let inner = table.entry(section).or_insert_with(|| Value::Table(Table::new()));
         if let Value::Table(inner) = inner {
-            insert(inner, rest, value);
+            insert_at_path(inner, rest, value);
         }
     } else if let Some(value) = value {
-        table.insert(path.to_owned(), value.clone());
+        table.insert(path.to_owned(), value);
     }
 }

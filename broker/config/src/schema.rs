@@ -1,70 +1,75 @@
-//! The table of keys as a JSON Schema, for editors and for programs that write configuration files.
+//! Renders the key table as a JSON Schema, for editors, the Helm chart and programs that write configuration files.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::{
-    table::{KeySpec, SECTIONS, keys},
-    value_type::{RawValue, ValueType},
-};
+use super::key::{KeySpec, NAME_PLACEHOLDER};
+use super::table::sections;
+use super::value_type::{RawValue, ValueType};
 
-/// The schema of a configuration file. `x-change` says when a running node uses a changed value: after a `restart` or a
-/// `reload`, or never, as it is changed `over HTTP`. Secrets are `writeOnly`.
+/// Returns the JSON Schema of a configuration file.
+///
+/// `x-change` says when a changed value takes effect: after a `restart` or a `reload`, or never, because it is changed
+/// `over HTTP`. Secrets are `writeOnly`. The former name of a key is `deprecated`, and its `x-replaced-by` is the current
+/// name in the same section.
 pub fn json_schema() -> Value {
-    let mut root = section("Configuration of Rollcall.");
+    let mut root = empty_section("Configuration of Rollcall.");
     root["$schema"] = json!("http://json-schema.org/draft-07/schema#");
-    for (name, about) in SECTIONS {
-        let within = |key: &&KeySpec| key.name.rsplit_once('.').is_some_and(|(of, _)| of == name);
-        let place = place(&mut root, name);
-        place["description"] = json!(about);
-        for key in keys().filter(within) {
-            let leaf = key.name.rsplit('.').next().unwrap_or_default();
-            place["properties"][leaf] = of_key(key);
+    for section in sections() {
+        let schema = section_schema(&mut root, &section.name);
+        schema["description"] = json!(section.description);
+        for key in &section.keys {
+            schema["properties"][key.leaf()] = key_schema(key);
+            if let Some(former_leaf) = key.former_leaf {
+                schema["properties"][former_leaf] = former_name_schema(key);
+            }
         }
     }
     root
 }
 
-fn section(about: &str) -> Value {
-    json!({ "type": "object", "description": about, "properties": {}, "additionalProperties": false })
+fn empty_section(description: &str) -> Value {
+    json!({ "type": "object", "description": description, "properties": {}, "additionalProperties": false })
 }
 
-/// The section with this name. It is created if it does not exist yet.
-fn place<'a>(root: &'a mut Value, name: &str) -> &'a mut Value {
-    name.split('.').fold(root, |at, part| {
-        if part == "NAME" {
-            at["propertyNames"] = json!({ "pattern": "^[a-z0-9_-]{1,64}$" });
-            if !at["additionalProperties"].is_object() {
-                at["additionalProperties"] = section("");
+/// Returns the schema of the section `name`, and creates it if it does not exist yet.
+fn section_schema<'a>(root: &'a mut Value, name: &str) -> &'a mut Value {
+    name.split('.').fold(root, |parent, part| {
+        if part == NAME_PLACEHOLDER {
+            parent["propertyNames"] = json!({ "pattern": "^[a-z0-9_-]{1,64}$" });
+            if !parent["additionalProperties"].is_object() {
+                parent["additionalProperties"] = empty_section("");
             }
-            return &mut at["additionalProperties"];
+            return &mut parent["additionalProperties"];
         }
-        if at["properties"][part].is_null() {
-            at["properties"][part] = section("");
+        if parent["properties"][part].is_null() {
+            parent["properties"][part] = empty_section("");
         }
-        &mut at["properties"][part]
+        &mut parent["properties"][part]
     })
 }
 
-fn of_key(key: &KeySpec) -> Value {
-    let mut of = Map::new();
-    of.insert(
-        "description".into(),
-        json!(format!("{} Allowed: {}.", key.description, key.value_type.describe_allowed())),
-    );
+fn key_schema(key: &KeySpec) -> Value {
+    let mut schema = value_schema(key.value_type);
+    schema["description"] = json!(format!("{} Allowed: {}.", key.description, key.value_type.describe_allowed()));
     if let Ok(Some(default)) = key.value_type.validate(&RawValue::Text(key.default.to_owned())) {
-        of.insert("default".into(), json!(default));
+        schema["default"] = json!(default);
     }
-    of.insert("x-change".into(), json!(key.reload_behavior.as_str()));
-    if let Value::Object(values) = values(key.value_type) {
-        of.extend(values);
-    }
-    Value::Object(of)
+    schema["x-change"] = json!(key.reload_behavior.as_str());
+    schema
 }
 
-/// The type and form of the values. The schema does not contain the ranges of durations and sizes, nor how keys must
-/// fit together.
-fn values(kind: ValueType) -> Value {
-    match kind {
+fn former_name_schema(key: &KeySpec) -> Value {
+    let mut schema = key_schema(key);
+    schema["description"] = json!(format!("The former name of `{}`.", key.leaf()));
+    schema["deprecated"] = json!(true);
+    schema["x-replaced-by"] = json!(key.leaf());
+    schema
+}
+
+/// Returns the type and syntax of the values. It covers neither the ranges of durations and sizes, nor the constraints
+/// between keys.
+fn value_schema(value_type: ValueType) -> Value {
+    match value_type {
         ValueType::Name => json!({ "type": "string", "pattern": "^[a-zA-Z0-9._-]{1,64}$" }),
         ValueType::OptionalName => json!({ "type": "string", "pattern": "^[a-zA-Z0-9._-]{0,64}$" }),
         ValueType::Path => json!({ "type": "string", "minLength": 1 }),

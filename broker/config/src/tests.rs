@@ -1,7 +1,11 @@
 //! Tests of loading, validating and printing a whole configuration.
 
+mod former_names;
+
 use std::{fs, path::Path, time::Duration};
 
+use super::key::KeySpec;
+use super::value_type::{RawValue, ValueType};
 use super::*;
 
 fn from_set(set: &[&str]) -> Result<EffectiveConfig, ConfigErrors> {
@@ -21,6 +25,36 @@ fn file_source(dir: &tempfile::TempDir, text: &str) -> ConfigSources {
     ConfigSources { file: Some(path), ..ConfigSources::default() }
 }
 
+/// Returns a valid value that sets the key: its default, unless that leaves it unset.
+fn sample_value(key: &KeySpec) -> &str {
+    match key.value_type {
+        ValueType::Secret | ValueType::Password => &key.name,
+        ValueType::OptionalAddress => "broker.example:1883",
+        ValueType::OptionalBind => "127.0.0.1:8443",
+        ValueType::OptionalUrl => "https://example.org",
+        ValueType::OptionalPath => "file.pem",
+        ValueType::OptionalName | ValueType::OptionalText | ValueType::Texts => "rack-7",
+        ValueType::Limit { .. } => "100",
+        ValueType::SizeLimit { .. } => "100KiB",
+        ValueType::DurationLimit { .. } => "7d",
+        _ => key.default,
+    }
+}
+
+/// Returns the part of the JSON Schema that describes the key `name`.
+fn key_schema<'a>(schema: &'a serde_json::Value, name: &str) -> &'a serde_json::Value {
+    let path = name.replace('.', "/properties/").replace("/properties/NAME", "/additionalProperties");
+    schema.pointer(&format!("/properties/{path}")).unwrap_or_else(|| panic!("the schema lacks {name}"))
+}
+
+#[test]
+fn every_key_has_a_valid_default_and_a_description() {
+    for key in table::keys() {
+        assert!(key.value_type.validate(&RawValue::Text(key.default.to_owned())).is_ok(), "{}", key.name);
+        assert!(key.description.ends_with('.') && !key.description.contains(['\n', '\t']), "{}", key.name);
+    }
+}
+
 #[test]
 fn defaults_are_a_single_node_on_loopback() {
     let effective = from_set(&[]).unwrap();
@@ -38,22 +72,8 @@ fn defaults_are_a_single_node_on_loopback() {
 
 #[test]
 fn every_key_deserializes_into_its_field() {
-    let sample = |key: &table::KeySpec| match key.value_type {
-        value_type::ValueType::Secret | value_type::ValueType::Password => key.name,
-        value_type::ValueType::OptionalAddress => "broker.example:1883",
-        value_type::ValueType::OptionalBind => "127.0.0.1:8443",
-        value_type::ValueType::OptionalUrl => "https://example.org",
-        value_type::ValueType::OptionalPath => "file.pem",
-        value_type::ValueType::OptionalName | value_type::ValueType::OptionalText | value_type::ValueType::Texts => {
-            "rack-7"
-        }
-        value_type::ValueType::Limit { .. } => "100",
-        value_type::ValueType::SizeLimit { .. } => "100KiB",
-        value_type::ValueType::DurationLimit { .. } => "7d",
-        _ => key.default,
-    };
     let mut set: Vec<String> =
-        table::keys().map(|key| format!("{}={}", key.name.replace("NAME", "tcp"), sample(key))).collect();
+        table::keys().map(|key| format!("{}={}", key.name.replace("NAME", "tcp"), sample_value(key))).collect();
     set.extend(["listeners.tcp.type=tls".into(), "listeners.tcp.tls.client_auth=optional".into()]);
     set.push("http.oidc.session_key=0123456789abcdef0123456789abcdef".into());
     let effective = EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).unwrap();
@@ -65,7 +85,7 @@ fn every_key_deserializes_into_its_field() {
 fn every_key_belongs_to_a_section_of_the_reference() {
     for key in table::keys() {
         let section = key.name.rsplit_once('.').unwrap().0;
-        assert!(table::SECTIONS.iter().any(|(name, _)| *name == section), "{}", key.name);
+        assert!(table::sections().iter().any(|spec| spec.name == section), "{}", key.name);
     }
 }
 
@@ -86,7 +106,7 @@ fn set_wins_over_env_wins_over_file_wins_over_default() {
     assert!(origin("drain.rate").ends_with("rollcall.toml:2"), "{}", origin("drain.rate"));
     assert_eq!(origin("inbox.max_messages"), "env ROLLCALL__INBOX__MAX_MESSAGES");
     assert_eq!(origin("session.receive_maximum"), "--set");
-    assert_eq!(origin("events.retention"), "default");
+    assert_eq!(origin("events.max_stored"), "default");
 }
 
 #[test]
@@ -113,12 +133,12 @@ fn unknown_key_error_names_its_origin() {
 fn invalid_value_error_lists_allowed_values() {
     let text = error_text(&["cluster.lease=7"]);
     assert!(text.starts_with("cluster.lease = \"7\" (--set): allowed is a duration from 300ms to 2m"), "{text}");
-    let text = error_text(&["events.node=adress"]);
-    assert_eq!(text, "events.node = \"adress\" (--set): allowed is address or name; did you mean address?");
+    let text = error_text(&["events.node_format=adress"]);
+    assert_eq!(text, "events.node_format = \"adress\" (--set): allowed is address or name; did you mean address?");
     let text = error_text(&["listeners.tcp.type=udp"]);
     assert_eq!(text, "listeners.tcp.type = \"udp\" (--set): allowed is tcp or tls or ws or wss");
     let text = error_text(&["cluster=3"]);
-    assert!(text.starts_with("cluster (--set) is a section, not a key: give one of cluster.batch_commands"), "{text}");
+    assert!(text.starts_with("cluster (--set) is a section, not a key: give one of cluster.batch_interval"), "{text}");
     let text = error_text(&["listeners.Tcp.bind=127.0.0.1:1"]);
     assert!(text.starts_with("listener name `Tcp`"), "{text}");
     assert!(error_text(&["nonsense"]).contains("--set section.key=value"));
@@ -183,9 +203,7 @@ fn a_peer_that_is_listed_twice_counts_once() {
 fn schema_has_every_key_with_its_reload_behavior() {
     let schema = json_schema();
     for key in table::keys() {
-        let path = key.name.replace('.', "/properties/").replace("/properties/NAME", "/additionalProperties");
-        let of = schema.pointer(&format!("/properties/{path}")).unwrap_or_else(|| panic!("{}", key.name));
-        assert_eq!(of["x-change"], key.reload_behavior.as_str(), "{}", key.name);
+        assert_eq!(key_schema(&schema, &key.name)["x-change"], key.reload_behavior.as_str(), "{}", key.name);
     }
 }
 
@@ -225,7 +243,10 @@ fn non_loopback_rpc_requires_tls_or_plaintext_opt_in() {
 fn non_loopback_http_requires_token_or_opt_in() {
     let wide = "http.bind=0.0.0.0:8080";
     let text = error_text(&[wide]);
-    assert!(text.contains("http.bind") && text.contains("set http.token, or http.open = true"), "{text}");
+    assert!(
+        text.contains("http.bind") && text.contains("set http.token, or http.allow_unauthenticated = true"),
+        "{text}"
+    );
     for token in ["http.open=true", "http.token=a", "http.viewer_token=a", "http.metrics_token=a"] {
         assert!(from_set(&[wide, token]).is_ok(), "{token}");
     }
@@ -282,7 +303,7 @@ fn printed_configuration_includes_secrets_only_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let first = from_set(&["http.token=s3cret"]).unwrap();
     let read = |text: String| {
-        EffectiveConfig::load(&file_source(&dir, &text)).unwrap().config.http.token.map(|it| it.to_string())
+        EffectiveConfig::load(&file_source(&dir, &text)).unwrap().config.http.token.map(|token| token.to_string())
     };
     assert_eq!(read(first.to_string()), None);
     assert_eq!(read(format!("{first:#}")), Some("s3cret".to_owned()));
@@ -315,6 +336,6 @@ fn configuration_reference_is_up_to_date() {
     let written = fs::read_to_string(&path).unwrap_or_default();
     assert!(
         written == markdown_reference(),
-        "docs/configuration.md is stale: run UPDATE=1 cargo nextest run -p rollcall"
+        "docs/configuration.md is stale: run UPDATE=1 cargo test -p rollcall-config"
     );
 }

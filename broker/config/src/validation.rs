@@ -1,21 +1,16 @@
 //! Validates the constraints between keys, after each value has been validated by itself.
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
-};
+use std::net::{IpAddr, SocketAddr};
 
 use rollcall_outbound::web;
 
 use super::{
     error::{ConfigError, ConfigErrors},
-    resolve::ResolvedSetting,
+    resolve::{ResolvedSetting, SettingsByName},
+    sections::{ClientAuth, Config, ListenerSection, OidcSection, ProxyProtocol, UsernameSource},
     source::ValueOrigin,
-    typed::{ClientAuth, Config, ListenerSection, OidcSection, ProxyProtocol, UsernameSource},
     value_type::REDACTED,
 };
-
-type SettingsByName = BTreeMap<String, ResolvedSetting>;
 
 /// Checks all constraints between keys, and returns every violation.
 pub(super) fn validate(config: &Config, settings: &SettingsByName) -> Result<(), ConfigErrors> {
@@ -71,16 +66,16 @@ fn check_timing(config: &Config, validator: &mut Validator<'_>) {
     let cluster = &config.cluster;
     validator.require_below(
         cluster.heartbeat_interval < cluster.election_timeout,
-        "cluster.heartbeat",
-        "cluster.election",
+        "cluster.heartbeat_interval",
+        "cluster.election_timeout",
     );
     validator.require(
         cluster.route_lease >= cluster.election_timeout * ELECTIONS_PER_ROUTE_LEASE,
         "cluster.route_lease",
         |validator| {
             format!(
-                "must be at least {ELECTIONS_PER_ROUTE_LEASE} times cluster.election = {}",
-                validator.display_value("cluster.election")
+                "must be at least {ELECTIONS_PER_ROUTE_LEASE} times cluster.election_timeout = {}",
+                validator.display_value("cluster.election_timeout")
             )
         },
     );
@@ -109,9 +104,9 @@ fn check_listeners(config: &Config, validator: &mut Validator<'_>) {
             (config.inbox.max_bytes, "inbox.max_bytes"),
             (config.cluster.link_window_bytes, "cluster.link_window_bytes"),
         ] {
-            validator.require(listener.max_packet_size <= buffer_bytes, &key("max_packet"), |validator| {
+            validator.require(listener.max_packet_size <= buffer_bytes, &key("max_packet_size"), |validator| {
                 format!(
-                    "must not be above {buffer_key} = {}, or such a packet could never be sent on",
+                    "must not be above {buffer_key} = {}, or such a packet could never be forwarded",
                     validator.display_value(buffer_key)
                 )
             });
@@ -127,7 +122,7 @@ fn check_transport(key: &impl Fn(&str) -> String, listener: &ListenerSection, va
     for (leaf, file) in [("tls.cert", &tls.cert), ("tls.key", &tls.key), ("tls.client_ca", &tls.client_ca)] {
         validator.require(is_encrypted || file.is_none(), &key(leaf), for_encrypted);
         if is_encrypted && leaf != "tls.client_ca" && file.is_none() {
-            let rule = "a listener needs it that speaks TLS".to_owned();
+            let rule = "a TLS listener requires it".to_owned();
             validator.errors.push(ConfigError::MissingKey { key: key(leaf), rule });
         }
     }
@@ -146,14 +141,13 @@ fn check_transport(key: &impl Fn(&str) -> String, listener: &ListenerSection, va
         |_| format!("needs client certificates: set {} to optional or required", key("tls.client_auth")),
     );
     if listener.proxy_protocol != ProxyProtocol::Off && listener.trusted_proxies.is_empty() {
-        let rule =
-            "with proxy_protocol it says who may speak for others; list the load balancer's addresses".to_owned();
+        let rule = "proxy_protocol requires it: list the load balancer's addresses".to_owned();
         validator.errors.push(ConfigError::MissingKey { key: key("trusted_proxies"), rule });
     }
 }
 
 fn check_membership(config: &Config, validator: &mut Validator<'_>) {
-    // An even number needs a larger majority, but does not survive more losses.
+    // An even number needs a larger majority, but tolerates no more failures.
     for (number, key) in
         [(config.cluster.replicas as usize, "cluster.replicas"), (config.cluster.voters, "cluster.voters")]
     {
@@ -192,12 +186,12 @@ fn check_cluster_tls(config: &Config, validator: &mut Validator<'_>) {
             let rule = "cluster.tls.ca, cluster.tls.cert and cluster.tls.key belong together".to_owned();
             validator.errors.push(ConfigError::MissingKey { key: (*key).to_owned(), rule });
         }
-        let rule = |_: &Validator<'_>| "contradicts cluster.tls: nodes speak either with TLS or without".to_owned();
+        let rule = |_: &Validator<'_>| "contradicts cluster.tls: nodes either use TLS or do not".to_owned();
         validator.require(!cluster.plaintext, "cluster.plaintext", rule);
         return;
     }
     let rule = |_: &Validator<'_>| {
-        "is reached by more than this machine, and nodes would speak without TLS: set cluster.tls.ca, cluster.tls.cert and \
+        "is not a loopback address, and nodes would communicate without TLS: set cluster.tls.ca, cluster.tls.cert and \
          cluster.tls.key, or cluster.plaintext = true where the network is trusted"
             .to_owned()
     };
@@ -221,7 +215,7 @@ fn check_http_auth(config: &Config, validator: &mut Validator<'_>) {
         }
     }
     let rule = |_: &Validator<'_>| {
-        "is reached by more than this machine, and everybody could change everything: set http.token, or http.open = true \
+        "is not a loopback address, and anyone would have full access: set http.token, or http.allow_unauthenticated = true \
          where the network is trusted"
             .to_owned()
     };
@@ -236,25 +230,26 @@ const MIN_SESSION_KEY_CHARS: usize = 32;
 fn check_oidc(oidc: &OidcSection, validator: &mut Validator<'_>) {
     let Some(issuer) = &oidc.issuer else { return };
     validator.require(web::is_confidential(issuer), "http.oidc.issuer", |_| {
-        "must begin with https://, or others could read along who signs in; http:// is only for a provider on this machine".to_owned()
+        "must begin with https://, to protect sign-ins; http:// is only allowed for a provider on this machine"
+            .to_owned()
     });
-    let mut need = |is_set: bool, key: &str, rule: &str| {
+    let mut require_set = |is_set: bool, key: &str, rule: &str| {
         if !is_set {
             validator.errors.push(ConfigError::MissingKey { key: key.to_owned(), rule: rule.to_owned() });
         }
     };
-    need(oidc.client_id.is_some(), "http.oidc.client_id", "the provider of http.oidc.issuer has to know who asks");
-    need(
+    require_set(oidc.client_id.is_some(), "http.oidc.client_id", "http.oidc.issuer requires it");
+    require_set(
         oidc.session_key.is_some(),
         "http.oidc.session_key",
-        "with http.oidc.issuer all nodes need the same key, so that each accepts who has signed in at another: `openssl rand -hex 32` \
+        "with http.oidc.issuer, all nodes need the same key to accept each other's sessions: `openssl rand -hex 32` \
          makes one",
     );
     let has_roles = [&oidc.admins, &oidc.operators, &oidc.viewers].iter().any(|values| !values.is_empty());
-    need(
+    require_set(
         has_roles,
         "http.oidc.admins",
-        "nobody could sign in: say in http.oidc.admins, operators or viewers who has which role",
+        "nobody could sign in: assign a role in http.oidc.admins, operators or viewers",
     );
     let is_long_enough = oidc.session_key.as_ref().is_none_or(|key| key.len() >= MIN_SESSION_KEY_CHARS);
     validator.require(is_long_enough, "http.oidc.session_key", |_| {
@@ -277,18 +272,18 @@ fn check_http_tls(config: &Config, validator: &mut Validator<'_>) {
     }
     let is_loopback = devices.bind.is_none_or(|bind| bind.ip().is_loopback());
     let rule = |_: &Validator<'_>| {
-        "is reached by more than this machine, and devices would show their secrets to everybody on the way: set device_http.tls.cert \
-         and device_http.tls.key, or device_http.plaintext = true where a load balancer speaks TLS"
+        "is not a loopback address, and devices would send their secrets unencrypted: set device_http.tls.cert \
+         and device_http.tls.key, or device_http.plaintext = true where a load balancer terminates TLS"
             .to_owned()
     };
     validator.require(is_loopback || devices.plaintext || devices.tls.cert.is_some(), "device_http.bind", rule);
-    let host = devices
+    let host_length = devices
         .advertise_mqtt
         .as_deref()
         .and_then(|address| address.rsplit_once(':'))
         .map_or(0, |(host, _)| host.len());
-    validator.require(host <= 64, "device_http.mqtt", |_| {
-        "has a host of more than 64 characters: devices cannot keep it".to_owned()
+    validator.require(host_length <= 64, "device_http.advertise_mqtt", |_| {
+        "has a host of more than 64 characters: devices cannot store it".to_owned()
     });
 }
 
@@ -296,10 +291,10 @@ fn check_bind_addresses(config: &Config, validator: &mut Validator<'_>) {
     let mut binds =
         vec![("cluster.rpc_bind".to_owned(), config.cluster.rpc_bind), ("http.bind".to_owned(), config.http.bind)];
     binds.extend(config.device_http.bind.map(|bind| ("device_http.bind".to_owned(), bind)));
-    binds.extend(config.listeners.iter().map(|(name, l)| (format!("listeners.{name}.bind"), l.bind)));
+    binds.extend(config.listeners.iter().map(|(name, listener)| (format!("listeners.{name}.bind"), listener.bind)));
     for (index, (key, bind)) in binds.iter().enumerate() {
         let is_taken = |(other, taken): &&(String, SocketAddr)| {
-            // Two listeners can divide a port between IPv4 and IPv6.
+            // Two listeners can share a port between IPv4 and IPv6.
             let is_dual_stack_pair = other.starts_with("listeners.") && taken.is_ipv4() != bind.is_ipv4();
             addresses_conflict(*taken, *bind) && !is_dual_stack_pair
         };

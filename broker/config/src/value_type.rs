@@ -8,7 +8,7 @@ use toml::Value;
 
 use super::{
     keep_alive::KeepAliveGrace,
-    units::{format_duration, format_size, parse_duration, parse_size},
+    units::{KIB, TIB, format_duration, format_size, parse_duration, parse_size},
 };
 
 /// A value before validation. Values from a file have a TOML type; those from the environment or `--set` are always
@@ -99,6 +99,31 @@ pub enum ValueType {
     Grace,
 }
 
+/// A limit on events per second, which may be `unlimited`.
+pub(super) const COUNT_RATE: ValueType = ValueType::Limit { min: 1 };
+/// A limit on bytes per second, which may be `unlimited`.
+pub(super) const BYTE_RATE: ValueType = ValueType::SizeLimit { min: KIB, max: TIB };
+
+/// An integer in an inclusive range.
+pub(super) const fn integer(min: u64, max: u64) -> ValueType {
+    ValueType::Integer { min, max }
+}
+
+/// A duration in an inclusive range.
+pub(super) const fn duration(min_ms: u64, max_ms: u64) -> ValueType {
+    ValueType::Duration { min: min_ms, max: max_ms }
+}
+
+/// A size in an inclusive range.
+pub(super) const fn size(min_bytes: u64, max_bytes: u64) -> ValueType {
+    ValueType::Size { min: min_bytes, max: max_bytes }
+}
+
+/// One of `words`.
+pub(super) const fn choice(words: &'static [&'static str]) -> ValueType {
+    ValueType::Choice(words)
+}
+
 /// Shown in place of a secret.
 pub const REDACTED: &str = "<redacted>";
 
@@ -155,10 +180,34 @@ impl ValueType {
             ValueType::Texts => validate_list(raw, |t| !t.is_empty() && !t.chars().any(char::is_control)).map(Some),
             ValueType::OptionalUrl => optional_string_if(text, web::is_url),
             ValueType::OptionalPath => optional_string_if(text, |t| !t.contains('\0')),
-            ValueType::UrlPath => string_if(text, |t| t == "*" || t.starts_with('/') && t.bytes().all(is_url_path)),
+            ValueType::UrlPath => {
+                string_if(text, |t| t == "*" || t.starts_with('/') && t.bytes().all(is_url_path_byte))
+            }
             ValueType::Networks => validate_list(raw, is_network).map(Some),
             ValueType::Grace => string_if(text, |t| t.parse::<KeepAliveGrace>().is_ok()),
         }
+    }
+
+    /// Converts a validated value to the form from which serde reads its typed field: a size becomes its number of
+    /// bytes, and a duration the serialized form of [`Duration`].
+    pub(super) fn to_field(self, value: &Value) -> Value {
+        let converted = match (self, value) {
+            (ValueType::Size { .. } | ValueType::SizeLimit { .. }, Value::String(text)) => {
+                parse_size(text).and_then(|bytes| Value::try_from(bytes).ok())
+            }
+            (
+                ValueType::Duration { .. } | ValueType::DurationLimit { .. } | ValueType::Durations { .. },
+                Value::String(text),
+            ) => parse_duration(text).and_then(|duration| Value::try_from(duration).ok()),
+            (_, Value::Array(items)) => Some(Value::Array(items.iter().map(|item| self.to_field(item)).collect())),
+            (_, _) => None,
+        };
+        converted.unwrap_or_else(|| value.clone())
+    }
+
+    /// Returns whether values of this type must never be displayed.
+    pub(super) fn is_secret(self) -> bool {
+        matches!(self, ValueType::Secret | ValueType::Password)
     }
 
     /// Returns `text` with its credentials hidden, if it is a URL that has any. Some text keys also accept URLs.
@@ -220,29 +269,34 @@ impl ValueType {
         }
     }
 
-    /// One word for the reference table.
-    pub fn name(self) -> &'static str {
+    /// Summarizes the allowed values in a few words, for the Markdown reference, whose introduction defines the terms.
+    pub(super) fn summarize_allowed(self) -> String {
+        let format_ms = |ms| format_duration(Duration::from_millis(ms));
+        let quoted = |words: &[&str]| format!("`{}`", words.join("`, `"));
         match self {
-            ValueType::Name
-            | ValueType::OptionalName
-            | ValueType::OptionalText
-            | ValueType::Path
-            | ValueType::OptionalPath
-            | ValueType::OptionalUrl
-            | ValueType::UrlPath => "text",
-            ValueType::Networks => "networks",
-            ValueType::Texts => "texts",
-            ValueType::Secret | ValueType::Password => "secret",
-            ValueType::Bind | ValueType::OptionalBind | ValueType::OptionalAddress => "address",
-            ValueType::Addresses => "addresses",
-            ValueType::Bool | ValueType::OptionalBool => "boolean",
-            ValueType::Integer { .. } | ValueType::Limit { .. } => "number",
-            ValueType::Duration { .. } | ValueType::DurationLimit { .. } => "duration",
-            ValueType::Durations { .. } => "durations",
-            ValueType::Size { .. } | ValueType::SizeLimit { .. } => "size",
-            ValueType::Choice(_) => "word",
-            ValueType::Choices(_) => "words",
-            ValueType::Grace => "grace",
+            ValueType::Name | ValueType::OptionalName => "name".into(),
+            ValueType::Path | ValueType::OptionalPath => "path".into(),
+            ValueType::Secret => "secret".into(),
+            ValueType::Password => "password".into(),
+            ValueType::Bind | ValueType::OptionalBind => "IP:port".into(),
+            ValueType::OptionalAddress => "host:port".into(),
+            ValueType::Addresses => "list of host:port".into(),
+            ValueType::Bool | ValueType::OptionalBool => "boolean".into(),
+            ValueType::Integer { min, max } => format!("{min}–{max}"),
+            ValueType::Limit { min } => format!("≥{min}, `unlimited`"),
+            ValueType::Duration { min, max } => format!("{}–{}", format_ms(min), format_ms(max)),
+            ValueType::DurationLimit { min, .. } => format!("≥{}, `unlimited`", format_ms(min)),
+            ValueType::Durations { min, max } => format!("list of {}–{}", format_ms(min), format_ms(max)),
+            ValueType::Size { min, max } => format!("{}–{}", format_size(min), format_size(max)),
+            ValueType::SizeLimit { min, .. } => format!("≥{}, `unlimited`", format_size(min)),
+            ValueType::Choice(words) => quoted(words),
+            ValueType::Choices(words) => format!("list of {}", quoted(words)),
+            ValueType::OptionalText => "text".into(),
+            ValueType::Texts => "list of text".into(),
+            ValueType::OptionalUrl => "URL".into(),
+            ValueType::UrlPath => "URL path".into(),
+            ValueType::Networks => "list of networks".into(),
+            ValueType::Grace => "`1x`–`10x`, or `+` and a duration".into(),
         }
     }
 
@@ -352,7 +406,7 @@ fn is_network(text: &str) -> bool {
     AddressMatcher::from(text.to_owned()).validate().is_ok()
 }
 
-fn is_url_path(byte: u8) -> bool {
+fn is_url_path_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"/-._~!$&'()*+,;=:@%".contains(&byte)
 }
 

@@ -1,0 +1,65 @@
+//! The `[events]` and `[system_topics]` sections: what the broker reports about itself and its clients.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use crate::key::config_section;
+use crate::units::{HOUR, SECOND};
+use crate::value_type::{ValueType, choice, duration, integer};
+
+config_section! {
+    /// The `[events]` section: the log of lifecycle events.
+    pub struct EventsSection {
+        /// Maximum events that each node keeps on disk.
+        #[config(integer(1_000, 1_000_000_000), default = "1000000", formerly = "retention")]
+        pub max_stored: u64,
+        /// The number of recent events also kept in memory, so that event streams need no disk access.
+        #[config(integer(1, 100_000_000), default = "2000", formerly = "memory")]
+        pub cache_size: usize,
+        /// Whether an event's `node` is the node's advertised MQTT address or its name.
+        #[config(choice(&["address", "name"]), default = "address", formerly = "node")]
+        pub node_format: EventNodeFormat,
+        /// The `source` of CloudEvents, whose last segment is also their `namespaceName`. Unset: `/namespaces/` followed by
+        /// the cluster's name.
+        #[config(ValueType::OptionalText)]
+        pub source: Option<String>,
+        /// Maximum burst of events about connections refused before they claim a session (for bad credentials, for
+        /// example), per source address and in total.
+        #[config(integer(1, 1_000_000), default = "1000", change = Reload)]
+        pub refusal_burst: u64,
+        /// Further such events allowed per second.
+        #[config(integer(1, 1_000_000), default = "100", change = Reload)]
+        pub refusal_rate: u64,
+    }
+}
+
+/// How the `node` field of an event identifies a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EventNodeFormat {
+    Address,
+    Name,
+}
+
+config_section! {
+    /// The `[system_topics]` section: which `$SYS` topics are published.
+    #[derive(Copy)]
+    pub struct SystemTopicsSection {
+        /// Publishes Mosquitto's counters on `$SYS/broker/…`.
+        #[config(ValueType::Bool, default = "true")]
+        pub mosquitto: bool,
+        /// Publishes node names on `$SYS/brokers` and their counters on `$SYS/brokers/NODE/…`, as EMQX does.
+        #[config(ValueType::Bool, default = "false")]
+        pub emqx: bool,
+        /// Publishes each connect, with username and address, on `$SYS/brokers/NODE/clients/ID/connected`.
+        #[config(ValueType::Bool, default = "false")]
+        pub emqx_connected: bool,
+        /// Publishes each disconnect on `$SYS/brokers/NODE/clients/ID/disconnected`.
+        #[config(ValueType::Bool, default = "false")]
+        pub emqx_disconnected: bool,
+        /// How often the counters are published.
+        #[config(duration(SECOND, HOUR), default = "10s")]
+        pub interval: Duration,
+    }
+}
