@@ -1,4 +1,4 @@
-{{/* One line `section.key = value` for each value of a map, as TOML has it. */}}
+{{/* Renders a nested map as TOML lines of the form `section.key = value`. */}}
 {{- define "rollcall.lines" -}}
 {{- range $key, $value := .values }}
 {{- $name := printf "%s%s" $.prefix $key }}
@@ -12,8 +12,30 @@
 {{- end }}
 {{- end }}
 
-{{/* What is the same on every pod, with its secrets. The rest is in their environment. */}}
+{{/*
+Changes the keys in the nested map `.values` to their former names, in place. Every image accepts those, so the chart works with older
+images, and renaming a key in the values restarts no pod. `.prefix` is the map's section, and `.formerNames` is files/former-keys.
+*/}}
+{{- define "rollcall.useFormerNames" -}}
+{{- range $key := keys .values | sortAlpha }}
+{{- $name := print $.prefix $key }}
+{{- $value := get $.values $key }}
+{{- $former := get $.formerNames (include "rollcall.keyOf" $name) }}
+{{- if kindIs "map" $value }}
+{{- include "rollcall.useFormerNames" (dict "prefix" (print $name ".") "values" $value "formerNames" $.formerNames) }}
+{{- else if $former }}
+{{- if and (hasKey $.values $former) (ne (toJson (get $.values $former)) (toJson $value)) }}
+{{- fail (printf "%s%s is the former name of %s, but their values differ: set only %s" $.prefix $former $name $name) }}
+{{- end }}
+{{- $_ := set $.values $former $value }}
+{{- $_ := unset $.values $key }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The configuration that all pods share, including secrets. What differs between pods is in their environment. */}}
 {{- define "rollcall.configuration" -}}
+{{- $formerNames := .Files.Get "files/former-keys" | fromYaml }}
 {{- $listeners := dict }}
 {{- range $name, $listener := include "rollcall.listeners" . | fromJson }}
 {{- $tls := dict }}
@@ -26,6 +48,7 @@
 {{- $own := dict "bind" $bind "tls" (merge $tls (default dict $listener.tls)) }}
 {{- $_ := set $listeners $name (merge $own (omit $listener "enabled" "port" "hostPort" "tls")) }}
 {{- end }}
+{{- include "rollcall.useFormerNames" (dict "prefix" "listeners." "values" $listeners "formerNames" $formerNames) }}
 {{- $cluster := dict "rpc_bind" (printf "%s:7400" .Values.bindAddress) }}
 {{- if eq .Values.tls.nodes.source "off" }}
 {{- $_ := set $cluster "plaintext" true }}
@@ -53,6 +76,9 @@
   "cluster" $cluster
   "listeners" $listeners }}
 {{- $config := deepCopy .Values.config }}
+{{- /* The default in values.yaml has the former name, and must not conflict with a value under the current one. */}}
+{{- if and (dig "node" "reload_interval" "" $config) (eq (dig "node" "reload" "" $config) "10s") }}{{ $_ := unset $config.node "reload" }}{{ end }}
+{{- include "rollcall.useFormerNames" (dict "prefix" "" "values" $config "formerNames" $formerNames) }}
 {{- $_ := set $config "drain" (merge (default dict $config.drain) (dict "timeout" (printf "%ds" (include "rollcall.drainSeconds" . | int)))) }}
 {{- with include "rollcall.messageMemory" . }}
 {{- $_ := set $config "inbox" (merge (default dict $config.inbox) (dict "memory" .)) }}
@@ -63,12 +89,12 @@
 {{- include "rollcall.lines" (dict "prefix" "" "values" (merge $own $config)) | trim }}
 {{- end }}
 
-{{/* The key of such a line, with NAME for the name of a listener or a bridge. */}}
+{{/* The key of a TOML line, with NAME in place of the name of a listener or a bridge. */}}
 {{- define "rollcall.keyOf" -}}
 {{- regexReplaceAll "^(listeners|bridges)\\.[^.]+" (first (splitList " = " .)) "${1}.NAME" }}
 {{- end }}
 
-{{/* The secrets among these values, by their environment variables, as JSON. */}}
+{{/* The secrets in the configuration, as a JSON object of environment variables. */}}
 {{- define "rollcall.secrets" -}}
 {{- $secrets := dict }}
 {{- range $line := splitList "\n" (include "rollcall.configuration" .) }}
@@ -80,7 +106,7 @@
 {{- toJson $secrets }}
 {{- end }}
 
-{{/* The others. */}}
+{{/* The configuration without its secrets. */}}
 {{- define "rollcall.toml" -}}
 {{- $lines := list }}
 {{- range $line := splitList "\n" (include "rollcall.configuration" .) }}
@@ -90,8 +116,8 @@
 {{- end }}
 
 {{/*
-How long a drain takes: as the values say, or what is left of the grace period, or until `drain.rate` has reached all clients
-that a node may have. They are told to leave in the first four fifths of that time.
+The drain timeout: `config.drain.timeout`, or else the rest of the grace period, or else the time to disconnect a node's maximum of
+clients at `drain.rate`. Clients are disconnected within the first four fifths of the timeout.
 */}}
 {{- define "rollcall.drainSeconds" -}}
 {{- $drain := default dict .Values.config.drain }}
@@ -122,10 +148,10 @@ that a node may have. They are told to leave in the first four fifths of that ti
 {{- end }}
 {{- end }}
 
-{{/* How long a node that has no clients left takes to leave its groups and to close its disk. */}}
+{{/* The time that a drained node needs to leave its Raft groups and to close its storage. */}}
 {{- define "rollcall.closingSeconds" -}}15{{- end }}
 
-{{/* How long a pod takes to stop, at most. */}}
+{{/* The maximum time that a pod needs to stop. */}}
 {{- define "rollcall.stopSeconds" -}}
 {{ add .Values.preStopSeconds (include "rollcall.drainSeconds" .) (include "rollcall.closingSeconds" .) }}
 {{- end }}
@@ -134,7 +160,7 @@ that a node may have. They are told to leave in the first four fifths of that ti
 {{ .Values.terminationGracePeriodSeconds | default (include "rollcall.stopSeconds" .) }}
 {{- end }}
 
-{{/* The part of a limit of memory that is for messages; empty where the program's own default fits. */}}
+{{/* `inbox.max_memory`: a quarter of the memory limit, or empty if the broker's default fits. */}}
 {{- define "rollcall.messageMemory" -}}
 {{- $limit := dig "limits" "memory" "" .Values.resources | toString }}
 {{- $unit := regexFind "[A-Za-z]*$" $limit }}
@@ -145,7 +171,7 @@ that a node may have. They are told to leave in the first four fifths of that ti
 {{- end }}
 {{- end }}
 
-{{/* Whether the chart asks for credentials where the values say nothing of it. A release that was installed before it did stays as it is. */}}
+{{/* Whether the chart disables anonymous access by default. A release that was installed before that default existed is left unchanged. */}}
 {{- define "rollcall.isClosed" -}}
 {{- $found := lookup "v1" "ConfigMap" .Release.Namespace (include "rollcall.name" .) | default dict }}
 {{- $before := dig "data" "rollcall.toml" "" $found }}
@@ -153,7 +179,7 @@ that a node may have. They are told to leave in the first four fifths of that ti
 {{- and (not $isSaid) (or (not $before) (contains "access.anonymous" $before)) }}
 {{- end }}
 
-{{/* Changes with the values for which pods have to be restarted, and with no others. */}}
+{{/* A checksum of exactly those values whose change needs a restart of the pods. */}}
 {{- define "rollcall.restartChecksum" -}}
 {{- $live := .Files.Lines "files/live-keys" }}
 {{- $lasting := list }}
@@ -161,7 +187,7 @@ that a node may have. They are told to leave in the first four fifths of that ti
 {{- if not (has (include "rollcall.keyOf" $line) $live) }}{{ $lasting = append $lasting $line }}{{ end }}
 {{- end }}
 {{- with include "rollcall.secrets" . }}
-{{- /* Slow to compute, so that nobody can guess a secret by what everybody may read. */}}
+{{- /* A slow hash, so that secrets cannot be brute-forced from the readable checksum. */}}
 {{- if ne . "{}" }}{{ $lasting = append $lasting (derivePassword 1 "maximum" (sha256sum .) "rollcall" "secrets") }}{{ end }}
 {{- end }}
 {{- $lasting | join "\n" | sha256sum }}
