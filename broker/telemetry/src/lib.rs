@@ -5,7 +5,7 @@
 //! - `exposition` and `process` produce the values that are read at scrape time.
 //! - `totals` reads counters back as numbers, for the `$SYS` topics.
 //! - `activity` keeps a history of samples, for the charts in the web UI.
-//! - `log_format` escapes client-supplied text in log lines.
+//! - `log_format` formats log lines, and escapes client-supplied text in them.
 //! - `log_tail` keeps the latest log lines in memory, for the admin API.
 
 pub mod activity;
@@ -56,14 +56,11 @@ pub fn init_logging(format: Option<LogFormat>) {
     // Likewise, the Kafka client logs every retry.
     let filter = EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| EnvFilter::new("info,openraft=off,rdkafka=off,librdkafka=off"));
-    let terminal = std::io::stderr().is_terminal();
-    let logs = tracing_subscriber::fmt::layer().with_ansi(terminal);
-    let format = format.unwrap_or(if terminal { LogFormat::Human } else { LogFormat::Json });
+    let is_terminal = std::io::stderr().is_terminal();
+    let format = format.unwrap_or(if is_terminal { LogFormat::Human } else { LogFormat::Json });
     let logs = match format {
-        LogFormat::Human => {
-            logs.with_writer(std::io::stderr).with_target(false).fmt_fields(log_format::human_fields()).boxed()
-        }
-        LogFormat::Json => logs.with_writer(|| JsonLineWriter(std::io::stderr())).json().flatten_event(true).boxed(),
+        LogFormat::Human => log_format::human_layer(std::io::stderr, is_terminal).boxed(),
+        LogFormat::Json => log_format::json_layer(|| JsonLineWriter(std::io::stderr())).boxed(),
     };
     // This only fails if a subscriber is already installed, which then receives the logs.
     let _ = tracing_subscriber::registry().with(logs).with(log_tail::layer()).with(filter).try_init();

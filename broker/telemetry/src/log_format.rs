@@ -1,16 +1,82 @@
-//! Escapes log output, so that client-supplied text can neither control a terminal nor forge log lines or fields.
+//! The human-readable and JSON log formats. Both include the fields of the spans that enclose an event.
+//!
+//! Output is escaped, so that client-supplied text can neither control a terminal nor forge log lines or fields.
 
 use std::{fmt, io};
 
 use rollcall_util::text::{escape_controls, escape_controls_in_json};
+use serde_json::{Map, Value};
 use tracing::field::Field;
+use tracing::{Event, Subscriber};
+use tracing_subscriber::Layer;
 use tracing_subscriber::field::MakeExt as _;
-use tracing_subscriber::fmt::FormatFields;
-use tracing_subscriber::fmt::format::{Writer, debug_fn};
+use tracing_subscriber::fmt::format::{Format, JsonFields, Writer, debug_fn};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields, MakeWriter};
+use tracing_subscriber::registry::LookupSpan;
+
+/// The fields of every JSON line, which a span's fields must not replace.
+const STANDARD_JSON_FIELDS: [&str; 4] = ["timestamp", "level", "message", "target"];
+
+/// Returns a layer that writes human-readable lines, in which each enclosing span appears as `name{fields}`.
+pub(crate) fn human_layer<S, W>(writer: W, uses_color: bool) -> impl Layer<S>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    W: for<'a> MakeWriter<'a> + 'static,
+{
+    let layer = tracing_subscriber::fmt::layer().with_ansi(uses_color).with_target(false);
+    layer.fmt_fields(human_fields()).with_writer(writer)
+}
+
+/// Returns a layer that writes one flat JSON object per event, which also has the fields of the enclosing spans.
+pub(crate) fn json_layer<S, W>(writer: W) -> impl Layer<S>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    W: for<'a> MakeWriter<'a> + 'static,
+{
+    tracing_subscriber::fmt::layer().fmt_fields(JsonFields::new()).event_format(FlatJsonFormat).with_writer(writer)
+}
+
+/// The JSON format of `tracing_subscriber`, but with span fields at the top level instead of nested under `span`.
+///
+/// A log query for `client_id` therefore works whether the event or its span has that field. If names collide, the event
+/// takes precedence, and then the innermost span.
+struct FlatJsonFormat;
+
+impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, JsonFields> for FlatJsonFormat {
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, JsonFields>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let event_format = Format::default().json().flatten_event(true).with_current_span(false).with_span_list(false);
+        let mut line = String::new();
+        event_format.format_event(context, Writer::new(&mut line), event)?;
+        // Reopen the object to append to it. Parsing and serializing it again would reorder its fields.
+        writer.write_str(line.trim_end().strip_suffix('}').ok_or(fmt::Error)?)?;
+        for (name, value) in span_fields(context) {
+            if !STANDARD_JSON_FIELDS.contains(&name.as_str()) && event.metadata().fields().field(&name).is_none() {
+                write!(writer, ",{}:{value}", Value::String(name))?;
+            }
+        }
+        writeln!(writer, "}}")
+    }
+}
+
+/// Merges the fields of the spans that enclose the current event. Inner spans override outer ones.
+fn span_fields<S: Subscriber + for<'a> LookupSpan<'a>>(context: &FmtContext<'_, S, JsonFields>) -> Map<String, Value> {
+    let mut fields = Map::new();
+    for span in context.event_scope().into_iter().flat_map(|scope| scope.from_root()) {
+        if let Some(json) = span.extensions().get::<FormattedFields<JsonFields>>() {
+            fields.extend(serde_json::from_str::<Map<String, Value>>(json).unwrap_or_default());
+        }
+    }
+    fields
+}
 
 /// Returns the field formatter of the human-readable log, which writes the message and then `name=value` pairs. It
 /// formats the fields of spans too.
-pub(crate) fn human_fields() -> impl for<'a> FormatFields<'a> + Send + Sync + 'static {
+fn human_fields() -> impl for<'a> FormatFields<'a> + Send + Sync + 'static {
     debug_fn(|writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug| {
         writer.write_str(&human_field(field.name(), &format!("{value:?}")))
     })
@@ -48,7 +114,64 @@ impl<W: io::Write> io::Write for JsonLineWriter<W> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
+    use serde_json::json;
+    use tracing_subscriber::Registry;
+    use tracing_subscriber::layer::SubscriberExt as _;
+
     use super::*;
+
+    #[derive(Default)]
+    struct CapturedLog(Mutex<Vec<u8>>);
+
+    impl io::Write for &CapturedLog {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.lock().write(bytes)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    /// Logs one event inside two spans and one outside, and returns the two lines.
+    fn log_with<L: Layer<Registry> + Send + Sync>(layer: impl FnOnce(Arc<CapturedLog>) -> L) -> Vec<String> {
+        let log = Arc::new(CapturedLog::default());
+        tracing::subscriber::with_default(Registry::default().with(layer(log.clone())), || {
+            let outer = tracing::info_span!("listener", port = 1883, scope = "outer", level = "forged");
+            let inner =
+                tracing::info_span!(parent: &outer, "connection", scope = "inner", qos = 0, client_id = None::<&str>);
+            inner.record("client_id", "pump\n7");
+            inner.in_scope(|| tracing::info!(qos = 1, "published"));
+            tracing::info!("stopped");
+        });
+        String::from_utf8_lossy(&log.0.lock()).lines().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn json_lines_have_span_fields_at_the_top_level() {
+        let lines = log_with(json_layer);
+        let fields = |line: &str| {
+            let mut fields: Map<String, Value> = serde_json::from_str(line).unwrap();
+            assert!(fields.remove("timestamp").is_some() && fields.remove("target").is_some(), "{line}");
+            Value::Object(fields)
+        };
+        let expected = json!({
+            "level": "INFO", "message": "published", "qos": 1, "port": 1883, "scope": "inner", "client_id": "pump\n7",
+        });
+        assert_eq!(fields(&lines[0]), expected);
+        assert_eq!(fields(&lines[1]), json!({ "level": "INFO", "message": "stopped" }));
+    }
+
+    #[test]
+    fn human_lines_have_escaped_span_fields() {
+        let lines = log_with(|log| human_layer(log, false));
+        assert_eq!(lines.len(), 2, "{lines:?}");
+        let expected = r#"connection{scope="inner" qos=0 client_id="pump\n7"}: published qos=1"#;
+        assert!(lines[0].contains("listener{port=1883 ") && lines[0].ends_with(expected), "{lines:?}");
+    }
 
     #[test]
     fn a_value_stays_one_field_on_one_line() {

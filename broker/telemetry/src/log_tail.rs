@@ -10,6 +10,8 @@ use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{Layer, filter};
 
+use crate::log_format::json_layer;
+
 /// Maximum number of lines kept.
 pub const MAX_TAIL_LINES: usize = 5_000;
 /// Maximum total size of the lines kept.
@@ -42,8 +44,7 @@ pub struct TailLine {
 pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
     let is_kept =
         |metadata: &Metadata<'_>| *metadata.level() <= Level::INFO || metadata.target().starts_with("rollcall");
-    let layer = tracing_subscriber::fmt::layer().json().flatten_event(true).with_writer(&LOG_TAIL);
-    layer.with_filter(filter::filter_fn(is_kept))
+    json_layer(&LOG_TAIL).with_filter(filter::filter_fn(is_kept))
 }
 
 impl LogTail {

@@ -83,7 +83,7 @@ impl LatencyProbe {
     fn record_latency(&self, message: &Arc<Message>) {
         let mut tracked = self.tracked.lock();
         if let Some(TrackedMessage { source, arrived_at, .. }) =
-            tracked.take_if(|one| Arc::ptr_eq(&one.message, message))
+            tracked.take_if(|current| Arc::ptr_eq(&current.message, message))
         {
             self.address.store(0, Ordering::Relaxed);
             self.histograms[source as usize].record(arrived_at.elapsed());

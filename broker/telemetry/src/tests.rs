@@ -17,7 +17,7 @@ fn metrics_reference_is_up_to_date() {
         fs::write(&path, markdown_reference()).unwrap();
     }
     let written = fs::read_to_string(&path).unwrap_or_default();
-    assert!(written == markdown_reference(), "docs/metrics.md is stale: run UPDATE=1 cargo nextest run -p rollcall");
+    assert!(written == markdown_reference(), "docs/metrics.md is stale: run UPDATE=1 cargo test -p rollcall-telemetry");
 }
 
 #[test]

@@ -50,7 +50,7 @@ impl PeriodAggregate {
 /// Merges time-ordered samples into one for each `step_ms`.
 pub fn downsample(samples: &[ActivitySample], step_ms: u64) -> Vec<ActivitySample> {
     let step_ms = step_ms.max(1);
-    let periods = samples.chunk_by(|one, next| one.time_ms / step_ms == next.time_ms / step_ms);
+    let periods = samples.chunk_by(|sample, next| sample.time_ms / step_ms == next.time_ms / step_ms);
     periods.map(|period| period.iter().fold(PeriodAggregate::default(), PeriodAggregate::with).sample()).collect()
 }
 
