@@ -1,4 +1,4 @@
-//! The error type of `rollcall certs`.
+//! The error types of `rollcall certs`.
 
 use std::io;
 use std::path::PathBuf;
@@ -22,4 +22,13 @@ pub enum CertsError {
     Issue(#[from] rcgen::Error),
     #[error("a client's name may only contain letters, digits and . _ - @, because it is also the name of a file")]
     InvalidClientName,
+}
+
+/// An invalid command-line argument. The message says what is expected instead.
+#[derive(Debug, thiserror::Error)]
+pub enum CertsArgumentError {
+    #[error("a host without a port, such as mqtt.example.com or 192.0.2.1")]
+    InvalidHost,
+    #[error("a whole number and a unit: s, m, h or d")]
+    InvalidValidity,
 }

@@ -14,7 +14,7 @@ pub use authority::{CertificateAuthority, parse_private_key};
 use chrono::{DateTime, Utc};
 use clap::{Args, Subcommand};
 use directory::CertificateDir;
-pub use error::CertsError;
+pub use error::{CertsArgumentError, CertsError};
 pub use file::{CertificateFile, CertificateSubject, FileVisibility, KeyPurpose, write_atomically};
 use rollcall_config::parse_duration;
 use rollcall_terminal::TextTable;
@@ -26,11 +26,11 @@ const RENEWAL_WINDOW: Duration = Duration::from_secs(30 * 24 * 3600);
 #[derive(Debug, Args)]
 pub struct CertsOptions {
     /// The directory for all certificates and keys. The authority is created together with the first certificate
-    #[arg(long, value_name = "FOLDER", default_value = ".", global = true)]
-    folder: PathBuf,
+    #[arg(long = "folder", value_name = "FOLDER", default_value = ".", global = true)]
+    dir: PathBuf,
     /// How long new certificates are valid, such as 365d
-    #[arg(long, value_name = "DURATION", default_value = "365d", global = true, value_parser = parse_validity)]
-    lasts: Duration,
+    #[arg(long = "lasts", value_name = "DURATION", default_value = "365d", global = true, value_parser = parse_validity)]
+    validity: Duration,
     #[command(subcommand)]
     command: CertsCommand,
 }
@@ -69,15 +69,10 @@ enum CertsCommand {
 /// # Errors
 /// Fails if a file cannot be read, written or parsed. The error names the file.
 pub fn run(options: &CertsOptions) -> Result<(), CertsError> {
-    let CertsOptions { folder, lasts, command } = options;
+    let CertsOptions { dir, validity, command } = options;
     let issue = |file: String, subject: CertificateSubject| {
-        let issued = CertificateDir::open_or_create(folder)?.issue(&file, &subject, *lasts)?;
-        println!(
-            "{} and {}, issued by {}",
-            issued.cert.display(),
-            issued.key.display(),
-            folder.join("ca.pem").display()
-        );
+        let issued = CertificateDir::open_or_create(dir)?.issue(&file, &subject, *validity)?;
+        println!("{} and {}, issued by {}", issued.cert.display(), issued.key.display(), dir.join("ca.pem").display());
         Ok(())
     };
     match command {
@@ -97,7 +92,7 @@ pub fn run(options: &CertsOptions) -> Result<(), CertsError> {
 
 fn renew(options: &CertsOptions, all: bool) -> Result<(), CertsError> {
     let renew_before = SystemTime::now() + RENEWAL_WINDOW;
-    let due: Vec<CertificateFile> = file::read_certificates(&options.folder)?
+    let due: Vec<CertificateFile> = file::read_certificates(&options.dir)?
         .into_iter()
         .filter(|certificate| !certificate.is_authority && (all || certificate.not_after < renew_before))
         .collect();
@@ -105,9 +100,9 @@ fn renew(options: &CertsOptions, all: bool) -> Result<(), CertsError> {
         println!("no certificate expires within 30 days");
         return Ok(());
     }
-    let dir = CertificateDir::open(&options.folder)?;
+    let dir = CertificateDir::open(&options.dir)?;
     for certificate in due {
-        dir.renew(&certificate, options.lasts)?;
+        dir.renew(&certificate, options.validity)?;
         println!("{} was renewed", certificate.path.display());
     }
     Ok(())
@@ -115,7 +110,7 @@ fn renew(options: &CertsOptions, all: bool) -> Result<(), CertsError> {
 
 fn list(options: &CertsOptions) -> Result<(), CertsError> {
     let mut table = TextTable::new(&["file", "name", "hosts", "ends"]);
-    for certificate in file::read_certificates(&options.folder)? {
+    for certificate in file::read_certificates(&options.dir)? {
         let file = certificate.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         table.push_row(vec![
             file,
@@ -129,13 +124,9 @@ fn list(options: &CertsOptions) -> Result<(), CertsError> {
 }
 
 /// Validates a command-line argument that is a DNS name or an IP address, as a certificate can contain it.
-pub fn parse_host(text: &str) -> Result<String, &'static str> {
+pub fn parse_host(text: &str) -> Result<String, CertsArgumentError> {
     let is_name = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._*".contains(&byte));
-    if is_name || text.parse::<IpAddr>().is_ok() {
-        Ok(text.to_owned())
-    } else {
-        Err("a host without a port, such as mqtt.example.com or 192.0.2.1")
-    }
+    if is_name || text.parse::<IpAddr>().is_ok() { Ok(text.to_owned()) } else { Err(CertsArgumentError::InvalidHost) }
 }
 
 fn is_file_name(name: &str) -> bool {
@@ -143,6 +134,6 @@ fn is_file_name(name: &str) -> bool {
     (1..=64).contains(&name.len()) && name.bytes().all(is_plain)
 }
 
-fn parse_validity(text: &str) -> Result<Duration, &'static str> {
-    parse_duration(text).filter(|validity| !validity.is_zero()).ok_or("a whole number and a unit: s, m, h or d")
+fn parse_validity(text: &str) -> Result<Duration, CertsArgumentError> {
+    parse_duration(text).filter(|validity| !validity.is_zero()).ok_or(CertsArgumentError::InvalidValidity)
 }

@@ -54,9 +54,9 @@ pub enum BackupCommandError {
     NotRegularFile(PathBuf),
     #[error("{location}: {cause}")]
     Storage { location: BackupLocation, cause: io::Error },
-    #[error("standard output does not take the whole backup: {0}")]
+    #[error("failed to write the backup to standard output: {0}")]
     Pipe(io::Error),
-    #[error("a backup is not for reading: send standard output to a file or to another program")]
+    #[error("a backup is binary data: send standard output to a file or to another program")]
     StdoutIsTerminal,
     #[error("--keep needs a folder: let --out end with a slash")]
     KeepWithoutDir,

@@ -119,7 +119,7 @@ impl DevCluster {
         let shutdown_timeout = self.shutdown_timeout();
         tokio::select! {
             () = self.wait_for_all_exits() => {}
-            () = stop.wait() => eprintln!("rollcall dev: stopped a second time: killing the remaining nodes"),
+            () = stop.wait() => eprintln!("rollcall dev: received second stop signal: killing the remaining nodes"),
             () = tokio::time::sleep(shutdown_timeout) => eprintln!("rollcall dev: killing nodes that have not stopped in time"),
         }
         Ok(())

@@ -15,6 +15,7 @@ use rollcall_ctl::{AdminClient, ConnectArgs};
 
 use api::{KubeClient, STATEFUL_SETS};
 pub use error::KubeError;
+use error::SecretArgumentError;
 use secrets::{CertificateSecret, TokenSecret};
 
 /// How long requests are retried. It covers an unavailable API server, and RBAC rules that have not propagated yet.
@@ -100,15 +101,13 @@ fn split_secret_argument(text: &str) -> Option<(String, Vec<String>)> {
     (!secret.is_empty() && items.iter().all(|item| !item.is_empty())).then(|| (secret.to_owned(), items))
 }
 
-fn parse_certificate_secret(text: &str) -> Result<CertificateSecret, &'static str> {
-    let (secret, hosts) =
-        split_secret_argument(text).ok_or("the name of a Secret and hosts, such as mqtt-tls=mqtt.example.com")?;
+fn parse_certificate_secret(text: &str) -> Result<CertificateSecret, SecretArgumentError> {
+    let (secret, hosts) = split_secret_argument(text).ok_or(SecretArgumentError::MalformedHosts)?;
     hosts.iter().try_for_each(|name| parse_host(name).map(drop))?;
     Ok(CertificateSecret { secret, hosts })
 }
 
-fn parse_token_secret(text: &str) -> Result<TokenSecret, &'static str> {
-    let (secret, keys) =
-        split_secret_argument(text).ok_or("the name of a Secret and its keys, such as mqtt-http=token,viewer")?;
+fn parse_token_secret(text: &str) -> Result<TokenSecret, SecretArgumentError> {
+    let (secret, keys) = split_secret_argument(text).ok_or(SecretArgumentError::MalformedKeys)?;
     Ok(TokenSecret { secret, keys })
 }

@@ -78,7 +78,7 @@ fn stop_signal(exit_with_parent: bool) -> io::Result<watch::Receiver<bool>> {
         let reason = tokio::select! {
             _ = interrupt.recv() => "SIGINT",
             _ = terminate.recv() => "SIGTERM",
-            () = wait_for_parent_exit(parent) => "the parent process is gone",
+            () = wait_for_parent_exit(parent) => "parent process exited",
         };
         tracing::info!(reason, "stopping");
         sender.send_replace(true);
@@ -86,7 +86,7 @@ fn stop_signal(exit_with_parent: bool) -> io::Result<watch::Receiver<bool>> {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
-        tracing::warn!("stopped a second time: ending immediately");
+        tracing::warn!("received second stop signal; exiting immediately");
         std::process::exit(EXIT_INTERRUPTED);
     });
     Ok(stop)

@@ -12,10 +12,10 @@ mod includes;
 mod listeners;
 mod rule;
 mod section;
+mod skip;
 mod tables;
 mod term;
 
-use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
 use super::error::ImportError;
@@ -27,11 +27,11 @@ use section::{HoconSection, ValueFormat};
 
 /// Settings that map directly: EMQX's key, our key, the value's format, and how our key differs, if it does.
 const SETTING_MAPPINGS: [(&str, &str, ValueFormat, &str); 16] = [
-    ("mqtt.max_packet_size", "listeners.*.max_packet", ValueFormat::Size, ""),
+    ("mqtt.max_packet_size", "listeners.*.max_packet_size", ValueFormat::Size, ""),
     ("mqtt.max_clientid_len", "listeners.*.client_id_max_length", ValueFormat::Number, ""),
     ("mqtt.max_topic_levels", "listeners.*.max_topic_levels", ValueFormat::Number, "only for subscriptions"),
     ("mqtt.max_qos_allowed", "listeners.*.max_qos", ValueFormat::Number, ""),
-    ("mqtt.max_subscriptions", "listeners.*.max_filters", ValueFormat::Number, ""),
+    ("mqtt.max_subscriptions", "listeners.*.max_subscriptions", ValueFormat::Number, ""),
     ("mqtt.retain_available", "listeners.*.retain", ValueFormat::Flag, ""),
     ("mqtt.max_topic_alias", "session.topic_alias_maximum", ValueFormat::Number, ""),
     ("mqtt.idle_timeout", "session.connect_timeout", ValueFormat::Duration, ""),
@@ -78,9 +78,6 @@ const UNSUPPORTED_SECTIONS: [(&str, &str); 9] = [
     ("delayed", "there are no delayed messages"),
     ("license", "none is needed"),
 ];
-
-/// The report's explanation of why a part of the configuration is skipped.
-type SkipReason = Cow<'static, str>;
 
 /// Reads the export in `file` and the configuration files of `--with`, and adds their translation to `plan`.
 pub fn read(
@@ -133,11 +130,11 @@ fn report_remaining(mut config: HoconSection, plan: &mut ImportPlan) {
         }
     }
     let checks = ("zones exhook plugins schema_validation rewrite", "whatever this has refused or changed now passes");
-    for (verdict, (keys, result)) in
+    for (outcome, (keys, result)) in
         UNSUPPORTED_SECTIONS.map(|part| (Skipped, part)).into_iter().chain([(MorePermissive, checks)])
     {
         for part in keys.split(' ').map(|key| config.take_section(key)).filter(|part| !part.is_empty()) {
-            plan.note(verdict, format!("{part}: {}", part.outline()), result);
+            plan.note(outcome, format!("{part}: {}", part.outline()), result);
         }
     }
     config.report_remaining(plan);

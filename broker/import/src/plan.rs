@@ -1,6 +1,7 @@
 //! The broker-independent result of a translation: the configuration to write, the data to upload, and the report.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -55,8 +56,8 @@ pub struct ImportPlan {
 
 impl ImportPlan {
     /// Adds a row to the report.
-    pub fn note(&mut self, verdict: ImportOutcome, subject: impl Display, result: impl Display) {
-        self.report.add(verdict, &subject.to_string(), &result.to_string());
+    pub fn note(&mut self, outcome: ImportOutcome, subject: impl Display, result: impl Display) {
+        self.report.add(outcome, &subject.to_string(), &result.to_string());
     }
 
     /// Sets a key without validating or reporting it. `listeners.*.…` sets it on all listeners that do not have it yet.
@@ -137,49 +138,52 @@ impl ImportPlan {
         self.set_unreported(&format!("listeners.{listener}.trusted_proxies"), vec!["127.0.0.1"]);
     }
 
-    /// Adds a user, or reports it as skipped if its name or hash is invalid. An `Err` in `hash` is the reason for
-    /// skipping it.
-    pub fn add_user(&mut self, name: &str, hash: Result<String, String>, superuser: bool) {
-        let is_name = (1..=MAX_NAME_CHARS).contains(&name.chars().count()) && !name.contains(char::is_control);
-        let reason = match hash.and_then(|hash| Account::with_hash(&hash)) {
-            Ok(mut account) if is_name => {
+    /// Adds a user, or reports it as skipped if its name or password hash is invalid.
+    pub fn add_user(&mut self, name: &str, password_hash: &str, superuser: bool) {
+        let is_valid_name = (1..=MAX_NAME_CHARS).contains(&name.chars().count()) && !name.contains(char::is_control);
+        match Account::with_hash(password_hash) {
+            Ok(mut account) if is_valid_name => {
                 account.superuser = superuser;
                 self.users.insert(name.to_owned(), account);
-                return;
             }
-            Ok(_) => format!("a name has 1 to {MAX_NAME_CHARS} characters, and no control characters"),
-            Err(reason) => reason,
-        };
+            Ok(_) => {
+                self.skip_user(name, format!("a name has 1 to {MAX_NAME_CHARS} characters, and no control characters"));
+            }
+            Err(error) => self.skip_user(name, error),
+        }
+    }
+
+    /// Reports that a user is not imported.
+    pub fn skip_user(&mut self, name: &str, reason: impl Display) {
         self.note(ImportOutcome::Skipped, format!("the user {name}"), reason);
     }
 
     /// Appends a policy. An invalid allow policy is skipped, while an invalid deny policy is broadened until it is
     /// valid.
-    pub fn policy(&mut self, subject: &str, mut policy: Value) {
+    pub fn add_policy(&mut self, subject: &str, mut policy: Value) {
         let is_deny = policy["effect"] == "deny";
         if policy.get("priority").is_none() {
             policy["priority"] = RULE_PRIORITY.into();
         }
         let mut resources = policy["resources"].as_array().into_iter().flatten().filter_map(Value::as_str);
         if resources.any(|resource| resource.starts_with(topic::SHARE_PREFIX)) {
-            let verdict = if is_deny { ImportOutcome::MorePermissive } else { ImportOutcome::Different };
-            self.note(verdict, subject, "a rule for $share/… has no effect: the filter after the group's name counts");
+            let outcome = if is_deny { ImportOutcome::MorePermissive } else { ImportOutcome::Different };
+            self.note(outcome, subject, "a rule for $share/… has no effect: the filter after the group's name counts");
         }
-        let read = serde_json::from_value::<Policy>(policy.clone()).map_err(|error| error.to_string());
-        match read.and_then(|read| read.check().map(|()| read)) {
-            Ok(read) => self.policies.push((self.next_policy_name(), read.on_listeners(self.scope.clone()))),
+        match parse_policy(policy.clone()) {
+            Ok(parsed) => self.policies.push((self.next_policy_name(), parsed.on_listeners(self.scope.clone()))),
             Err(reason) if is_deny => {
                 self.note(
                     ImportOutcome::Different,
                     subject,
                     format!("{reason}; the policy {} denies more", self.next_policy_name()),
                 );
-                let narrowing = policy.as_object_mut().and_then(|fields| {
+                let removed_condition = policy.as_object_mut().and_then(|fields| {
                     fields.remove("match");
                     ["ip", "qos", "resources"].into_iter().find_map(|field| fields.remove(field))
                 });
-                if narrowing.is_some() {
-                    self.policy(subject, policy);
+                if removed_condition.is_some() {
+                    self.add_policy(subject, policy);
                 }
             }
             Err(reason) => self.note(ImportOutcome::Skipped, subject, reason),
@@ -192,10 +196,9 @@ impl ImportPlan {
     }
 
     /// Adds a block rule, or reports that it is invalid and no longer blocks anyone.
-    pub fn block(&mut self, subject: &str, block: Value) {
-        let read = serde_json::from_value::<BlockRule>(block).map_err(|error| error.to_string());
-        match read.and_then(|read| read.check().map(|()| read)) {
-            Ok(read) => self.blocks.push((format!("imported-{:07}", self.blocks.len() + 1), read)),
+    pub fn add_block_rule(&mut self, subject: &str, block: Value) {
+        match parse_block_rule(block) {
+            Ok(rule) => self.blocks.push((format!("imported-{:07}", self.blocks.len() + 1), rule)),
             Err(reason) => {
                 self.note(ImportOutcome::MorePermissive, subject, format!("it is no longer blocked: {reason}"))
             }
@@ -228,7 +231,7 @@ impl ImportPlan {
             });
             let result = format!("the policy {} keeps clients from reading who connects", self.next_policy_name());
             self.note(ImportOutcome::Different, "$events/…", result);
-            self.policy("$events/…", events);
+            self.add_policy("$events/…", events);
         } else if !self.listeners.iter().all(|name| self.has_acl_file(name)) || self.listeners.is_empty() {
             self.note(
                 ImportOutcome::MorePermissive,
@@ -296,14 +299,14 @@ impl ImportPlan {
     /// Raises the limits that are too low for the imported packets, queues and retained messages.
     fn raise_limits(&mut self, defaults: &Config) {
         let size = |value: &toml::Value| value.as_str().and_then(parse_size);
-        let packets = self.settings.iter().filter(|(key, _)| key.ends_with(".max_packet"));
+        let packets = self.settings.iter().filter(|(key, _)| key.ends_with(".max_packet_size"));
         let packet = packets.filter_map(|(_, value)| size(value)).max();
         let packet = packet.or(defaults.listeners.values().map(|listener| listener.max_packet_size).max()).unwrap_or(0);
         let stored = self
             .sessions
             .values()
             .map(ImportedSession::size_bytes)
-            .chain(self.retained.iter().map(|one| one.size_bytes()));
+            .chain(self.retained.iter().map(|message| message.size_bytes()));
         let stored = stored.max().unwrap_or(0) as u64;
         for (key, default, needed) in [
             ("inbox.max_bytes", defaults.inbox.max_bytes, packet.max(stored)),
@@ -326,6 +329,20 @@ impl ImportPlan {
     }
 }
 
+/// Deserializes and validates a policy. The error is only displayed.
+pub fn parse_policy(json: Value) -> Result<Policy, Box<dyn Error>> {
+    let policy: Policy = serde_json::from_value(json)?;
+    policy.check()?;
+    Ok(policy)
+}
+
+/// Deserializes and validates a block rule. The error is only displayed.
+fn parse_block_rule(json: Value) -> Result<BlockRule, Box<dyn Error>> {
+    let rule: BlockRule = serde_json::from_value(json)?;
+    rule.check()?;
+    Ok(rule)
+}
+
 /// Validates `value` for `key`, and returns the description of the allowed values if it is invalid.
 fn allowed_values_if_invalid(key: &str, value: &toml::Value) -> Option<String> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -341,8 +358,8 @@ pub fn exact_match(field: &str, name: &str) -> Value {
     if glob::has_wildcard(name) { json!({ field: name, "literal": true }) } else { json!({ field: name }) }
 }
 
-/// Merges two JSON objects. The fields of `other` take precedence.
-pub fn merge_objects(one: &Value, other: &Value) -> Value {
-    let fields = [one, other].into_iter().filter_map(Value::as_object).flatten();
+/// Merges two JSON objects. The fields of `overrides` take precedence.
+pub fn merge_objects(base: &Value, overrides: &Value) -> Value {
+    let fields = [base, overrides].into_iter().filter_map(Value::as_object).flatten();
     fields.map(|(name, value)| (name.clone(), value.clone())).collect()
 }

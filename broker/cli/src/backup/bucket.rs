@@ -3,13 +3,13 @@
 use std::cell::RefCell;
 use std::env::var;
 use std::io::{self, Read, Write};
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use md5::{Digest as _, Md5};
 use rollcall_outbound::{aws, web};
+use rollcall_util::retry::{Backoff, retry_blocking};
 use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 use ureq::http::{Request, Response, header::ETAG};
@@ -26,7 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_ATTEMPTS: u32 = 4;
 /// Delay before the first retry. It doubles with each further one.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Temporary credentials may expire during a long upload.
+/// How often credentials are fetched again, because temporary ones may expire during a long upload.
 const CREDENTIALS_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
 /// An S3 bucket, with the endpoint, region and credentials from the standard AWS settings.
@@ -52,7 +52,7 @@ impl Bucket {
         let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
         let url = endpoint.parse().map_err(|cause| invalid_input(format!("AWS_ENDPOINT_URL is not a URL: {cause}")))?;
         let bucket = rusty_s3::Bucket::new(url, style, name.to_owned(), region)
-            .map_err(|cause| invalid_input(format!("there can be no such bucket at {endpoint}: {cause}")))?;
+            .map_err(|cause| invalid_input(format!("invalid bucket name or endpoint {endpoint}: {cause}")))?;
         let agent = Agent::config_builder()
             .tls_config(web::tls_config(None))
             .http_status_as_error(false)
@@ -81,17 +81,13 @@ impl Bucket {
     /// Signs and sends a request, and retries after network errors and 5xx responses. Errors omit the URL, because it
     /// contains the signature.
     fn send<'a>(&self, action: &impl S3Action<'a>, body: &[u8]) -> io::Result<Response<Body>> {
-        let mut pause = INITIAL_RETRY_DELAY;
-        for _ in 1..MAX_ATTEMPTS {
-            match self.try_send(action, body) {
-                Ok(response) if response.status().is_server_error() => {}
-                Ok(response) => return check_status(response),
-                Err(_) => {}
-            }
-            sleep(pause);
-            pause *= 2;
-        }
-        self.try_send(action, body).and_then(check_status)
+        let attempt = || {
+            let response = self.try_send(action, body)?;
+            // Other error statuses are permanent, so they only become errors after the retries.
+            if response.status().is_server_error() { check_status(response) } else { Ok(response) }
+        };
+        let backoff = Backoff::new(INITIAL_RETRY_DELAY, Duration::MAX);
+        retry_blocking(MAX_ATTEMPTS, backoff, |_| true, attempt).and_then(check_status)
     }
 
     fn try_send<'a, A: S3Action<'a>>(&self, action: &A, body: &[u8]) -> io::Result<Response<Body>> {
@@ -170,7 +166,7 @@ impl Upload {
         let part = bucket.upload_part(Some(credentials), &self.key, number, &self.id);
         let response = self.bucket.send(&part, &self.buffer)?;
         let etag = response.headers().get(ETAG).and_then(|etag| etag.to_str().ok());
-        self.etags.push(etag.ok_or_else(|| io::Error::other("the storage does not name the part"))?.to_owned());
+        self.etags.push(etag.ok_or_else(|| io::Error::other("the response to a part upload has no ETag"))?.to_owned());
         self.buffer.clear();
         Ok(())
     }

@@ -29,9 +29,14 @@ pub enum BackupLocation {
     ObjectStorage { bucket: String, key: String },
 }
 
+/// An `s3://` URL has no bucket, or has `.` or `..` in its path.
+#[derive(Debug, thiserror::Error)]
+#[error("object storage is written as s3://BUCKET/PATH")]
+pub struct InvalidS3Url;
+
 impl BackupLocation {
     /// Parses a command-line argument: `-`, `s3://BUCKET/PATH`, or a local path.
-    pub fn parse(argument: PathBuf) -> Result<Self, &'static str> {
+    pub fn parse(argument: PathBuf) -> Result<Self, InvalidS3Url> {
         if argument == Path::new("-") {
             return Ok(BackupLocation::Stdio);
         }
@@ -41,7 +46,7 @@ impl BackupLocation {
         let (bucket, key) = address.split_once('/').unwrap_or((address, ""));
         // In a URL, these would lead to another object.
         if bucket.is_empty() || key.split('/').any(|part| part == "." || part == "..") {
-            return Err("object storage is written as s3://BUCKET/PATH");
+            return Err(InvalidS3Url);
         }
         Ok(BackupLocation::ObjectStorage { bucket: bucket.into(), key: key.into() })
     }

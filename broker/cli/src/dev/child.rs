@@ -16,6 +16,7 @@ use tokio::{
     sync::watch,
 };
 
+use super::error::ReadinessError;
 use super::plan::NodePlan;
 
 /// Where a child's output goes.
@@ -113,7 +114,7 @@ const READY_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// Returns the result of the last request if the node is not ready within `timeout`.
-pub(super) async fn wait_until_ready(http: SocketAddr, timeout: Duration) -> Result<(), String> {
+pub(super) async fn wait_until_ready(http: SocketAddr, timeout: Duration) -> Result<(), ReadinessError> {
     let agent = ureq::Agent::config_builder()
         .proxy(None)
         .http_status_as_error(false)
@@ -123,21 +124,21 @@ pub(super) async fn wait_until_ready(http: SocketAddr, timeout: Duration) -> Res
     loop {
         let agent = agent.clone();
         let url = format!("http://{}/readyz", connectable_address(http));
-        let probe = tokio::task::spawn_blocking(move || match agent.get(url).call() {
-            Ok(response) if response.status().is_success() => Ok(()),
-            Ok(mut response) => Err(response.body_mut().read_to_string().unwrap_or_default()),
-            Err(cause) => Err(cause.to_string()),
-        });
-        let last_error = match probe.await {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(last_error)) => last_error,
-            Err(cause) => cause.to_string(),
-        };
-        if started.elapsed() > timeout {
-            return Err(last_error);
+        let probe = tokio::task::spawn_blocking(move || check_ready(&agent, &url));
+        let result = probe.await.unwrap_or_else(|error| Err(error.into()));
+        if result.is_ok() || started.elapsed() > timeout {
+            return result;
         }
         tokio::time::sleep(READY_POLL_INTERVAL).await;
     }
+}
+
+fn check_ready(agent: &ureq::Agent, url: &str) -> Result<(), ReadinessError> {
+    let mut response = agent.get(url).call().map_err(Box::new)?;
+    if response.status().is_success() {
+        return Ok(());
+    }
+    Err(ReadinessError::NotReady { body: response.body_mut().read_to_string().unwrap_or_default() })
 }
 
 /// Replaces a wildcard address, which is only good for listening, with the loopback address.

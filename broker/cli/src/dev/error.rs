@@ -1,4 +1,4 @@
-//! The error type of `rollcall dev`.
+//! The error types of `rollcall dev`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -30,9 +30,21 @@ pub enum DevError {
     #[error("{node} ended before the cluster was ready ({status}); {hint}")]
     ExitedEarly { node: String, status: ExitStatus, hint: String },
     #[error("{node} was not ready after {}s ({last_error}); {hint}", .after.as_secs())]
-    NotReady { node: String, after: Duration, last_error: String, hint: String },
+    NotReady { node: String, after: Duration, last_error: ReadinessError, hint: String },
     #[error("stopped before the cluster was ready")]
     Interrupted,
     #[error("cannot start the runtime or its signal handlers: {0}")]
     Runtime(#[from] io::Error),
+}
+
+/// Why one request to a node's `/readyz` did not succeed.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadinessError {
+    /// The node responded with an error status, and explains it in the body.
+    #[error("{body}")]
+    NotReady { body: String },
+    #[error(transparent)]
+    Request(#[from] Box<ureq::Error>),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
 }

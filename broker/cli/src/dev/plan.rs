@@ -100,7 +100,7 @@ fn plan_node(
         EffectiveConfig::load(&sources).map_err(|errors| DevError::Config { node: name.clone(), errors })?;
     let (secrets, set): (Vec<String>, Vec<String>) = assignments.into_iter().partition(|assignment| {
         let key = assignment.split('=').next().unwrap_or_default().trim();
-        effective.settings.get(key).is_some_and(|setting| setting.is_secret())
+        effective.setting(key).is_some_and(|setting| setting.is_secret())
     });
     let config = effective.config;
     Ok(NodePlan {
@@ -252,6 +252,13 @@ mod tests {
         assert_eq!(plans[0].secrets, [("ROLLCALL__HTTP__TOKEN".to_owned(), "s3cret".to_owned())]);
         let line = plans[0].command_line();
         assert!(!line.contains("s3cret") && line.starts_with("ROLLCALL__HTTP__TOKEN="), "{line}");
+    }
+
+    #[test]
+    fn secret_under_its_former_name_is_not_in_the_arguments() {
+        let plans = plan_cluster(&options(&["access.sas.second_key=s3cret"])).ok().unwrap();
+        assert!(!plans[0].command_line().contains("s3cret"));
+        assert_eq!(plans[0].secrets, [("ROLLCALL__ACCESS__SAS__SECOND_KEY".to_owned(), "s3cret".to_owned())]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The error type of `rollcall kube`.
+//! The error types of `rollcall kube`.
 
 use std::io;
 use std::path::PathBuf;
@@ -49,4 +49,15 @@ impl KubeError {
             | KubeError::Cluster(_) => false,
         }
     }
+}
+
+/// An invalid value of `--certificate` or `--tokens`. The message says what is expected instead.
+#[derive(Debug, thiserror::Error)]
+pub enum SecretArgumentError {
+    #[error("the name of a Secret and hosts, such as mqtt-tls=mqtt.example.com")]
+    MalformedHosts,
+    #[error("the name of a Secret and its keys, such as mqtt-http=token,viewer")]
+    MalformedKeys,
+    #[error(transparent)]
+    InvalidHost(#[from] certs::CertsArgumentError),
 }

@@ -5,8 +5,9 @@ use base64::prelude::BASE64_STANDARD;
 use sha2::{Digest as _, Sha512};
 
 use super::export::EmqxExport;
+use super::http;
 use super::section::{HoconSection, ValueFormat};
-use super::{SkipReason, http};
+use super::skip::SkipReason;
 use crate::error::ImportError;
 use crate::plan::ImportPlan;
 use crate::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
@@ -30,8 +31,8 @@ pub fn translate(
 ) -> Result<(), ImportError> {
     let chain = config.take_section("authentication");
     let chain = if chain.peek("mechanism").is_some() { vec![(String::new(), chain)] } else { chain.into_children() };
-    let is_unknown = chain.is_empty();
-    let mut is_open = true;
+    let has_no_authenticator = chain.is_empty();
+    let mut allows_anonymous = true;
     let mut methods = Vec::new();
     let mut hashing = None;
     // Skipped authenticators, whose denials a later authenticator could now override.
@@ -43,7 +44,7 @@ pub fn translate(
             plan.note(Skipped, subject, "it is switched off");
             continue;
         }
-        is_open = false;
+        allows_anonymous = false;
         match translate_authenticator(kind.trim(), &mut entry, &methods, &mut hashing, root, plan)? {
             Ok(method) => {
                 plan.note(Unchanged, &subject, format!("{method} in listeners.*.authentication"));
@@ -74,7 +75,7 @@ pub fn translate(
         plan.set_unreported("listeners.*.authentication", methods);
     }
     // If there are users but no authenticator, it is probably configured in emqx.conf.
-    if translate_users(export, hashing.as_ref(), plan)? > 0 && is_unknown {
+    if translate_users(export, hashing.as_ref(), plan)? > 0 && has_no_authenticator {
         plan.set_with_difference(
             "no authentication",
             "access.anonymous",
@@ -82,8 +83,8 @@ pub fn translate(
             "there are users, so add emqx.conf with --with",
         );
     } else {
-        plan.set("authentication", "access.anonymous", is_open);
-        if is_open {
+        plan.set("authentication", "access.anonymous", allows_anonymous);
+        if allows_anonymous {
             plan.set("a username without a password", "listeners.*.unknown_username", "trust");
         }
     }
@@ -104,18 +105,12 @@ fn translate_authenticator(
         "password_based built_in_database" => "password",
         "password_based http" => "http",
         "jwt" => "jwt",
-        _ => {
-            let advice =
-                "its clients cannot connect: enter them as users, or let a server answer for them (access.http.url)";
-            return Ok(Err(advice.into()));
-        }
+        _ => return Ok(Err(SkipReason::UnsupportedAuthenticator)),
     };
     let translated = match method {
-        _ if methods.contains(&method) => Err("a cluster has one authenticator of each kind".into()),
-        _ if entry.take_text("precondition").is_some() => Err("there are no preconditions".into()),
-        _ if entry.take_equals("user_id_type", "clientid") => {
-            Err("users are found by their usernames, not by client ids".into())
-        }
+        _ if methods.contains(&method) => Err(SkipReason::DuplicateAuthenticator),
+        _ if entry.take_text("precondition").is_some() => Err(SkipReason::Precondition),
+        _ if entry.take_equals("user_id_type", "clientid") => Err(SkipReason::ClientIdAsUserId),
         "password" => {
             *hashing = Some(HashAlgorithm::from_authenticator(entry, plan));
             Ok(())
@@ -123,7 +118,7 @@ fn translate_authenticator(
         "http" => http::translate(entry, "", plan),
         _ => {
             let key = entry.take_pem("public_key", root)?.map(|pem| pem.text);
-            translate_jwt(entry, key, plan).map_err(SkipReason::from)
+            translate_jwt(entry, key, plan)
         }
     };
     Ok(translated.map(|()| method))
@@ -143,8 +138,10 @@ fn translate_users(
         match (id.tagged()?, hashing) {
             (("mqtt:global", name), Some(hashing)) => {
                 let name = name.text()?;
-                let hash = hashing.encode(name, hash.bytes()?, salt.bytes()?).ok_or("its hash cannot be read".into());
-                plan.add_user(name, hash, superuser.atom() == "true");
+                match hashing.encode(name, hash.bytes()?, salt.bytes()?) {
+                    Some(hash) => plan.add_user(name, &hash, superuser.atom() == "true"),
+                    None => plan.skip_user(name, "its hash cannot be read"),
+                }
             }
             _ => skipped_count += 1,
         }
@@ -167,7 +164,7 @@ impl HashAlgorithm {
         if name == "plain" {
             plan.set_with_difference(
                 algorithm,
-                "access.rehash",
+                "access.rehash_passwords",
                 true,
                 "passwords are stored as salted SHA-512 until their first use",
             );
@@ -181,7 +178,7 @@ impl HashAlgorithm {
     fn encode(&self, user: &str, hash: &[u8], salt: &[u8]) -> Option<String> {
         let (kind, salt, hash) = match (self.name.as_str(), self.salt_position.as_str()) {
             ("bcrypt", _) => return String::from_utf8(hash.into()).ok(),
-            ("pbkdf2", _) => (format!("pbkdf2-{}${}", self.mac, self.iterations), salt, from_hex(hash)?),
+            ("pbkdf2", _) => (format!("pbkdf2-{}${}", self.mac, self.iterations), salt, hex::decode(hash).ok()?),
             ("plain", position) => {
                 let password = match position {
                     "prefix" => hash.strip_prefix(salt)?,
@@ -192,33 +189,25 @@ impl HashAlgorithm {
                 let hash = Sha512::new_with_prefix(user).chain_update(password).finalize();
                 ("salted-sha512$prefix".into(), user.as_bytes(), hash.to_vec())
             }
-            (name, "disable") => (format!("salted-{name}$prefix"), &[][..], from_hex(hash)?),
-            (name, position) => (format!("salted-{name}${position}"), salt, from_hex(hash)?),
+            (name, "disable") => (format!("salted-{name}$prefix"), &[][..], hex::decode(hash).ok()?),
+            (name, position) => (format!("salted-{name}${position}"), salt, hex::decode(hash).ok()?),
         };
         Some(format!("${kind}${}${}", BASE64_STANDARD.encode(salt), BASE64_STANDARD.encode(hash)))
     }
 }
 
-fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
-    text.chunks(2).map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()).collect()
-}
-
 /// Translates a JWT authenticator into `access.jwt`, or returns the reason for skipping it.
-fn translate_jwt(
-    jwt: &mut HoconSection,
-    public_key: Option<String>,
-    plan: &mut ImportPlan,
-) -> Result<(), &'static str> {
+fn translate_jwt(jwt: &mut HoconSection, public_key: Option<String>, plan: &mut ImportPlan) -> Result<(), SkipReason> {
     let mut claims = Vec::new();
     for (name, claim) in jwt.take_section("verify_claims").into_children() {
         let name = claim.peek("name").unwrap_or(&name);
         let value = claim.as_text().or(claim.peek("value"));
         let (key, value) = match (name, value) {
-            (_, Some("${username}")) => ("username", name),
-            (_, Some("${clientid}")) => ("client_id", name),
+            (_, Some("${username}")) => ("username_claim", name),
+            (_, Some("${clientid}")) => ("client_id_claim", name),
             ("iss", Some(value)) if !value.contains("${") => ("issuer", value),
             ("aud", Some(value)) if !value.contains("${") => ("audience", value),
-            _ => return Err("of a token's claims, only iss, aud, the username and the client id can be checked"),
+            _ => return Err(SkipReason::UnsupportedClaim),
         };
         claims.push((claim.to_string(), format!("access.jwt.{key}"), value.to_owned()));
     }
@@ -234,7 +223,7 @@ fn translate_jwt(
         secret.is_some_and(|secret| plan.set_with_difference(jwt.path("secret"), "access.jwt.secret", secret, ""))
     };
     if !is_usable {
-        return Err("its key is missing, or its secret is not text");
+        return Err(SkipReason::UnusableJwtKey);
     }
     claims.into_iter().for_each(|(subject, key, value)| plan.set(subject, &key, value));
     jwt.translate_setting("from", "access.jwt.from", ValueFormat::Text, "", plan);

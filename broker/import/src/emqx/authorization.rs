@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::export::EmqxExport;
 use super::section::{HoconSection, ValueFormat};
+use super::skip::SkipReason;
 use super::term::ErlangTerm;
 use super::{http, rule};
 use crate::error::ImportError;
@@ -21,8 +22,8 @@ pub fn translate(
     root: &PathResolver,
     plan: &mut ImportPlan,
 ) -> Result<(), ImportError> {
-    let forbidden = if authorization.take_equals("deny_action", "disconnect") { "disconnect" } else { "drop" };
-    plan.set(authorization.path("deny_action"), "access.forbidden", forbidden);
+    let deny_action = if authorization.take_equals("deny_action", "disconnect") { "disconnect" } else { "drop" };
+    plan.set(authorization.path("deny_action"), "access.deny_action", deny_action);
     let mut allows = authorization.take_equals("no_match", "allow");
     let mut uses_http_source = false;
     for (_, mut source) in authorization.take_section("sources").into_children() {
@@ -42,7 +43,7 @@ pub fn translate(
             "file" => translate_acl_file(&mut source, root, plan).map(Ok)?,
             "built_in_database" => translate_acl_table(export, plan).map(Ok)?,
             "http" => http::translate(&mut source, "acl_", plan).map(|()| uses_http_source = true),
-            _ => Err("its rules are not in the export".into()),
+            _ => Err(SkipReason::RulesNotExported),
         };
         if let Err(reason) = translated {
             // Later rules could allow what this source has denied.
@@ -51,7 +52,7 @@ pub fn translate(
                 &subject,
                 format!("{reason}, so the policy {} denies everything in its place", plan.next_policy_name()),
             );
-            plan.policy(&subject, json!({ "effect": "deny", "actions": ["pub", "sub"] }));
+            plan.add_policy(&subject, json!({ "effect": "deny", "actions": ["pub", "sub"] }));
             continue;
         }
         if !uses_http_source {
@@ -66,7 +67,10 @@ pub fn translate(
         plan.set(subject, "access.default", effect);
     } else {
         plan.note(Unchanged, &subject, format!("{effect}, by the policy {}", plan.next_policy_name()));
-        plan.policy(&subject, json!({ "priority": FALLBACK_PRIORITY, "effect": effect, "actions": ["pub", "sub"] }));
+        plan.add_policy(
+            &subject,
+            json!({ "priority": FALLBACK_PRIORITY, "effect": effect, "actions": ["pub", "sub"] }),
+        );
     }
     plan.allows_connect_last = !(uses_http_source && allows);
     if uses_http_source {
@@ -88,7 +92,7 @@ fn enable_http_method(plan: &mut ImportPlan) {
 }
 
 fn translate_cache(mut translate_cache: HoconSection, plan: &mut ImportPlan) {
-    const ACL_CACHE_KEY: &str = "access.http.acl_cache";
+    const ACL_CACHE_KEY: &str = "access.http.acl_cache_ttl";
     let excludes = translate_cache.take_section("excludes");
     if translate_cache.take_equals("enable", "false") {
         translate_cache.take_section("ttl");

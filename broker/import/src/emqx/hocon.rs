@@ -7,7 +7,35 @@ use serde_json::{Map, Value, json};
 /// Maximum nesting of objects and lists.
 const MAX_DEPTH: usize = 64;
 
-type ParseResult<T> = Result<T, &'static str>;
+/// A syntax error in a HOCON document, with its line.
+#[derive(Debug, thiserror::Error)]
+#[error("line {line}: {kind}")]
+pub struct HoconError {
+    line: usize,
+    kind: HoconErrorKind,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum HoconErrorKind {
+    #[error("expected the end")]
+    TrailingInput,
+    #[error("the included file cannot be read")]
+    UnreadableInclude,
+    #[error("expected = or {{")]
+    MissingSeparator,
+    #[error("expected )")]
+    UnclosedParenthesis,
+    #[error("there are too many levels")]
+    TooDeep,
+    #[error("a string does not end")]
+    UnterminatedString,
+    #[error("write the value in place of ${{…}}")]
+    Substitution,
+    #[error("expected a name, a value or a closing bracket")]
+    UnexpectedToken,
+}
+
+type ParseResult<T> = Result<T, HoconErrorKind>;
 
 /// `include "PATH"`, or `include required("PATH")`.
 pub struct IncludeDirective {
@@ -19,17 +47,19 @@ pub struct IncludeDirective {
 type IncludeResolver<'a> = &'a mut dyn FnMut(&IncludeDirective) -> Option<Value>;
 
 /// Parses a document that has no includes.
-pub fn parse(text: &str) -> Result<Value, String> {
+pub fn parse(text: &str) -> Result<Value, HoconError> {
     parse_with_includes(text, &mut |_| None)
 }
 
 /// Parses a document, and calls `resolve` for each include.
-pub fn parse_with_includes<'a>(text: &'a str, resolve: IncludeResolver<'a>) -> Result<Value, String> {
+pub fn parse_with_includes<'a>(text: &'a str, resolve: IncludeResolver<'a>) -> Result<Value, HoconError> {
     let mut parser = HoconParser { rest: text, resolve };
     let parsed = if parser.eat("{") { parser.parse_object(Some("}"), 0) } else { parser.parse_object(None, 0) };
-    let parsed = parsed.and_then(|value| if parser.eat_terminator(None) { Ok(value) } else { Err("expected the end") });
-    parsed.map_err(|reason| {
-        format!("line {}: {reason}", text[..text.len() - parser.rest.len()].matches('\n').count() + 1)
+    let parsed = parsed
+        .and_then(|value| if parser.eat_terminator(None) { Ok(value) } else { Err(HoconErrorKind::TrailingInput) });
+    parsed.map_err(|kind| {
+        let consumed = &text[..text.len() - parser.rest.len()];
+        HoconError { line: consumed.matches('\n').count() + 1, kind }
     })
 }
 
@@ -73,7 +103,7 @@ impl HoconParser<'_> {
             }
             if !self.eat("=") && !self.eat(":") && !self.rest.starts_with(['{', '[']) {
                 let include = self.parse_include(&path)?;
-                merge(&mut object, (self.resolve)(&include).ok_or("the included file cannot be read")?);
+                merge(&mut object, (self.resolve)(&include).ok_or(HoconErrorKind::UnreadableInclude)?);
                 continue;
             }
             let value = self.parse_value(depth + path.len())?;
@@ -85,16 +115,20 @@ impl HoconParser<'_> {
     /// Parses the rest of an include directive. `key` is the word before it, which no value followed.
     fn parse_include(&mut self, key: &[String]) -> ParseResult<IncludeDirective> {
         if key != ["include"] {
-            return Err("expected = or {");
+            return Err(HoconErrorKind::MissingSeparator);
         }
         let is_required = self.eat("required(");
         let path = self.parse_string(")")?;
-        if is_required && !self.eat(")") { Err("expected )") } else { Ok(IncludeDirective { path, is_required }) }
+        if is_required && !self.eat(")") {
+            Err(HoconErrorKind::UnclosedParenthesis)
+        } else {
+            Ok(IncludeDirective { path, is_required })
+        }
     }
 
     fn parse_value(&mut self, depth: usize) -> ParseResult<Value> {
         if depth > MAX_DEPTH {
-            Err("there are too many levels")
+            Err(HoconErrorKind::TooDeep)
         } else if self.eat("{") {
             self.parse_object(Some("}"), depth)
         } else if self.eat("[") {
@@ -113,20 +147,20 @@ impl HoconParser<'_> {
     fn parse_string(&mut self, ends: &str) -> ParseResult<String> {
         const TRIPLE_QUOTE: &str = r#"""""#;
         if self.eat(TRIPLE_QUOTE) {
-            let (text, rest) = self.rest.split_once(TRIPLE_QUOTE).ok_or("a string does not end")?;
+            let (text, rest) = self.rest.split_once(TRIPLE_QUOTE).ok_or(HoconErrorKind::UnterminatedString)?;
             self.rest = rest;
             return Ok(text.strip_prefix("~\n").map_or_else(|| text.to_owned(), unindent));
         }
         if self.eat("\"") {
-            return take_quoted(&mut self.rest, '"').ok_or("a string does not end");
+            return take_quoted(&mut self.rest, '"').ok_or(HoconErrorKind::UnterminatedString);
         }
         if self.rest.starts_with("${") {
-            return Err("write the value in place of ${…}");
+            return Err(HoconErrorKind::Substitution);
         }
         let end = self.rest.find(|c: char| c.is_whitespace() || "{}[],:=#\"".contains(c) || ends.contains(c));
         let (word, rest) = self.rest.split_at(end.unwrap_or(self.rest.len()));
         self.rest = rest;
-        if word.is_empty() { Err("expected a name, a value or a closing bracket") } else { Ok(word.to_owned()) }
+        if word.is_empty() { Err(HoconErrorKind::UnexpectedToken) } else { Ok(word.to_owned()) }
     }
 }
 

@@ -4,8 +4,8 @@ use rollcall_access::AuthenticationBackends;
 use rollcall_config::access::HttpFormat;
 use rollcall_config::{ConfigSources, EffectiveConfig};
 
-use super::SkipReason;
 use super::section::{HoconSection, ValueFormat};
+use super::skip::SkipReason;
 use crate::plan::ImportPlan;
 use crate::report::ImportOutcome::{Different, Unchanged};
 
@@ -18,14 +18,14 @@ pub fn translate(server: &mut HoconSection, prefix: &str, plan: &mut ImportPlan)
     let mut pairs = |key: &str| {
         let fields = server.take_section(key).into_children().into_iter();
         let pairs = fields.map(|(name, value)| Some((name, value.as_text()?.to_owned())));
-        pairs.collect::<Option<Vec<_>>>().ok_or("the fields of a request cannot contain objects or lists")
+        pairs.collect::<Option<Vec<_>>>().ok_or(SkipReason::NestedRequestField)
     };
     let mut headers = pairs("headers")?;
     let body = pairs("body")?;
-    let url = server.take_text("url").ok_or("it has no url")?;
+    let url = server.take_text("url").ok_or(SkipReason::MissingUrl)?;
     validate_templates(prefix, &url, &headers, &body)?;
     if !plan.set_with_difference(server.path("url"), &key("url"), &*url, "") {
-        return Err("its url cannot be used".into());
+        return Err(SkipReason::InvalidUrl);
     }
     if headers.iter().chain(&body).map(|(_, value)| value).chain([&url]).any(|text| text.contains("${cert_subject}")) {
         plan.note(
@@ -36,7 +36,7 @@ pub fn translate(server: &mut HoconSection, prefix: &str, plan: &mut ImportPlan)
     }
     if prefix.is_empty() {
         // EMQX does not cache: it sends a request for every connect.
-        plan.set_unreported("access.http.cache", "0s");
+        plan.set_unreported("access.http.cache_ttl", "0s");
     }
     plan.set_unreported("access.http.format", "emqx");
     // Move credentials into `access.http.token`, which, unlike the headers, is never displayed.
@@ -71,8 +71,7 @@ fn validate_templates(
     headers: &[(String, String)],
     body: &[(String, String)],
 ) -> Result<(), SkipReason> {
-    let mut config =
-        EffectiveConfig::load(&ConfigSources::default()).map_err(|errors| errors.to_string())?.config.access.http;
+    let mut config = EffectiveConfig::load(&ConfigSources::default())?.config.access.http;
     config.format = HttpFormat::Emqx;
     if prefix.is_empty() {
         config.url = Some(url.into());
@@ -83,5 +82,5 @@ fn validate_templates(
         config.acl_headers = to_lines(headers, ": ");
         config.acl_body = to_lines(body, "=");
     }
-    AuthenticationBackends::check_http(&config).map_err(|error| error.to_string().into())
+    Ok(AuthenticationBackends::check_http(&config)?)
 }

@@ -138,7 +138,7 @@ fn translate_options(name: &str, listener: &mut HoconSection, plan: &mut ImportP
         ("max_connections", "max_connections", ValueFormat::Number),
         ("max_conn_rate", "connect_rate", ValueFormat::Number),
         ("messages_rate", "client_publish_rate", ValueFormat::Number),
-        ("bytes_rate", "client_publish_bytes", ValueFormat::Size),
+        ("bytes_rate", "client_publish_byte_rate", ValueFormat::Size),
         ("websocket.mqtt_path", "path", ValueFormat::Text),
     ] {
         listener.translate_setting(emqx_key, &format!("listeners.{name}.{leaf}"), unit, "", plan);

@@ -27,7 +27,9 @@ pub fn add(subject: &str, [effect, principal, action, topics]: [&ErlangTerm; 4],
     let topics = rule.translate_topics(topics)?;
     let first = plan.next_policy_name();
     for client in &clients {
-        topics.iter().for_each(|topics| plan.policy(subject, merge_objects(&merge_objects(&common, client), topics)));
+        topics
+            .iter()
+            .for_each(|topics| plan.add_policy(subject, merge_objects(&merge_objects(&common, client), topics)));
     }
     if !rule.is_exact {
         let result = if rule.is_deny { format!("{first} denies more") } else { "that part allows nothing".into() };
@@ -91,12 +93,12 @@ impl RuleTranslator {
     fn translate_conjunction(&mut self, conditions: &[ErlangTerm]) -> Option<Vec<Value>> {
         let mut cases = vec![json!({})];
         for condition in conditions {
-            let others = Some(self.translate_principal(condition))
-                .filter(|others| others.len() * cases.len() <= MAX_COMBINATIONS)?;
-            let pairs = cases.iter().flat_map(|one| others.iter().map(move |other| (one, other)));
+            let alternatives = Some(self.translate_principal(condition))
+                .filter(|alternatives| alternatives.len() * cases.len() <= MAX_COMBINATIONS)?;
+            let pairs = cases.iter().flat_map(|left| alternatives.iter().map(move |right| (left, right)));
             cases = pairs
-                .flat_map(|(one, other)| {
-                    intersect(one, other).map_or_else(|| self.approximate(one.clone()), |case| vec![case])
+                .flat_map(|(left, right)| {
+                    intersect(left, right).map_or_else(|| self.approximate(left.clone()), |case| vec![case])
                 })
                 .collect();
         }
@@ -126,11 +128,11 @@ impl RuleTranslator {
 
 /// Combines two conditions into one policy's fields. Returns `None` if that is impossible: a policy has each field
 /// once, and `literal` applies to both username and client id.
-fn intersect(one: &Value, other: &Value) -> Option<Value> {
-    let both = merge_objects(one, other);
-    let has_duplicate_field = one.as_object()?.keys().any(|field| other.get(field).is_some());
-    let is_mixed = ["literal", "username", "client_id"].iter().all(|field| both.get(field).is_some());
-    (!has_duplicate_field && !is_mixed).then_some(both)
+fn intersect(left: &Value, right: &Value) -> Option<Value> {
+    let merged = merge_objects(left, right);
+    let has_duplicate_field = left.as_object()?.keys().any(|field| right.get(field).is_some());
+    let is_mixed = ["literal", "username", "client_id"].iter().all(|field| merged.get(field).is_some());
+    (!has_duplicate_field && !is_mixed).then_some(merged)
 }
 
 /// Converts a regular expression to a pattern with `*` and `?`. Returns `None` unless it only has literals, anchors,

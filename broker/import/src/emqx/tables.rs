@@ -6,12 +6,12 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use rollcall_proto::properties::PublishProperties;
-use rollcall_util::text::hex;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::export::EmqxExport;
 use super::rule::regex_to_glob;
+use super::skip::CredentialSkipReason;
 use super::term::ErlangTerm;
 use crate::error::ImportError;
 use crate::plan::{ImportPlan, exact_match, merge_objects};
@@ -75,7 +75,7 @@ fn translate_ban(fields: &[ErlangTerm], plan: &mut ImportPlan) -> Option<()> {
         _ => return None,
     };
     let end = json!({ "expires_at": until.integer::<u64>().map(|seconds| seconds.saturating_mul(1000)) });
-    plan.block(&format!("banned {block}"), merge_objects(&block, &end));
+    plan.add_block_rule(&format!("banned {block}"), merge_objects(&block, &end));
     Some(())
 }
 
@@ -126,27 +126,29 @@ struct ApiCredential<'a> {
 
 impl ApiCredential<'_> {
     /// Returns the name and the rest of its line in `http.api_keys_file`, or the reason for skipping it.
-    fn to_file_line(&self) -> Result<(String, String), &'static str> {
-        let name = self.name.text().ok_or("for single sign-on, see http.oidc")?;
-        let hash = self.hash.bytes().filter(|hash| hash.len() == 36).ok_or("its hash has an unknown form")?;
+    fn to_file_line(&self) -> Result<(String, String), CredentialSkipReason> {
+        let name = self.name.text().ok_or(CredentialSkipReason::SingleSignOn)?;
+        let hash = self.hash.bytes().filter(|hash| hash.len() == 36).ok_or(CredentialSkipReason::UnknownHashFormat)?;
         // Records from before EMQX had roles are administrators.
         let role = self.role.text().filter(|role| *role != "superuser").unwrap_or("administrator");
         let is_set =
             |field: &str| *self.extra.get(field) != ErlangTerm::Other && self.extra.get(field).atom().is_empty();
         let skip_reasons = [
-            (!self.is_enabled, "it is switched off"),
-            (name.is_empty() || name.contains([':', '#', '\n', ' ']), "its name cannot be written to the file"),
-            (!["administrator", "viewer", "publisher"].contains(&role), "there is no such role"),
-            (is_set("scopes") || is_set("namespace"), "there are no scopes or namespaces"),
-            (is_set("mfa_state"), "for a second factor, see http.oidc"),
+            (!self.is_enabled, CredentialSkipReason::Disabled),
+            (name.is_empty() || name.contains([':', '#', '\n', ' ']), CredentialSkipReason::InvalidName),
+            (!["administrator", "viewer", "publisher"].contains(&role), CredentialSkipReason::UnknownRole),
+            (is_set("scopes") || is_set("namespace"), CredentialSkipReason::Scoped),
+            (is_set("mfa_state"), CredentialSkipReason::MultiFactor),
             (
                 Sha256::new_with_prefix(&hash[..4]).chain_update("public").finalize()[..] == hash[4..],
-                "it has the default password",
+                CredentialSkipReason::DefaultPassword,
             ),
         ];
-        let expires_at_secs = self.expires_at_secs.map(|time| format!(":expires={time}")).unwrap_or_default();
-        let skip_reason = skip_reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason));
-        skip_reason.map_or_else(|| Ok((name.into(), format!("$emqx${}:{role}{expires_at_secs}", hex(hash)))), Err)
+        if let Some((_, reason)) = skip_reasons.into_iter().find(|(applies, _)| *applies) {
+            return Err(reason);
+        }
+        let expiry = self.expires_at_secs.map(|time| format!(":expires={time}")).unwrap_or_default();
+        Ok((name.into(), format!("$emqx${}:{role}{expiry}", hex::encode(hash))))
     }
 }
 

@@ -140,9 +140,11 @@ fn unique_name(mosquitto_name: &str, plan: &ImportPlan) -> String {
 
 /// Returns the value of a `topic` line without its comment, and with Mosquitto's defaults written out.
 fn normalize_topic(line: &ConfLine) -> Result<String, ImportError> {
-    let all = split_words(&line.value).unwrap_or_default().into_iter().enumerate();
-    let mut words: Vec<_> =
-        all.take_while(|(index, word)| *index == 0 || !word.starts_with('#')).map(|(_, word)| word).collect();
+    let numbered_words = split_words(&line.value).unwrap_or_default().into_iter().enumerate();
+    let mut words: Vec<_> = numbered_words
+        .take_while(|(index, word)| *index == 0 || !word.starts_with('#'))
+        .map(|(_, word)| word)
+        .collect();
     words.extend(["", "out", "0"].into_iter().skip(words.len()));
     words.truncate(5);
     // Mosquitto reads the third word with `atoi`, so in `topic # both "" ""` it is QoS 0 and not a prefix.

@@ -127,9 +127,9 @@ impl ConfLine {
 impl ConfLines {
     /// Removes all lines with this key, and returns the last one, which is the one that Mosquitto applies.
     pub fn take(&mut self, key: &str) -> Option<ConfLine> {
-        let mut all = self.take_all(|line| line.key == key);
-        let last = all.pop();
-        self.overridden.extend(all);
+        let mut all_lines = self.take_all(|line| line.key == key);
+        let last = all_lines.pop();
+        self.overridden.extend(all_lines);
         last
     }
 
@@ -160,20 +160,20 @@ impl ConfLines {
 impl MosquittoConf {
     /// Reads `file` and the files in its `include_dir`s.
     pub fn read(file: &Path, root: &PathResolver) -> Result<Self, ImportError> {
-        let mut all = ConfLines::default();
+        let mut all_lines = ConfLines::default();
         for line in read_lines(file)? {
             let included =
                 if line.key == "include_dir" { list_files(&root.resolve(&line.value), &["conf"])? } else { vec![] };
-            all.unprocessed.push(line);
+            all_lines.unprocessed.push(line);
             for file in included {
-                all.unprocessed.extend(read_lines(&file)?);
+                all_lines.unprocessed.extend(read_lines(&file)?);
             }
         }
-        let is_per_listener = all.is_on("per_listener_settings")?;
+        let is_per_listener = all_lines.is_on("per_listener_settings")?;
         let mut conf = MosquittoConf::default();
         let mut default = ConfLines::default();
         let mut is_global_plugin = false;
-        for mut line in all.unprocessed {
+        for mut line in all_lines.unprocessed {
             if line.is_in("plugin global_plugin plugin_load") {
                 is_global_plugin = line.key != "plugin";
             }

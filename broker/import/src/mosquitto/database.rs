@@ -23,6 +23,19 @@ use crate::stored::{ImportedDelivery, ImportedMessage, ImportedSession, MAX_IMPO
 
 const FILE_MAGIC: &[u8] = b"\0\xB5\0mosquitto db";
 
+/// Why a file cannot be parsed as a Mosquitto database.
+#[derive(Debug, thiserror::Error)]
+enum DatabaseFormatError {
+    #[error("this is not a database of Mosquitto")]
+    BadMagic,
+    #[error("the file is cut off")]
+    TruncatedHeader,
+    #[error("it has the format {0}, not 5 or 6: start and stop Mosquitto 2.0 with it once")]
+    UnsupportedFormat(usize),
+    #[error("the file is damaged or cut off at byte {offset}")]
+    CorruptChunk { offset: usize },
+}
+
 /// The sessions and retained messages in Mosquitto's persistence file.
 #[derive(Default)]
 pub struct MosquittoDatabase {
@@ -69,19 +82,19 @@ pub fn read(
 }
 
 impl MosquittoDatabase {
-    fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let mut rest = bytes.strip_prefix(FILE_MAGIC).ok_or("this is not a database of Mosquitto")?;
+    fn parse(bytes: &[u8]) -> Result<Self, DatabaseFormatError> {
+        let mut rest = bytes.strip_prefix(FILE_MAGIC).ok_or(DatabaseFormatError::BadMagic)?;
         // The checksum before it is always 0.
-        let format = take_bytes(&mut rest, 4).and_then(|_| take_number(&mut rest, 4)).ok_or("the file is cut off")?;
+        let format = take_bytes(&mut rest, 4)
+            .and_then(|_| take_number(&mut rest, 4))
+            .ok_or(DatabaseFormatError::TruncatedHeader)?;
         if !(5..=6).contains(&format) {
-            return Err(format!("it has the format {format}, not 5 or 6: start and stop Mosquitto 2.0 with it once"));
+            return Err(DatabaseFormatError::UnsupportedFormat(format));
         }
         let mut database = MosquittoDatabase::default();
         while !rest.is_empty() {
             let offset = bytes.len() - rest.len();
-            database
-                .read_chunk(&mut rest, format)
-                .ok_or_else(|| format!("the file is damaged or cut off at byte {offset}"))?;
+            database.read_chunk(&mut rest, format).ok_or(DatabaseFormatError::CorruptChunk { offset })?;
         }
         Ok(database)
     }

@@ -109,7 +109,7 @@ pub fn translate(subject: &str, path: &Path, plan: &mut ImportPlan) -> Result<()
     let mut grant_role = |principal: &Value, role: &str, plan: &mut ImportPlan| {
         unused.remove(role);
         for policy in roles.get(role).into_iter().flatten() {
-            plan.policy(&format!("the role {role}"), merge_objects(principal, policy));
+            plan.add_policy(&format!("the role {role}"), merge_objects(principal, policy));
         }
     };
     let mut groups = BTreeMap::<&str, BTreeMap<_, &GroupRecord>>::new();
@@ -122,8 +122,8 @@ pub fn translate(subject: &str, path: &Path, plan: &mut ImportPlan) -> Result<()
         let principal = exact_match("username", &client.username);
         client.add_to_plan(&principal, plan);
         let groups = groups.get(&*client.username).into_iter().flat_map(BTreeMap::values);
-        let all = by_priority(&client.roles).chain(groups.flat_map(|group| by_priority(&group.roles)));
-        all.for_each(|role| grant_role(&principal, role, plan));
+        let role_names = by_priority(&client.roles).chain(groups.flat_map(|group| by_priority(&group.roles)));
+        role_names.for_each(|role| grant_role(&principal, role, plan));
     }
     if let Some(group) = file.groups.iter().find(|group| Some(&group.groupname) == file.anonymous_group.as_ref()) {
         by_priority(&group.roles).for_each(|role| grant_role(&json!({ "anonymous": true }), role, plan));
@@ -131,7 +131,7 @@ pub fn translate(subject: &str, path: &Path, plan: &mut ImportPlan) -> Result<()
     unused.iter().for_each(|role| plan.note(Skipped, format!("the role {role}"), "nobody has it"));
     let allows = |kind: &str| file.defaults.get(kind).copied().unwrap_or(false);
     for (kind, action) in [("publishClientSend", "pub"), ("publishClientReceive", "receive"), ("subscribe", "sub")] {
-        plan.policy(
+        plan.add_policy(
             kind,
             json!({ "priority": FALLBACK_PRIORITY, "effect": effect(allows(kind)), "actions": [action] }),
         );
@@ -150,20 +150,19 @@ impl ClientRecord {
     fn add_to_plan(&self, principal: &Value, plan: &mut ImportPlan) {
         let subject = format!("the user {}", self.username);
         let legacy_hash = self.password.as_ref().map(|hash| format!("$7${}${}${hash}", self.iterations, self.salt));
-        plan.add_user(
-            &self.username,
-            self.encoded_password.clone().or(legacy_hash).ok_or("it has no password".into()),
-            false,
-        );
+        match self.encoded_password.clone().or(legacy_hash) {
+            Some(hash) => plan.add_user(&self.username, &hash, false),
+            None => plan.skip_user(&self.username, "it has no password"),
+        }
         if self.disabled {
             plan.note(Different, &subject, "it is disabled by a block rule");
-            plan.block(&subject, principal.clone());
+            plan.add_block_rule(&subject, principal.clone());
         }
         if let Some(client_id) = self.clientid.as_ref().filter(|id| !id.is_empty()) {
             for (principal, allows) in
                 [(&merge_objects(principal, &exact_match("client_id", client_id)), true), (principal, false)]
             {
-                plan.policy(
+                plan.add_policy(
                     &subject,
                     merge_objects(principal, &json!({ "effect": effect(allows), "actions": ["connect"] })),
                 );
@@ -185,8 +184,8 @@ impl RoleRecord {
         }
         for rule in &self.acls {
             if !ACL_TYPES.iter().any(|(kind, ..)| rule.acltype.eq_ignore_ascii_case(kind)) {
-                let verdict = if rule.allow { Skipped } else { MorePermissive };
-                plan.note(verdict, &subject, format!("{}: clients may always unsubscribe", rule.acltype));
+                let outcome = if rule.allow { Skipped } else { MorePermissive };
+                plan.note(outcome, &subject, format!("{}: clients may always unsubscribe", rule.acltype));
             } else if rule.allow && pattern_resource(&rule.topic) != literal_resource(&rule.topic) {
                 plan.note(
                     MorePermissive,
@@ -199,7 +198,7 @@ impl RoleRecord {
         for (kind, action, matching) in ACL_TYPES {
             let mut rules: Vec<_> = self.acls.iter().filter(|rule| rule.acltype.eq_ignore_ascii_case(kind)).collect();
             rules.sort_by_key(|rule| Reverse(rule.priority));
-            for same_effect in rules.chunk_by(|one, next| one.allow == next.allow) {
+            for same_effect in rules.chunk_by(|rule, next| rule.allow == next.allow) {
                 let resource = if matching == Some("exact") { literal_resource } else { pattern_resource };
                 let resources: Vec<_> = same_effect.iter().map(|rule| resource(&rule.topic)).collect();
                 let policy =

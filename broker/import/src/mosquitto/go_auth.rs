@@ -156,7 +156,7 @@ fn translate_http_backend(
         }
     }
     if let Some(mode) = options.take_value("http_response_mode", plan) {
-        plan.set_unreported(&key("response"), mode);
+        plan.set_unreported(&key("response_mode"), mode);
     }
     if let Some(line) = options.take_line("http_timeout") {
         plan.set(&line, &key("timeout"), format!("{}s", line.first_word()));
@@ -178,7 +178,7 @@ fn translate_http_backend(
         }
     }
     let has_cache = options.take_flag("cache", plan);
-    for (option, leaf) in [("auth_cache_seconds", "cache"), ("acl_cache_seconds", "acl_cache")] {
+    for (option, leaf) in [("auth_cache_seconds", "cache_ttl"), ("acl_cache_seconds", "acl_cache_ttl")] {
         let given = options.take_value(option, plan).and_then(|seconds| seconds.parse().ok());
         let seconds = if has_cache { given.unwrap_or(DEFAULT_CACHE_SECONDS).min(MAX_CACHE_SECONDS) } else { 0 };
         plan.set_unreported(&key(leaf), format!("{seconds}s"));

@@ -60,7 +60,7 @@ pub fn translate(lines: &mut ConfLines, plan: &mut ImportPlan) -> Result<(), Imp
 
 /// Sets `max_packet_size` to the smaller of Mosquitto's two limits, for packets and for payloads.
 fn translate_packet_size(lines: &mut ConfLines, plan: &mut ImportPlan) -> Result<(), ImportError> {
-    const MAX_PACKET_KEY: &str = "listeners.*.max_packet";
+    const MAX_PACKET_KEY: &str = "listeners.*.max_packet_size";
     let mut limits = Vec::new();
     for line in ["max_packet_size", "message_size_limit"].into_iter().filter_map(|key| lines.take(key)) {
         match line.parse_integer()? {
@@ -70,13 +70,17 @@ fn translate_packet_size(lines: &mut ConfLines, plan: &mut ImportPlan) -> Result
     }
     limits.sort_by_key(|(bytes, _)| *bytes);
     let Some(((bytes, line), larger)) = limits.split_first() else {
-        plan.note(Different, "no max_packet_size", "packets may have 2 MiB: for more, set listeners.NAME.max_packet");
+        plan.note(
+            Different,
+            "no max_packet_size",
+            "packets may have 2 MiB: for more, set listeners.NAME.max_packet_size",
+        );
         return Ok(());
     };
     larger.iter().for_each(|(_, other)| plan.note(Unchanged, other, format!("the lower limit of {line} applies")));
     let is_for_payloads = line.key == "message_size_limit";
     if is_for_payloads {
-        plan.set_unreported("listeners.*.oversize", "drop");
+        plan.set_unreported("listeners.*.oversize_action", "drop");
     }
     if *bytes < MIN_PACKET_BYTES {
         plan.note(

@@ -42,7 +42,7 @@ pub fn translate(
         ("max_connections", key("max_connections"), "on each node"),
         ("max_qos", key("max_qos"), ""),
         ("max_topic_alias", "session.topic_alias_maximum".into(), "for all listeners"),
-        ("max_topic_alias_broker", "session.topic_aliases_sent".into(), "for all listeners"),
+        ("max_topic_alias_broker", "session.max_outbound_topic_aliases".into(), "for all listeners"),
     ] {
         match lines.take(mosquitto_key) {
             Some(line) if line.parse_integer()? < 0 => {

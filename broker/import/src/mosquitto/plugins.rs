@@ -107,7 +107,7 @@ pub fn translate(
     let unrestricted: Vec<_> = unrestricted.map(|listener| listener.name.clone()).collect();
     if plan.allows_connect_last && !unrestricted.is_empty() {
         plan.scope = policy_scope(unrestricted, access);
-        plan.policy(
+        plan.add_policy(
             "the other listeners",
             json!({ "priority": FALLBACK_PRIORITY + 1, "effect": "allow", "actions": ["pub", "sub"] }),
         );
@@ -156,7 +156,7 @@ fn translate_plugin(
         let policy = plan.next_policy_name();
         let result = format!("it may have refused clients, so nobody can connect until you remove the policy {policy}");
         plan.note(Skipped, &line, result);
-        plan.policy(&line.to_string(), json!({ "priority": 0, "effect": "deny", "actions": ["connect"] }));
+        plan.add_policy(&line.to_string(), json!({ "priority": 0, "effect": "deny", "actions": ["connect"] }));
         plan.allows_connect_last = true;
     }
     Ok(())

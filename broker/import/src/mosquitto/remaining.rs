@@ -11,8 +11,8 @@ pub fn report(lines: &ConfLines, plan: &mut ImportPlan) {
         let known = describe_general(line)
             .or_else(|| describe_listener_setting(line))
             .or_else(|| describe_bridge_setting(line));
-        let (verdict, result) = known.unwrap_or((Skipped, "this is not a setting of Mosquitto 2.1"));
-        plan.note(verdict, line, result);
+        let (outcome, result) = known.unwrap_or((Skipped, "this is not a setting of Mosquitto 2.1"));
+        plan.note(outcome, line, result);
     }
 }
 
@@ -38,7 +38,7 @@ fn describe_general(line: &ConfLine) -> ReportRow {
         ("enable_control_api", _) => (Skipped, "use rollcall ctl or the HTTP API"),
         ("queue_qos0_messages", _) => (Skipped, "only QoS 1 and 2 messages wait for a client that is away"),
         ("upgrade_outgoing_qos", _) => (Skipped, "a message never gets a higher QoS than it was published with"),
-        ("memory_limit", _) => (Skipped, "each queue has its own limit; see inbox.memory"),
+        ("memory_limit", _) => (Skipped, "each queue has its own limit; see inbox.max_memory"),
         ("max_inflight_bytes", _) => (Skipped, "session.max_inflight counts messages, not bytes"),
         ("packet_buffer_size" | "websockets_headers_size", _) => (Skipped, "buffers grow as needed"),
         ("psk_file", _) => (Skipped, "there is no TLS with pre-shared keys: use certificates"),

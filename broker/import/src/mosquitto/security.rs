@@ -120,13 +120,14 @@ pub fn translate(
         unprocessed: keys.into_iter().filter_map(|key| shared.take(key)).collect(),
         overridden: Vec::new(),
     };
-    let mut all = Vec::new();
+    let mut listener_access = Vec::new();
     for listener in &mut listeners {
-        all.push(read_listener(listener, &common, is_open_by_default, root, plan)?);
+        listener_access.push(read_listener(listener, &common, is_open_by_default, root, plan)?);
     }
-    let has_plain_files: Vec<_> = all.iter().map(|access| access.users.is_some() || access.acl.is_some()).collect();
-    plugins::translate(plugins, &mut all, root, plan)?;
-    for (listener, has_files) in all.iter().zip(has_plain_files) {
+    let has_plain_files: Vec<_> =
+        listener_access.iter().map(|access| access.users.is_some() || access.acl.is_some()).collect();
+    plugins::translate(plugins, &mut listener_access, root, plan)?;
+    for (listener, has_files) in listener_access.iter().zip(has_plain_files) {
         if has_files && (listener.has_dynamic_security || listener.methods().contains(&"http")) {
             plan.note(
                 MorePermissive,
@@ -135,13 +136,13 @@ pub fn translate(
             );
         }
     }
-    plan.set("a publish that is not allowed", "access.forbidden", "drop");
-    write_anonymous(&all, plan);
-    write_methods(&all, plan);
-    if let Some(file) = write_files(&all, "users", |listener| listener.users.as_ref(), plan) {
+    plan.set("a publish that is not allowed", "access.deny_action", "drop");
+    write_anonymous(&listener_access, plan);
+    write_methods(&listener_access, plan);
+    if let Some(file) = write_files(&listener_access, "users", |listener| listener.users.as_ref(), plan) {
         plan.file_users.clone_from(&file.users);
     }
-    if let Some(file) = write_files(&all, "acl", |listener| listener.acl.as_ref(), plan) {
+    if let Some(file) = write_files(&listener_access, "acl", |listener| listener.acl.as_ref(), plan) {
         plan.file_policies.clone_from(&file.policies);
     }
     listeners.iter().map(|listener| &listener.lines).chain([&shared]).for_each(|lines| remaining::report(lines, plan));
@@ -173,13 +174,13 @@ fn read_listener(
     Ok(access)
 }
 
-fn write_anonymous(all: &[ListenerAccess], plan: &mut ImportPlan) {
-    let is_uniform = all.iter().all(|listener| listener.anonymous.0 == all[0].anonymous.0);
+fn write_anonymous(listener_access: &[ListenerAccess], plan: &mut ImportPlan) {
+    let is_uniform = listener_access.iter().all(|listener| listener.anonymous.0 == listener_access[0].anonymous.0);
     if !is_uniform {
         // For listeners that are added later.
         plan.set_unreported("access.anonymous", false);
     }
-    for listener in all {
+    for listener in listener_access {
         let key = if is_uniform { "access.anonymous".to_owned() } else { listener.key("anonymous") };
         let (is_anonymous, line) = &listener.anonymous;
         match line {
@@ -208,14 +209,14 @@ fn write_anonymous(all: &[ListenerAccess], plan: &mut ImportPlan) {
 
 /// Sets each listener's `authentication` if they differ, because registry users and the HTTP server otherwise apply to
 /// every listener.
-fn write_methods(all: &[ListenerAccess], plan: &mut ImportPlan) {
-    let has_registry_users = all.iter().any(|listener| listener.has_dynamic_security);
-    let has_server = all.iter().any(|listener| listener.methods().contains(&"http"));
+fn write_methods(listener_access: &[ListenerAccess], plan: &mut ImportPlan) {
+    let has_registry_users = listener_access.iter().any(|listener| listener.has_dynamic_security);
+    let has_server = listener_access.iter().any(|listener| listener.methods().contains(&"http"));
     if !has_registry_users && !has_server {
         return;
     }
-    for listener in all {
-        if all.iter().any(|other| other.methods() != listener.methods()) {
+    for listener in listener_access {
+        if listener_access.iter().any(|other| other.methods() != listener.methods()) {
             plan.set_unreported(&listener.key("authentication"), listener.methods());
         }
         if let Some(file) = listener.users.as_ref().filter(|_| has_registry_users && !listener.has_dynamic_security) {
@@ -226,15 +227,15 @@ fn write_methods(all: &[ListenerAccess], plan: &mut ImportPlan) {
 
 /// Adds the listeners' users files or ACL files to the plan. Returns the file if all listeners share the same one.
 fn write_files<'a>(
-    all: &'a [ListenerAccess],
+    listener_access: &'a [ListenerAccess],
     kind: &str,
     file_of: fn(&ListenerAccess) -> Option<&AccessFile>,
     plan: &mut ImportPlan,
 ) -> Option<&'a AccessFile> {
     let text_of = |listener: &'a ListenerAccess| file_of(listener).map(|file| file.text.as_str());
-    let is_uniform = all.iter().all(|listener| text_of(listener) == text_of(&all[0]));
+    let is_uniform = listener_access.iter().all(|listener| text_of(listener) == text_of(&listener_access[0]));
     let mut copies = Vec::new();
-    for listener in all {
+    for listener in listener_access {
         let Some(file) = file_of(listener) else { continue };
         let index = copies.iter().position(|text| *text == &file.text).unwrap_or(copies.len());
         if index == copies.len() {
@@ -244,5 +245,5 @@ fn write_files<'a>(
         let key = if is_uniform { format!("access.{kind}_file") } else { listener.key(&format!("{kind}_file")) };
         plan.add_file(&file.subject, &key, &name, file.text.clone());
     }
-    file_of(&all[0]).filter(|_| is_uniform)
+    file_of(&listener_access[0]).filter(|_| is_uniform)
 }

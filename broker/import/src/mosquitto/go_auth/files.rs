@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use rollcall_access::Account;
 use rollcall_access::mosquitto::{content_lines, literal_resource, pattern_resource};
-use rollcall_access::{Account, Policy};
 use serde_json::{Value, json};
 
 use super::PluginOptions;
 use crate::error::ImportError;
 use crate::mosquitto::conf::ConfLine;
 use crate::mosquitto::security::{AccessFile, ensure_non_empty};
-use crate::plan::{ImportPlan, exact_match, merge_objects};
+use crate::plan::{ImportPlan, exact_match, merge_objects, parse_policy};
 use crate::report::ImportOutcome::{Different, MorePermissive, Skipped};
 use crate::source::{self, PathResolver};
 
@@ -105,8 +105,7 @@ pub(super) fn translate_acl(
     }
     let mut named = BTreeMap::new();
     for (index, policy) in policies.into_iter().enumerate() {
-        let policy: Policy = serde_json::from_value(policy).map_err(|error| ImportError::input(&subject, error))?;
-        policy.check().map_err(|error| ImportError::input(&subject, error))?;
+        let policy = parse_policy(policy).map_err(|error| ImportError::input(&subject, error))?;
         named.insert(format!("go-auth-{:05}", index + 1), policy);
     }
     let text = toml::to_string(&BTreeMap::from([("policies", &named)]))
