@@ -24,8 +24,8 @@ config_section! {
         /// EMQX, the client stays connected, and a client with a denied will connects without it.
         #[config(choice(&["disconnect", "drop"]), default = "disconnect", change = Reload, formerly = "forbidden")]
         pub deny_action: DenyAction,
-        /// A file of users and password hashes, in Mosquitto's format or TOML. A change on one node applies on all within
-        /// a second.
+        /// A file of users and password hashes, in Mosquitto's format or TOML. A change on one node applies on all
+        /// within a second.
         #[config(ValueType::OptionalPath)]
         pub users_file: Option<PathBuf>,
         /// Mosquitto's ACL file, or policies in TOML. It is watched like `users_file`.
@@ -57,14 +57,14 @@ config_section! {
         /// Authentication with JSON Web Tokens, enabled by `secret`, `public_key` or `jwks`.
         #[config(section)]
         pub jwt: JwtSection,
-        /// Authentication with `SharedAccessSignature sr=…/CLIENT&sig=…&se=…` as the password. As in the enrollment groups
-        /// of Azure's device provisioning service, a client's key is the HMAC-SHA256 of its client id with the group key,
-        /// so client keys are not stored.
+        /// Authentication with `SharedAccessSignature sr=…/CLIENT&sig=…&se=…` as the password. As in the enrollment
+        /// groups of Azure's device provisioning service, a client's key is the HMAC-SHA256 of its client id with the
+        /// group key, so client keys are not stored.
         #[config(section)]
         pub sas: SasSection,
-        /// Authentication by your own server. It receives a `POST` with JSON fields `client_id`, `username`, `password` and
-        /// `address`. It responds with `result` (`allow`, `deny` or `ignore`), and optionally `username`, `attributes`,
-        /// `policies` and `expires_at`.
+        /// Authentication by your own server. It receives a `POST` with JSON fields `client_id`, `username`, `password`
+        /// and `address`. It responds with `result` (`allow`, `deny` or `ignore`), and optionally `username`,
+        /// `attributes`, `policies` and `expires_at`.
         #[config(section)]
         pub http: HttpAuthSection,
     }
@@ -88,8 +88,8 @@ config_section! {
         /// The clock skew tolerated for `nbf` and `exp`, in whole seconds.
         #[config(duration(0, 10 * MINUTE), default = "60s")]
         pub leeway: Duration,
-        /// The CONNECT field that holds the token. 5.0 clients can also use the authentication method `OAUTH2-JWT`, which
-        /// lets them renew it while connected.
+        /// The CONNECT field that holds the token. 5.0 clients can also use the authentication method `OAUTH2-JWT`,
+        /// which lets them renew it while connected.
         #[config(choice(&["username", "password"]), default = "password")]
         pub from: JwtLocation,
         /// The claim that holds the username. The username in the CONNECT is ignored.
@@ -138,8 +138,8 @@ config_section! {
         /// How long a response is cached for the same credentials. `0s`: no caching.
         #[config(duration(0, HOUR), default = "10s", formerly = "cache")]
         pub cache_ttl: Duration,
-        /// How long requests are suspended after five failures in a row. Meanwhile, clients that depend on the server are
-        /// refused.
+        /// How long requests are suspended after five failures in a row. Meanwhile, clients that depend on the server
+        /// are refused.
         #[config(duration(0, 10 * MINUTE), default = "5s", formerly = "pause")]
         pub circuit_breaker_timeout: Duration,
         /// The format of requests and responses: Rollcall's, EMQX 5's, or mosquitto-go-auth's.
@@ -148,12 +148,12 @@ config_section! {
         /// For `emqx` and `go-auth`: the HTTP method for `url`. `get` sends the body as the query.
         #[config(choice(&["post", "get"]), default = "post")]
         pub method: HttpMethod,
-        /// For `emqx` and `go-auth`: request headers as `name: value`, with placeholders such as `${clientid}`. Put a secret
-        /// into `token`, and write `${token}` here.
+        /// For `emqx` and `go-auth`: request headers as `name: value`, with placeholders such as `${clientid}`. Put a
+        /// secret into `token`, and write `${token}` here.
         #[config(ValueType::Texts)]
         pub headers: Vec<String>,
-        /// For `emqx` and `go-auth`: request fields as `name=value`, with placeholders. Empty: `username`, `password` and
-        /// `clientid`.
+        /// For `emqx` and `go-auth`: request fields as `name=value`, with placeholders. Empty: `username`, `password`
+        /// and `clientid`.
         #[config(ValueType::Texts)]
         pub body: Vec<String>,
         /// The URL that authorizes publishes and subscriptions if no policy matches.

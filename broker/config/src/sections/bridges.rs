@@ -11,12 +11,12 @@ use crate::value_type::{ValueType, choice};
 config_section! {
     /// A `[bridges.NAME]` section: a bridge to another MQTT broker.
     pub struct BridgeSection {
-        /// The remote broker: `mqtt://HOST:PORT`, or `mqtts://HOST:PORT` for TLS. Comma-separated addresses of one cluster
-        /// are tried in turn.
+        /// The remote broker: `mqtt://HOST:PORT`, or `mqtts://HOST:PORT` for TLS. Comma-separated addresses of one
+        /// cluster are tried in turn.
         #[config(ValueType::OptionalText)]
         pub url: Option<SecretUrl>,
-        /// The bridged topics, each as a pattern, `in`, `out` or `both`, the QoS, the local prefix and the remote prefix:
-        /// `sensors/# out 1 "" berlin/`.
+        /// The bridged topics, each as a pattern, `in`, `out` or `both`, the QoS, the local prefix and the remote
+        /// prefix: `sensors/# out 1 "" berlin/`.
         #[config(ValueType::Texts)]
         pub topics: Vec<String>,
         /// The MQTT version. Only 5.0 detects loops across several brokers.
@@ -65,12 +65,12 @@ config_section! {
         /// PEM file with the private key.
         #[config(ValueType::OptionalPath)]
         pub key: Option<PathBuf>,
-        /// Accepts a remote certificate that is X.509 version 1, belongs to a CA, or names its host only in the common name.
-        /// Signatures and validity are still verified.
+        /// Accepts a remote certificate that is X.509 version 1, belongs to a CA, or names its host only in the common
+        /// name. Signatures and validity are still verified.
         #[config(ValueType::Bool, default = "false")]
         pub legacy_certificates: bool,
-        /// Requires the remote certificate to name the host in `url`. Otherwise, anyone with a certificate from `ca` can
-        /// impersonate the broker.
+        /// Requires the remote certificate to name the host in `url`. Otherwise, anyone with a certificate from `ca`
+        /// can impersonate the broker.
         #[config(ValueType::Bool, default = "true")]
         pub verify_hostname: bool,
         /// The ALPN protocol to request, such as `x-amzn-mqtt-ca`.

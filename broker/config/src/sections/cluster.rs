@@ -34,8 +34,8 @@ config_section! {
         /// formed.
         #[config(integer(1, 7), default = "3")]
         pub replicas: u32,
-        /// The odd maximum of voters in the roster's Raft group. Joining nodes become voters up to it, keeping the count
-        /// odd. The others follow without a vote.
+        /// The odd maximum of voters in the roster's Raft group. Joining nodes become voters up to it, keeping the
+        /// count odd. The others follow without a vote.
         #[config(integer(1, 7), default = "5")]
         pub voters: usize,
         /// How often a Raft leader sends heartbeats. Must be below `election_timeout`.
@@ -44,8 +44,8 @@ config_section! {
         /// Minimum silence of a Raft leader before an election starts.
         #[config(duration(50, 30 * SECOND), default = "300ms", formerly = "election")]
         pub election_timeout: Duration,
-        /// How long a node without contact to the leader routes by its own copy of the subscriptions; then its publishers
-        /// wait. At least three times `election_timeout`, so that elections delay nobody.
+        /// How long a node without contact to the leader routes by its own copy of the subscriptions; then its
+        /// publishers wait. At least three times `election_timeout`, so that elections delay nobody.
         #[config(duration(200, 60 * SECOND), default = "2s")]
         pub route_lease: Duration,
         /// How long a node that is cut off from the cluster keeps its clients connected. Must be above `route_lease`.
@@ -88,8 +88,8 @@ config_section! {
         /// How much the log grows between snapshots.
         #[config(size(64 * KIB, 64 * GIB), default = "64MiB", formerly = "snapshot_after")]
         pub snapshot_threshold: u64,
-        /// Mutual TLS 1.3 between nodes, with certificates from one private CA. Set all three files or none. Without TLS,
-        /// nodes only communicate on loopback, unless `cluster.plaintext` is set.
+        /// Mutual TLS 1.3 between nodes, with certificates from one private CA. Set all three files or none. Without
+        /// TLS, nodes only communicate on loopback, unless `cluster.plaintext` is set.
         #[config(section)]
         pub tls: ClusterTlsSection,
     }

@@ -20,7 +20,8 @@ config_section! {
         /// The public URL of this interface, used in firmware URLs. Unset: derived from `bind`.
         #[config(ValueType::OptionalUrl)]
         pub url: Option<String>,
-        /// The MQTT address given to devices, with a host of at most 64 characters. Unset: this node's `alibaba` listener.
+        /// The MQTT address given to devices, with a host of at most 64 characters. Unset: this node's `alibaba`
+        /// listener.
         #[config(ValueType::OptionalAddress, formerly = "mqtt")]
         pub advertise_mqtt: Option<String>,
         /// Like `http.max_connections`, for this interface.
@@ -41,8 +42,8 @@ config_section! {
         /// Maximum firmware reports from devices waiting to be stored on one node.
         #[config(integer(1, 1_000_000), default = "16384", formerly = "reports")]
         pub max_pending_reports: usize,
-        /// Replies as the platform does to posts (`…/post_reply`), time requests (`/ext/ntp/…`) and gateways that log in
-        /// other devices. Disable it if your own programs reply.
+        /// Replies as the platform does to posts (`…/post_reply`), time requests (`/ext/ntp/…`) and gateways that log
+        /// in other devices. Disable it if your own programs reply.
         #[config(ValueType::Bool, default = "true", formerly = "replies")]
         pub auto_reply: bool,
         /// Maximum size of an uploaded firmware image.

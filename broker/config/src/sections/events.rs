@@ -20,8 +20,8 @@ config_section! {
         /// Whether an event's `node` is the node's advertised MQTT address or its name.
         #[config(choice(&["address", "name"]), default = "address", formerly = "node")]
         pub node_format: EventNodeFormat,
-        /// The `source` of CloudEvents, whose last segment is also their `namespaceName`. Unset: `/namespaces/` followed by
-        /// the cluster's name.
+        /// The `source` of CloudEvents, whose last segment is also their `namespaceName`. Unset: `/namespaces/`
+        /// followed by the cluster's name.
         #[config(ValueType::OptionalText)]
         pub source: Option<String>,
         /// Maximum burst of events about connections refused before they claim a session (for bad credentials, for

@@ -60,8 +60,8 @@ config_section! {
         /// If both files are set, the interface is served only over TLS 1.2 and 1.3.
         #[config(section)]
         pub tls: HttpTlsSection,
-        /// Sign-in to the live page with OpenID Connect (such as Keycloak, Entra ID, Google, Dex or Authentik), enabled by
-        /// `issuer`. Register `http.url` followed by `/api/v1/signin/callback` as the redirect URI.
+        /// Sign-in to the live page with OpenID Connect (such as Keycloak, Entra ID, Google, Dex or Authentik), enabled
+        /// by `issuer`. Register `http.url` followed by `/api/v1/signin/callback` as the redirect URI.
         #[config(section)]
         pub oidc: OidcSection,
     }
@@ -83,7 +83,8 @@ config_section! {
 }
 
 config_section! {
-    /// The `[http.oidc]` section. If `issuer` is set, validation ensures that `client_id`, `session_key` and a role are.
+    /// The `[http.oidc]` section. If `issuer` is set, validation ensures that `client_id`, `session_key` and a role
+    /// are.
     pub struct OidcSection {
         /// The provider's exact issuer URL. `http://` is only allowed on this machine. Unset: sign-in by token only.
         #[config(ValueType::OptionalUrl, change = Reload)]
@@ -98,7 +99,8 @@ config_section! {
         /// signs everyone out.
         #[config(ValueType::Secret, change = Reload)]
         pub session_key: Option<SecretString>,
-        /// The requested scopes, separated by spaces. Unset: `openid profile email`, plus `groups` if the provider has it.
+        /// The requested scopes, separated by spaces. Unset: `openid profile email`, plus `groups` if the provider has
+        /// it.
         #[config(ValueType::OptionalText, change = Reload)]
         pub scopes: Option<String>,
         /// The ID token claim, a string or a list, that determines the role. Dots select nested claims

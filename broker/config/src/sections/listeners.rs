@@ -27,8 +27,8 @@ config_section! {
         #[config(ValueType::Bind, default = "127.0.0.1:1883")]
         pub bind: SocketAddr,
         /// `alibaba` serves devices of Alibaba Cloud's IoT platform (MQTT 3.1 and 3.1.1), which sign their CONNECT
-        /// (`/api/v1/products`). They may use their platform topics and what policies allow; other publishes are accepted
-        /// and dropped, RETAIN is ignored, and an out-of-range keep alive is refused. Its defaults are
+        /// (`/api/v1/products`). They may use their platform topics and what policies allow; other publishes are
+        /// accepted and dropped, RETAIN is ignored, and an out-of-range keep alive is refused. Its defaults are
         /// `client_id_max_length=64` (counted up to the vertical bar), `keep_alive_min=30s`, `keep_alive_max=1200s`,
         /// `keep_alive_grace=+5s`, `max_packet_size=256KiB`, `oversize_action=drop`, `max_qos=1` and `retain=false`.
         /// `tencent` serves clients of Tencent Cloud's TDMQ for MQTT: `TOPIC/p2p/CLIENT` goes only to that client,
@@ -45,8 +45,8 @@ config_section! {
         /// The addresses that may send a PROXY header. Connections from others are closed.
         #[config(ValueType::Networks, change = Reload)]
         pub trusted_proxies: Vec<String>,
-        /// The authentication methods, in order: registry user, JSON Web Token, shared access signature, HTTP server. The
-        /// first that the credentials are meant for decides.
+        /// The authentication methods, in order: registry user, JSON Web Token, shared access signature, HTTP server.
+        /// The first that the credentials are meant for decides.
         #[config(ValueType::Choices(AUTHENTICATION_METHODS), default = "password,jwt,sas,http", change = Reload)]
         pub authentication: Vec<AuthenticationMethod>,
         /// Overrides `access.anonymous`.
@@ -68,8 +68,8 @@ config_section! {
         /// Maximum characters in a client id.
         #[config(integer(1, 65_535), default = "128", change = Reload)]
         pub client_id_max_length: usize,
-        /// The characters allowed in a client id: all but control characters, or only `0-9 a-z A-Z`. Other ids are refused
-        /// (`client_id_invalid`).
+        /// The characters allowed in a client id: all but control characters, or only `0-9 a-z A-Z`. Other ids are
+        /// refused (`client_id_invalid`).
         #[config(choice(&["any", "alphanumeric"]), default = "any", change = Reload)]
         pub client_id_policy: ClientIdPolicy,
         /// Refuses clients without a client id (`client_id_required`). Otherwise, 5.0 clients and 3.1.1 clients with a
@@ -82,8 +82,8 @@ config_section! {
         /// Minimum keep alive. Shorter ones are raised to it, and 5.0 clients are notified.
         #[config(duration(0, MAX_KEEP_ALIVE_MS), default = "0s", change = Reload)]
         pub keep_alive_min: Duration,
-        /// Maximum keep alive, imposed on 5.0 clients that request a longer one or none. 3.x clients cannot be notified,
-        /// and so keep theirs.
+        /// Maximum keep alive, imposed on 5.0 clients that request a longer one or none. 3.x clients cannot be
+        /// notified, and so keep theirs.
         #[config(duration(SECOND, MAX_KEEP_ALIVE_MS), default = "65535s", change = Reload)]
         pub keep_alive_max: Duration,
         /// How long a client may be idle before it is disconnected: its keep alive times a factor, or plus a duration.
@@ -93,8 +93,8 @@ config_section! {
         /// 256KiB if `inbox.max_bytes` or `cluster.link_window_bytes` is below 2MiB.
         #[config(size(KIB, MAX_PACKET_BYTES), default = "2MiB", change = Reload, formerly = "max_packet")]
         pub max_packet_size: u64,
-        /// Whether a larger PUBLISH disconnects the client, as MQTT requires, or is dropped. If it is dropped, 5.0 clients
-        /// get 0x97 at QoS 1 and 2, while to 3.x clients it appears accepted.
+        /// Whether a larger PUBLISH disconnects the client, as MQTT requires, or is dropped. If it is dropped, 5.0
+        /// clients get 0x97 at QoS 1 and 2, while to 3.x clients it appears accepted.
         #[config(choice(&["drop", "disconnect"]), default = "disconnect", change = Reload, formerly = "oversize")]
         pub oversize_action: OversizeAction,
         /// Maximum QoS of publishes and subscriptions.
@@ -107,8 +107,8 @@ config_section! {
         /// Maximum subscriptions per session.
         #[config(integer(1, 100_000), default = "50000", change = Reload, formerly = "max_filters")]
         pub max_subscriptions: usize,
-        /// Maximum memory of a session's subscriptions on each node. A filter counts as 768 bytes, plus 64 per level and 2
-        /// per byte.
+        /// Maximum memory of a session's subscriptions on each node. A filter counts as 768 bytes, plus 64 per level
+        /// and 2 per byte.
         #[config(size(KIB, 16 * GIB), default = "64MiB", change = Reload, formerly = "max_filter_bytes")]
         pub max_subscription_bytes: u64,
         /// Maximum levels in a subscription's topic filter.
@@ -169,12 +169,12 @@ config_section! {
         /// PEM file with the private key.
         #[config(ValueType::OptionalPath)]
         pub key: Option<PathBuf>,
-        /// PEM file with further certificates, such as Let's Encrypt's `chain.pem`. The issuers of `cert` among them are
-        /// sent with it.
+        /// PEM file with further certificates, such as Let's Encrypt's `chain.pem`. The issuers of `cert` among them
+        /// are sent with it.
         #[config(ValueType::OptionalPath)]
         pub chain: Option<PathBuf>,
-        /// PEM file with the CAs of client certificates. Unset: the CAs in the registry, where each device's certificate is
-        /// then registered too.
+        /// PEM file with the CAs of client certificates. Unset: the CAs in the registry, where each device's
+        /// certificate is then registered too.
         #[config(ValueType::OptionalPath)]
         pub client_ca: Option<PathBuf>,
         /// Whether clients are asked for a certificate. Any certificate that is presented must be valid.
@@ -183,8 +183,8 @@ config_section! {
         /// PEM file with revocation lists for `client_ca`, checked for new connections. An outdated list still applies.
         #[config(ValueType::OptionalPath)]
         pub crl: Option<PathBuf>,
-        /// Accepts X.509 version 1 and CA certificates, such as self-signed ones, from clients. Signatures, validity and
-        /// revocation are still verified. Requires `client_ca`.
+        /// Accepts X.509 version 1 and CA certificates, such as self-signed ones, from clients. Signatures, validity
+        /// and revocation are still verified. Requires `client_ca`.
         #[config(ValueType::Bool, default = "false")]
         pub legacy_certificates: bool,
         /// Whether a valid certificate suffices to connect. If false, clients also need the usual credentials.

@@ -46,8 +46,8 @@ config_section! {
         /// Maximum connects per second to this node, which is also the burst size.
         #[config(COUNT_RATE, default = "unlimited", change = Reload)]
         pub connect_rate: Option<u64>,
-        /// Maximum publishes per second, at any QoS, by all clients of this node. Above it, the node pauses reading from
-        /// publishers.
+        /// Maximum publishes per second, at any QoS, by all clients of this node. Above it, the node pauses reading
+        /// from publishers.
         #[config(COUNT_RATE, default = "unlimited", change = Reload)]
         pub publish_rate: Option<u64>,
         /// Like `publish_rate`, in bytes per second.
@@ -78,8 +78,8 @@ config_section! {
         /// Clients disconnected per second, or more if `timeout` requires it. 0: all immediately.
         #[config(integer(0, 1_000_000), default = "1000", change = Reload)]
         pub rate: u32,
-        /// Maximum duration of a drain. All clients are asked to leave within its first four fifths, and any that remain
-        /// at its end are disconnected.
+        /// Maximum duration of a drain. All clients are asked to leave within its first four fifths, and any that
+        /// remain at its end are disconnected.
         #[config(duration(SECOND, HOUR), default = "30s", change = Reload)]
         pub timeout: Duration,
     }

@@ -32,8 +32,8 @@ config_section! {
         /// allows as many.
         #[config(integer(0, 65_535), default = "32", change = Reload, formerly = "topic_aliases_sent")]
         pub max_outbound_topic_aliases: u16,
-        /// Maximum encoded bytes waiting for a client's socket. Above it, encoding pauses and QoS 0 messages are dropped.
-        /// After a payload of 64KiB or more, another 4MiB may wait.
+        /// Maximum encoded bytes waiting for a client's socket. Above it, encoding pauses and QoS 0 messages are
+        /// dropped. After a payload of 64KiB or more, another 4MiB may wait.
         #[config(size(4 * KIB, 64 * MIB), default = "256KiB")]
         pub write_buffer: u64,
     }

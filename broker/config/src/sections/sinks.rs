@@ -20,8 +20,8 @@ config_section! {
         /// Timeout of a request to a webhook, Kafka or PostgreSQL.
         #[config(duration(100, 600 * SECOND), default = "30s")]
         pub timeout: Duration,
-        /// The delays before successive retries of an event, with up to 10% jitter added. The last one repeats. Only events
-        /// of the same client wait too, and all are sent immediately when a failed sink recovers.
+        /// The delays before successive retries of an event, with up to 10% jitter added. The last one repeats. Only
+        /// events of the same client wait too, and all are sent immediately when a failed sink recovers.
         #[config(ValueType::Durations { min: 1, max: DAY }, default = "10s,30s,1m,5m,10m,30m,1h", formerly = "retry")]
         pub retry_delays: Vec<Duration>,
         /// Attempts before an event becomes a dead letter. After status 400 or 413, it does so immediately.
@@ -42,8 +42,8 @@ config_section! {
         /// Maximum dead letters per sink. At the limit, events are retried indefinitely instead.
         #[config(integer(0, 1_000_000), default = "10000", formerly = "dead_letters")]
         pub max_dead_letters: usize,
-        /// Maximum QoS 1 and 2 messages queued on disk per sink, or `inbox.max_messages` if higher. The default holds an
-        /// hour at 275 per second, and needs about 600 MiB of memory on each node that stores them.
+        /// Maximum QoS 1 and 2 messages queued on disk per sink, or `inbox.max_messages` if higher. The default holds
+        /// an hour at 275 per second, and needs about 600 MiB of memory on each node that stores them.
         #[config(integer(1, 1_000_000_000), default = "1000000")]
         pub max_messages: u64,
         /// Like `max_messages`, in bytes, or `inbox.max_bytes` if higher.
