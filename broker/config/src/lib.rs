@@ -30,7 +30,7 @@ pub use error::{ConfigError, ConfigErrors};
 pub use keep_alive::KeepAliveGrace;
 pub use listing::SettingView;
 pub use reference::markdown_reference;
-pub use reload::Changes;
+pub use reload::ConfigChanges;
 pub use resolve::{EffectiveConfig, ResolvedSetting};
 pub use schema::json_schema;
 pub use sections::{

@@ -11,8 +11,8 @@ use super::table::key_names;
 
 /// The keys whose values a reload found changed. A renamed key is listed under both its current and its former name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Changes {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Changes))]
+pub struct ConfigChanges {
     /// Keys whose new values are now in effect.
     pub applied: Vec<String>,
     /// Keys that keep their old values until the node is restarted.
@@ -26,9 +26,9 @@ impl EffectiveConfig {
     ///
     /// # Errors
     /// Fails if the new values conflict with the old values that stay in effect.
-    pub fn apply_reload(&self, reloaded: &EffectiveConfig) -> Result<(EffectiveConfig, Changes), ConfigErrors> {
+    pub fn apply_reload(&self, reloaded: &EffectiveConfig) -> Result<(EffectiveConfig, ConfigChanges), ConfigErrors> {
         let mut settings = BTreeMap::new();
-        let mut changes = Changes::default();
+        let mut changes = ConfigChanges::default();
         let names: BTreeSet<&String> = self.settings.keys().chain(reloaded.settings.keys()).collect();
         for name in names {
             let old = self.settings.get(name);
@@ -49,7 +49,7 @@ impl EffectiveConfig {
     }
 }
 
-impl Changes {
+impl ConfigChanges {
     /// Adds both names of a changed key to the list for its `behavior`, which stays sorted.
     fn record(&mut self, name: &str, behavior: ReloadBehavior) {
         let list = match behavior {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use rollcall_access::Account;
-use rollcall_access::mosquitto::{content_lines, literal_resource, pattern_resource};
+use rollcall_access::mosquitto::{content_lines, literal_resource, pattern_resource, split_first_word};
 use serde_json::{Value, json};
 
 use super::PluginOptions;
@@ -139,8 +139,8 @@ fn parse_rules(
                 format!("line {number}: write user NAME, or topic or pattern [ACCESS] TOPIC"),
             )
         };
-        let (word, rest) = first_word(entry).ok_or_else(invalid_line)?;
-        let (access, filter) = first_word(rest).unwrap_or(("readwrite", rest));
+        let (word, rest) = split_first_word(entry).ok_or_else(invalid_line)?;
+        let (access, filter) = split_first_word(rest).unwrap_or(("readwrite", rest));
         // Unlike in Mosquitto's own file, topics before the first user are for all clients.
         let clients = match (word, user) {
             ("user", _) => {
@@ -170,8 +170,4 @@ fn parse_rules(
         policies.push(merge_objects(&rights, &clients));
     }
     Ok(policies)
-}
-
-fn first_word(text: &str) -> Option<(&str, &str)> {
-    text.split_once([' ', '\t']).map(|(word, rest)| (word, rest.trim()))
 }
