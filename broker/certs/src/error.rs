@@ -1,10 +1,11 @@
-//! Everything that can go wrong with certificates in a folder.
+//! The error types of `rollcall certs`.
 
 use std::io;
 use std::path::PathBuf;
 
 use rollcall_util::pem::PemError;
 
+/// A failure to read, write or issue a certificate or key.
 #[derive(Debug, thiserror::Error)]
 pub enum CertsError {
     #[error("{path}: {source}", path = .path.display())]
@@ -21,4 +22,13 @@ pub enum CertsError {
     Issue(#[from] rcgen::Error),
     #[error("a client's name may only contain letters, digits and . _ - @, because it is also the name of a file")]
     InvalidClientName,
+}
+
+/// An invalid command-line argument. The message says what is expected instead.
+#[derive(Debug, thiserror::Error)]
+pub enum CertsArgumentError {
+    #[error("a host without a port, such as mqtt.example.com or 192.0.2.1")]
+    InvalidHost,
+    #[error("a whole number and a unit: s, m, h or d")]
+    InvalidValidity,
 }

@@ -1,3 +1,5 @@
+//! Checks the table of metrics against Prometheus conventions and the generated reference.
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -15,16 +17,20 @@ fn metrics_reference_is_up_to_date() {
         fs::write(&path, markdown_reference()).unwrap();
     }
     let written = fs::read_to_string(&path).unwrap_or_default();
-    assert!(written == markdown_reference(), "docs/metrics.md is stale: run UPDATE=1 cargo nextest run -p rollcall");
+    assert!(written == markdown_reference(), "docs/metrics.md is stale: run UPDATE=1 cargo test -p rollcall-telemetry");
 }
 
 #[test]
 fn names_follow_the_conventions_of_prometheus() {
     let names: BTreeSet<&str> = all_metrics().map(|metric| metric.name).collect();
-    assert_eq!(names.len(), all_metrics().count(), "a name that is there twice");
+    assert_eq!(names.len(), all_metrics().count(), "duplicate metric name");
     for MetricSpec { name, kind, unit, description, .. } in all_metrics() {
         assert!(name.starts_with("rollcall_") || name.starts_with("process_"), "{name}");
-        assert_eq!(name.ends_with("_total"), *kind == MetricKind::Counter, "{name}: counters, and only they, end in _total");
+        assert_eq!(
+            name.ends_with("_total"),
+            *kind == MetricKind::Counter,
+            "{name}: counters, and only they, end in _total"
+        );
         for base in ["seconds", "bytes"] {
             assert_eq!(*unit == base, name.contains(&format!("_{base}")), "{name}");
         }

@@ -1,18 +1,20 @@
-//! EMQX's chain of authenticators, and the users of its built-in database.
+//! Translates EMQX's authenticator chain, and the users of its built-in database.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use sha2::{Digest as _, Sha512};
 
 use super::export::EmqxExport;
+use super::http;
 use super::section::{HoconSection, ValueFormat};
-use super::{SkipReason, http};
+use super::skip::SkipReason;
 use crate::error::ImportError;
 use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, Skipped, Unchanged, MorePermissive};
+use crate::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
 use crate::source::PathResolver;
 
-/// How the passwords of the built-in database are hashed. Its records do not say so.
+/// How the built-in database hashes passwords. It comes from the configuration, because the user records do not store
+/// it.
 struct HashAlgorithm {
     name: String,
     salt_position: String,
@@ -20,14 +22,20 @@ struct HashAlgorithm {
     iterations: String,
 }
 
-pub fn translate(config: &mut HoconSection, export: &mut EmqxExport, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+/// Translates the `authentication` chain and the user table, and decides whether anonymous clients may connect.
+pub fn translate(
+    config: &mut HoconSection,
+    export: &mut EmqxExport,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
     let chain = config.take_section("authentication");
     let chain = if chain.peek("mechanism").is_some() { vec![(String::new(), chain)] } else { chain.into_children() };
-    let is_unknown = chain.is_empty();
-    let mut is_open = true;
+    let has_no_authenticator = chain.is_empty();
+    let mut allows_anonymous = true;
     let mut methods = Vec::new();
     let mut hashing = None;
-    // Authenticators that are left out, and whose refusals a later one would now overrule.
+    // Skipped authenticators, whose denials a later authenticator could now override.
     let mut skipped = Vec::new();
     for (_, mut entry) in chain {
         let kind = ["mechanism", "backend"].map(|key| entry.take_text(key).unwrap_or_default()).join(" ");
@@ -36,12 +44,16 @@ pub fn translate(config: &mut HoconSection, export: &mut EmqxExport, root: &Path
             plan.note(Skipped, subject, "it is switched off");
             continue;
         }
-        is_open = false;
+        allows_anonymous = false;
         match translate_authenticator(kind.trim(), &mut entry, &methods, &mut hashing, root, plan)? {
             Ok(method) => {
                 plan.note(Unchanged, &subject, format!("{method} in listeners.*.authentication"));
                 for earlier in skipped.drain(..) {
-                    plan.note(MorePermissive, earlier, format!("clients that it has refused are now judged by {subject}"));
+                    plan.note(
+                        MorePermissive,
+                        earlier,
+                        format!("clients that it has refused are now judged by {subject}"),
+                    );
                 }
                 methods.push(method);
                 entry.report_remaining(plan);
@@ -62,19 +74,25 @@ pub fn translate(config: &mut HoconSection, export: &mut EmqxExport, root: &Path
     if !methods.is_empty() {
         plan.set_unreported("listeners.*.authentication", methods);
     }
-    // Users without any authenticator: that is probably in emqx.conf.
-    if translate_users(export, hashing.as_ref(), plan)? > 0 && is_unknown {
-        plan.set_with_difference("no authentication", "access.anonymous", false, "there are users, so add emqx.conf with --with");
+    // If there are users but no authenticator, it is probably configured in emqx.conf.
+    if translate_users(export, hashing.as_ref(), plan)? > 0 && has_no_authenticator {
+        plan.set_with_difference(
+            "no authentication",
+            "access.anonymous",
+            false,
+            "there are users, so add emqx.conf with --with",
+        );
     } else {
-        plan.set("authentication", "access.anonymous", is_open);
-        if is_open {
+        plan.set("authentication", "access.anonymous", allows_anonymous);
+        if allows_anonymous {
             plan.set("a username without a password", "listeners.*.unknown_username", "trust");
         }
     }
     Ok(())
 }
 
-/// Translates one authenticator, and returns its method or why it is left out. `methods` are those of the earlier ones.
+/// Translates one authenticator, and returns its authentication method, or the reason for skipping it. `methods` are
+/// those of the earlier authenticators.
 fn translate_authenticator(
     kind: &str,
     entry: &mut HoconSection,
@@ -87,16 +105,12 @@ fn translate_authenticator(
         "password_based built_in_database" => "password",
         "password_based http" => "http",
         "jwt" => "jwt",
-        _ => {
-            let advice =
-                "its clients cannot connect: enter them as users, or let a server answer for them (access.http.url)";
-            return Ok(Err(advice.into()));
-        }
+        _ => return Ok(Err(SkipReason::UnsupportedAuthenticator)),
     };
     let translated = match method {
-        _ if methods.contains(&method) => Err("a cluster has one authenticator of each kind".into()),
-        _ if entry.take_text("precondition").is_some() => Err("there are no preconditions".into()),
-        _ if entry.take_equals("user_id_type", "clientid") => Err("users are found by their usernames, not by client ids".into()),
+        _ if methods.contains(&method) => Err(SkipReason::DuplicateAuthenticator),
+        _ if entry.take_text("precondition").is_some() => Err(SkipReason::Precondition),
+        _ if entry.take_equals("user_id_type", "clientid") => Err(SkipReason::ClientIdAsUserId),
         "password" => {
             *hashing = Some(HashAlgorithm::from_authenticator(entry, plan));
             Ok(())
@@ -104,14 +118,19 @@ fn translate_authenticator(
         "http" => http::translate(entry, "", plan),
         _ => {
             let key = entry.take_pem("public_key", root)?.map(|pem| pem.text);
-            translate_jwt(entry, key, plan).map_err(SkipReason::from)
+            translate_jwt(entry, key, plan)
         }
     };
     Ok(translated.map(|()| method))
 }
 
-/// Returns how many users belong to no authenticator that is taken over.
-fn translate_users(export: &mut EmqxExport, hashing: Option<&HashAlgorithm>, plan: &mut ImportPlan) -> Result<usize, ImportError> {
+/// Adds the built-in database's users to the plan. Returns how many were skipped because their authenticator was not
+/// imported.
+fn translate_users(
+    export: &mut EmqxExport,
+    hashing: Option<&HashAlgorithm>,
+    plan: &mut ImportPlan,
+) -> Result<usize, ImportError> {
     const USERS_TABLE: &str = "emqx_authn_mnesia";
     let mut skipped_count = 0;
     export.for_each_record(USERS_TABLE, |fields| {
@@ -119,8 +138,10 @@ fn translate_users(export: &mut EmqxExport, hashing: Option<&HashAlgorithm>, pla
         match (id.tagged()?, hashing) {
             (("mqtt:global", name), Some(hashing)) => {
                 let name = name.text()?;
-                let hash = hashing.encode(name, hash.bytes()?, salt.bytes()?).ok_or("its hash cannot be read".into());
-                plan.add_user(name, hash, superuser.atom() == "true");
+                match hashing.encode(name, hash.bytes()?, salt.bytes()?) {
+                    Some(hash) => plan.add_user(name, &hash, superuser.atom() == "true"),
+                    None => plan.skip_user(name, "its hash cannot be read"),
+                }
             }
             _ => skipped_count += 1,
         }
@@ -143,7 +164,7 @@ impl HashAlgorithm {
         if name == "plain" {
             plan.set_with_difference(
                 algorithm,
-                "access.rehash",
+                "access.rehash_passwords",
                 true,
                 "passwords are stored as salted SHA-512 until their first use",
             );
@@ -153,48 +174,46 @@ impl HashAlgorithm {
         Self { name, salt_position, mac, iterations }
     }
 
-    /// The hash in the form that our API takes.
+    /// Converts an EMQX password hash to the notation that our API accepts. Returns `None` if it is malformed.
     fn encode(&self, user: &str, hash: &[u8], salt: &[u8]) -> Option<String> {
         let (kind, salt, hash) = match (self.name.as_str(), self.salt_position.as_str()) {
             ("bcrypt", _) => return String::from_utf8(hash.into()).ok(),
-            ("pbkdf2", _) => (format!("pbkdf2-{}${}", self.mac, self.iterations), salt, from_hex(hash)?),
+            ("pbkdf2", _) => (format!("pbkdf2-{}${}", self.mac, self.iterations), salt, hex::decode(hash).ok()?),
             ("plain", position) => {
                 let password = match position {
                     "prefix" => hash.strip_prefix(salt)?,
                     "suffix" => hash.strip_suffix(salt)?,
                     _ => hash,
                 };
-                // The name is the salt, so that each run makes the same hash.
+                // The username is the salt, so that every run produces the same hash.
                 let hash = Sha512::new_with_prefix(user).chain_update(password).finalize();
                 ("salted-sha512$prefix".into(), user.as_bytes(), hash.to_vec())
             }
-            (name, "disable") => (format!("salted-{name}$prefix"), &[][..], from_hex(hash)?),
-            (name, position) => (format!("salted-{name}${position}"), salt, from_hex(hash)?),
+            (name, "disable") => (format!("salted-{name}$prefix"), &[][..], hex::decode(hash).ok()?),
+            (name, position) => (format!("salted-{name}${position}"), salt, hex::decode(hash).ok()?),
         };
         Some(format!("${kind}${}${}", BASE64_STANDARD.encode(salt), BASE64_STANDARD.encode(hash)))
     }
 }
 
-fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
-    text.chunks(2).map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()).collect()
-}
-
-fn translate_jwt(jwt: &mut HoconSection, public_key: Option<String>, plan: &mut ImportPlan) -> Result<(), &'static str> {
+/// Translates a JWT authenticator into `access.jwt`, or returns the reason for skipping it.
+fn translate_jwt(jwt: &mut HoconSection, public_key: Option<String>, plan: &mut ImportPlan) -> Result<(), SkipReason> {
     let mut claims = Vec::new();
     for (name, claim) in jwt.take_section("verify_claims").into_children() {
         let name = claim.peek("name").unwrap_or(&name);
         let value = claim.as_text().or(claim.peek("value"));
         let (key, value) = match (name, value) {
-            (_, Some("${username}")) => ("username", name),
-            (_, Some("${clientid}")) => ("client_id", name),
+            (_, Some("${username}")) => ("username_claim", name),
+            (_, Some("${clientid}")) => ("client_id_claim", name),
             ("iss", Some(value)) if !value.contains("${") => ("issuer", value),
             ("aud", Some(value)) if !value.contains("${") => ("audience", value),
-            _ => return Err("of a token's claims, only iss, aud, the username and the client id can be checked"),
+            _ => return Err(SkipReason::UnsupportedClaim),
         };
         claims.push((claim.to_string(), format!("access.jwt.{key}"), value.to_owned()));
     }
     let is_usable = if jwt.take_equals("use_jwks", "true") {
-        jwt.take_text("endpoint").is_some_and(|url| plan.set_with_difference(jwt.path("endpoint"), "access.jwt.jwks", url, ""))
+        jwt.take_text("endpoint")
+            .is_some_and(|url| plan.set_with_difference(jwt.path("endpoint"), "access.jwt.jwks", url, ""))
     } else if jwt.take_equals("algorithm", "public-key") {
         public_key.map(|key| plan.add_file(jwt.path("public_key"), "access.jwt.public_key", "jwt.pem", key)).is_some()
     } else {
@@ -204,11 +223,15 @@ fn translate_jwt(jwt: &mut HoconSection, public_key: Option<String>, plan: &mut 
         secret.is_some_and(|secret| plan.set_with_difference(jwt.path("secret"), "access.jwt.secret", secret, ""))
     };
     if !is_usable {
-        return Err("its key is missing, or its secret is not text");
+        return Err(SkipReason::UnusableJwtKey);
     }
     claims.into_iter().for_each(|(subject, key, value)| plan.set(subject, &key, value));
     jwt.translate_setting("from", "access.jwt.from", ValueFormat::Text, "", plan);
     plan.note(Different, &jwt, "the username comes from the claim access.jwt.username, not from the CONNECT");
-    plan.note(MorePermissive, jwt.take_section("acl_claim_name"), "EMQX's rules in a token are not read: policies decide");
+    plan.note(
+        MorePermissive,
+        jwt.take_section("acl_claim_name"),
+        "EMQX's rules in a token are not read: policies decide",
+    );
     Ok(())
 }

@@ -1,13 +1,41 @@
-//! HOCON as EMQX writes it. Its dialect has its own strings of several lines, which libraries for standard HOCON misread.
+//! A parser for EMQX's dialect of HOCON, whose multi-line strings are misread by standard HOCON libraries.
 //!
-//! Every single value becomes text. Substitutions are refused: an export has none.
+//! Every scalar becomes a string. Substitutions are rejected: an export has none.
 
 use serde_json::{Map, Value, json};
 
-/// Levels of objects and lists.
+/// Maximum nesting of objects and lists.
 const MAX_DEPTH: usize = 64;
 
-type ParseResult<T> = Result<T, &'static str>;
+/// A syntax error in a HOCON document, with its line.
+#[derive(Debug, thiserror::Error)]
+#[error("line {line}: {kind}")]
+pub struct HoconError {
+    line: usize,
+    kind: HoconErrorKind,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum HoconErrorKind {
+    #[error("expected the end")]
+    TrailingInput,
+    #[error("the included file cannot be read")]
+    UnreadableInclude,
+    #[error("expected = or {{")]
+    MissingSeparator,
+    #[error("expected )")]
+    UnclosedParenthesis,
+    #[error("there are too many levels")]
+    TooDeep,
+    #[error("a string does not end")]
+    UnterminatedString,
+    #[error("write the value in place of ${{…}}")]
+    Substitution,
+    #[error("expected a name, a value or a closing bracket")]
+    UnexpectedToken,
+}
+
+type ParseResult<T> = Result<T, HoconErrorKind>;
 
 /// `include "PATH"`, or `include required("PATH")`.
 pub struct IncludeDirective {
@@ -15,22 +43,27 @@ pub struct IncludeDirective {
     pub is_required: bool,
 }
 
-/// Returns the settings of an included file, or `None` if it cannot be read.
+/// A callback that returns the settings of an included file, or `None` if it cannot be read.
 type IncludeResolver<'a> = &'a mut dyn FnMut(&IncludeDirective) -> Option<Value>;
 
-/// For text without includes.
-pub fn parse(text: &str) -> Result<Value, String> {
+/// Parses a document that has no includes.
+pub fn parse(text: &str) -> Result<Value, HoconError> {
     parse_with_includes(text, &mut |_| None)
 }
 
-pub fn parse_with_includes<'a>(text: &'a str, resolve: IncludeResolver<'a>) -> Result<Value, String> {
+/// Parses a document, and calls `resolve` for each include.
+pub fn parse_with_includes<'a>(text: &'a str, resolve: IncludeResolver<'a>) -> Result<Value, HoconError> {
     let mut parser = HoconParser { rest: text, resolve };
     let parsed = if parser.eat("{") { parser.parse_object(Some("}"), 0) } else { parser.parse_object(None, 0) };
-    let parsed = parsed.and_then(|value| if parser.eat_terminator(None) { Ok(value) } else { Err("expected the end") });
-    parsed.map_err(|reason| format!("line {}: {reason}", text[..text.len() - parser.rest.len()].matches('\n').count() + 1))
+    let parsed = parsed
+        .and_then(|value| if parser.eat_terminator(None) { Ok(value) } else { Err(HoconErrorKind::TrailingInput) });
+    parsed.map_err(|kind| {
+        let consumed = &text[..text.len() - parser.rest.len()];
+        HoconError { line: consumed.matches('\n').count() + 1, kind }
+    })
 }
 
-/// Objects are combined, and everything else is replaced.
+/// Merges `later` into `earlier`. Objects are merged recursively, and all other values are replaced.
 pub fn merge(earlier: &mut Value, later: Value) {
     match (earlier, later) {
         (Value::Object(earlier), Value::Object(later)) => {
@@ -46,7 +79,7 @@ struct HoconParser<'a> {
 }
 
 impl HoconParser<'_> {
-    /// Skips blanks and comments, and then `token` if it is there.
+    /// Skips whitespace and comments, and consumes `token` if it follows. Returns whether it did.
     fn eat(&mut self, token: &str) -> bool {
         self.rest = self.rest.trim_start();
         while self.rest.starts_with('#') || self.rest.starts_with("//") {
@@ -55,7 +88,7 @@ impl HoconParser<'_> {
         self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
     }
 
-    /// `None` is the end of the text.
+    /// Consumes an optional comma and then `end`, if it follows. `None` stands for the end of the input.
     fn eat_terminator(&mut self, end: Option<&str>) -> bool {
         self.eat(",");
         self.eat(end.unwrap_or_default()) && (end.is_some() || self.rest.is_empty())
@@ -70,7 +103,7 @@ impl HoconParser<'_> {
             }
             if !self.eat("=") && !self.eat(":") && !self.rest.starts_with(['{', '[']) {
                 let include = self.parse_include(&path)?;
-                merge(&mut object, (self.resolve)(&include).ok_or("the included file cannot be read")?);
+                merge(&mut object, (self.resolve)(&include).ok_or(HoconErrorKind::UnreadableInclude)?);
                 continue;
             }
             let value = self.parse_value(depth + path.len())?;
@@ -79,19 +112,23 @@ impl HoconParser<'_> {
         Ok(object)
     }
 
-    /// The rest of an include, after a `key` that no value follows.
+    /// Parses the rest of an include directive. `key` is the word before it, which no value followed.
     fn parse_include(&mut self, key: &[String]) -> ParseResult<IncludeDirective> {
         if key != ["include"] {
-            return Err("expected = or {");
+            return Err(HoconErrorKind::MissingSeparator);
         }
         let is_required = self.eat("required(");
         let path = self.parse_string(")")?;
-        if is_required && !self.eat(")") { Err("expected )") } else { Ok(IncludeDirective { path, is_required }) }
+        if is_required && !self.eat(")") {
+            Err(HoconErrorKind::UnclosedParenthesis)
+        } else {
+            Ok(IncludeDirective { path, is_required })
+        }
     }
 
     fn parse_value(&mut self, depth: usize) -> ParseResult<Value> {
         if depth > MAX_DEPTH {
-            Err("there are too many levels")
+            Err(HoconErrorKind::TooDeep)
         } else if self.eat("{") {
             self.parse_object(Some("}"), depth)
         } else if self.eat("[") {
@@ -106,24 +143,24 @@ impl HoconParser<'_> {
         }
     }
 
-    /// Without quotes, it also ends at the characters of `ends`.
+    /// Parses a quoted or unquoted string. An unquoted one also ends at any character in `ends`.
     fn parse_string(&mut self, ends: &str) -> ParseResult<String> {
         const TRIPLE_QUOTE: &str = r#"""""#;
         if self.eat(TRIPLE_QUOTE) {
-            let (text, rest) = self.rest.split_once(TRIPLE_QUOTE).ok_or("a string does not end")?;
+            let (text, rest) = self.rest.split_once(TRIPLE_QUOTE).ok_or(HoconErrorKind::UnterminatedString)?;
             self.rest = rest;
             return Ok(text.strip_prefix("~\n").map_or_else(|| text.to_owned(), unindent));
         }
         if self.eat("\"") {
-            return take_quoted(&mut self.rest, '"').ok_or("a string does not end");
+            return take_quoted(&mut self.rest, '"').ok_or(HoconErrorKind::UnterminatedString);
         }
         if self.rest.starts_with("${") {
-            return Err("write the value in place of ${…}");
+            return Err(HoconErrorKind::Substitution);
         }
         let end = self.rest.find(|c: char| c.is_whitespace() || "{}[],:=#\"".contains(c) || ends.contains(c));
         let (word, rest) = self.rest.split_at(end.unwrap_or(self.rest.len()));
         self.rest = rest;
-        if word.is_empty() { Err("expected a name, a value or a closing bracket") } else { Ok(word.to_owned()) }
+        if word.is_empty() { Err(HoconErrorKind::UnexpectedToken) } else { Ok(word.to_owned()) }
     }
 }
 
@@ -133,7 +170,8 @@ fn unindent(text: &str) -> String {
     lines.map(|line| line.get(indent..).unwrap_or_default()).collect::<Vec<_>>().join("\n")
 }
 
-/// Takes a string up to its closing quote, with the escapes that HOCON and Erlang share. Others stay as they are.
+/// Consumes a string up to its closing `quote`. Escapes that HOCON and Erlang share are decoded, and others are kept as
+/// written.
 pub fn take_quoted(rest: &mut &str, quote: char) -> Option<String> {
     let mut text = String::new();
     let mut chars = rest.chars();

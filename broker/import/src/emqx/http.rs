@@ -1,30 +1,31 @@
-//! A server that EMQX asks who a client is, or what it may do.
+//! Translates EMQX's HTTP authenticator and HTTP authorization source into `access.http`.
 
 use rollcall_access::AuthenticationBackends;
 use rollcall_config::access::HttpFormat;
-use rollcall_config::{EffectiveConfig, ConfigSources};
+use rollcall_config::{ConfigSources, EffectiveConfig};
 
-use super::SkipReason;
 use super::section::{HoconSection, ValueFormat};
+use super::skip::SkipReason;
 use crate::plan::ImportPlan;
 use crate::report::ImportOutcome::{Different, Unchanged};
 
 const TOKEN_KEY: &str = "access.http.token";
 
-/// `prefix` begins our keys: empty for authentication, `acl_` for authorization.
+/// Translates the settings of one HTTP server, or returns the reason for skipping it. `prefix` is prepended to our
+/// keys: empty for authentication, and `acl_` for authorization.
 pub fn translate(server: &mut HoconSection, prefix: &str, plan: &mut ImportPlan) -> Result<(), SkipReason> {
     let key = |leaf: &str| format!("access.http.{prefix}{leaf}");
     let mut pairs = |key: &str| {
         let fields = server.take_section(key).into_children().into_iter();
         let pairs = fields.map(|(name, value)| Some((name, value.as_text()?.to_owned())));
-        pairs.collect::<Option<Vec<_>>>().ok_or("the fields of a request cannot contain objects or lists")
+        pairs.collect::<Option<Vec<_>>>().ok_or(SkipReason::NestedRequestField)
     };
     let mut headers = pairs("headers")?;
     let body = pairs("body")?;
-    let url = server.take_text("url").ok_or("it has no url")?;
+    let url = server.take_text("url").ok_or(SkipReason::MissingUrl)?;
     validate_templates(prefix, &url, &headers, &body)?;
     if !plan.set_with_difference(server.path("url"), &key("url"), &*url, "") {
-        return Err("its url cannot be used".into());
+        return Err(SkipReason::InvalidUrl);
     }
     if headers.iter().chain(&body).map(|(_, value)| value).chain([&url]).any(|text| text.contains("${cert_subject}")) {
         plan.note(
@@ -34,11 +35,11 @@ pub fn translate(server: &mut HoconSection, prefix: &str, plan: &mut ImportPlan)
         );
     }
     if prefix.is_empty() {
-        // EMQX asks the server at every connect.
-        plan.set_unreported("access.http.cache", "0s");
+        // EMQX does not cache: it sends a request for every connect.
+        plan.set_unreported("access.http.cache_ttl", "0s");
     }
     plan.set_unreported("access.http.format", "emqx");
-    // Unlike headers, the token is never shown.
+    // Move credentials into `access.http.token`, which, unlike the headers, is never displayed.
     for (_, value) in
         headers.iter_mut().filter(|(name, value)| name.eq_ignore_ascii_case("authorization") && !value.contains("${"))
     {
@@ -63,9 +64,14 @@ fn to_lines(pairs: &[(String, String)], separator: &str) -> Vec<String> {
     pairs.iter().map(|(name, value)| format!("{name}{separator}{value}")).collect()
 }
 
-/// Checks the request's template with the code that a node runs when it starts.
-fn validate_templates(prefix: &str, url: &str, headers: &[(String, String)], body: &[(String, String)]) -> Result<(), SkipReason> {
-    let mut config = EffectiveConfig::load(&ConfigSources::default()).map_err(|errors| errors.to_string())?.config.access.http;
+/// Validates the request templates with the code that a node runs at startup.
+fn validate_templates(
+    prefix: &str,
+    url: &str,
+    headers: &[(String, String)],
+    body: &[(String, String)],
+) -> Result<(), SkipReason> {
+    let mut config = EffectiveConfig::load(&ConfigSources::default())?.config.access.http;
     config.format = HttpFormat::Emqx;
     if prefix.is_empty() {
         config.url = Some(url.into());
@@ -76,5 +82,5 @@ fn validate_templates(prefix: &str, url: &str, headers: &[(String, String)], bod
         config.acl_headers = to_lines(headers, ": ");
         config.acl_body = to_lines(body, "=");
     }
-    AuthenticationBackends::check_http(&config).map_err(|error| error.to_string().into())
+    Ok(AuthenticationBackends::check_http(&config)?)
 }

@@ -1,18 +1,22 @@
-//! What the report says about lines that become no setting.
+//! The report's explanations for Mosquitto settings that have no equivalent key.
 
 use super::conf::{ConfLine, ConfLines};
 use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{self, Different, Skipped, Unchanged, MorePermissive};
+use crate::report::ImportOutcome::{self, Different, MorePermissive, Skipped, Unchanged};
 
+/// Adds a report row for each line that was overridden, or that no translator has taken.
 pub fn report(lines: &ConfLines, plan: &mut ImportPlan) {
     lines.overridden.iter().for_each(|line| plan.note(Skipped, line, "a later line replaces it"));
     for line in &lines.unprocessed {
-        let known = describe_general(line).or_else(|| describe_listener_setting(line)).or_else(|| describe_bridge_setting(line));
-        let (verdict, result) = known.unwrap_or((Skipped, "this is not a setting of Mosquitto 2.1"));
-        plan.note(verdict, line, result);
+        let known = describe_general(line)
+            .or_else(|| describe_listener_setting(line))
+            .or_else(|| describe_bridge_setting(line));
+        let (outcome, result) = known.unwrap_or((Skipped, "this is not a setting of Mosquitto 2.1"));
+        plan.note(outcome, line, result);
     }
 }
 
+/// The outcome and explanation for a line, or `None` if its setting is unknown.
 type ReportRow = Option<(ImportOutcome, &'static str)>;
 
 const ALWAYS_THE_CASE: ReportRow = Some((Unchanged, "it is always so"));
@@ -34,7 +38,7 @@ fn describe_general(line: &ConfLine) -> ReportRow {
         ("enable_control_api", _) => (Skipped, "use rollcall ctl or the HTTP API"),
         ("queue_qos0_messages", _) => (Skipped, "only QoS 1 and 2 messages wait for a client that is away"),
         ("upgrade_outgoing_qos", _) => (Skipped, "a message never gets a higher QoS than it was published with"),
-        ("memory_limit", _) => (Skipped, "each queue has its own limit; see inbox.memory"),
+        ("memory_limit", _) => (Skipped, "each queue has its own limit; see inbox.max_memory"),
         ("max_inflight_bytes", _) => (Skipped, "session.max_inflight counts messages, not bytes"),
         ("packet_buffer_size" | "websockets_headers_size", _) => (Skipped, "buffers grow as needed"),
         ("psk_file", _) => (Skipped, "there is no TLS with pre-shared keys: use certificates"),
