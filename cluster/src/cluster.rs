@@ -1,4 +1,7 @@
-//! The handle to this node's part in the cluster.
+//! [`Cluster`], the handle through which the broker uses the roster, the shards and the links to other nodes.
+//!
+//! This file has the roster commands for subscriptions, the registry and draining. The submodules add claims, inboxes,
+//! membership operations, readiness and status, and start the node.
 
 mod claim;
 pub(crate) mod durable;
@@ -18,8 +21,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rollcall_proto::ids::{Epoch, LogIndex, NodeId, Seq};
 use rollcall_proto::schema::roster::{
-    CertificateRejected, ExpectedValue, KickSession, ConnectionLimits, NodeDraining, NodeStopped, SetRegistryEntry, Release, SubscribeCommand, Subscription,
-    ConnectionRefused, UnsubscribeCommand, roster_command, roster_outcome,
+    CertificateRejected, ConnectionLimits, ConnectionRefused, ExpectedValue, KickSession, NodeDraining, NodeStopped,
+    Release, SetRegistryEntry, SubscribeCommand, Subscription, UnsubscribeCommand, roster_command, roster_outcome,
 };
 use rollcall_state::roster::level::{REGISTERED_CLIENTS, REGISTRY};
 use rollcall_state::roster::{Roster, RosterSession};
@@ -30,12 +33,12 @@ use tokio::time::timeout;
 
 use crate::consensus::changes::ChangeStatus;
 use crate::consensus::context::NodeContext;
+use crate::consensus::error::ClusterError;
 use crate::consensus::groups::{GroupError, RaftGroups};
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::NodeLeases;
-use crate::consensus::propose::RosterClient;
 use crate::consensus::peer_monitor::PeerMonitor;
-use crate::consensus::error::ClusterError;
+use crate::consensus::propose::RosterClient;
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::damage::DamageStatus;
@@ -43,7 +46,7 @@ use crate::node::disk::DiskError;
 use crate::node::disk_health::DiskHealth;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::tls::NodeTlsError;
-use crate::recovery::backup::{ClusterBackup, BackupPauseError};
+use crate::recovery::backup::{BackupPauseError, ClusterBackup};
 use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
 use crate::replica::retained_watermarks::RetainedWatermarks;
@@ -55,7 +58,7 @@ pub use members::OperationError;
 pub use readiness::NotReadyReason;
 pub use status::{GroupStatus, PeerStatus, ShardTotals};
 
-/// Why this node cannot start.
+/// Why [`Cluster::start`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterStartError {
     #[error(transparent)]
@@ -70,20 +73,23 @@ pub enum ClusterStartError {
     Tls(#[from] NodeTlsError),
 }
 
-/// What a subscription came to.
+/// The result of [`Cluster::subscribe`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SubscribeOutcome {
-    /// Every node knows it; it follows the event of that `seq`. One per filter: whether it was subscribed before.
+    /// Every node has applied the subscriptions. They take effect after the event numbered `seq`. `existed` has one
+    /// element per filter: whether the session was subscribed to it already.
     Accepted { seq: Seq, existed: Vec<bool> },
-    /// The session would hold more than it may: nothing was changed.
+    /// The session would exceed its [`SubscriptionLimits`], so nothing was changed.
     LimitExceeded,
 }
 
+/// A handle to the local node's part in the cluster. It is cheap to clone.
 #[derive(Clone)]
 pub struct Cluster {
     inner: Arc<ClusterInner>,
 }
 
+/// The components that all clones of a [`Cluster`] share.
 struct ClusterInner {
     config: Arc<ClusterNodeConfig>,
     replica: Arc<RosterReplica>,
@@ -91,27 +97,29 @@ struct ClusterInner {
     links: Arc<OutboundLinks>,
     leader_service: Arc<LeaderService>,
     proposals: RosterClient,
+    /// The highest barrier that a roster leader has announced.
     barrier: watch::Receiver<LogIndex>,
     groups: Arc<RaftGroups>,
     shards: Arc<ShardRouter>,
-    /// Held by the one of all who wait for readiness that polls it.
+    /// Held by the one caller of [`Cluster::wait_until_ready`] that polls, while the others queue.
     readiness_poll: tokio::sync::Mutex<()>,
     draining: AtomicBool,
-    /// Once for each start.
+    /// Becomes true, once per start, when the local replicas have caught up.
     caught_up: watch::Receiver<bool>,
     drain_requested: watch::Sender<bool>,
     context: Arc<NodeContext>,
     peer_monitor: PeerMonitor,
     retained_watermarks: RetainedWatermarks,
+    /// Keeps the data directory locked.
     _data_dir: DataDir,
 }
 
-/// What a session may be subscribed to.
+/// Limits on the subscriptions of one session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SubscriptionLimits {
-    /// 0 means no limit.
+    /// The maximum number of topic filters. 0 means no limit.
     pub max_filters: u32,
-    /// The highest sum of [`rollcall_state::roster::subscription_cost`]. 0 means no limit.
+    /// The maximum total memory cost of the subscriptions, as the roster computes it. 0 means no limit.
     pub max_bytes: u64,
 }
 
@@ -124,60 +132,69 @@ impl Cluster {
         &self.inner.config
     }
 
+    /// Returns the id of the local node.
     pub fn node_id(&self) -> NodeId {
         self.inner.replica.node_id()
     }
 
-    /// This node's copy of the roster; hold it briefly, entries wait meanwhile.
+    /// Read-locks the local copy of the roster. Hold the guard briefly, because no log entry can be applied meanwhile.
     pub fn roster(&self) -> impl Deref<Target = Roster> + '_ {
         self.inner.replica.roster()
     }
 
+    /// Returns the local roster replica, which also holds the routing table and the log clock.
     pub fn replica(&self) -> &Arc<RosterReplica> {
         &self.inner.replica
     }
 
-    /// What this node's live subscribers were given last.
+    /// Returns the tracker of the newest retained message per topic that local subscribers have received.
     pub fn retained_watermarks(&self) -> &RetainedWatermarks {
         &self.inner.retained_watermarks
     }
 
+    /// Returns the log of lifecycle events.
     pub fn events(&self) -> &EventFeed {
         self.inner.replica.feed()
     }
 
+    /// Returns the route lease and the node lease of the local node.
     pub fn leases(&self) -> &Arc<NodeLeases> {
         &self.inner.leases
     }
 
+    /// Returns the links that forward publishes to other nodes.
     pub fn links(&self) -> &Arc<OutboundLinks> {
         &self.inner.links
     }
 
+    /// Returns the entry point for commands to shards.
     pub fn shards(&self) -> &Arc<ShardRouter> {
         &self.inner.shards
     }
 
-    /// Gives a session back; waits until it is done or this node has gone down, which gives back everything.
+    /// Releases the ownership of a session.
+    ///
+    /// Waits without a timeout until the release is applied or this node is declared down, which releases all of its
+    /// sessions.
     pub async fn release(&self, release: Release) {
         match self.inner.proposals.propose_without_timeout(roster_command::Kind::Release(release)).await {
             Ok(_) | Err(ClusterError::NodeNotUp) => {}
-            Err(error) => tracing::warn!(%error, "a release was not confirmed"),
+            Err(error) => tracing::warn!(%error, "failed to confirm session release"),
         }
     }
 
-    /// Makes the event of a connection that this node has refused.
+    /// Records an event for a connection that this node has rejected.
     ///
     /// # Errors
-    /// [`ClusterError`]: there may be no such event.
+    /// [`ClusterError`] if the cluster did not confirm it. The event may or may not exist then.
     pub async fn record_rejected_connection(&self, rejection: ConnectionRefused) -> Result<(), ClusterError> {
         self.inner.proposals.propose(roster_command::Kind::ConnectionRefused(rejection)).await.map(|_| ())
     }
 
-    /// Makes the event of a device's certificate that this node has not taken.
+    /// Records an event for a device certificate that this node has rejected.
     ///
     /// # Errors
-    /// [`ClusterError`]: there may be no such event.
+    /// [`ClusterError`] if the cluster did not confirm it. The event may or may not exist then.
     pub async fn record_rejected_certificate(&self, rejected: CertificateRejected) -> Result<(), ClusterError> {
         if !self.wait_for_level(REGISTRY).await {
             return Err(ClusterError::FeatureLevelTooLow);
@@ -185,10 +202,11 @@ impl Cluster {
         self.inner.proposals.propose(roster_command::Kind::CertificateRejected(rejected)).await.map(|_| ())
     }
 
-    /// Returns only when every node that may match a publish knows the subscriptions.
+    /// Adds subscriptions to a session, and waits until every node that may route a publish has applied them.
     ///
     /// # Errors
-    /// [`ClusterError`]; [`ClusterError::Superseded`] when the session is no longer owned at that epoch.
+    /// [`ClusterError::Superseded`] if the session is no longer owned at `epoch`; another [`ClusterError`] if the
+    /// cluster does not respond.
     pub async fn subscribe(
         &self,
         client_id: &str,
@@ -197,7 +215,8 @@ impl Cluster {
         limits: SubscriptionLimits,
     ) -> Result<SubscribeOutcome, ClusterError> {
         let SubscriptionLimits { max_filters, max_bytes } = limits;
-        let command = SubscribeCommand { client_id: client_id.into(), epoch: epoch.0, subscriptions, max_filters, max_bytes };
+        let command =
+            SubscribeCommand { client_id: client_id.into(), epoch: epoch.0, subscriptions, max_filters, max_bytes };
         let response = self.inner.proposals.propose(roster_command::Kind::Subscribe(command)).await?;
         match &response.outcome {
             roster_outcome::Kind::Subscribed(subscribed) => {
@@ -210,7 +229,8 @@ impl Cluster {
         }
     }
 
-    /// For each filter whether there was a subscription; returns only when no node matches them any more.
+    /// Removes subscriptions from a session, and waits until no node matches them any more. Returns for each filter
+    /// whether the session was subscribed to it.
     ///
     /// # Errors
     /// As [`Self::subscribe`].
@@ -232,10 +252,12 @@ impl Cluster {
         }
     }
 
-    /// The barrier: a lease that still runs somewhere holds it for at most one route lease.
+    /// Waits until every node with a valid route lease has applied the routing changes up to `index`.
+    ///
+    /// An unresponsive node delays this by at most one route lease.
     async fn wait_for_barrier(&self, index: LogIndex) -> Result<(), ClusterError> {
         let mut barrier = self.inner.barrier.clone();
-        // What changed nothing has nothing to wait for but the last change before it.
+        // If the entry did not change any route, it is enough to wait for the last one that did.
         let target_index = index.min(self.inner.replica.route_index());
         let passed = barrier.wait_for(|index| *index >= target_index);
         match timeout(self.inner.config.claim_timeout, passed).await {
@@ -244,11 +266,12 @@ impl Cluster {
         }
     }
 
-    /// Closes a client's connection; with `purge` ends its session too. Whether there was such a session. The cluster's own
-    /// sessions do not count: ending the session of a sink would drop its messages.
+    /// Closes a client's connection and, with `purge`, also ends its session. Returns whether the session existed.
+    ///
+    /// Internal sessions are treated as missing, because ending the session of a sink would drop its messages.
     ///
     /// # Errors
-    /// [`ClusterError`]
+    /// [`ClusterError`] if the cluster did not confirm it.
     pub async fn kick(&self, client_id: &str, purge: bool) -> Result<bool, ClusterError> {
         if self.roster().session(client_id).is_some_and(RosterSession::is_internal) {
             return Ok(false);
@@ -256,38 +279,45 @@ impl Cluster {
         self.kick_any(client_id, purge).await
     }
 
-    /// Ends one of the cluster's own sessions, and drops the messages that wait for it.
+    /// Ends an internal session, such as that of a sink, and drops its queued messages.
     ///
     /// # Errors
-    /// [`ClusterError`]
+    /// [`ClusterError`] if the cluster did not confirm it.
     pub async fn end_internal_session(&self, client_id: &str) -> Result<(), ClusterError> {
         self.kick_any(client_id, true).await.map(drop)
     }
 
+    /// Kicks a session, whether or not it is internal.
     async fn kick_any(&self, client_id: &str, purge: bool) -> Result<bool, ClusterError> {
         let command = KickSession { client_id: client_id.into(), purge };
         let response = self.inner.proposals.propose_tracked(roster_command::Kind::Kick(command)).await?;
         Ok(matches!(response.outcome, roster_outcome::Kind::Done(_)))
     }
 
+    /// Replaces the cluster-wide limits in the roster.
+    ///
     /// # Errors
-    /// [`ClusterError`]
+    /// [`ClusterError`] if the cluster did not confirm it.
     pub async fn set_limits(&self, limits: ConnectionLimits) -> Result<(), ClusterError> {
         self.inner.proposals.propose_tracked(roster_command::Kind::SetLimits(limits)).await.map(|_| ())
     }
 
-    /// Whether the cluster has this feature level. One that was just formed or upgraded is given a moment to reach it.
+    /// Returns whether the cluster is at least at this feature level.
+    ///
+    /// Waits up to `cluster.claim_timeout`, because a cluster that was just formed or upgraded needs a moment to raise
+    /// its level.
     pub async fn wait_for_level(&self, level: u32) -> bool {
         let is_reached = |_: &LogIndex| self.roster().level() >= level;
         timeout(self.inner.config.claim_timeout, self.inner.replica.applied().wait_for(is_reached)).await.is_ok()
     }
 
-    /// Makes an entry in the registry, or changes or removes it; whether there was one. Returns only when every node that may
-    /// let clients in knows it.
+    /// Creates, updates or deletes a registry entry, and returns whether it existed before.
+    ///
+    /// Returns only after every node that may accept clients has applied the change.
     ///
     /// # Errors
-    /// [`OperationError::Rejected`] while some node's version does not know the registry yet, and where the entry is not as expected;
-    /// [`OperationError::ClusterError`].
+    /// [`OperationError::Rejected`] if some node's version does not support the registry yet, or the entry does not
+    /// have the expected value. [`OperationError::Unavailable`] if the cluster did not confirm it.
     pub async fn register(&self, register: SetRegistryEntry) -> Result<bool, OperationError> {
         if !self.wait_for_level(if register.client.is_some() { REGISTERED_CLIENTS } else { REGISTRY }).await {
             let reason = "not every node's version knows the registry: upgrade them all (GET /api/v1/cluster, `level`)";
@@ -304,7 +334,7 @@ impl Cluster {
         }
     }
 
-    /// As [`Self::register`], if the entry is still as it was `before`.
+    /// Like [`Self::register`], but only if the entry still has `expected_value`. `None` stands for a missing entry.
     ///
     /// # Errors
     /// As [`Self::register`].
@@ -316,24 +346,32 @@ impl Cluster {
         value: Option<Bytes>,
     ) -> Result<bool, OperationError> {
         let expected = Some(ExpectedValue { value: expected_value });
-        let register = SetRegistryEntry { section: section.into(), name: name.into(), value, expected, ..SetRegistryEntry::default() };
+        let register = SetRegistryEntry {
+            section: section.into(),
+            name: name.into(),
+            value,
+            expected,
+            ..SetRegistryEntry::default()
+        };
         self.register(register).await
     }
 
-    /// What has become of a change that was [`ClusterError::Undecided`] on this node; `None` where it knows of none.
+    /// Returns the status of a change that failed with [`ClusterError::Undecided`] on this node, or `None` if the id is
+    /// unknown.
     pub fn change_status(&self, change_id: u32) -> Option<ChangeStatus> {
         self.inner.proposals.change_status(change_id)
     }
 
-    /// The term in which this node leads the roster, if it does: who does something for all nodes does it here.
+    /// Returns the Raft term if this node leads the roster. Tasks that must run once per cluster run on that node.
     pub fn leader_term(&self) -> Option<u64> {
         self.inner.leader_service.leader_term()
     }
 
-    /// No new connections from now on, and another leader, so that what follows holds up nobody.
+    /// Starts a graceful shutdown: stops accepting connections and transfers all Raft leadership, so that stopping
+    /// causes no election.
     ///
     /// # Errors
-    /// [`ClusterError`] when the cluster does not answer; the node then stops without the others knowing why.
+    /// [`ClusterError`] if the cluster does not respond. The other nodes then do not learn why this one stops.
     pub fn begin_drain(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async move {
             self.inner.draining.store(true, Ordering::Release);
@@ -343,35 +381,37 @@ impl Cluster {
         })
     }
 
-    /// The last word of this node: whatever it still held is released as drained, and it routes nothing any more.
+    /// Completes a graceful shutdown: stops routing for good, and has the roster release this node's remaining sessions
+    /// as drained.
     ///
     /// # Errors
-    /// [`ClusterError`]
+    /// [`ClusterError`] if the cluster did not confirm it.
     pub async fn finish_drain(&self) -> Result<(), ClusterError> {
         self.inner.leases.revoke_route_lease_permanently();
         self.inner.proposals.propose(roster_command::Kind::NodeStopped(NodeStopped {})).await.map(|_| ())
     }
 
-    /// Stops all groups; what was acknowledged is on disk already.
+    /// Stops all Raft groups and syncs the event log. Everything that was acknowledged is on disk already.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.inner.groups.shutdown().await;
             let replica = self.inner.replica.clone();
             if let Err(error) = run_blocking(move || replica.feed().sync()).await.flatten() {
-                tracing::error!(%error, "the event log was not synced; it will be made again from the log");
+                tracing::error!(%error, "failed to sync event log; it will be rebuilt from the Raft log");
             }
         })
     }
 
-    /// Everything that is acknowledged when this is called is in it. Commands wait for some milliseconds meanwhile.
+    /// Captures a consistent backup with everything that was acknowledged before this call. Writes pause for a few
+    /// milliseconds.
     ///
     /// # Errors
-    /// [`BackupPauseError`] where a group has no leader, or a node is too busy.
+    /// [`BackupPauseError`] if a group has no leader, or a node is too busy.
     pub fn backup(&self) -> BoxFuture<'_, Result<ClusterBackup, BackupPauseError>> {
         Box::pin(ClusterBackup::capture(&self.inner.context))
     }
 
-    /// How much room there is on disks.
+    /// Returns the monitor of free disk space.
     pub fn disk_space(&self) -> &DiskSpaceMonitor {
         &self.inner.context.disk_space
     }
@@ -380,28 +420,30 @@ impl Cluster {
         &self.inner.context
     }
 
+    /// Returns how well the local disk keeps up with writes.
     pub fn disk_health(&self) -> DiskHealth {
         *self.inner.context.disk_health.borrow()
     }
 
-    /// What was found damaged on this node's disk.
+    /// Returns the corruption that has been found on the local disk.
     pub fn damage_status(&self) -> DamageStatus {
         self.inner.groups.damage().status()
     }
 
-    /// Runs this node's long-lived tasks.
+    /// Returns the supervisor of this node's long-lived tasks.
     pub fn supervisor(&self) -> &Supervisor {
         &self.inner.config.supervisor
     }
 
-    /// Size and speed of the write-ahead log.
+    /// Returns the size and sync statistics of the write-ahead log.
     pub fn log_stats(&self) -> RaftLogStats {
         self.inner.groups.log().stats()
     }
 }
 
+/// Logs an outcome that the command cannot have, and converts it to an error.
 fn unexpected_outcome(outcome: &roster_outcome::Kind) -> ClusterError {
-    tracing::error!(?outcome, "the roster gave an answer that does not fit the command");
+    tracing::error!(?outcome, "unexpected outcome for roster command");
     ClusterError::UnexpectedOutcome
 }
 

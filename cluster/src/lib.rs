@@ -1,19 +1,20 @@
-//! The replicated roster and the shards: what nodes decide together, and what each of them does with it.
+//! The clustering layer of Rollcall: replicates the roster and the shards with Raft, and forwards publishes between
+//! nodes.
 //!
-//! The folders from top to bottom; each uses only those below it:
+//! The modules, from the top layer to the bottom:
 //!
-//! - `cluster`: [`Cluster`], the one handle that the program around it uses, and what this node answers to others
-//! - `recovery`: backups, a cluster made again from one or from one disk, and the repair of a damaged node
-//! - `membership`: who is in the cluster, which shards are where, and what the leader does for all nodes
-//! - `shard`: this node's copies of shards, and the way to those it has none of
-//! - `consensus`: commands on their way into the logs, leases, and Raft
-//! - `transport`: what nodes say to each other, and over which connections
-//! - `replica`: this node's copy of the roster, its events, and who waits for an answer
-//! - `node`: this node by itself: configuration, clocks, certificates, disk
+//! - `cluster`: [`Cluster`], the handle that the broker uses, and the gRPC service for other nodes
+//! - `recovery`: backups, rebuilding a cluster from a backup or from one disk, and repairing a corrupt node
+//! - `membership`: joining and leaving, shard placement, and the roster leader's maintenance work
+//! - `shard`: commands to shards, and reads from local and remote replicas
+//! - `consensus`: batching and proposing commands, leases, and the glue to openraft
+//! - `transport`: connections, streams and links between nodes
+//! - `replica`: the local copies of the roster and the shards, and the event log
+//! - `node`: the local node's configuration, clocks, certificates and disk
 //!
 //! Public functions that reach openraft return boxed futures, so that callers do not compile it again.
 //!
-//! What the logs mean is defined by the pure state machines in `rollcall-state`.
+//! The pure state machines in `rollcall-state` define what the log entries mean.
 
 mod cluster;
 mod consensus;
@@ -32,12 +33,13 @@ mod transport;
 
 pub use cluster::files::FileFetchError;
 pub use cluster::{
-    ClaimOutcome, Cluster, GroupStatus, NotReadyReason, PeerStatus, ShardTotals, OperationError, ClusterStartError, SubscribeOutcome, SubscriptionLimits,
+    ClaimOutcome, Cluster, ClusterStartError, GroupStatus, NotReadyReason, OperationError, PeerStatus, ShardTotals,
+    SubscribeOutcome, SubscriptionLimits,
 };
 pub use consensus::changes::ChangeStatus;
+pub use consensus::error::ClusterError;
 pub use consensus::groups::GroupError;
 pub use consensus::lease;
-pub use consensus::error::ClusterError;
 pub use membership::balance;
 pub use node::clock::next_tick;
 pub use node::config::ClusterNodeConfig;
@@ -49,12 +51,12 @@ pub use recovery::{backup, recover, restore};
 pub use replica::retained_watermarks::RetainedWatermarks;
 pub use replica::ticker::AdaptiveTicker;
 pub use replica::{ClusterObserver, feed};
-pub use rollcall_storage::{FileStoreError, FileStore, RaftLogStats, PendingFile, DiskSpace, is_sha256};
+pub use rollcall_storage::{DiskSpace, FileStore, FileStoreError, PendingFile, RaftLogStats, is_sha256};
 pub use rollcall_util::supervisor::{NodeFailure, Supervisor};
 pub use shard::{
-    ShardResponseFuture, InboxDepth, InboxMessage, InboxReader, InboxState, RetainedReadPoint, ReadLimit, RetainFuture, RetainedMessagePage, ShardResponse,
-    OrderingPermit,
+    InboxDepth, InboxMessage, InboxReader, InboxState, OrderingPermit, ReadLimit, RetainFuture, RetainedMessagePage,
+    RetainedReadPoint, ShardResponse, ShardResponseFuture,
 };
 pub use transport::forward;
-pub use transport::handshake_limiter::{HandshakePermit, HandshakeLimiter};
-pub use transport::relay::{RelayHandler, RelayError, RelayResponse};
+pub use transport::handshake_limiter::{HandshakeLimiter, HandshakePermit};
+pub use transport::relay::{RelayError, RelayHandler, RelayResponse};

@@ -1,9 +1,10 @@
-//! Who is in the cluster, which shards are where, and what the leader does for all nodes.
+//! Cluster membership and the work that keeps it healthy: joining and leaving, shard placement, failure detection and
+//! upgrades.
 
 pub mod balance;
-pub(crate) mod maintenance;
-pub(crate) mod join;
 pub(crate) mod bootstrap;
+pub(crate) mod join;
+pub(crate) mod maintenance;
 pub(crate) mod placement;
 pub(crate) mod time_sync;
 pub(crate) mod upgrade;

@@ -1,4 +1,5 @@
-//! A cluster that was lost, made again: from a backup, or from what one node has on its disk.
+//! Recovery from data loss: backups, rebuilding a cluster from a backup or from one surviving node, and detecting and
+//! repairing corruption.
 
 pub mod backup;
 pub mod recover;

@@ -1,15 +1,18 @@
-//! This node's copy of the roster and all that follows from it while entries are applied: events, routes, answers.
+//! The local replica of the roster. Applying an entry also updates the routing table, appends events, notifies the
+//! broker and completes pending proposals.
+//!
+//! The submodules hold the local replicas of shards, the event log, and their helpers.
 
+pub(crate) mod expiring_map;
 pub mod feed;
-pub(crate) mod retained_watermarks;
-pub(crate) mod ticker;
 pub mod link_message;
 pub(crate) mod pending;
-pub(crate) mod expiring_map;
 pub(crate) mod replicated;
+pub(crate) mod retained_watermarks;
+mod retained_writers;
 pub(crate) mod shard;
 pub(crate) mod spill;
-mod retained_writers;
+pub(crate) mod ticker;
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -22,73 +25,77 @@ use prost::Message as _;
 use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::node::ActivitySample;
-use rollcall_proto::schema::roster::{RosterBatch, RosterOutcome, Release, roster_outcome};
+use rollcall_proto::schema::roster::{Release, RosterBatch, RosterOutcome, roster_outcome};
 use rollcall_state::message::{self, from_body};
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
-use rollcall_state::roster::{RosterEffects, RegistryChange, LostConnection, PendingWill, Roster};
+use rollcall_state::roster::{LostConnection, PendingWill, RegistryChange, Roster, RosterEffects};
 use rollcall_state::routes::RouteTable;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::node::clock::{LogClock, boottime};
 use crate::replica::feed::EventFeed;
-use crate::replica::ticker::AdaptiveTicker;
 use crate::replica::link_message::LinkMessage;
 use crate::replica::pending::PendingProposals;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
+use crate::replica::ticker::AdaptiveTicker;
 
-/// What the program around the cluster is told. Called while an entry is applied: it must not block.
+/// The callbacks through which the cluster notifies the broker. They may be called while a log entry is applied, so
+/// they must not block.
 pub trait ClusterObserver: Send + Sync + 'static {
-    /// A connection of this node no longer owns its session.
+    /// Called when a local connection no longer owns its session.
     fn on_session_lost(&self, on_session_lost: &LostConnection);
-    /// This node has lost its lease: every connection must be closed at once.
+    /// Called when this node has lost its lease. Every connection must be closed immediately.
     fn on_fenced(&self);
-    /// The roster has been replaced by a snapshot: connections that it does not know are lost.
+    /// Called when a snapshot has replaced the roster. Connections that are not in it have lost their sessions.
     fn on_roster_replaced(&self, roster: &Roster);
-    /// Publishes of another node in their order, for the sessions of this one.
+    /// Called with messages that another node has forwarded for local sessions, in their order.
     fn on_forwarded(&self, messages: Vec<LinkMessage>);
-    /// Whether the client of one of this node's connections does not keep up.
+    /// Returns whether the client of a local connection is not keeping up with its messages.
     fn is_busy(&self, _connection: u64) -> bool {
         false
     }
-    /// So many clients of this node are to go to each of these addresses, at the pace of a drain.
+    /// Redirects clients at the drain rate. Each destination is an MQTT address and a number of clients.
     fn send_away(&self, destinations: Vec<(String, u64)>);
-    /// Another connection is to have the session of this one, which ends first and tells how; nothing if it has given its
-    /// session back. `None` where there is no such connection.
+    /// Closes a local connection because another one is claiming its session.
+    ///
+    /// The receiver yields the connection's release, or closes if it has released the session already. Returns `None`
+    /// if there is no such connection.
     fn take_over(&self, _connection: u64) -> Option<oneshot::Receiver<Release>> {
         None
     }
-    /// A will, for the live sessions of this node: every node is told at the same entry.
+    /// Called with a will for the local live sessions. Every node is called at the same log entry.
     fn on_will(&self, message: Arc<Message>);
-    /// Something in the registry has changed.
+    /// Called when an entry of the registry has changed.
     fn on_registry_change(&self, entered: &RegistryChange);
-    /// What this node has counted since that time, the oldest first: one sample for each `step` or shorter. In milliseconds.
+    /// Returns this node's activity samples after a Unix time, oldest first and at most one step apart.
     fn activity(&self, _after_ms: u64, _step_ms: u64) -> Vec<ActivitySample> {
         Vec::new()
     }
 }
 
+/// The local copy of the roster, with the routing table and the event log that are derived from it.
 pub struct RosterReplica {
     me: NodeId,
     roster: RwLock<Roster>,
     clock: Arc<LogClock>,
-    /// Index of the last entry that the roster has seen; stored under its lock.
+    /// The index of the last batch that was applied to `roster`. It is written under that lock.
     last_batch_index: AtomicU64,
     routes: RwLock<RouteTable>,
-    /// Rises whenever the routes change: what was matched under another generation must be matched again.
+    /// Increases whenever the routes change. A match that was cached under another generation is stale.
     routes_generation: AtomicU64,
     feed: EventFeed,
-    /// Index of the last applied entry.
+    /// The index of the last applied entry.
     applied: watch::Sender<LogIndex>,
-    /// Index of the last applied entry that changed routes or the registry, or published a will: others wait until every node
-    /// has it.
+    /// The index of the last entry that changed routes or the registry, or published a will. The barrier is only
+    /// awaited for such entries.
     route_index: AtomicU64,
-    /// Number of the last will that this node's sessions were given.
+    /// The number of the last will that was passed to local sessions.
     last_will: AtomicU64,
-    /// Wills have become due.
+    /// Notified when wills have become due.
     wills_fired: Notify,
-    /// As in [`Roster::wills_delivered`].
+    /// The number up to which all wills are in their inboxes.
     wills_delivered: watch::Sender<u64>,
-    /// This node's epoch; 0 while it is not up.
+    /// This node's epoch, or 0 while it is not up.
     epoch: watch::Sender<NodeEpoch>,
     pub(crate) pending: PendingProposals,
     observer: Arc<dyn ClusterObserver>,
@@ -119,58 +126,66 @@ impl RosterReplica {
         self.me
     }
 
+    /// Read-locks the roster. Hold the guard briefly, because no log entry can be applied meanwhile.
     pub fn roster(&self) -> RwLockReadGuard<'_, Roster> {
         self.roster.read()
     }
 
-    /// A copy, which shares all pages with the original, and the index it is exactly the state of; `None` while an entry is
-    /// being applied.
+    /// Returns a copy of the roster with the index that it reflects exactly, or `None` while an entry is being applied.
+    /// The copy shares its pages with the original, so it is cheap.
     pub(crate) fn consistent_copy(&self) -> Option<(LogIndex, Roster)> {
         let applied = *self.applied.borrow();
         let roster = self.roster.read();
         (self.last_batch_index.load(Ordering::Acquire) <= applied.0).then(|| (applied, roster.clone()))
     }
 
-    /// The time of the roster's log, which everything in the cluster is measured by.
+    /// Returns the log clock of the roster, by which everything in the cluster expires.
     pub fn clock(&self) -> &Arc<LogClock> {
         &self.clock
     }
 
+    /// Read-locks the routing table.
     pub fn routes(&self) -> RwLockReadGuard<'_, RouteTable> {
         self.routes.read()
     }
 
+    /// Returns a counter that increases whenever the routes change, to invalidate cached matches.
     pub fn routes_generation(&self) -> u64 {
         self.routes_generation.load(Ordering::Acquire)
     }
 
+    /// Returns the log of lifecycle events.
     pub fn feed(&self) -> &EventFeed {
         &self.feed
     }
 
+    /// Watches the index of the last applied entry.
     pub fn applied(&self) -> watch::Receiver<LogIndex> {
         self.applied.subscribe()
     }
 
-    /// For a task that looks at the roster this often while something happens.
+    /// Creates a ticker for a task that polls the roster: every `interval` while the roster changes, and rarely
+    /// otherwise.
     pub fn ticker(&self, interval: Duration) -> AdaptiveTicker {
         AdaptiveTicker::new(interval, self.applied())
     }
 
+    /// Returns the index of the last entry that changed routes or the registry, or published a will.
     pub(crate) fn route_index(&self) -> LogIndex {
         LogIndex(self.route_index.load(Ordering::Acquire))
     }
 
+    /// Watches this node's epoch, which is 0 while it is not up.
     pub fn epoch(&self) -> watch::Receiver<NodeEpoch> {
         self.epoch.subscribe()
     }
 
-    /// Changes when all inboxes have further wills.
+    /// Watches the number up to which all wills are in their inboxes.
     pub(crate) fn wills_delivered(&self) -> watch::Receiver<u64> {
         self.wills_delivered.subscribe()
     }
 
-    /// Waits until wills have become due since the last time.
+    /// Waits until wills have become due since the last call.
     pub(crate) async fn wait_for_fired_wills(&self) {
         self.wills_fired.notified().await;
     }
@@ -190,7 +205,9 @@ impl RosterReplica {
         };
         self.apply_route_changes(index, &effects);
         let epoch = *self.epoch.borrow();
-        for lost in effects.lost_connections.iter().filter(|lost| (lost.owner.node, lost.owner.node_epoch) == (self.me, epoch)) {
+        for lost in
+            effects.lost_connections.iter().filter(|lost| (lost.owner.node, lost.owner.node_epoch) == (self.me, epoch))
+        {
             self.observer.on_session_lost(lost);
         }
         self.end_epoch_if_fenced(&effects);
@@ -225,10 +242,10 @@ impl RosterReplica {
         self.route_index.store(index.0, Ordering::Release);
     }
 
-    /// `now` is the time of the log.
+    /// Passes a will to the local live sessions, with its remaining lifetime as of the log time `now`.
     fn deliver_will(&self, pending: &PendingWill, now: LogTime) {
         self.last_will.store(pending.number, Ordering::Release);
-        // A node that is not up, or reads its log again after a start, holds no session.
+        // A node that is not up, such as one that replays its log after a restart, has no sessions.
         if *self.epoch.borrow() == NodeEpoch(0) {
             return;
         }
@@ -239,7 +256,7 @@ impl RosterReplica {
             Some(message) => {
                 self.observer.on_will(Arc::new(Message { retained_index: pending.retained_index, ..message }));
             }
-            None => tracing::error!(client_id = &*pending.client_id, "a will in the log cannot be read"),
+            None => tracing::error!(client_id = &*pending.client_id, "failed to decode will"),
         }
     }
 
@@ -252,14 +269,15 @@ impl RosterReplica {
         }
     }
 
-    /// Forgets this node's epoch: nothing more is done in its name.
+    /// Ends this node's epoch: abandons its pending proposals and closes its connections.
     pub(crate) fn end_epoch(&self) {
         self.epoch.send_replace(NodeEpoch(0));
         self.pending.abandon();
         self.observer.on_fenced();
     }
 
-    /// At the very entry: the next one may end the epoch again.
+    /// Adopts the epoch that this node's own `NodeUp` was granted. It must happen while that entry is applied, because
+    /// the next one may end the epoch again.
     fn adopt_granted_epoch(&self, batch: &RosterBatch, outcomes: &[RosterOutcome]) {
         if batch.node_epoch != 0 || !self.pending.is_for(NodeEpoch(0), batch.number) {
             return;
@@ -271,7 +289,7 @@ impl RosterReplica {
         }
     }
 
-    /// A snapshot takes the place of everything applied so far.
+    /// Replaces the roster with one from a snapshot, and catches up on the effects of the skipped entries.
     fn install_roster(&self, roster: Roster, index: LogIndex) {
         {
             let mut current = self.roster.write();
@@ -332,7 +350,7 @@ impl ReplicatedState for RosterReplica {
     }
 
     fn estimated_snapshot_bytes(&self) -> u64 {
-        /// Bytes that a session with a few subscriptions takes.
+        /// The size of a session with a few subscriptions.
         const AVERAGE_SESSION_BYTES: u64 = 256;
         self.roster().session_count() as u64 * AVERAGE_SESSION_BYTES
     }
@@ -355,7 +373,8 @@ impl ReplicatedState for RosterReplica {
     }
 }
 
-/// What comes after a level that this version does not know it would apply in another way than the others.
+/// Fails if the cluster's feature level is newer than this version, which would apply later entries differently from
+/// the other nodes.
 fn check_level(roster: &Roster) -> io::Result<()> {
     if roster.level() > MAX_SUPPORTED_LEVEL {
         let level = roster.level();
@@ -367,6 +386,7 @@ fn check_level(roster: &Roster) -> io::Result<()> {
     Ok(())
 }
 
+/// A copy of the roster for a snapshot or a backup.
 struct FrozenRoster {
     roster: Roster,
     replica: Arc<RosterReplica>,
@@ -377,7 +397,8 @@ impl FrozenState for FrozenRoster {
         self.roster.seq()
     }
 
-    /// The log that the snapshot stands for will be freed, and with it what the events could be made from again.
+    /// Syncs the event log first, because the Raft entries from which the events could be rebuilt are about to be
+    /// purged.
     fn write_to(&self, mut out: &mut dyn Write) -> io::Result<()> {
         self.replica.feed().sync()?;
         self.roster.write_to(&mut out)

@@ -1,16 +1,18 @@
-//! The shards as this node uses them: commands and questions go to whoever leads, answers come back, wherever the
-//! replicas are.
+//! This node's access to all shards, wherever their replicas are: commands go to each shard's leader, and reads to the
+//! nearest replica.
+//!
+//! The submodules also hold the tasks of a shard's leader (`handoff`, `cleanup`) and the delivery of wills.
 
-mod response;
 mod catch_up;
+pub(crate) mod cleanup;
 mod client;
 pub(crate) mod handoff;
-pub(crate) mod cleanup;
+mod ordering;
 mod queue;
 pub(crate) mod read;
 pub(crate) mod reader;
+mod response;
 pub(crate) mod serve;
-mod ordering;
 pub(crate) mod wills;
 
 use std::collections::BTreeMap;
@@ -21,36 +23,37 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use rollcall_proto::schema::node::{OrderingPermitId as Place, OrderingPermitRequest};
-use rollcall_proto::schema::shard::{ShardCommand, SetRetained, shard_command, shard_outcome};
+use rollcall_proto::schema::shard::{SetRetained, ShardCommand, shard_command, shard_outcome};
 use rollcall_state::inbox::Inbox;
 use rollcall_state::roster::Roster;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::consensus::context::NodeContext;
-use crate::consensus::groups::RaftGroups;
 use crate::consensus::error::ClusterError;
+use crate::consensus::groups::RaftGroups;
 use crate::transport::peers::PeerConnections;
 
-/// Before a shard that the roster does not know yet is asked for again.
+/// How long a caller waits for a shard that the roster does not know yet.
 const UNKNOWN_SHARD_DELAY: Duration = Duration::from_millis(50);
-/// Between two looks at which nodes hold a shard.
+/// How often a caller that waits for disk space checks whether the shard has moved.
 const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub use crate::replica::shard::ShardReplica;
-pub use response::{ShardResponseFuture, ShardResponse};
 use client::ShardClient;
-pub use read::{InboxDepth, InboxMessage, InboxState, RetainedReadPoint, ReadLimit, RetainedMessagePage};
-pub use reader::InboxReader;
-use rollcall_proto::ids::{GroupId, LogIndex};
 pub use ordering::OrderingPermit;
+pub use read::{InboxDepth, InboxMessage, InboxState, ReadLimit, RetainedMessagePage, RetainedReadPoint};
+pub use reader::InboxReader;
+pub use response::{ShardResponse, ShardResponseFuture};
+use rollcall_proto::ids::{GroupId, LogIndex};
 
-/// A retained message on its way.
+/// The pending response to storing a retained message. It completes when the message may be delivered to subscribers.
 pub type RetainFuture = Pin<Box<dyn Future<Output = Result<ShardResponse, ClusterError>> + Send>>;
 
+/// Routes this node's commands and ReadIndex requests to the right shard.
 pub struct ShardRouter {
     context: Arc<NodeContext>,
-    /// Made at first use, for shards that the roster knows.
+    /// One client per shard, created on first use.
     clients: RwLock<BTreeMap<GroupId, Arc<ShardClient>>>,
 }
 
@@ -63,7 +66,7 @@ impl ShardRouter {
         &self.context.groups
     }
 
-    /// The way to that shard, whether or not the roster knows it.
+    /// Returns the client for a shard, whether or not the roster knows it.
     pub(crate) fn client(&self, shard: GroupId) -> Arc<ShardClient> {
         if let Some(client) = self.clients.read().get(&shard) {
             return client.clone();
@@ -76,24 +79,40 @@ impl ShardRouter {
         if (1..=count).contains(&shard.0) { Ok(self.client(shard)) } else { Err(ClusterError::NodeNotUp) }
     }
 
-    /// Puts a command on its way; it is answered once this node's replica has applied it or, without one, the leader has.
-    /// Commands are carried out in the order in which they are submitted here. Who can wait asks [`Self::has_capacity`]
-    /// before: what comes nevertheless goes beyond the queue's bound.
+    /// Queues a command for a shard. The future completes once the local replica has applied it or, without one, the
+    /// leader has.
+    ///
+    /// Commands are applied in the order of submission. The queue never rejects one, so a caller that can wait should
+    /// check [`Self::has_capacity`] first.
     pub fn submit(&self, shard: GroupId, kind: shard_command::Kind) -> ShardResponseFuture {
-        ShardResponseFuture(self.client_if_known(shard).ok().and_then(|client| client.submit(ShardCommand { kind: Some(kind) }, None, false)))
+        ShardResponseFuture(
+            self.client_if_known(shard)
+                .ok()
+                .and_then(|client| client.submit(ShardCommand { kind: Some(kind) }, None, false)),
+        )
     }
 
-    /// As [`Self::submit`], of what a client has published: dropped if this node was out of touch and the client has gone.
+    /// Like [`Self::submit`], for a client's publish. It is dropped if this node's lease has lapsed and the client has
+    /// disconnected meanwhile.
     pub(crate) fn publish(&self, shard: GroupId, kind: shard_command::Kind) -> ShardResponseFuture {
-        ShardResponseFuture(self.client_if_known(shard).ok().and_then(|client| client.submit(ShardCommand { kind: Some(kind) }, None, true)))
+        ShardResponseFuture(
+            self.client_if_known(shard)
+                .ok()
+                .and_then(|client| client.submit(ShardCommand { kind: Some(kind) }, None, true)),
+        )
     }
 
-    /// As [`Self::submit`], of a retained message; `connection` has published it, or 0. Answered when everybody has what was
-    /// retained under its topic before, or it has taken too long; the answer's turn is to be kept until everybody has it.
+    /// Like [`Self::submit`], for a retained message from the local `connection`, or 0 if there is none.
+    ///
+    /// The future completes when the previous retained message on the topic has been delivered everywhere, or after one
+    /// route lease. Keep the response's ordering permit until this one has been delivered too.
     pub(crate) fn retain(self: &Arc<Self>, shard: GroupId, retain: SetRetained, connection: u64) -> RetainFuture {
         let command = ShardCommand { kind: Some(shard_command::Kind::Retain(retain)) };
-        let response =
-            ShardResponseFuture(self.client_if_known(shard).ok().and_then(|client| client.submit(command, Some(connection), connection != 0)));
+        let response = ShardResponseFuture(
+            self.client_if_known(shard)
+                .ok()
+                .and_then(|client| client.submit(command, Some(connection), connection != 0)),
+        );
         let shards = self.clone();
         Box::pin(async move {
             let response = response.await?;
@@ -101,17 +120,23 @@ impl ShardRouter {
                 return Err(ClusterError::TooManyRetained);
             }
             if let Some(position) = &response.predecessor {
-                // A node that is out of touch has nothing under way any more by then.
-                let waiting = timeout(shards.context.config.route_lease, shards.wait_for_permit_release(shard, position, Some(connection)));
+                // After one route lease, a node that is unreachable can no longer deliver anything.
+                let waiting = timeout(
+                    shards.context.config.route_lease,
+                    shards.wait_for_permit_release(shard, position, Some(connection)),
+                );
                 if waiting.await.is_err() {
-                    tracing::debug!(shard = shard.0, "a retained message may overtake another one on its topic");
+                    tracing::debug!(
+                        shard = shard.0,
+                        "timed out waiting for previous retained message; it may be overtaken"
+                    );
                 }
             }
             Ok(response)
         })
     }
 
-    /// Waits until everybody has the retained message at that place.
+    /// Waits until the node that wrote the retained message at `position` has delivered it everywhere.
     pub(crate) async fn wait_for_permit_release(&self, shard: GroupId, position: &Place, connection: Option<u64>) {
         let me = self.context.replica.node_id();
         if position.node() == me {
@@ -121,17 +146,18 @@ impl ShardRouter {
         let Some(Ok(mut client)) = address.map(|address| self.context.peers.client(&address)) else { return };
         let request = OrderingPermitRequest { shard: shard.0, permit: Some(*position) };
         if let Err(status) = client.turn(request).await {
-            tracing::debug!(%status, "a node cannot be asked whether everybody has its retained message");
+            tracing::debug!(%status, "failed to wait for another node's retained message");
         }
     }
 
-    /// Whether a command would enter the shard's queue at once. Who holds a publisher waits for [`Self::wait_for_capacity`].
+    /// Returns whether the shard's queue is below its limits. If not, hold back the publisher with
+    /// [`Self::wait_for_capacity`].
     pub fn has_capacity(&self, shard: GroupId) -> bool {
         self.client_if_known(shard).is_ok_and(|client| client.queue().has_capacity())
     }
 
-    /// Waits until a command would enter the shard's queue at once. Where the roster knows no such shard, only a
-    /// moment.
+    /// Waits until the shard's queue is below its limits. For a shard that the roster does not know, it only sleeps
+    /// briefly.
     pub async fn wait_for_capacity(&self, shard: GroupId) {
         match self.client_if_known(shard) {
             Ok(client) => client.queue().wait_for_capacity().await,
@@ -139,15 +165,15 @@ impl ShardRouter {
         }
     }
 
-    /// Whether so many messages wait in an inbox that a shared subscription should prefer its other members. An inbox that this node
-    /// has no copy of counts as empty.
+    /// Returns whether an inbox is so long that a shared subscription should prefer its other members. An inbox without
+    /// a local replica counts as empty.
     pub fn has_backlog(&self, shard: GroupId, client_id: &str) -> bool {
         const BACKLOG_THRESHOLD: usize = 256;
         let backlog = |replica: Arc<ShardReplica>| replica.shard().inbox(client_id).map_or(0, Inbox::len);
         self.replica(shard).map_or(0, backlog) > BACKLOG_THRESHOLD
     }
 
-    /// Whether a node that holds the shard has an almost full disk: what can be refused is not to be stored there.
+    /// Returns whether a node that holds the shard has an almost full disk. Writes that can be rejected should be.
     pub fn is_low_on_disk(&self, shard: GroupId) -> bool {
         let space = &self.context.disk_space;
         let is_low =
@@ -155,11 +181,11 @@ impl ShardRouter {
         space.is_low_anywhere() && is_low(&self.context.replica.roster())
     }
 
-    /// Waits until none has.
+    /// Waits until no node that holds the shard has an almost full disk.
     pub async fn wait_for_disk_space(&self, shard: GroupId) {
         let mut low_nodes = self.context.disk_space.watch();
         while self.is_low_on_disk(shard) {
-            // The shard may move, too.
+            // Check periodically too, because the shard may move to other nodes.
             drop(timeout(PLACEMENT_POLL_INTERVAL, low_nodes.changed()).await);
         }
     }
@@ -168,8 +194,9 @@ impl ShardRouter {
         self.context.config.rpc_timeout
     }
 
-    /// How the nodes are reached that have a replica of the shard, those that are up first. This one is the last of them: a
-    /// shard that has moved off it may have come back.
+    /// Returns the connection pool and the addresses of the shard's replicas, starting with the nodes that are up.
+    ///
+    /// This node is listed last, because a shard that has moved away from it may have come back.
     pub(crate) fn replica_addresses(&self, shard: GroupId) -> (PeerConnections, Vec<String>) {
         let roster = self.context.replica.roster();
         let me = self.context.replica.node_id();
@@ -180,17 +207,17 @@ impl ShardRouter {
         (self.context.peers.clone(), nodes.into_iter().map(|node| node.rpc_address.clone()).collect())
     }
 
-    /// An index at or above that of everything committed in the shard when it was asked. Those who ask at one moment
-    /// share one question.
+    /// Returns an index that covers everything committed in the shard before the call. Concurrent callers share one
+    /// request to the leader.
     ///
     /// # Errors
-    /// [`ClusterError::Timeout`] when the shard's leader does not answer within `cluster.claim_timeout`.
+    /// [`ClusterError::Timeout`] if the shard's leader does not respond within `cluster.claim_timeout`.
     pub async fn read_index(&self, shard: GroupId) -> Result<LogIndex, ClusterError> {
         let client = self.client_if_known(shard)?;
         timeout(self.context.config.claim_timeout, client.read_index()).await.map_err(|_| ClusterError::Timeout)?
     }
 
-    /// This node's replica of the shard; it may still be catching up.
+    /// Returns the local replica of the shard, which may still be catching up.
     pub fn replica(&self, shard: GroupId) -> Option<Arc<ShardReplica>> {
         self.groups().shard(shard)
     }
@@ -199,8 +226,8 @@ impl ShardRouter {
         self.groups().get(shard).is_some_and(|group| group.leader_term().is_some())
     }
 
-    /// The term this node leads the shard in, 0 while it does not; `None` where there is no replica. Ends with the
-    /// replica.
+    /// Watches the term in which this node leads the shard, which is 0 while it does not. Returns `None` without a
+    /// local replica, and the channel closes when the replica stops.
     pub fn watch_leader_term(&self, shard: GroupId) -> Option<watch::Receiver<u64>> {
         self.groups().get(shard).map(|group| group.watch_leader_term())
     }

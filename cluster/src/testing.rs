@@ -1,4 +1,4 @@
-//! What tests of several modules share.
+//! Fixtures that the tests of several modules share.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -14,9 +14,10 @@ use crate::node::config::ClusterNodeConfig;
 use crate::node::meters::ClusterMetrics;
 use crate::replica::ClusterObserver;
 
-/// Messages that may wait in a link.
+/// The maximum number of unacknowledged messages on a link in tests.
 pub(crate) const TEST_LINK_WINDOW: usize = 4;
 
+/// Returns the configuration of a single test node.
 pub(crate) fn test_config(route_lease: Duration) -> ClusterNodeConfig {
     ClusterNodeConfig {
         cluster_name: "test".into(),
@@ -65,7 +66,7 @@ pub(crate) fn test_config(route_lease: Duration) -> ClusterNodeConfig {
     }
 }
 
-/// An observer without connections.
+/// An observer that ignores every notification.
 pub(crate) struct NoopObserver;
 
 impl ClusterObserver for NoopObserver {

@@ -1,9 +1,13 @@
-//! openraft counts the sizes of its batches in histograms, which only its feature `runtime-stats` shows. The crate of this name keeps
-//! tables for 16 precisions, of which openraft uses one: 26 MiB in every node. This one has the same functions, and counts nothing.
+//! A no-op stand-in for the `base2histogram` crate, patched in to save memory.
+//!
+//! openraft records its batch sizes in histograms that only its `runtime-stats` feature exposes. The real crate keeps
+//! tables for 16 precisions, of which openraft uses one, and they take 26 MiB in every node. This crate has the same
+//! API and records nothing.
 
 use std::fmt;
 use std::marker::PhantomData;
 
+/// A histogram that discards every value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
@@ -22,6 +26,7 @@ impl<T> Histogram<T> {
     }
 }
 
+/// The percentiles of a [`Histogram`]. They are always zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PercentileStats {
     pub samples: u64,
@@ -41,6 +46,7 @@ impl fmt::Display for PercentileStats {
     }
 }
 
+/// A text chart of histograms that draws nothing.
 #[derive(Default)]
 pub struct AsciiChart;
 

@@ -1,55 +1,57 @@
-//! A session for a new connection: the one that has it now ends first, then the log decides, then everybody has what the old
-//! one left behind.
+//! Claims the ownership of a session for a new connection.
+//!
+//! A claim has three steps: close the connection that owns the session now, commit the claim in the roster, and wait
+//! until the old connection's will and the session's subscriptions have reached every node.
 
 use std::time::Duration;
 
 use rollcall_proto::ids::{Epoch, LogIndex, NodeId};
 use rollcall_proto::schema::node::TakeOverRequest;
-use rollcall_proto::schema::roster::{Claim, RosterCommand, ClaimGranted, Reason, Release, SessionWill, roster_command, roster_outcome};
-use rollcall_state::roster::level::{REGISTERED_DEVICES, ORDERED_TAKEOVER};
+use rollcall_proto::schema::roster::{
+    Claim, ClaimGranted, Reason, Release, RosterCommand, SessionWill, roster_command, roster_outcome,
+};
+use rollcall_state::roster::level::{ORDERED_TAKEOVER, REGISTERED_DEVICES};
 use rollcall_state::roster::{ReplacedConnection, RosterSession};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Cluster, unexpected_outcome};
-use crate::consensus::peer_monitor::silence_until_lease_expiry;
 use crate::consensus::error::ClusterError;
-use crate::replica::pending::{RosterResponse, ClaimGuard};
+use crate::consensus::peer_monitor::silence_until_lease_expiry;
+use crate::replica::pending::{ClaimGuard, RosterResponse};
 use crate::shard::InboxReader;
 
-/// How often a claim finds that yet another connection was first, before it takes the session without asking that one.
+/// How many times a claim is proposed while other connections keep winning the race. From this attempt on, it takes the
+/// session without closing the owner first.
 const MAX_TAKEOVER_ATTEMPTS: usize = 4;
-/// How often in a row a node refuses to be asked, at once, before it counts as dead.
+/// How many takeover requests must fail immediately before the other node counts as dead.
 const MAX_IMMEDIATE_FAILURES: u32 = 3;
-/// Before it is asked again.
+/// The delay between takeover requests. A request that fails sooner than this counts as an immediate failure.
 const TAKEOVER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Bytes of the wills that are being published at one time, beyond which no connection with another will is let in.
+/// When the wills that are being published exceed this size, new connections with a will are rejected.
 const MAX_PENDING_WILL_BYTES: u64 = 256 << 20;
-/// Bytes that a will may have while a disk is almost full.
+/// The largest will that is accepted while any node is low on disk space.
 const MAX_WILL_BYTES_ON_LOW_DISK: usize = 4 << 10;
 
-/// What a claim came to.
+/// The result of [`Cluster::claim`].
 pub enum ClaimOutcome {
-    /// With the inbox of a session that has one.
-    Granted {
-        epoch: Epoch,
-        session_present: bool,
-        inbox: Option<Box<InboxReader>>,
-    },
+    /// The connection owns the session. `inbox` is set if the session is persistent.
+    Granted { epoch: Epoch, session_present: bool, inbox: Option<Box<InboxReader>> },
+    /// The roster has rejected the connection, for example because of a limit.
     Refused(Reason),
 }
 
 impl Cluster {
-    /// Asks for the ownership of a session for one of this node's connections.
+    /// Claims the ownership of a session for a local connection.
     ///
     /// # Errors
-    /// [`ClusterError`] when the cluster does not answer. Should the claim be granted after all, it is released again.
+    /// [`ClusterError`] if the cluster does not respond. If the claim is granted later, it is released automatically.
     pub fn claim(&self, claim: Claim) -> impl Future<Output = Result<ClaimOutcome, ClusterError>> + use<> {
         let cluster = self.clone();
         async move { cluster.run_claim(claim).await }
     }
 
     async fn run_claim(&self, mut claim: Claim) -> Result<ClaimOutcome, ClusterError> {
-        // Below it nobody would know that this is a device.
+        // Below this level, the roster cannot record that the session belongs to a device.
         if claim.device && !self.wait_for_level(REGISTERED_DEVICES).await {
             return Err(ClusterError::FeatureLevelTooLow);
         }
@@ -64,9 +66,11 @@ impl Cluster {
             let command = Box::new(RosterCommand { kind: Some(roster_command::Kind::Claim(claim.clone())) });
             let response = self.inner.proposals.propose_boxed(command).await?;
             match response.outcome {
-                // This node knows by now whose the session is.
+                // Another connection was faster. The local roster now shows it as the owner, so try again.
                 roster_outcome::Kind::Occupied(_) => {}
-                roster_outcome::Kind::Granted(granted) => return self.complete_claim(&claim.client_id, &granted, response).await,
+                roster_outcome::Kind::Granted(granted) => {
+                    return self.complete_claim(&claim.client_id, &granted, response).await;
+                }
                 roster_outcome::Kind::Refused(reason) => {
                     return Ok(ClaimOutcome::Refused(Reason::try_from(reason).unwrap_or(Reason::ServerInternalError)));
                 }
@@ -77,13 +81,22 @@ impl Cluster {
         Err(ClusterError::Timeout)
     }
 
-    /// Whether there may be no room for this will when it is published. Then it is too late to refuse it.
+    /// Returns whether there may be no space to store this will. It is checked at connect time, because a will cannot
+    /// be rejected when it is published.
     fn exceeds_will_budget(&self, will: &SessionWill) -> bool {
-        self.roster().will_bytes() > MAX_PENDING_WILL_BYTES || will.message.len() > MAX_WILL_BYTES_ON_LOW_DISK && self.disk_space().is_low_anywhere()
+        self.roster().will_bytes() > MAX_PENDING_WILL_BYTES
+            || will.message.len() > MAX_WILL_BYTES_ON_LOW_DISK && self.disk_space().is_low_anywhere()
     }
 
-    /// Has the connections end that the claim takes the place of, and notes in it how they did.
-    async fn close_replaced_connections(&self, claim: &mut Claim, replaced: Vec<ReplacedConnection>, is_graceful: bool) {
+    /// Closes the connections that the claim replaces, and adds their releases to the claim.
+    ///
+    /// Without `is_graceful`, the connections are not contacted and are simply recorded as taken over.
+    async fn close_replaced_connections(
+        &self,
+        claim: &mut Claim,
+        replaced: Vec<ReplacedConnection>,
+        is_graceful: bool,
+    ) {
         for ReplacedConnection { client_id, epoch, owner } in replaced {
             let taken_over = Release {
                 client_id: client_id.to_string(),
@@ -102,14 +115,16 @@ impl Cluster {
         }
     }
 
-    /// `None` where it has given its session back.
+    /// Closes a local connection and returns its release, or `None` if it has released its session already.
     async fn close_local_connection(&self, connection: u64) -> Option<Release> {
         let ending = self.inner.replica.observer().take_over(connection)?;
         timeout(self.inner.config.claim_timeout, ending).await.ok()?.ok()
     }
 
-    /// The same, or an error where that node is not there or does not say it in time. One that is only cut off is waited for: what it
-    /// still has from its clients may take effect until it has been silent for long enough.
+    /// Like [`Self::close_local_connection`], for a connection on another node.
+    ///
+    /// Fails if that node is down or does not respond in time. A node that is only partitioned is waited for, because
+    /// publishes from its clients can take effect until its route lease has expired.
     async fn close_remote_connection(&self, node: NodeId, connection: u64) -> Result<Option<Release>, ClusterError> {
         let address = self.roster().node(node).map(|node| node.rpc_address.clone()).ok_or(ClusterError::Unreachable)?;
         let mut client = self.inner.context.peers.client(&address).map_err(|_| ClusterError::Unreachable)?;
@@ -120,8 +135,8 @@ impl Cluster {
                 match client.take_over(TakeOverRequest { node: node.0, connection }).await {
                     Ok(reply) => return Ok(reply.into_inner().release),
                     Err(status) => {
-                        tracing::debug!(%status, %address, "the node of an older connection does not say how that ended");
-                        // Late errors are no answer: they come of a network that was cut, and may have healed.
+                        tracing::debug!(%status, %address, "takeover request failed");
+                        // A slow error proves nothing: it comes from a network partition, which may have healed.
                         immediate_failures += u32::from(sent_at.elapsed() < TAKEOVER_RETRY_INTERVAL);
                     }
                 }
@@ -135,8 +150,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until another node's route lease has ended for certain: nothing can take effect any more that it still had from its
-    /// clients.
+    /// Waits until another node has been unreachable for so long that its route lease has certainly expired. After
+    /// that, no publish from its clients can take effect.
     async fn wait_for_route_lease_expiry(&self, node: NodeId) {
         let lease = silence_until_lease_expiry(self.inner.config.route_lease);
         let silence = || self.inner.peer_monitor.ping_status(node).0;
@@ -147,9 +162,15 @@ impl Cluster {
         }
     }
 
-    async fn complete_claim(&self, client_id: &str, granted: &ClaimGranted, mut response: RosterResponse) -> Result<ClaimOutcome, ClusterError> {
+    /// Finishes a granted claim, and releases the session again if that fails.
+    async fn complete_claim(
+        &self,
+        client_id: &str,
+        granted: &ClaimGranted,
+        mut response: RosterResponse,
+    ) -> Result<ClaimOutcome, ClusterError> {
         let inbox = self.prepare_session(client_id, granted, &response).await;
-        // Until here the session goes back by itself if the caller goes.
+        // Up to here, the guard releases the session if the caller is cancelled.
         response.claim_guard.take().into_iter().for_each(ClaimGuard::disarm);
         if inbox.is_err() {
             Box::pin(self.release_without_will(client_id, granted.epoch())).await;
@@ -159,9 +180,11 @@ impl Cluster {
         Ok(ClaimOutcome::Granted { epoch: Epoch(epoch), session_present, inbox: inbox?.map(Box::new) })
     }
 
-    /// A resumed session's subscriptions have moved here: no publish after the CONNACK may look for them elsewhere. What the
-    /// client says then comes after the will of its last connection. And no connection before this one may change its
-    /// inbox any more.
+    /// Does what must happen between a granted claim and the CONNACK, and returns the inbox of a persistent session.
+    ///
+    /// - The will of the previous connection is delivered, so that it precedes anything the client publishes now.
+    /// - Every node learns that a resumed session's subscriptions are on this node.
+    /// - The inbox is opened, which stops earlier connections from changing it.
     async fn prepare_session(
         &self,
         client_id: &str,
@@ -172,14 +195,18 @@ impl Cluster {
             let roster = self.roster();
             let moved = |session: &RosterSession| !session.subscriptions.is_empty();
             let has_moved = granted.session_present && roster.session(client_id).is_some_and(moved);
-            let will = if roster.level() < ORDERED_TAKEOVER { None } else { roster.earlier_will_delivered(client_id, granted.epoch()) };
+            let will = if roster.level() < ORDERED_TAKEOVER {
+                None
+            } else {
+                roster.earlier_will_delivered(client_id, granted.epoch())
+            };
             (has_moved, will)
         };
         if let Some(is_delivered) = will {
             if !is_delivered {
                 Box::pin(self.wait_for_earlier_wills(client_id, granted.epoch())).await?;
             }
-            // It may have been published after the claim.
+            // The will may have been published by an entry after the claim, so wait for the latest change.
             self.wait_for_barrier(LogIndex(u64::MAX)).await?;
         } else if has_moved {
             self.wait_for_barrier(response.index).await?;
@@ -192,7 +219,7 @@ impl Cluster {
         opened.unwrap_or(Err(ClusterError::Timeout)).map(Some)
     }
 
-    /// Waits until all inboxes have the wills that earlier connections of the client have left [MQTT 5.0 §3.1.4].
+    /// Waits until the wills of the client's earlier connections are in all inboxes [MQTT 5.0 §3.1.4].
     async fn wait_for_earlier_wills(&self, client_id: &str, epoch: Epoch) -> Result<(), ClusterError> {
         let mut delivered = self.inner.replica.wills_delivered();
         let is_delivered = |_: &u64| self.roster().earlier_will_delivered(client_id, epoch) != Some(false);
@@ -203,7 +230,8 @@ impl Cluster {
         }
     }
 
-    /// Releases a session whose client is refused after all. No CONNACK was sent, so there is no will yet [MQTT-3.1.2-7].
+    /// Releases a session whose client is rejected after its claim was granted. No CONNACK was sent, so the will is not
+    /// published [MQTT-3.1.2-7].
     pub async fn release_without_will(&self, client_id: &str, epoch: Epoch) {
         let reason = Reason::ServerInternalError.into();
         let discard_will = true;

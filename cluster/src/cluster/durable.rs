@@ -1,4 +1,5 @@
-//! What the program asks of the shards: inboxes opened, filled and acknowledged; messages retained and read again.
+//! The operations of [`Cluster`] on shards: opening, filling and acknowledging inboxes, and storing and reading
+//! retained messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::schema::node::{ReadRetainedRequest, RetainedChunk};
 use rollcall_proto::schema::shard::{
-    Acknowledge, Enqueue, OpenInbox, ReceiveQos2, SetRetained, ShardTargets, InboxTarget, shard_command, shard_outcome,
+    Acknowledge, Enqueue, InboxTarget, OpenInbox, ReceiveQos2, SetRetained, ShardTargets, shard_command, shard_outcome,
 };
 use rollcall_state::message::{self, QueueStamp, from_wire, to_body, to_stamped_body};
 use rollcall_state::roster::{INTERNAL_USERNAME, RosterSession};
@@ -20,22 +21,26 @@ use crate::consensus::error::ClusterError;
 use crate::node::clock::{boottime, wall_ms};
 use crate::replica::RosterReplica;
 use crate::shard::reader::InboxLocator;
-use crate::shard::{ShardResponseFuture, InboxDepth, InboxReader, RetainedReadPoint, ReadLimit, RetainFuture, RetainedMessagePage};
+use crate::shard::{
+    InboxDepth, InboxReader, ReadLimit, RetainFuture, RetainedMessagePage, RetainedReadPoint, ShardResponseFuture,
+};
 
-/// Before a shard that cannot be read is tried again.
+/// How long a failed read of retained messages waits before it returns, so that callers can retry in a loop.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Cluster {
-    /// The shard of a client's inbox, or of a topic's retained message.
+    /// Returns the shard that stores a client id's inbox or a topic's retained message.
     pub fn shard_of(&self, key: &str) -> GroupId {
         self.roster().shard_of(key)
     }
 
+    /// Returns the ids of all shards in the cluster.
     pub fn all_shards(&self) -> Vec<GroupId> {
         (1..=self.roster().shard_count()).map(GroupId).collect()
     }
 
-    /// A connection takes up its session's inbox; [`ClusterError::Superseded`] when a later one has.
+    /// Opens a session's inbox for the connection at `epoch`. Fails with [`ClusterError::Superseded`] if a later
+    /// connection has opened it.
     pub(crate) async fn open_inbox(
         &self,
         client_id: &str,
@@ -58,7 +63,7 @@ impl Cluster {
             return Err(ClusterError::Superseded);
         }
         let address = InboxLocator { shard, client_id: client_id.into(), incarnation, index: response.index };
-        // A replica that is new here may be behind the leader that answered.
+        // A replica that was just placed here may lag behind the leader that responded.
         let reader = match self.shards().replica(shard) {
             Some(replica) if replica.wait_applied(response.index).await => {
                 InboxReader::local(replica, address, Some(self.shards().clone()))
@@ -68,14 +73,14 @@ impl Cluster {
         reader.ok_or(ClusterError::ShardMoving)
     }
 
-    /// How much waits for a session after that position. Only the node that leads its shard answers.
+    /// Returns how much is queued for a session after the position `after`, or `None` unless this node leads its shard.
     pub fn inbox_depth(&self, client_id: &str, after: u64) -> Option<InboxDepth> {
         let shard = self.shard_of(client_id);
         let is_leader = self.inner.groups.get(shard)?.leader_term().is_some();
         self.shards().replica(shard).filter(|_| is_leader)?.inbox_depth(client_id, after)
     }
 
-    /// One answer per shard.
+    /// Appends a message to inboxes with one command per shard, and returns a future for each command.
     pub fn enqueue(&self, message: &Message, targets: Vec<ShardTargets>) -> Vec<ShardResponseFuture> {
         if targets.is_empty() {
             return Vec::new();
@@ -89,7 +94,10 @@ impl Cluster {
         targets.into_iter().map(enqueue).collect()
     }
 
-    /// For one session's inbox alone. A retained message that was read at `mark` is dropped if a newer one has overtaken it.
+    /// Appends a message to the inbox of a single session.
+    ///
+    /// For a retained message, `read_point` is when it was read. The shard drops it if a newer one on its topic has
+    /// overtaken it.
     pub fn enqueue_for(
         &self,
         shard: GroupId,
@@ -112,7 +120,8 @@ impl Cluster {
         self.shards().submit(shard, shard_command::Kind::Enqueue(enqueue))
     }
 
-    /// A persistent publisher's QoS 2 message, which its own shard hands on.
+    /// Stores a QoS 2 message of a persistent publisher in the publisher's own shard, whose leader hands it off to
+    /// `targets`.
     pub fn receive_qos2(
         &self,
         shard: GroupId,
@@ -134,17 +143,22 @@ impl Cluster {
         self.shards().submit(shard, shard_command::Kind::ReceiveQos2(receive_qos2))
     }
 
+    /// Encodes a message for storage in inboxes, stamped with the current time.
     fn inbox_body<'a>(&self, message: &Message, targets: impl IntoIterator<Item = &'a InboxTarget>) -> Bytes {
         let nonce = nonce_for(self.replica(), targets);
         to_stamped_body(message, QueueStamp { queued_at_ms: wall_ms(), nonce })
     }
 
+    /// Records in a session's inbox how far its client has acknowledged messages and events.
     pub fn acknowledge(&self, shard: GroupId, record: Acknowledge) -> ShardResponseFuture {
         self.shards().submit(shard, shard_command::Kind::Acknowledge(record))
     }
 
-    /// Replaces the retained message of its topic, for one of this node's connections, or 0. It is to be given to subscribers
-    /// once that is answered, and the answer's turn to be kept until they have it.
+    /// Replaces the retained message on the message's topic. `connection` is the local publisher, or 0 if there is
+    /// none.
+    ///
+    /// Deliver the message to subscribers only after the response, and keep the response's ordering permit until they
+    /// all have it.
     pub fn retain(&self, message: &Message, connection: u64) -> RetainFuture {
         let retain = SetRetained {
             message: to_body(message),
@@ -155,8 +169,8 @@ impl Cluster {
         self.shards().retain(self.shard_of(&message.topic), retain, connection)
     }
 
-    /// Whether a message is not to be retained now, as the disk of a node that would keep it is almost full. Removing one always
-    /// may be.
+    /// Returns whether a message cannot be retained now, because a replica of its shard is low on disk space. An empty
+    /// payload, which deletes the retained message, is always allowed.
     pub fn is_disk_too_full_to_retain(&self, message: &Message) -> bool {
         let space = self.disk_space();
         space.is_low_anywhere()
@@ -164,17 +178,18 @@ impl Cluster {
             && self.shards().is_low_on_disk(self.shard_of(&message.topic))
     }
 
-    /// Waits until it may be.
+    /// Waits until [`Self::is_disk_too_full_to_retain`] is false for this message.
     pub async fn wait_for_disk_space_to_retain(&self, message: &Message) {
         if self.is_disk_too_full_to_retain(message) {
             self.shards().wait_for_disk_space(self.shard_of(&message.topic)).await;
         }
     }
 
-    /// The present moment of a shard: all that is committed by now is before it, and nothing that comes later.
+    /// Returns the current position in a shard's history of retained messages. Everything that is committed by now lies
+    /// before it, and all later writes after it.
     ///
     /// # Errors
-    /// [`ClusterError`]
+    /// [`ClusterError`] if the shard's leader or its replicas do not respond.
     pub async fn retained_read_point(&self, shard: GroupId) -> Result<RetainedReadPoint, ClusterError> {
         let reading = async {
             let index = self.shards().read_index(shard).await?;
@@ -183,17 +198,19 @@ impl Cluster {
             {
                 return Ok(RetainedReadPoint { index, before: replica.shard().retained_mark() });
             }
-            // Without a filter there are no messages.
+            // A request without a filter returns no messages, only the position.
             let request = ReadRetainedRequest { shard: shard.0, index: index.0, ..ReadRetainedRequest::default() };
             Ok(RetainedReadPoint { index, before: self.read_retained_from_replicas(request).await?.mark })
         };
         timeout(self.config().rpc_timeout, reading).await.unwrap_or(Err(ClusterError::Timeout))
     }
 
-    /// A page of one shard's retained messages, as they were at the mark: what was retained since is left out.
+    /// Reads a page of a shard's retained messages that match `filter` and whose topics sort after `after`. Messages
+    /// that were retained after `read_point` are left out.
     ///
     /// # Errors
-    /// [`ClusterError`], after a moment, so that who asks again may do so at once.
+    /// [`ClusterError`] if no replica can be read. It is returned after a short delay, so the caller may retry
+    /// immediately.
     pub async fn read_retained_page(
         &self,
         shard: GroupId,
@@ -202,7 +219,9 @@ impl Cluster {
         limit: ReadLimit,
         read_point: RetainedReadPoint,
     ) -> Result<RetainedMessagePage, ClusterError> {
-        let read = timeout(self.config().claim_timeout, self.try_read_retained_page(shard, filter, after, limit, read_point)).await;
+        let read =
+            timeout(self.config().claim_timeout, self.try_read_retained_page(shard, filter, after, limit, read_point))
+                .await;
         let page = read.unwrap_or(Err(ClusterError::Timeout));
         if page.is_err() {
             sleep(READ_RETRY_DELAY).await;
@@ -210,6 +229,7 @@ impl Cluster {
         page
     }
 
+    /// Reads the page from the local replica if there is one, and otherwise from another node.
     async fn try_read_retained_page(
         &self,
         shard: GroupId,
@@ -219,13 +239,13 @@ impl Cluster {
         read_point: RetainedReadPoint,
     ) -> Result<RetainedMessagePage, ClusterError> {
         let RetainedReadPoint { index, before } = read_point;
-        // What an earlier version answers has no mark.
+        // Older versions respond without a position.
         let before = Some(before).filter(|before| *before != 0);
         if let Some(replica) = self.shards().replica(shard)
             && replica.wait_applied(index).await
         {
             return replica.read_retained(filter, after, limit, before).map_err(|error| {
-                tracing::error!(%error, shard = shard.0, "retained messages cannot be read");
+                tracing::error!(%error, shard = shard.0, "failed to read retained messages");
                 ClusterError::MessageUnreadable
             });
         }
@@ -241,14 +261,15 @@ impl Cluster {
         self.read_retained_from_replicas(request).await.map(decode_retained_page)
     }
 
+    /// Sends the request to the shard's replicas in turn, and returns the first response.
     async fn read_retained_from_replicas(&self, request: ReadRetainedRequest) -> Result<RetainedChunk, ClusterError> {
         let (peers, replicas) = self.shards().replica_addresses(request.shard());
         for replica in replicas {
             let Ok(mut client) = peers.client(&replica) else { continue };
             match timeout(self.config().rpc_timeout, client.retained(request.clone())).await {
                 Ok(Ok(chunk)) => return Ok(chunk.into_inner()),
-                Ok(Err(error)) => tracing::debug!(%error, %replica, "retained messages cannot be read there"),
-                Err(_) => tracing::debug!(%replica, "no answer about retained messages"),
+                Ok(Err(error)) => tracing::debug!(%error, %replica, "failed to read retained messages from replica"),
+                Err(_) => tracing::debug!(%replica, "timed out reading retained messages from replica"),
             }
         }
         Err(ClusterError::Timeout)
@@ -263,13 +284,14 @@ fn decode_retained_page(chunk: RetainedChunk) -> RetainedMessagePage {
     RetainedMessagePage { messages: messages.collect(), next: chunk.next_cursor }
 }
 
-/// The [`QueueStamp::nonce`] of a message for these inboxes. Only sinks need one, so other messages do not pay for it.
+/// Returns the deduplication nonce to store with a message for these inboxes. Only sinks need one, so it is 0 for other
+/// targets and takes no space.
 pub(crate) fn nonce_for<'a>(replica: &RosterReplica, targets: impl IntoIterator<Item = &'a InboxTarget>) -> u64 {
     let is_for_sink = targets.into_iter().any(|target| target.client_id.starts_with(INTERNAL_USERNAME));
     if is_for_sink && replica.roster().has_unique_ids() { rand::random::<u64>() | 1 } else { 0 }
 }
 
-/// Milliseconds; `None` never.
+/// Returns the time until the message expires, or `None` if it never does.
 fn remaining_lifetime_ms(message: &Message) -> Option<u64> {
     message::expires_in_ms(message, boottime())
 }

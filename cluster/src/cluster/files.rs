@@ -1,4 +1,4 @@
-//! Files that nodes have from each other, named by their SHA-256. What they are for is up to the program.
+//! Copies files between nodes. A file is identified by its SHA-256, and the broker decides what it is for.
 
 use std::fs::File;
 use std::io;
@@ -8,16 +8,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::Stream;
 use rollcall_proto::schema::node::{FileChunk, FileRequest};
-use rollcall_storage::{FileStoreError, FileStore};
+use rollcall_storage::{FileStore, FileStoreError};
 use tonic::Status;
 
 use crate::cluster::Cluster;
 use crate::node::blocking::run_blocking;
 
-/// Bytes in one piece.
+/// The size of one chunk of a file transfer.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Why a file did not come.
+/// Why [`Cluster::fetch_file`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FileFetchError {
     #[error("there is no node called {0}")]
@@ -35,15 +35,15 @@ impl From<io::Error> for FileFetchError {
 }
 
 impl Cluster {
-    /// Those of this node.
+    /// Returns the local file store.
     pub fn files(&self) -> &Arc<FileStore> {
         &self.context().files
     }
 
-    /// Gets a file from a node that has it.
+    /// Downloads a file from the node with the name `node` into the local store, and verifies its hash.
     ///
     /// # Errors
-    /// [`FileFetchError`]; nothing is left of it then.
+    /// [`FileFetchError`]. No partial file is left behind.
     pub async fn fetch_file(&self, sha256: &str, node: &str) -> Result<(), FileFetchError> {
         let address = self.roster().node_named(node).map(|node| node.rpc_address.clone());
         let address = address.ok_or_else(|| FileFetchError::UnknownNode(node.to_owned()))?;
@@ -61,7 +61,7 @@ impl Cluster {
     }
 }
 
-/// The pieces of a file, for another node.
+/// Streams a local file in chunks to the node that requested it.
 pub(crate) fn serve_file(
     files: &FileStore,
     request: &FileRequest,

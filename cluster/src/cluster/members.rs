@@ -1,12 +1,13 @@
-//! What operators ask of members: to drain, to leave.
+//! Operations on other nodes, mostly for operators: draining, rebalancing and removing them, and querying their
+//! activity.
 
 use std::collections::BTreeSet;
 use std::future::Future;
 
 use futures_util::future::join_all;
 use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::node::{ActivityRequest, ActivitySample, RedirectTarget, DrainRequest, SendAwayRequest};
-use rollcall_proto::schema::roster::{NodeRecord, NodeLeaving, NodeState, roster_command, roster_outcome};
+use rollcall_proto::schema::node::{ActivityRequest, ActivitySample, DrainRequest, RedirectTarget, SendAwayRequest};
+use rollcall_proto::schema::roster::{NodeLeaving, NodeRecord, NodeState, roster_command, roster_outcome};
 use rollcall_state::roster::Roster;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -14,29 +15,32 @@ use tokio::time::timeout;
 use super::Cluster;
 use crate::consensus::error::ClusterError;
 use crate::membership::balance::{ConnectionMove, plan_moves};
-use crate::transport::relay::{RelayHandler, RelayService, RelayError, RelayResponse};
+use crate::transport::relay::{RelayError, RelayHandler, RelayResponse, RelayService};
 
-/// Why a node is not asked to drain, or may not leave.
+/// Why an administrative operation on a node or on the registry failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum OperationError {
+    /// The current state of the cluster does not allow it. The text explains why, for the operator.
     #[error("{0}")]
     Rejected(String),
+    /// The target node did not respond.
     #[error("the node cannot be reached: {0}")]
     Unreachable(String),
+    /// The roster did not confirm the command.
     #[error(transparent)]
     Unavailable(#[from] ClusterError),
 }
 
 impl Cluster {
-    /// Turns true when an operator has asked this node to stop gracefully.
+    /// Returns a flag that becomes true when this node has been asked to shut down gracefully.
     pub fn watch_drain_requested(&self) -> watch::Receiver<bool> {
         self.inner.drain_requested.subscribe()
     }
 
-    /// Asks the node to stop gracefully; it has not when this returns.
+    /// Asks a node to shut down gracefully, and returns without waiting for that.
     ///
     /// # Errors
-    /// [`OperationError`] where it does not serve, or cannot be reached.
+    /// [`OperationError`] if the node is not up or cannot be reached.
     pub async fn request_drain(&self, node: NodeId) -> Result<(), OperationError> {
         let (state, address) = {
             let roster = self.roster();
@@ -46,7 +50,9 @@ impl Cluster {
         match state {
             NodeState::Up | NodeState::Draining => {}
             NodeState::Stopped => return Err(OperationError::Rejected("the node has stopped already".into())),
-            NodeState::Down | NodeState::Unspecified => return Err(OperationError::Rejected("the node is down".into())),
+            NodeState::Down | NodeState::Unspecified => {
+                return Err(OperationError::Rejected("the node is down".into()));
+            }
         }
         if node == self.node_id() {
             self.inner.drain_requested.send_replace(true);
@@ -56,17 +62,20 @@ impl Cluster {
         self.call_with_timeout(client.drain(DrainRequest { node: node.0 })).await.map(drop)
     }
 
-    /// Has the nodes that hold more than 5 % above the mean send their surplus to those below it, at `drain.rate`. Clients of
-    /// 5.0 are told where to go; others are closed, and go where their load balancer sends them.
+    /// Asks each node with more than 5 % above the mean number of connections to move its surplus to the nodes below
+    /// the mean, at `drain.rate`. Returns the planned moves.
+    ///
+    /// MQTT 5.0 clients are redirected. Others are disconnected and go wherever their load balancer sends them.
     ///
     /// # Errors
-    /// [`OperationError`] where a node cannot be reached; the others were asked then.
+    /// [`OperationError`] if a node cannot be reached. The other nodes have been asked all the same.
     pub async fn rebalance(&self) -> Result<Vec<ConnectionMove>, OperationError> {
         let (moves, nodes) = {
             let roster = self.roster();
             let open = roster.nodes().filter(|node| node.state() == NodeState::Up && !node.leaving);
             let nodes: Vec<NodeRecord> = open.cloned().collect();
-            let connection_counts: Vec<(NodeId, u64)> = nodes.iter().map(|node| (node.id(), node.connections)).collect();
+            let connection_counts: Vec<(NodeId, u64)> =
+                nodes.iter().map(|node| (node.id(), node.connections)).collect();
             (plan_moves(&connection_counts), nodes)
         };
         let mut last_error = None;
@@ -84,7 +93,12 @@ impl Cluster {
         last_error.map_or(Ok(moves), Err)
     }
 
-    async fn request_send_away(&self, node: &NodeRecord, destinations: Vec<(String, u64)>) -> Result<(), OperationError> {
+    /// Asks a node to redirect clients. Each destination is an MQTT address and a number of clients.
+    async fn request_send_away(
+        &self,
+        node: &NodeRecord,
+        destinations: Vec<(String, u64)>,
+    ) -> Result<(), OperationError> {
         if node.id() == self.node_id() {
             self.inner.replica.observer().send_away(destinations);
             return Ok(());
@@ -94,9 +108,11 @@ impl Cluster {
         self.call_with_timeout(client.send_away(SendAwayRequest { node: node.id, targets })).await.map(drop)
     }
 
-    /// What each node that is up has counted since that time (milliseconds since 1970), by its name; `None` where it does not
-    /// answer. One sample for each `step` (in milliseconds) is enough; nodes of an earlier version have only recent ones, and
-    /// return all of these.
+    /// Returns the name and the activity samples of each node that is not down, with `None` for one that does not
+    /// respond.
+    ///
+    /// The samples start after `after_ms` (Unix time), and one per `step_ms` is enough. Nodes of an older version keep
+    /// only recent samples and return all of them.
     pub async fn activity(&self, after_ms: u64, step_ms: u64) -> Vec<(String, Option<Vec<ActivitySample>>)> {
         let mut nodes: Vec<NodeRecord> =
             self.roster().nodes().filter(|node| node.state() != NodeState::Down).cloned().collect();
@@ -108,28 +124,37 @@ impl Cluster {
         join_all(requests).await
     }
 
-    async fn activity_of(&self, node: &NodeRecord, after_ms: u64, step_ms: u64) -> Result<Vec<ActivitySample>, OperationError> {
+    async fn activity_of(
+        &self,
+        node: &NodeRecord,
+        after_ms: u64,
+        step_ms: u64,
+    ) -> Result<Vec<ActivitySample>, OperationError> {
         if node.id() == self.node_id() {
             return Ok(self.inner.replica.observer().activity(after_ms, step_ms));
         }
         let mut client = self.inner.context.peers.client(&node.rpc_address).map_err(unreachable_error)?;
-        self.call_with_timeout(client.activity(ActivityRequest { node: node.id, after_ms, step_ms })).await.map(|reply| reply.samples)
+        self.call_with_timeout(client.activity(ActivityRequest { node: node.id, after_ms, step_ms }))
+            .await
+            .map(|reply| reply.samples)
     }
 
-    /// From now on this node answers with that what others relay to it. To be called once.
+    /// Sets the handler for requests that other nodes relay to this one. Only the first call has an effect.
     pub fn set_relay_handler(&self, handler: RelayHandler) {
         self.context().relay.set_handler(handler);
     }
 
-    /// Relays a question to another node.
+    /// Sends a GET-style request to another node's relay handler.
     ///
     /// # Errors
-    /// [`RelayError`]; what the node itself has to say against the question is in the answer.
+    /// [`RelayError`] if the request could not be delivered. If the handler rejects it, that shows in the response's
+    /// status.
     pub async fn relay(&self, node: NodeId, path_and_query: &str) -> Result<RelayResponse, RelayError> {
         let address = self.roster().node(node).map(|node| node.rpc_address.clone()).ok_or(RelayError::UnknownNode)?;
         RelayService::request(&self.context().peers, node, &address, path_and_query).await
     }
 
+    /// Awaits a gRPC call for at most `cluster.rpc_timeout`.
     async fn call_with_timeout<T>(
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -141,17 +166,19 @@ impl Cluster {
         }
     }
 
-    /// Has the node leave the cluster: what it holds moves to others, it drains if it is up, and then it is a member no
-    /// more. It still is when this returns.
+    /// Starts to remove a node from the cluster, and returns without waiting for the end.
+    ///
+    /// Its shards and its vote move to other nodes, it is drained if it is up, and then its membership ends.
     ///
     /// # Errors
-    /// [`OperationError`] where too few would be left, or another one is leaving.
+    /// [`OperationError`] if a group would lose its quorum, or another node is being removed.
     pub async fn remove_node(&self, node: NodeId) -> Result<(), OperationError> {
         let voters = self.inner.groups.get(GroupId::ROSTER).map(|group| group.voters()).unwrap_or_default();
         if let Some(reason) = reason_to_refuse_removal(&self.roster(), &voters, node) {
             return Err(OperationError::Rejected(reason));
         }
-        let response = self.inner.proposals.propose(roster_command::Kind::NodeLeaving(NodeLeaving { node: node.0 })).await?;
+        let response =
+            self.inner.proposals.propose(roster_command::Kind::NodeLeaving(NodeLeaving { node: node.0 })).await?;
         match &response.outcome {
             roster_outcome::Kind::Done(_) => Ok(()),
             roster_outcome::Kind::Conflict(conflict) => Err(OperationError::Rejected(conflict.reason.clone())),
@@ -164,7 +191,7 @@ fn unreachable_error(reason: impl std::fmt::Display) -> OperationError {
     OperationError::Unreachable(reason.to_string())
 }
 
-/// Why the cluster cannot do without the node.
+/// Returns why the cluster cannot do without `node`: it is the only node, or one of its groups would lose its quorum.
 fn reason_to_refuse_removal(roster: &Roster, voters: &BTreeSet<NodeId>, node: NodeId) -> Option<String> {
     if roster.nodes().count() == 1 {
         return Some("it is the only node of the cluster".into());
@@ -174,7 +201,7 @@ fn reason_to_refuse_removal(roster: &Roster, voters: &BTreeSet<NodeId>, node: No
         record.is_some_and(|record| roster.is_current(record.id(), record.epoch()))
     };
     let check_quorum = |name: String, members: &BTreeSet<NodeId>| {
-        // One of those that are no members takes its place.
+        // A node that is not in the group yet can take its place.
         let has_substitute = roster.nodes().any(|other| is_up(&other.id()) && !members.contains(&other.id()));
         let size = members.len() - 1 + usize::from(has_substitute);
         let voters_up = members.iter().filter(|id| is_up(id)).count() + usize::from(has_substitute);

@@ -1,4 +1,4 @@
-//! Whether this node takes new clients, and whether these should wait for it or go elsewhere.
+//! Decides whether this node accepts new clients and, if not, whether they should wait for it or try another node.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::Cluster;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Why this node may not serve.
+/// Why this node does not accept connections.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotReadyReason {
     #[error("this node is not up in the cluster yet: it waits for its peers, or for a leader")]
@@ -29,8 +29,10 @@ pub enum NotReadyReason {
 }
 
 impl Cluster {
+    /// Checks whether this node accepts connections.
+    ///
     /// # Errors
-    /// Why this node may not take connections.
+    /// The reason why it does not.
     pub fn readiness(&self) -> Result<(), NotReadyReason> {
         if let Some(failure) = self.supervisor().failure() {
             Err(NotReadyReason::Failed(failure))
@@ -51,7 +53,8 @@ impl Cluster {
         }
     }
 
-    /// Whether a new client should wait for this node, although it is not ready: it is starting, or the disks of all nodes hang.
+    /// Returns whether a new client should wait for this node instead of being rejected. That is the case while the
+    /// node starts, and while the disks of the other nodes are stalled too.
     pub fn should_client_wait(&self, reason: &NotReadyReason) -> bool {
         match reason {
             NotReadyReason::Draining | NotReadyReason::Failed(_) => false,
@@ -65,11 +68,11 @@ impl Cluster {
         is_forming || !*self.inner.caught_up.borrow() || !self.inner.leases.was_granted()
     }
 
-    /// Waits until this node is ready or no longer [worth waiting for](Self::should_client_wait), at most for
+    /// Waits until this node is ready or [waiting is pointless](Self::should_client_wait), for at most
     /// `cluster.node_timeout`.
     pub async fn wait_until_ready(&self) {
         let waiting = async {
-            // A whole fleet may be waiting. Only the first in line polls.
+            // A whole fleet of clients may be waiting, so only the first in line polls.
             let _first = self.inner.readiness_poll.lock().await;
             while self.readiness().is_err_and(|reason| self.should_client_wait(&reason)) {
                 sleep(POLL_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! What this node answers to the others.
+//! The server side of the gRPC service between nodes. The requests are documented in `proto/schema/node.proto`.
 
 use std::io;
 use std::pin::Pin;
@@ -18,20 +18,20 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster::files;
 use crate::consensus::context::NodeContext;
-use crate::consensus::groups::{RaftGroups, RaftGroup};
-use crate::consensus::leader_service::{LeaderService, CommittedBatch};
+use crate::consensus::groups::{RaftGroup, RaftGroups};
+use crate::consensus::leader_service::{CommittedBatch, LeaderService};
 use crate::consensus::lease::NodeLeases;
 use crate::consensus::log_writer::NotLeader;
 use crate::consensus::raft::machine::SnapshotFile;
 use crate::consensus::raft::receive::AppendReceiver;
-use crate::consensus::raft::wire::{encode_log_id, encode_vote, decode_log_id, decode_snapshot_meta, decode_vote};
+use crate::consensus::raft::wire::{decode_log_id, decode_snapshot_meta, decode_vote, encode_log_id, encode_vote};
 use crate::consensus::raft::{LogId, RaftSnapshot, TypeConfig};
 use crate::membership::join::JoinHandler;
-use crate::node::downtime::DowntimeClock;
 use crate::node::blocking::run_blocking;
 use crate::node::clock::wall_ms;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_space::DiskSpaceMonitor;
+use crate::node::downtime::DowntimeClock;
 use crate::recovery::backup::part::serve_backup;
 use crate::recovery::survey;
 use crate::replica::RosterReplica;
@@ -43,15 +43,17 @@ use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
 use crate::transport::protocol::PROTOCOL_VERSION;
 
-/// Messages that may wait in a stream of answers.
+/// How many responses a streaming call buffers.
 const RESPONSE_BUFFER_SIZE: usize = 64;
-/// Events in one piece.
+/// The maximum number of events in one response of the `Events` stream.
 const MAX_EVENTS_PER_CHUNK: usize = 1_000;
 
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send + 'static>>;
 
+/// Handles the gRPC requests of other nodes.
 pub(crate) struct NodeService {
     pub config: Arc<ClusterNodeConfig>,
+    /// The hash of this node's `cluster.peers`, which must be equal on all initial members.
     pub peers_hash: u64,
     pub groups: Arc<RaftGroups>,
     pub replica: Arc<RosterReplica>,
@@ -74,7 +76,7 @@ impl Node for NodeService {
         let asked = request.into_inner();
         if let Err(reason) = self.check_caller(&asked) {
             if self.log_once.is_new(&asked.name, &reason) {
-                tracing::warn!(node = asked.name, reason, "another node was refused");
+                tracing::warn!(node = asked.name, reason, "rejected hello from incompatible node");
             }
             return Err(Status::failed_precondition(reason));
         }
@@ -158,7 +160,8 @@ impl Node for NodeService {
         &self,
         request: Request<Streaming<wire::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        // Until then, the leaders must not find out what this node lacks: they would forget what it had acknowledged.
+        // Before the survey, leaders must not learn what this node lacks. They would forget what it had acknowledged,
+        // and the survey needs that to detect lost data.
         self.groups.vote_guard().wait_for_first_survey().await;
         let (sender, replies) = mpsc::channel(RESPONSE_BUFFER_SIZE);
         tokio::spawn(AppendReceiver::new(self.groups.clone(), sender).run(request.into_inner()));
@@ -174,12 +177,16 @@ impl Node for NodeService {
         if !group.may_vote_for(asked.last_log_id.as_ref().map(decode_log_id)) {
             return Err(Status::failed_precondition("the candidate may lack entries that this replica has lost"));
         }
+        // Raft may not have heard from the leader of an idle group, but the node-level heartbeats show that it is
+        // alive.
         if asked.pre_vote && group.has_live_leader() {
             let vote = Some(encode_vote(&group.metrics().vote));
             return Ok(Response::new(wire::VoteReply { vote, granted: false, last_log_id: None }));
         }
-        let mut rpc: VoteRequest<TypeConfig> =
-            VoteRequest::new(decode_vote(asked.vote).map_err(invalid_argument)?, asked.last_log_id.as_ref().map(decode_log_id));
+        let mut rpc: VoteRequest<TypeConfig> = VoteRequest::new(
+            decode_vote(asked.vote).map_err(invalid_argument)?,
+            asked.last_log_id.as_ref().map(decode_log_id),
+        );
         rpc.leadership_transfer = asked.leadership_transfer;
         let response = if asked.pre_vote { group.raft.pre_vote(rpc).await } else { group.raft.vote(rpc).await };
         let response = response.map_err(internal_error)?;
@@ -211,10 +218,10 @@ impl Node for NodeService {
         request: Request<Streaming<wire::SnapshotChunk>>,
     ) -> Result<Response<wire::SnapshotReply>, Status> {
         let mut chunks = request.into_inner();
-        let mut first = chunks.message().await?.ok_or_else(|| Status::invalid_argument("an empty snapshot"))?;
-        let head = first.header.take().ok_or_else(|| Status::invalid_argument("a snapshot without a head"))?;
-        let description =
-            head.meta.clone().ok_or_else(|| Status::invalid_argument("a snapshot without a description"))?;
+        let mut first =
+            chunks.message().await?.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
+        let head = first.header.take().ok_or_else(|| Status::invalid_argument("the snapshot has no header"))?;
+        let description = head.meta.clone().ok_or_else(|| Status::invalid_argument("the snapshot has no metadata"))?;
         self.check_recipient(head.to())?;
         self.groups.vote_guard().wait_for_first_survey().await;
         let vote = decode_vote(head.vote).map_err(invalid_argument)?;
@@ -222,19 +229,21 @@ impl Node for NodeService {
         let group = self.group(head.group())?;
         reject_conflicting_snapshot(&group, meta.last_log_id.as_ref())?;
         if group.group_id == GroupId::ROSTER {
-            // First: a snapshot on this disk means that every event before it is here too.
+            // Fetch the events first, because a snapshot on this disk implies that all earlier events are here too.
             self.fetch_events(&head.event_source_address, description.seq()).await?;
         }
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let seq = description.seq;
         let length = head.size_bytes;
-        let file = receive_snapshot(&group.snapshots, first, chunks, LogIndex(index), length, description.encode_to_vec()).await?;
+        let file =
+            receive_snapshot(&group.snapshots, first, chunks, LogIndex(index), length, description.encode_to_vec())
+                .await?;
         let Some(file) = file else {
-            // This node has made a newer one meanwhile, so it has all that this one holds.
+            // This node has taken a newer snapshot meanwhile, which covers everything in this one.
             return Ok(Response::new(wire::SnapshotReply { vote: Some(encode_vote(&group.metrics().vote)) }));
         };
         let installed = group.raft.install_full_snapshot(vote, RaftSnapshot { meta, snapshot: file }).await;
-        tracing::info!(group = group.group_id.0, index, seq, "took over a snapshot of another node");
+        tracing::info!(group = group.group_id.0, index, seq, "installed snapshot from leader");
         Ok(Response::new(wire::SnapshotReply { vote: Some(encode_vote(&installed.map_err(internal_error)?.vote)) }))
     }
 
@@ -255,9 +264,12 @@ impl Node for NodeService {
         Ok(Response::new(reply))
     }
 
-    async fn turn(&self, request: Request<wire::OrderingPermitRequest>) -> Result<Response<wire::OrderingPermitReply>, Status> {
+    async fn turn(
+        &self,
+        request: Request<wire::OrderingPermitRequest>,
+    ) -> Result<Response<wire::OrderingPermitReply>, Status> {
         let asked = request.into_inner();
-        let turn = asked.permit.ok_or_else(|| Status::invalid_argument("a turn that is nobody's"))?;
+        let turn = asked.permit.ok_or_else(|| Status::invalid_argument("the request has no position"))?;
         self.check_recipient(turn.node())?;
         self.shards.wait_for_permit_release(asked.shard(), &turn, None).await;
         Ok(Response::new(wire::OrderingPermitReply {}))
@@ -280,7 +292,9 @@ impl Node for NodeService {
     async fn confirm(&self, request: Request<wire::ConfirmRequest>) -> Result<Response<wire::ConfirmReply>, Status> {
         let (result, members) = match self.leader_service.read_index(request.into_inner().group()).await {
             Ok((index, members)) => (confirm_reply::Result::Index(index.0), members),
-            Err(NotLeader(leader)) => (confirm_reply::Result::NotLeader(wire::NotLeader::with_leader(leader)), Vec::new()),
+            Err(NotLeader(leader)) => {
+                (confirm_reply::Result::NotLeader(wire::NotLeader::with_leader(leader)), Vec::new())
+            }
         };
         Ok(Response::new(wire::ConfirmReply {
             result: Some(result),
@@ -290,10 +304,13 @@ impl Node for NodeService {
 
     type InboxStream = ResponseStream<wire::InboxChunk>;
 
-    async fn inbox(&self, request: Request<Streaming<wire::ReadInboxRequest>>) -> Result<Response<Self::InboxStream>, Status> {
+    async fn inbox(
+        &self,
+        request: Request<Streaming<wire::ReadInboxRequest>>,
+    ) -> Result<Response<Self::InboxStream>, Status> {
         let mut requests = request.into_inner();
-        let first = requests.message().await?.ok_or_else(|| Status::invalid_argument("a reader that asks for nothing"))?;
-        let open = first.open.ok_or_else(|| Status::invalid_argument("a reader that does not say of which inbox"))?;
+        let first = requests.message().await?.ok_or_else(|| Status::invalid_argument("the inbox stream is empty"))?;
+        let open = first.open.ok_or_else(|| Status::invalid_argument("the first request does not name an inbox"))?;
         let replica = self.shard(open.shard())?;
         let outdated = self.wait_until_disk_unhealthy(open.shard());
         let (chunks, replies) = mpsc::channel(RESPONSE_BUFFER_SIZE);
@@ -307,7 +324,10 @@ impl Node for NodeService {
         Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
     }
 
-    async fn retained(&self, request: Request<wire::ReadRetainedRequest>) -> Result<Response<wire::RetainedChunk>, Status> {
+    async fn retained(
+        &self,
+        request: Request<wire::ReadRetainedRequest>,
+    ) -> Result<Response<wire::RetainedChunk>, Status> {
         let asked = request.into_inner();
         let replica = self.shard(asked.shard())?;
         tokio::select! {
@@ -348,7 +368,7 @@ impl Node for NodeService {
         request: Request<Streaming<wire::BackupStep>>,
     ) -> Result<Response<Self::BackupStream>, Status> {
         let mut steps = request.into_inner();
-        let first = steps.message().await?.ok_or_else(|| Status::invalid_argument("a backup without a first step"))?;
+        let first = steps.message().await?.ok_or_else(|| Status::invalid_argument("the backup stream is empty"))?;
         Ok(Response::new(Box::pin(serve_backup(self.group(first.group())?, steps))))
     }
 
@@ -379,20 +399,21 @@ impl Node for NodeService {
         request: Request<Streaming<wire::ForwardFrame>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
         let mut frames = request.into_inner();
-        let first = frames.message().await?.ok_or_else(|| Status::invalid_argument("a link without a beginning"))?;
-        let open = first.open.ok_or_else(|| Status::invalid_argument("a link that does not say whose it is"))?;
+        let first = frames.message().await?.ok_or_else(|| Status::invalid_argument("the link stream is empty"))?;
+        let open = first.open.ok_or_else(|| Status::invalid_argument("the first frame does not identify the link"))?;
         let (inbound, stream) = self.inbound_links.open(open);
         let replica = self.replica.clone();
         let acks = frames.map(move |frame| {
             let ack = inbound.lock().receive(stream, frame?.messages, &replica);
-            // Whoever still sends on this one must notice, and open another.
-            ack.ok_or_else(|| Status::aborted("a later stream of this node has taken over"))
+            // Fail the stream, so that a sender that still uses it reconnects.
+            ack.ok_or_else(|| Status::aborted("superseded by a newer stream of the same node"))
         });
         Ok(Response::new(Box::pin(acks)))
     }
 }
 
 impl NodeService {
+    /// Checks that the caller belongs to this cluster and speaks the same protocol version.
     fn check_caller(&self, request: &wire::HelloRequest) -> Result<(), String> {
         let cluster_name = &self.config.cluster_name;
         if request.cluster != *cluster_name {
@@ -410,11 +431,13 @@ impl NodeService {
         Ok(())
     }
 
+    /// Returns whether this node is fit to lead a group: it has a lease and is not being repaired.
     fn may_lead(&self) -> bool {
         self.leases.may_keep_connections() && !self.groups.vote_guard().is_repairing()
     }
 
-    /// Completes when readers should turn to another replica, because this one falls behind with its disk.
+    /// Completes when the local disk is unhealthy and the shard has other replicas, so that readers should switch to
+    /// one of them.
     fn wait_until_disk_unhealthy(&self, shard: GroupId) -> impl Future<Output = ()> + use<> {
         let has_others = self.replica.roster().placement(shard).is_some_and(|placement| placement.members.len() > 1);
         let mut health = self.context.disk_health.subscribe();
@@ -424,9 +447,12 @@ impl NodeService {
         }
     }
 
-    /// Whoever has lost its disk comes back as another at the same address, and must not speak for what it was.
+    /// Rejects a request that is meant for another node id.
+    ///
+    /// A node that has lost its disk comes back at the same address with a new id, and must not respond for its former
+    /// self.
     fn check_recipient(&self, node: NodeId) -> Result<(), Status> {
-        let other = "this is another node than the one that is meant";
+        let other = "the request is addressed to a different node id";
         if node == self.replica.node_id() { Ok(()) } else { Err(Status::failed_precondition(other)) }
     }
 
@@ -438,41 +464,51 @@ impl NodeService {
         self.groups.shard(number).ok_or_else(|| Status::unavailable(format!("shard {number} is not on this node")))
     }
 
-    /// A replica that is new to a formed shard has forgotten what it may have acknowledged when it was one before: until
-    /// its leader has reached it, it elects nobody.
+    /// Rejects a vote request if this replica has an empty log although its shard is formed.
+    ///
+    /// The node may have been a member before and have forgotten entries that it acknowledged. So it does not vote
+    /// until the leader has replicated to it.
     fn reject_vote_without_log(&self, group: &RaftGroup) -> Result<(), Status> {
         let formed = self.replica.roster().placement(group.group_id).is_some_and(|placement| placement.formed);
         if formed && !group.has_log() {
-            return Err(Status::failed_precondition("this replica is new and has nothing to vote by"));
+            return Err(Status::failed_precondition("this replica has no log yet and does not vote"));
         }
         Ok(())
     }
 
-    /// The snapshot replaces entries whose events were never made here: they come from who sent it. They are durable
-    /// before the snapshot counts, since no log is left to make them from again.
+    /// Fetches the events up to `until` from the sender of a roster snapshot, and syncs them.
+    ///
+    /// The snapshot replaces log entries that this node never applied, so it could not generate their events. They must
+    /// be durable before the snapshot is installed.
     async fn fetch_events(&self, from: &str, until: Seq) -> Result<(), Status> {
         let after = self.replica.feed().last();
         if after < until {
             let mut client = self.peers.dedicated_client(from).map_err(internal_error)?;
-            let mut chunks = client.events(wire::EventsRequest { after_seq: after.0, until_seq: until.0 }).await?.into_inner();
+            let mut chunks =
+                client.events(wire::EventsRequest { after_seq: after.0, until_seq: until.0 }).await?.into_inner();
             while let Some(chunk) = chunks.message().await? {
                 let records: Vec<_> = chunk.seqs.into_iter().zip(chunk.records).collect();
                 self.with_feed_blocking(move |feed| feed.import(&records)).await?;
             }
             if self.replica.feed().last() < until {
-                return Err(Status::unavailable("the events before the snapshot did not all come"));
+                return Err(Status::unavailable("failed to fetch all events before the snapshot"));
             }
         }
         self.with_feed_blocking(EventFeed::sync).await
     }
 
-    async fn with_feed_blocking(&self, change: impl FnOnce(&EventFeed) -> io::Result<()> + Send + 'static) -> Result<(), Status> {
+    /// Runs an operation on the event log on a thread that may block.
+    async fn with_feed_blocking(
+        &self,
+        change: impl FnOnce(&EventFeed) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), Status> {
         let replica = self.replica.clone();
         run_blocking(move || change(replica.feed())).await.map_err(internal_error)?.map_err(internal_error)
     }
 }
 
-/// Into a file of our own, finished only when every byte has come; `None` if a newer one is there by then.
+/// Writes a snapshot stream to a local file, which is committed only if it is complete. Returns `None` if a newer
+/// snapshot exists by then.
 async fn receive_snapshot(
     snapshots: &SnapshotStore,
     first: wire::SnapshotChunk,
@@ -492,24 +528,26 @@ async fn receive_snapshot(
         next = chunks.message().await?;
     }
     if length != expected_bytes {
-        return Err(Status::data_loss(format!("{length} of {expected_bytes} bytes of a snapshot came")));
+        return Err(Status::data_loss(format!("{length} of {expected_bytes} snapshot bytes were received")));
     }
     let finished = run_blocking(move || writer.finish(index.0, &description)).await;
     let newest = finished.map_err(internal_error)?.map_err(internal_error)?;
     Ok((LogIndex(newest.index) == index).then(|| SnapshotFile::new(newest)))
 }
 
-/// openraft takes such a snapshot for a broken invariant and panics.
+/// Rejects a snapshot whose last entry contradicts the applied log. openraft would treat it as a broken invariant and
+/// panic.
 fn reject_conflicting_snapshot(group: &RaftGroup, last: Option<&LogId>) -> Result<(), Status> {
     match (group.metrics().last_applied, last) {
         (Some(applied), Some(last)) if last.index <= applied.index && *last > applied => {
-            Err(Status::invalid_argument("a snapshot that contradicts what is committed here"))
+            Err(Status::invalid_argument("the snapshot contradicts the committed log"))
         }
         _ => Ok(()),
     }
 }
 
-/// Until the follower goes or this node no longer leads.
+/// Serves one node's lease stream: grants its leases, records its progress and sends it the barrier. Returns when the
+/// stream closes or this node stops leading.
 async fn serve_follower(
     leader_service: Arc<LeaderService>,
     mut requests: Streaming<wire::FollowerReport>,

@@ -1,4 +1,4 @@
-//! From a configuration to a running node.
+//! Starts a node: opens its storage, builds its components and spawns their background tasks.
 
 use std::io;
 use std::sync::Arc;
@@ -17,26 +17,26 @@ use tonic::service::interceptor::InterceptedService;
 use super::{Cluster, ClusterInner, ClusterStartError};
 use crate::cluster::server::NodeService;
 use crate::consensus::context::NodeContext;
-use crate::consensus::lease_renewer::LeaseRenewer;
-use crate::consensus::groups::{GroupEnvironment, RaftGroups, RaftGroup};
+use crate::consensus::groups::{GroupEnvironment, RaftGroup, RaftGroups};
 use crate::consensus::heartbeat::HeartbeatSender;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::NodeLeases;
-use crate::consensus::propose::{RosterClient, BatchProposer, RosterQueue};
+use crate::consensus::lease_renewer::LeaseRenewer;
 use crate::consensus::peer_monitor::PeerMonitor;
+use crate::consensus::propose::{BatchProposer, RosterClient, RosterQueue};
 use crate::consensus::snapshotter::SnapshotScheduler;
 use crate::consensus::vote_guard::VoteGuard;
-use crate::membership::maintenance::{MaintenanceTask, fence_on_lease_expiry};
-use crate::membership::join::JoinHandler;
 use crate::membership::bootstrap::{ClusterBootstrap, peers_hash};
+use crate::membership::join::JoinHandler;
+use crate::membership::maintenance::{MaintenanceTask, fence_on_lease_expiry};
 use crate::membership::placement::{PlacementController, ShardManager};
 use crate::membership::time_sync::{TimeSync, wait_for_downtime};
 use crate::membership::upgrade::FeatureLevelUpgrader;
 use crate::membership::watchdog::DiskWatchdog;
-use crate::node::downtime::DowntimeClock;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::damage::DamageTracker;
 use crate::node::disk::NodeStorage;
+use crate::node::downtime::DowntimeClock;
 use crate::node::tls::NodeTlsContext;
 use crate::recovery::repair::{REPLICATED_DATA_LABEL, RepairTask, discard_if_replicated};
 use crate::recovery::scrub::DiskScrubber;
@@ -48,48 +48,57 @@ use crate::replica::{ClusterObserver, RosterReplica};
 use crate::shard::ShardRouter;
 use crate::shard::wills::WillPublisher;
 use crate::transport::addresses::AddressBook;
-use crate::transport::forward::{OutboundLinks, InboundLinks};
+use crate::transport::forward::{InboundLinks, OutboundLinks};
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::{MAX_RPC_MESSAGE_BYTES, PeerConnections};
 use crate::transport::protocol;
 use crate::transport::relay::RelayService;
 use crate::transport::socket::{NodeSocket, accept};
 
-/// Questions of one node that it may have taken back before this one looks at them, so many that a node that stood still keeps its
-/// connections to others.
+/// How many requests a peer may cancel before this node has accepted them. It is high so that a node that was paused
+/// does not close the connections of its peers when it resumes.
 const MAX_PENDING_RESET_STREAMS: usize = 65_536;
 
 impl Cluster {
-    /// Opens the disk, binds the port and starts this node's part; it joins in the background, see
+    /// Opens the data directory, binds the RPC port and starts the node. It joins the cluster in the background: see
     /// [`Self::readiness`].
     ///
     /// # Errors
-    /// [`ClusterStartError`]; nothing on disk was changed then.
-    pub fn start(config: ClusterNodeConfig, observer: Arc<dyn ClusterObserver>) -> BoxFuture<'static, Result<Cluster, ClusterStartError>> {
-        // An `async fn` is compiled in each crate that awaits it. Boxed, openraft is compiled here, and only once.
+    /// [`ClusterStartError`]. Nothing on disk has been changed then.
+    pub fn start(
+        config: ClusterNodeConfig,
+        observer: Arc<dyn ClusterObserver>,
+    ) -> BoxFuture<'static, Result<Cluster, ClusterStartError>> {
+        // An `async fn` is compiled in each crate that awaits it. Boxing the future compiles openraft only once, here.
         Box::pin(Self::open_and_join(config, observer))
     }
 
-    async fn open_and_join(config: ClusterNodeConfig, observer: Arc<dyn ClusterObserver>) -> Result<Cluster, ClusterStartError> {
+    async fn open_and_join(
+        config: ClusterNodeConfig,
+        observer: Arc<dyn ClusterObserver>,
+    ) -> Result<Cluster, ClusterStartError> {
         let listener = bind(&config).await?;
         let tls = config.tls.as_ref().map(NodeTlsContext::load).transpose()?;
         let (listener, disk) = match NodeStorage::open(&config) {
             Ok(disk) => (listener, disk),
             Err(error) => {
-                // With a closed port, the others know at once that this node is not there.
+                // Close the port, so that the other nodes see immediately that this one is down.
                 drop(listener);
                 discard_if_replicated(&config, &PeerConnections::new(config.rpc_timeout, tls.clone()), error).await?;
                 (bind(&config).await?, NodeStorage::open(&config)?)
             }
         };
         if let Some(tls) = tls.clone() {
-            config.supervisor.spawn("node certificate", tls.reload_periodically(config.meters.certificate_expiry.clone()));
+            config
+                .supervisor
+                .spawn("node certificate", tls.reload_periodically(config.meters.certificate_expiry.clone()));
         }
         let connections = accept(listener, tls.clone(), config.rpc_timeout, &config.supervisor);
         Self::start_on(config, disk, tls, connections, observer).await
     }
 
-    /// On a disk that is open, with the connections that other nodes make.
+    /// Starts the node on storage that is already open, with `connections` as the incoming connections of other nodes.
+    /// The simulation enters here.
     pub(crate) async fn start_on(
         config: ClusterNodeConfig,
         disk: NodeStorage,
@@ -107,8 +116,12 @@ impl Cluster {
         let feed = EventFeed::new(events, config.event_memory, config.event_retention);
         let replica = Arc::new(RosterReplica::new(NodeId(data_dir.node_id()), feed, observer));
         let peers = PeerConnections::new(config.rpc_timeout, tls);
-        let raft_config = crate::consensus::raft::build_config(&config.cluster_name, config.heartbeat_interval, config.election_timeout)
-            .map_err(|error| ClusterStartError::InvalidTiming(error.to_string()))?;
+        let raft_config = crate::consensus::raft::build_config(
+            &config.cluster_name,
+            config.heartbeat_interval,
+            config.election_timeout,
+        )
+        .map_err(|error| ClusterStartError::InvalidTiming(error.to_string()))?;
         let groups = RaftGroups::new(GroupEnvironment {
             me: replica.node_id(),
             log,
@@ -123,7 +136,9 @@ impl Cluster {
             supervisor: config.supervisor.clone(),
         });
         if data_dir.repair_marker().is_set() {
-            groups.damage().record_damage(REPLICATED_DATA_LABEL, "it was discarded or rolled back, and is not complete yet");
+            groups
+                .damage()
+                .record_damage(REPLICATED_DATA_LABEL, "it was discarded or rolled back, and is not complete yet");
             groups.vote_guard().begin_repair();
         }
         let downtime_clock = Arc::new(DowntimeClock::load(data_dir.path(), !groups.has_files(GroupId::ROSTER)));
@@ -145,10 +160,14 @@ impl Cluster {
             instance_id: rand::random::<u64>() | 1,
         });
         let (may_register, surveyed) = watch::channel(false);
-        context.config.supervisor.spawn("survey", SurveyTask { context: context.clone(), snapshot_indexes, may_register }.run());
+        context
+            .config
+            .supervisor
+            .spawn("survey", SurveyTask { context: context.clone(), snapshot_indexes, may_register }.run());
         Ok(Self::assemble(context, &roster, data_dir, spill, connections, downtime_clock, surveyed))
     }
 
+    /// Builds the remaining components around the running roster group, and spawns all background tasks.
     fn assemble(
         context: Arc<NodeContext>,
         roster: &Arc<RaftGroup>,
@@ -224,11 +243,12 @@ impl Cluster {
     }
 }
 
-/// Starts the tasks for heartbeats, pings and leases.
+/// Spawns the tasks for heartbeats, pings, leases and the barrier.
 fn spawn_liveness_tasks(context: &Arc<NodeContext>, peer_monitor: PeerMonitor, barrier: watch::Sender<LogIndex>) {
     let NodeContext { config, replica, groups, leader_service, peers, leases, .. } = &**context;
     let supervisor = &config.supervisor;
-    let heartbeats = HeartbeatSender::new(groups.clone(), peers.clone(), config.heartbeat_interval, config.election_timeout);
+    let heartbeats =
+        HeartbeatSender::new(groups.clone(), peers.clone(), config.heartbeat_interval, config.election_timeout);
     supervisor.spawn("heartbeats", heartbeats.run());
     supervisor.spawn("pings", peer_monitor.clone().run(context.clone()));
     let announcing = leader_service.clone();
@@ -275,8 +295,13 @@ fn build_maintenance_task(
     }
 }
 
-/// Turns true when this node has come up, its replicas have what it missed, and what has expired meanwhile counts as expired.
-fn spawn_catch_up(context: &NodeContext, shards: Arc<ShardRouter>, downtime_clock: &DowntimeClock) -> watch::Receiver<bool> {
+/// Spawns a task that sets the returned flag once this node is up, its shard replicas have caught up, and log time
+/// includes any downtime of the cluster.
+fn spawn_catch_up(
+    context: &NodeContext,
+    shards: Arc<ShardRouter>,
+    downtime_clock: &DowntimeClock,
+) -> watch::Receiver<bool> {
     let (sender, caught_up) = watch::channel(false);
     let replica = context.replica.clone();
     let started_at = downtime_clock.now();
@@ -290,7 +315,7 @@ fn spawn_catch_up(context: &NodeContext, shards: Arc<ShardRouter>, downtime_cloc
     caught_up
 }
 
-/// Brings this node into its cluster; from then on its commands leave.
+/// Spawns the tasks that join or form the cluster. Once this node is a member, the roster proposer starts.
 fn spawn_join_tasks(
     context: &NodeContext,
     roster: &RaftGroup,
@@ -310,7 +335,7 @@ fn spawn_join_tasks(
     supervisor.spawn("removal", formation.clone().watch_removal());
     supervisor.spawn("roster proposer", async move {
         formation.run().await;
-        // A copy of a running node must not come up: that would end the epoch of the real one.
+        // A duplicate of a running node must not register, because that would end the epoch of the original.
         if may_register.wait_for(|may| *may).await.is_ok() {
             proposer.run().await;
         }
@@ -325,8 +350,11 @@ async fn bind(config: &ClusterNodeConfig) -> Result<TcpListener, ClusterStartErr
     })
 }
 
+/// Runs the gRPC server on the accepted connections.
 async fn serve(server: NodeService, connections: ReceiverStream<io::Result<NodeSocket>>) {
-    let service = NodeServer::new(server).max_decoding_message_size(MAX_RPC_MESSAGE_BYTES).max_encoding_message_size(MAX_RPC_MESSAGE_BYTES);
+    let service = NodeServer::new(server)
+        .max_decoding_message_size(MAX_RPC_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_RPC_MESSAGE_BYTES);
     let service = InterceptedService::new(service, protocol::check_protocol_version);
     let serving = tonic::transport::Server::builder()
         .initial_stream_window_size(4 << 20)
@@ -334,11 +362,11 @@ async fn serve(server: NodeService, connections: ReceiverStream<io::Result<NodeS
         .http2_max_pending_accept_reset_streams(Some(MAX_PENDING_RESET_STREAMS))
         .serve_with_incoming(service, connections);
     if let Err(error) = serving.await {
-        tracing::error!(%error, "the node-to-node listener has failed");
+        tracing::error!(%error, "node RPC server failed");
     }
 }
 
-/// Starts the tasks that look after the disk.
+/// Spawns the tasks that write events, monitor the disk, and detect and repair corruption.
 fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>, data_dir: &DataDir) {
     let supervisor = &context.config.supervisor;
     let log = context.groups.log().clone();
@@ -354,8 +382,8 @@ fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>, data_
     supervisor.spawn("repair", repairer.run());
 }
 
-/// A node that has failed can no longer promise anything: it gives up its leases for good, closes its connections and leaves the
-/// deciding to the others.
+/// Waits for a fatal failure, and then takes the node out of service: revokes its leases, closes its connections and
+/// stops its Raft groups.
 async fn stop_on_failure(context: Arc<NodeContext>) {
     context.config.supervisor.wait_for_failure().await;
     context.leases.revoke_permanently();

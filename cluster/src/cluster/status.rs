@@ -1,4 +1,4 @@
-//! What the groups are doing, and handing them over.
+//! Reports the status of Raft groups and peers for the API and metrics, and transfers leadership when the node drains.
 
 use std::io;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use crate::consensus::groups::RaftGroup;
 use crate::consensus::raft::LogId;
 use crate::node::clock::boottime;
 
-/// What this node knows of one Raft group.
+/// The status of one Raft group, as seen from this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// 0 is the roster, the others are shards.
+    /// 0 is the roster, and all others are shards.
     pub group_id: GroupId,
-    /// Whether this node runs a replica; without one it knows only the members.
+    /// Whether this node runs a replica. Without one, only `voters` is filled in.
     pub has_replica: bool,
     pub leader: Option<NodeId>,
     pub term: u64,
@@ -27,49 +27,51 @@ pub struct GroupStatus {
     pub last_index: LogIndex,
     pub applied_index: LogIndex,
     pub voters: Vec<NodeId>,
-    /// Members that do not vote (yet).
+    /// The members that do not vote.
     pub learners: Vec<NodeId>,
-    /// Whether this node leads it, and a majority has said so within a route lease.
+    /// Whether this node is the leader and a quorum has confirmed that within the last route lease.
     pub is_confirmed_leader: bool,
-    /// Whether another node leads it, and this one has just heard from it.
+    /// Whether another node is the leader and this one has heard from it recently.
     pub is_following: bool,
-    /// How many entries each other member lacks, as the leader knows it.
+    /// How many entries each other member is behind. Only the leader knows this.
     pub replication_lag: Vec<(NodeId, u64)>,
-    /// Index and bytes of the newest snapshot here.
+    /// The index and the size in bytes of the latest local snapshot.
     pub snapshot: Option<(u64, u64)>,
 }
 
-/// Another member.
+/// The status of another node, as seen from this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerStatus {
     pub name: String,
-    /// How long it has not answered this one; only one that is up is asked.
+    /// The time since its last ping response, or `None` if it is not up and therefore not pinged.
     pub silence: Option<Duration>,
-    /// Questions that it has not answered.
+    /// The total number of pings that it has not responded to.
     pub failed_pings: u64,
-    /// Messages that it has not acknowledged.
+    /// The number of forwarded messages that it has not acknowledged.
     pub unacked_messages: usize,
-    /// For how long it has acknowledged none of them.
+    /// How long it has acknowledged none of these messages.
     pub link_stalled_for: Duration,
-    /// By how many milliseconds its wall clock is ahead of this node's, once it has told.
+    /// How far its wall clock is ahead of this node's, or `None` before its first response.
     pub clock_offset_ms: Option<i64>,
     /// See [`DiskHealth::is_unhealthy`](crate::DiskHealth::is_unhealthy).
     pub has_unhealthy_disk: bool,
 }
 
-/// What is in the shards that this node leads.
+/// The totals over the shards that this node leads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ShardTotals {
     pub inboxes: usize,
-    /// Each once however many are to get it, retained ones included.
+    /// The number of stored message bodies, including retained ones. A message counts once, however many inboxes it is
+    /// in.
     pub messages: usize,
-    /// Bytes that wait there.
+    /// The size of the stored data.
     pub bytes: u64,
+    /// The number of retained messages.
     pub retained: usize,
 }
 
 impl GroupStatus {
-    /// `roster`, or `shard-` and the number.
+    /// Returns the group's display name: `roster` or `shard-N`.
     pub fn name(&self) -> String {
         if self.group_id == GroupId::ROSTER { "roster".into() } else { format!("shard-{}", self.group_id) }
     }
@@ -102,7 +104,7 @@ impl GroupStatus {
     }
 }
 
-/// Between an entry's effects and its index there are moments.
+/// Calls `poll` until it returns a value. It bridges the instant between applying an entry and publishing its index.
 fn spin_until_some<T>(mut poll: impl FnMut() -> Option<T>) -> T {
     loop {
         match poll() {
@@ -113,11 +115,12 @@ fn spin_until_some<T>(mut poll: impl FnMut() -> Option<T>) -> T {
 }
 
 impl Cluster {
-    /// The roster, then the shards by number.
+    /// Returns the status of the roster, followed by the shards in order.
     pub fn groups(&self) -> Vec<GroupStatus> {
         let running = self.inner.groups.all();
         let max_ack_age = self.inner.config.route_lease;
-        let mut groups: Vec<GroupStatus> = running.iter().map(|group| GroupStatus::from_group(group, max_ack_age)).collect();
+        let mut groups: Vec<GroupStatus> =
+            running.iter().map(|group| GroupStatus::from_group(group, max_ack_age)).collect();
         for placement in self.roster().placements() {
             if groups.iter().all(|group| group.group_id != placement.shard()) {
                 let voters = placement.members().collect();
@@ -128,10 +131,14 @@ impl Cluster {
         groups
     }
 
-    /// The other members.
+    /// Returns the status of all other nodes.
     pub fn peers(&self) -> Vec<PeerStatus> {
         let others = |roster: &Roster| -> Vec<(NodeId, String)> {
-            roster.nodes().filter(|node| node.id() != self.node_id()).map(|node| (node.id(), node.name.clone())).collect()
+            roster
+                .nodes()
+                .filter(|node| node.id() != self.node_id())
+                .map(|node| (node.id(), node.name.clone()))
+                .collect()
         };
         let others = others(&self.roster());
         let status = |(id, name)| {
@@ -140,25 +147,35 @@ impl Cluster {
             let unacked_messages = self.links().unacked_count(id);
             let link_stalled_for = self.links().stalled_for(id);
             let has_unhealthy_disk = self.inner.peer_monitor.has_unhealthy_disk(id);
-            PeerStatus { name, silence, failed_pings, unacked_messages, link_stalled_for, clock_offset_ms, has_unhealthy_disk }
+            PeerStatus {
+                name,
+                silence,
+                failed_pings,
+                unacked_messages,
+                link_stalled_for,
+                clock_offset_ms,
+                has_unhealthy_disk,
+            }
         };
         others.into_iter().map(status).collect()
     }
 
-    /// How long another node that was up when this one last knew has not answered it, once that is longer than a route lease.
+    /// Returns how long a node that is up has not responded to pings, if that is longer than a route lease.
     pub fn silence_of(&self, node: NodeId) -> Option<Duration> {
         self.inner.peer_monitor.ping_status(node).0.filter(|silence| *silence > self.inner.config.route_lease)
     }
 
-    /// Whether another node answers this one, and does not report a sick disk.
+    /// Returns whether a node responds to pings and does not report an unhealthy disk.
     pub fn is_responsive(&self, node: NodeId) -> bool {
         self.silence_of(node).is_none() && !self.inner.peer_monitor.has_unhealthy_disk(node)
     }
 
+    /// Sums up the contents of the shards that this node leads.
     pub fn shard_totals(&self) -> ShardTotals {
         let mut sum = ShardTotals::default();
         for group in self.inner.groups.all() {
-            let Some(replica) = self.inner.groups.shard(group.group_id).filter(|_| group.leader_term().is_some()) else {
+            let Some(replica) = self.inner.groups.shard(group.group_id).filter(|_| group.leader_term().is_some())
+            else {
                 continue;
             };
             let shard = replica.shard();
@@ -170,8 +187,10 @@ impl Cluster {
         sum
     }
 
-    /// What tells the applied states of a group's replicas apart, to be hashed, and the index it is the state of; `None`
-    /// where there is no replica. It may take long, where it may block.
+    /// Writes a representation of a group's applied state that can be hashed to compare replicas, and returns the
+    /// applied index.
+    ///
+    /// Returns `None` if this node has no replica of the group. It may take long, so call it where blocking is allowed.
     pub fn write_state_fingerprint(&self, group: GroupId, out: &mut impl io::Write) -> Option<io::Result<LogIndex>> {
         if group == GroupId::ROSTER {
             let (index, copy) = spin_until_some(|| self.inner.replica.consistent_copy());
@@ -182,7 +201,7 @@ impl Cluster {
         Some(copy.write_outline_to(out).map(|()| index))
     }
 
-    /// Lets others lead what this node leads.
+    /// Transfers the leadership of every group that this node leads to another voter.
     pub(super) async fn transfer_all_leadership(&self) {
         for group in self.inner.groups.all() {
             if group.leader_term().is_none() {
@@ -196,12 +215,12 @@ impl Cluster {
             if let Some(next) = next
                 && let Err(error) = group.transfer_leader(next).await
             {
-                tracing::warn!(group = group.group_id.0, %error, "leadership could not be handed over");
+                tracing::warn!(group = group.group_id.0, %error, "failed to transfer leadership");
             }
         }
     }
 
-    /// The other voter that is up and has the most of the shard's log.
+    /// Returns the other voter that is up and has replicated the most of the shard's log.
     fn shard_successor(&self, group: &Arc<RaftGroup>) -> Option<NodeId> {
         let metrics = group.metrics();
         if metrics.state != ServerState::Leader {

@@ -1,4 +1,4 @@
-//! One node alone, with a real disk and port.
+//! Tests of a single node with a real disk and port.
 
 mod backup;
 mod shards;
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::testing::{NoopObserver, test_config};
 
-/// Only catches hangs.
+/// A generous timeout that only catches hangs.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn start_ready_node(dir: &TempDir) -> Cluster {
@@ -36,7 +36,7 @@ async fn claim_session(cluster: &Cluster, client_id: &str) -> u64 {
     }
 }
 
-/// The events up to that number, once they are there.
+/// Waits for the event numbered `until`, and returns all events.
 async fn wait_for_events(cluster: &Cluster, until: u64) -> Vec<LifecycleEvent> {
     let mut last = cluster.events().watch();
     timeout(TEST_TIMEOUT, last.wait_for(|last| *last >= Seq(until))).await.unwrap().unwrap();
@@ -53,7 +53,7 @@ async fn cancelled_claim_is_released_on_idle_node() {
     let cluster = start_ready_node(&dir).await;
     let mut claiming = Box::pin(cluster.claim(claim("gone")));
     assert!(claiming.as_mut().now_or_never().is_none());
-    // One that had not left this node yet would be dropped with its caller.
+    // Wait until the claim is applied. One that has not left the node yet would just be dropped with its caller.
     assert_eq!(count_disconnects(&wait_for_events(&cluster, 1).await), 0);
     drop(claiming);
     let events = wait_for_events(&cluster, 2).await;
@@ -70,7 +70,7 @@ async fn claim_with_unread_response_is_released() {
     assert!(claiming.as_mut().now_or_never().is_none());
     let applied = wait_for_events(&cluster, 1).await;
     assert_eq!(count_disconnects(&applied), 0);
-    // Answered behind the event: another command's answer says that it was.
+    // The response is sent after the event is appended. Once a later command has completed, it has been sent.
     cluster.kick("nobody", false).await.unwrap();
     drop(claiming);
     assert_eq!(count_disconnects(&wait_for_events(&cluster, 2).await), 1);
@@ -78,7 +78,7 @@ async fn claim_with_unread_response_is_released() {
     cluster.shutdown().await;
 }
 
-/// The terms of all groups.
+/// Returns the current term of each group.
 fn terms(cluster: &Cluster) -> Vec<u64> {
     cluster.groups().iter().map(|group| group.term).collect()
 }
@@ -98,7 +98,7 @@ async fn acknowledged_state_survives_restart() {
     cluster.shutdown().await;
     let config = cluster.config().clone();
     drop(cluster);
-    // The old node's tasks end in their own time, and with them its lock on the directory.
+    // The old node's tasks end asynchronously, and hold the lock on the directory until then.
     let restarted = timeout(TEST_TIMEOUT, async {
         loop {
             match Cluster::start(config.clone(), Arc::new(NoopObserver)).await {
@@ -115,7 +115,7 @@ async fn acknowledged_state_survives_restart() {
     assert_eq!(session.subscriptions.keys().map(|filter| &**filter).collect::<Vec<_>>(), ["a/b"]);
     let ended = wait_for_events(&restarted, 3).await;
     assert_eq!(count_disconnects(&ended), 1, "the connection died with its node");
-    // What it had logged last and not synced may be known to others: only a new term keeps the two apart.
+    // Followers may have entries that the leader had not synced. Only a new term keeps them apart from its new entries.
     let later = self::terms(&restarted);
     assert!(terms.iter().zip(&later).all(|(old, new)| old < new), "{terms:?} {later:?}");
     assert_eq!(terms.len(), later.len());

@@ -1,4 +1,4 @@
-//! What became of changes that were not decided for as long as their callers waited.
+//! Tracks the outcome of administrative changes whose callers timed out, so that they can query it later.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,28 +9,34 @@ use rollcall_proto::schema::roster::roster_outcome;
 use crate::consensus::error::ClusterError;
 use crate::replica::pending::RosterResponse;
 
-/// Changes whose outcome is kept; the oldest are forgotten.
+/// How many changes are tracked. Beyond that, the oldest are dropped.
 const MAX_TRACKED_CHANGES: usize = 256;
 
-/// What is known of one of them.
+/// The status of a change that failed with [`ClusterError::Undecided`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChangeStatus {
-    /// There is none yet.
+    /// The cluster has not decided yet.
     Pending,
+    /// The change has been made.
     Applied,
-    /// It will never be made: it came too late, or something else had changed meanwhile.
+    /// The change will never be made: it reached the log too late, or conflicted with another change. The text says
+    /// which.
     Rejected(String),
-    /// This node was declared down before it heard of it.
+    /// This node was declared down before it learned the outcome.
     Unknown,
 }
 
+/// The status of the most recent undecided changes, by id. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ChangeTracker(Arc<Mutex<VecDeque<(u32, ChangeStatus)>>>);
 
 impl ChangeTracker {
-    /// Waits for the answer of a change in its caller's place; by this number it is asked for.
-    pub(crate) fn track(&self, response: impl Future<Output = Result<RosterResponse, ClusterError>> + Send + 'static) -> u32 {
-        // Random, so that a number from before a restart is not taken for another change.
+    /// Awaits the response to a change in the background, and returns the id under which its status can be queried.
+    pub(crate) fn track(
+        &self,
+        response: impl Future<Output = Result<RosterResponse, ClusterError>> + Send + 'static,
+    ) -> u32 {
+        // The id is random, so that one from before a restart is not mistaken for another change.
         let change_id = rand::random();
         let mut changes = self.0.lock();
         changes.push_back((change_id, ChangeStatus::Pending));
@@ -58,7 +64,9 @@ impl ChangeStatus {
         match response.map(|response| response.outcome) {
             Ok(roster_outcome::Kind::Conflict(conflict)) => ChangeStatus::Rejected(conflict.reason),
             Ok(_) => ChangeStatus::Applied,
-            Err(ClusterError::Timeout) => ChangeStatus::Rejected("the cluster could decide only when it was too late".into()),
+            Err(ClusterError::Timeout) => {
+                ChangeStatus::Rejected("the cluster could decide only when it was too late".into())
+            }
             Err(_) => ChangeStatus::Unknown,
         }
     }

@@ -1,4 +1,4 @@
-//! What the parts of this node share.
+//! The components that the background tasks of a node share.
 
 use std::sync::Arc;
 
@@ -15,6 +15,7 @@ use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;
 use crate::transport::relay::RelayService;
 
+/// Handles to the core components of a running node.
 pub(crate) struct NodeContext {
     pub config: Arc<ClusterNodeConfig>,
     pub replica: Arc<RosterReplica>,
@@ -26,6 +27,7 @@ pub(crate) struct NodeContext {
     pub relay: RelayService,
     pub disk_space: Arc<DiskSpaceMonitor>,
     pub disk_health: watch::Sender<DiskHealth>,
-    /// A random number for this start, which tells this process from a copy with the same identity.
+    /// A random id of this process. It distinguishes the node from a duplicate that runs on a copy of its data
+    /// directory.
     pub instance_id: u64,
 }

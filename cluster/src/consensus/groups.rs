@@ -1,5 +1,6 @@
-//! The Raft groups that run on this node: the roster, and the shards it holds. They share the log on disk and the
-//! connections to the others, and start and stop at run time.
+//! The Raft groups that run on this node: the roster and the shards that are placed here.
+//!
+//! They share one write-ahead log and the connections to other nodes. Shards are started and removed at run time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -13,18 +14,18 @@ use openraft::errors::Fatal;
 use openraft::{ReadPolicy, ServerState};
 use parking_lot::RwLock;
 use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
-use rollcall_storage::{GroupState, RaftLog, SnapshotStoreError, SnapshotStore};
+use rollcall_storage::{GroupState, RaftLog, SnapshotStore, SnapshotStoreError};
 use rollcall_util::supervisor::Supervisor;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use crate::consensus::liveness::GroupLiveness;
 use crate::consensus::log_writer::{LogWriter, NotLeader};
+use crate::consensus::raft::heartbeat_acks::HeartbeatAcks;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::machine::GroupStateMachine;
-use crate::consensus::raft::heartbeat_acks::HeartbeatAcks;
 use crate::consensus::raft::network::GroupNetwork;
-use crate::consensus::raft::{LogId, MemberInfo, RaftMetrics, Raft, TypeConfig};
+use crate::consensus::raft::{LogId, MemberInfo, Raft, RaftMetrics, TypeConfig};
 use crate::consensus::vote_guard::VoteGuard;
 use crate::node::blocking::run_blocking;
 use crate::node::clock::{LogClock, boottime};
@@ -34,7 +35,7 @@ use crate::replica::shard::ShardReplica;
 use crate::transport::addresses::AddressBook;
 use crate::transport::peers::PeerConnections;
 
-/// Why a group cannot start, or its files cannot be removed.
+/// Why a Raft group could not be started or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
     #[error(transparent)]
@@ -49,7 +50,7 @@ pub enum GroupError {
     Stopping,
 }
 
-/// One group as it runs on this node.
+/// The local replica of one Raft group: the openraft instance with its log, snapshots and state.
 pub(crate) struct RaftGroup {
     pub group_id: GroupId,
     pub raft: Raft,
@@ -57,29 +58,30 @@ pub(crate) struct RaftGroup {
     pub store: LogStore,
     pub snapshots: SnapshotStore,
     pub state: Arc<dyn ReplicatedState>,
-    /// The term this node leads in; 0 while it does not.
+    /// The term in which this node leads, or 0.
     leader_term: watch::Receiver<u64>,
     pub liveness: Arc<GroupLiveness>,
     pub heartbeat_acks: Arc<HeartbeatAcks>,
     env: Arc<GroupEnvironment>,
-    /// How long a majority is waited for.
+    /// How long [`Self::read_index`] waits for a quorum.
     read_index_timeout: Duration,
 }
 
 impl RaftGroup {
+    /// Returns a copy of openraft's current metrics.
     pub(crate) fn metrics(&self) -> RaftMetrics {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    /// The term this node leads in.
+    /// Returns the current term if this node is the leader.
     pub(crate) fn leader_term(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         (metrics.state == ServerState::Leader && metrics.running_state.is_ok()).then_some(metrics.current_term)
     }
 
-    /// The term this node leads in, confirmed by a majority since the call, and an index at or above that of
-    /// everything committed before it.
+    /// Performs Raft's ReadIndex: confirms with a quorum that this node still leads. Returns the term, and an index
+    /// that covers everything committed before the call.
     pub(crate) async fn read_index(&self) -> Result<(u64, LogIndex), NotLeader> {
         let requested_at = boottime();
         let (applied, last) = {
@@ -92,48 +94,51 @@ impl RaftGroup {
         let term = read.log_id().leader_id.term;
         let index = read.log_id().index;
         let voters = self.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().clone();
+        // openraft's own confirmation can rest on stale acknowledgements: see the `heartbeat_acks` module.
         let majority = self.heartbeat_acks.wait_for_quorum(self.env.me, term, requested_at, &voters);
         timeout(self.read_index_timeout, majority).await.map_err(|_| NotLeader(None))?;
-        // A new leader may not know yet all that was committed before it: none of that comes after its last entry. Later, entries
-        // that are not committed must not count, or leases would wait for the disks.
+        // A new leader may not know its commit index yet, but nothing committed lies beyond its last entry. Later,
+        // uncommitted entries must not count, or lease grants would wait for the disks.
         let is_new_leader = applied.is_none_or(|applied| applied.leader_id.term != term);
         Ok((term, LogIndex(if is_new_leader { index.max(last) } else { index })))
     }
 
-    /// Whether a candidate with this last entry may get this replica's vote.
+    /// Returns whether this replica may vote for a candidate whose log ends at `last`: see [`VoteGuard`].
     pub(crate) fn may_vote_for(&self, last: Option<LogId>) -> bool {
         self.env.vote_guard.may_vote_for(self.group_id, last) || self.needs_every_voter()
     }
 
-    /// Lets this replica stand for election, unless it may lack entries that it has acknowledged.
+    /// Enables elections on this replica, unless it may have lost entries that it has acknowledged.
     pub(crate) fn update_candidacy(&self) {
         let may_campaign = self.env.vote_guard.may_campaign(self.group_id) || self.needs_every_voter();
         self.raft.runtime_config().elect(may_campaign);
     }
 
-    /// With one or two voters, a committed entry is on all of them. Then one that has lost entries cannot outvote anybody.
+    /// Returns whether a quorum consists of all voters, as with one or two. Every committed entry is then on all of
+    /// them, so a voter that has lost entries cannot elect a leader that lacks them.
     fn needs_every_voter(&self) -> bool {
         matches!(self.voters().len(), 1 | 2)
     }
 
-    /// Where a member of this group is reached.
+    /// Returns the current RPC address of a member of this group.
     pub(crate) fn address_of(&self, id: NodeId) -> Option<String> {
         self.member(id).map(|member| self.env.addresses.lookup_or(id, &member.rpc_address))
     }
 
-    /// Raft, ready to change the members: see [`GroupLiveness::wake`].
+    /// Wakes the group if it is idle, and returns its Raft handle for a membership change: see [`GroupLiveness::wake`].
     pub(crate) async fn wake_raft(&self) -> &Raft {
         self.liveness.wake(&self.raft).await;
         &self.raft
     }
 
-    /// Lets another member lead.
+    /// Starts to transfer the leadership to another voter.
     pub(crate) async fn transfer_leader(&self, to: NodeId) -> Result<(), Fatal<TypeConfig>> {
         self.liveness.record_transfer(self.metrics().current_term);
         self.raft.trigger().transfer_leader(to).await
     }
 
-    /// Whether the leader is known to be alive, though Raft itself may not have heard of it for a while.
+    /// Returns whether node-level heartbeats show that the group has a working leader. Raft itself may not have heard
+    /// from the leader of an idle group.
     pub(crate) fn has_live_leader(&self) -> bool {
         let metrics = self.raft.metrics();
         let now = boottime();
@@ -145,19 +150,20 @@ impl RaftGroup {
         self.liveness.is_leader_alive(metrics.current_term, now)
     }
 
-    /// Changes when this node begins or ceases to lead; 0 while it does not.
+    /// Watches the term in which this node leads, which is 0 while it does not.
     pub(crate) fn watch_leader_term(&self) -> watch::Receiver<u64> {
         self.leader_term.clone()
     }
 
-    /// Nobody, once the group has stopped here: what it knew last would mislead for ever.
+    /// Returns the leader as far as this replica knows. After the group has stopped it returns `None`, because the last
+    /// known leader would never be updated.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.current_leader.filter(|_| metrics.running_state.is_ok())
     }
 
-    /// Voters and learners.
+    /// Returns all voters and learners.
     pub(crate) fn members(&self) -> BTreeMap<NodeId, MemberInfo> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -172,7 +178,7 @@ impl RaftGroup {
         self.raft.metrics().borrow_watched().membership_config.voter_ids().collect()
     }
 
-    /// The voters, if no change of members is under way and nobody is still learning.
+    /// Returns the voters, or an empty set while a membership change is in progress or there are learners.
     pub(crate) fn stable_voters(&self) -> BTreeSet<NodeId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -184,46 +190,47 @@ impl RaftGroup {
         if settled { voters } else { BTreeSet::new() }
     }
 
-    /// Whether there is an entry here, or a snapshot in the place of entries. A vote alone is none: whoever has lost its disk
-    /// has one again as soon as it was asked for it.
+    /// Returns whether this replica has a log entry or a snapshot. A stored vote does not count, because a node with an
+    /// empty disk has one as soon as it is asked to vote.
     pub(crate) fn has_log(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.last_log_index.is_some() || metrics.last_applied.is_some()
     }
 
-    /// It has a log, or somebody has asked for its vote.
+    /// Returns whether this replica has a log or a stored vote.
     pub(crate) async fn is_initialized(&self) -> bool {
         self.raft.is_initialized().await.unwrap_or(false)
     }
 
     async fn stop(&self) {
         if let Err(error) = self.raft.shutdown().await {
-            tracing::error!(group = self.group_id.0, %error, "Raft did not stop cleanly");
+            tracing::error!(group = self.group_id.0, %error, "failed to shut down Raft group");
         }
     }
 }
 
-/// How long a leader may be silent. It differs by node and group: else all would stand for election at once.
+/// Returns how long a follower waits for a node-level heartbeat before it considers the leader dead. It varies by node
+/// and group, so that not all replicas start an election at once.
 fn leader_timeout(config: &openraft::Config, me: NodeId, group_id: GroupId) -> Duration {
     let mut hasher = DefaultHasher::new();
     (me, group_id).hash(&mut hasher);
     let range = config.election_timeout_max - config.election_timeout_min;
-    // It is noticed up to one heartbeat later.
+    // The timeout is noticed up to one heartbeat interval late, so subtract half of one.
     let min_timeout_ms = config.election_timeout_min.saturating_sub(config.heartbeat_interval / 2);
     Duration::from_millis(min_timeout_ms + hasher.finish() % range.max(1))
 }
 
-/// What the groups stand on.
+/// The resources and settings that all Raft groups of a node share.
 pub(crate) struct GroupEnvironment {
     pub me: NodeId,
     pub log: RaftLog,
-    /// The folder of all groups' snapshots.
+    /// The directory with the snapshots of all groups.
     pub snapshot_dir: PathBuf,
     pub peers: PeerConnections,
     pub rpc_address: String,
     pub raft_config: Arc<openraft::Config>,
-    /// The time of the roster's log.
+    /// The log time of the roster.
     pub clock: Arc<LogClock>,
     pub addresses: AddressBook,
     pub vote_guard: VoteGuard,
@@ -235,9 +242,11 @@ pub(crate) struct GroupEnvironment {
 struct RunningGroups {
     groups: BTreeMap<GroupId, Arc<RaftGroup>>,
     shards: BTreeMap<GroupId, Arc<ShardReplica>>,
+    /// Set by the shutdown. No group is started afterwards.
     stopping: bool,
 }
 
+/// Starts, looks up and stops the Raft groups of this node.
 pub(crate) struct RaftGroups {
     env: Arc<GroupEnvironment>,
     running: RwLock<RunningGroups>,
@@ -252,11 +261,12 @@ impl RaftGroups {
         self.running.read().groups.get(&group_id).cloned()
     }
 
+    /// Returns the state of a shard if it runs on this node.
     pub(crate) fn shard(&self, group_id: GroupId) -> Option<Arc<ShardReplica>> {
         self.running.read().shards.get(&group_id).cloned()
     }
 
-    /// In the order of their numbers.
+    /// Returns all running groups, ordered by id.
     pub(crate) fn all(&self) -> Vec<Arc<RaftGroup>> {
         self.running.read().groups.values().cloned().collect()
     }
@@ -277,11 +287,12 @@ impl RaftGroups {
         &self.env.damage
     }
 
-    /// One group's part of the log, whether or not the group runs.
+    /// Returns one group's view of the write-ahead log, whether or not the group is running.
     pub(crate) fn log_store(&self, group_id: GroupId) -> LogStore {
         LogStore::new(self.env.log.clone(), group_id)
     }
 
+    /// Returns the write-ahead log that all groups share.
     pub(crate) fn log(&self) -> &RaftLog {
         &self.env.log
     }
@@ -292,7 +303,7 @@ impl RaftGroups {
         Ok(group)
     }
 
-    /// From what the disk holds of it, which may be nothing. Only one task starts and stops shards.
+    /// Starts a shard from its log and snapshot on disk, if any. Only one task may start and remove shards.
     pub(crate) async fn start_shard(&self, replica: Arc<ShardReplica>) -> Result<Arc<RaftGroup>, GroupError> {
         let group_id = replica.shard_id();
         if self.running.read().stopping {
@@ -314,12 +325,14 @@ impl RaftGroups {
         Ok(group)
     }
 
-    /// Whether the disk holds anything of it. It reads files.
+    /// Returns whether the disk holds a log or a snapshot of the group. It does blocking I/O.
     pub(crate) fn has_files(&self, group_id: GroupId) -> bool {
-        let snapshot = || SnapshotStore::open(&self.env.snapshot_dir, group_id.0).is_ok_and(|found| found.latest().is_some());
+        let snapshot =
+            || SnapshotStore::open(&self.env.snapshot_dir, group_id.0).is_ok_and(|found| found.latest().is_some());
         self.env.log.group_state(group_id.0) != GroupState::default() || snapshot()
     }
 
+    /// Restores a group's state from its latest snapshot and starts its Raft instance.
     async fn open(&self, group_id: GroupId, state: Arc<dyn ReplicatedState>) -> Result<Arc<RaftGroup>, GroupError> {
         let dir = self.env.snapshot_dir.clone();
         let copy = state.clone();
@@ -364,7 +377,7 @@ impl RaftGroups {
         Ok(Arc::new(group))
     }
 
-    /// Stops a shard on this node and removes what the disk holds of it.
+    /// Stops a shard on this node, and deletes its log and snapshots.
     pub(crate) async fn remove_shard(&self, group_id: GroupId) -> Result<(), GroupError> {
         let (group, replica) = {
             let mut running = self.running.write();
@@ -377,7 +390,8 @@ impl RaftGroups {
         if let Some(replica) = replica {
             replica.close();
         }
-        // The log first: a snapshot without a log is a beginning, a log without what came before it is none.
+        // Delete the log first. After a crash, a snapshot without a log is still a valid state, but a log without its
+        // snapshot is not.
         let (done, forgotten) = oneshot::channel();
         self.env.log.remove_group(group_id.0, move |result| drop(done.send(result)));
         forgotten.await.map_err(io::Error::other).flatten().map_err(GroupError::RemoveFiles)?;
@@ -387,7 +401,7 @@ impl RaftGroups {
         Ok(())
     }
 
-    /// Stops all; none is started after it, and nobody finds them any more.
+    /// Stops all groups and prevents new ones from starting.
     pub(crate) async fn shutdown(&self) {
         let groups = {
             let mut running = self.running.write();
@@ -401,8 +415,10 @@ impl RaftGroups {
     }
 }
 
-/// Until the group stops; why, if nobody has asked it to. A group that could not write a snapshot, or apply an entry, is
-/// no part of its group any more, and a node must not go on as if it were.
+/// Publishes the term in which this node leads, until the group stops. Returns the error if it did not stop on request.
+///
+/// A replica that failed to apply an entry or write a snapshot has dropped out of its group, and the node must not
+/// carry on without it.
 async fn publish_leader_term(raft: Raft, sender: watch::Sender<u64>) -> Option<String> {
     let mut metrics = raft.server_metrics();
     let state = raft.metrics();

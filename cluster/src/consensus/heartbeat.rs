@@ -1,10 +1,12 @@
-//! The one timer of all Raft groups. Each node tells every other one which groups it leads there, and hears which of them follow
-//! it. While all members of an idle group hear of each other in this way, Raft itself is silent: an idle node has one heartbeat
-//! for every other node, however many groups it is in. A group that is in use has Raft's own heartbeats besides, which compare
+//! Node-level heartbeats, which replace the Raft heartbeats of idle groups.
+//!
+//! Each node sends every peer one list of the groups that it leads there, and the peer responds with those that follow
+//! it. While all members of an idle group are confirmed this way, Raft itself sends nothing. So an idle node sends one
+//! heartbeat per peer, however many groups they share. An active group also sends Raft's own heartbeats, which compare
 //! the logs.
 //!
-//! Nothing is decided by it. openraft's timer, which looks five times as often, runs only where no leader is known to be alive: an
-//! election begins with it.
+//! These heartbeats decide nothing. They only switch off openraft's timer, which ticks five times as often, while the
+//! leader is known to be alive. When they stop, that timer starts an election.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,44 +17,50 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::node::{AppendRequest, Heartbeat, GroupTerm, append_reply};
+use rollcall_proto::schema::node::{AppendRequest, GroupTerm, Heartbeat, append_reply};
 use rollcall_proto::time::BootTime;
 use tokio::time::timeout;
 
-use super::groups::{RaftGroups, RaftGroup};
+use super::groups::{RaftGroup, RaftGroups};
 use super::liveness::GroupMembers;
 use crate::node::clock::{boottime, next_tick};
 use crate::transport::peers::PeerConnections;
 
-/// Between two looks while this node is the only member of all its groups.
+/// The tick interval while this node is the only member of all its groups.
 const SINGLE_NODE_TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Groups by number, each with the term that its leader leads in.
+/// A set of groups, each with its leader's term.
 type GroupTerms = BTreeSet<(GroupId, u64)>;
 
-/// What is to be sent now.
+/// The heartbeats to send in one tick.
 #[derive(Default)]
 struct HeartbeatRound {
-    /// The groups that this node leads, by the other nodes that are in them, with their addresses.
+    /// For each peer, its address and the groups with it that this node leads.
     led_by_peer: BTreeMap<NodeId, (String, GroupTerms)>,
-    /// Those that need Raft's own heartbeat.
+    /// The groups that need a Raft heartbeat.
     active_groups: Vec<Arc<RaftGroup>>,
-    /// Whether another node leads a group, or nobody does.
+    /// Whether there is a group that this node does not lead.
     is_follower_anywhere: bool,
 }
 
+/// The task that sends the heartbeats of all groups, and enables Raft's election timer where the leader is missing.
 pub(crate) struct HeartbeatSender {
     groups: Arc<RaftGroups>,
     peers: PeerConnections,
     interval: Duration,
-    /// For as long as `cluster.election`, at least, an answer counts.
+    /// `cluster.election`: how long a response counts as proof that the peer follows.
     election_timeout: Duration,
-    /// What each node has answered last, and when that answer arrived.
+    /// The arrival time and the content of each peer's last response.
     responses: Mutex<BTreeMap<NodeId, (BootTime, GroupTerms)>>,
 }
 
 impl HeartbeatSender {
-    pub(crate) fn new(groups: Arc<RaftGroups>, peers: PeerConnections, interval: Duration, election_timeout: Duration) -> Arc<Self> {
+    pub(crate) fn new(
+        groups: Arc<RaftGroups>,
+        peers: PeerConnections,
+        interval: Duration,
+        election_timeout: Duration,
+    ) -> Arc<Self> {
         Arc::new(HeartbeatSender { groups, peers, interval, election_timeout, responses: Mutex::default() })
     }
 
@@ -69,12 +77,13 @@ impl HeartbeatSender {
                 tokio::spawn(self.clone().send(node, address, terms));
             }
             let beats = round.active_groups.iter().map(async |group| group.raft.trigger().heartbeat().await);
-            // Where Raft is too busy to take one, the next will do.
+            // If Raft is too busy to take this trigger, the next one will do.
             let _ = timeout(self.interval, join_all(beats)).await;
             next_tick(if is_alone { SINGLE_NODE_TICK_INTERVAL } else { self.interval }).await;
         }
     }
 
+    /// Updates a group's election timer and, if this node leads the group, adds it to `round`.
     fn tick_group(&self, group: Arc<RaftGroup>, now: BootTime, round: &mut HeartbeatRound) {
         group.update_candidacy();
         let metrics = group.raft.metrics();
@@ -93,17 +102,19 @@ impl HeartbeatSender {
             return;
         }
         if group.liveness.is_transferring(term) || !membership.voter_ids().any(|voter| voter == me) {
-            // Somebody else has to be elected: nobody is told that this leader is alive.
+            // Another node has to be elected, so do not announce that this leader is alive.
             round.active_groups.push(group.clone());
             return;
         }
         let responses = self.responses.lock();
         let mut followers = BTreeSet::new();
         for (node, member) in others {
-            let (_, terms) = round.led_by_peer.entry(*node).or_insert_with(|| (member.rpc_address.clone(), GroupTerms::new()));
+            let (_, terms) =
+                round.led_by_peer.entry(*node).or_insert_with(|| (member.rpc_address.clone(), GroupTerms::new()));
             terms.insert((group.group_id, term));
-            let follows =
-                |(at, terms): &(BootTime, GroupTerms)| now < *at + self.election_timeout && terms.contains(&(group.group_id, term));
+            let follows = |(at, terms): &(BootTime, GroupTerms)| {
+                now < *at + self.election_timeout && terms.contains(&(group.group_id, term))
+            };
             if responses.get(node).is_some_and(follows) {
                 followers.insert(*node);
             }
@@ -116,6 +127,7 @@ impl HeartbeatSender {
         }
     }
 
+    /// Sends one node-level heartbeat and records the response.
     async fn send(self: Arc<Self>, node: NodeId, address: String, terms: GroupTerms) {
         let Ok(stream) = self.peers.append_stream(&self.groups.addresses().lookup_or(node, &address)) else { return };
         let led_groups = terms.iter().map(|(group, term)| GroupTerm { group: group.0, term: *term }).collect();
@@ -132,7 +144,7 @@ impl HeartbeatSender {
     }
 }
 
-/// Another node's heartbeat has come: returns those of the groups that follow it here.
+/// Handles a node-level heartbeat, and returns the listed groups in which this node follows the sender.
 pub(crate) fn handle_heartbeat(groups: &RaftGroups, heartbeat: &Heartbeat) -> Vec<GroupTerm> {
     let from = heartbeat.from();
     let now = boottime();

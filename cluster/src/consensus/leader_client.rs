@@ -1,4 +1,4 @@
-//! Takes a node's batch to whoever leads its group, again and again until it is settled.
+//! The client side of proposing: finds a group's leader, and sends it batches and ReadIndex requests, with retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,49 +16,64 @@ use crate::node::clock::boottime;
 use crate::replica::pending::InFlightBatch;
 use crate::transport::peers::timeout_for_size;
 
-/// Before something is offered again: nobody leads, or the leader cannot be reached.
+/// The delay before a retry when there is no leader or it cannot be reached.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// How often the caller is told again of a batch that is logged, but not applied here.
+/// How often `on_committed` is called again for a batch that is committed but not yet applied locally.
 const LOGGED_REPEAT_INTERVAL: Duration = Duration::from_millis(100);
-/// Hints that are followed without having found a leader.
+/// How many leader hints are followed in a row before the next member is tried instead.
 const MAX_CONSECUTIVE_HINTS: u32 = 2;
-/// Questions by which a leader is found at once or not at all: to a member that does not lead, and to whom it names.
+/// How many requests a lookup without retries sends: enough to ask a member that does not lead, and follow its hint.
 const MAX_LEADER_LOOKUPS: usize = 3;
 
-/// Who leads a group, and where it is reached.
+/// The id and RPC address of a group's leader.
 pub(crate) struct LeaderAddress {
     pub node: NodeId,
     pub address: String,
 }
 
-/// One group's.
+/// Sends requests to the leader of one Raft group, and remembers who that is.
 #[derive(Clone)]
 pub(crate) struct LeaderClient {
     context: Arc<NodeContext>,
     group: GroupId,
-    /// Who led when this node, which has no replica or a mistaken one, was last told.
+    /// The leader according to another node. It is used if there is no local replica, or that has named the wrong node.
     leader_hint: Option<NodeId>,
-    /// Hints followed in a row, none of which led to a leader.
+    /// How many hints have been followed without finding the leader.
     consecutive_hints: u32,
-    /// Which member a node that knows nothing asks next.
+    /// Selects the member to try when there is no hint, round-robin.
     next_member: usize,
-    /// Whether this node's own replica may say who leads.
+    /// Whether the local replica's opinion of the leader is used.
     trusts_local_replica: bool,
 }
 
 impl LeaderClient {
     pub(crate) fn new(context: Arc<NodeContext>, group: GroupId) -> Self {
-        LeaderClient { context, group, leader_hint: None, consecutive_hints: 0, next_member: 0, trusts_local_replica: true }
+        LeaderClient {
+            context,
+            group,
+            leader_hint: None,
+            consecutive_hints: 0,
+            next_member: 0,
+            trusts_local_replica: true,
+        }
     }
 
-    /// Asks the group's members, whatever this node's own replica believes.
+    /// Creates a client that asks the group's other members for the leader, whatever the local replica believes.
     pub(crate) fn ignoring_local_replica(context: Arc<NodeContext>, group: GroupId) -> Self {
         LeaderClient { trusts_local_replica: false, ..LeaderClient::new(context, group) }
     }
 
-    /// Until the batch in flight is settled or given up. Offering it again is harmless: its number is known. `logged` is
-    /// told what the leader made of it, and is told again while the batch is not applied here: this node's replica may be moving away.
-    pub(crate) async fn propose_until_settled<R>(&mut self, batch: Bytes, in_flight: &InFlightBatch<R>, on_committed: impl Fn(&CommittedBatch)) {
+    /// Proposes a batch repeatedly until `in_flight` is settled or abandoned. Duplicates are harmless, because the
+    /// state machine recognizes the batch number.
+    ///
+    /// `on_committed` receives the leader's response. It is called repeatedly while the batch is not applied locally,
+    /// because the local replica may be moving to another node.
+    pub(crate) async fn propose_until_settled<R>(
+        &mut self,
+        batch: Bytes,
+        in_flight: &InFlightBatch<R>,
+        on_committed: impl Fn(&CommittedBatch),
+    ) {
         let started_at = boottime();
         let mut settled = in_flight.watch();
         while !in_flight.is_empty() {
@@ -67,7 +82,8 @@ impl LeaderClient {
                 _ = settled.changed() => continue,
             };
             match response {
-                // It comes to this node with the log. Only if that takes very long, ask again.
+                // The batch is committed and will arrive through replication. Propose it again only if that takes very
+                // long.
                 Ok(response) => {
                     let deadline = Instant::now() + self.context.config.claim_timeout;
                     while Instant::now() < deadline {
@@ -90,7 +106,9 @@ impl LeaderClient {
         let context = self.context.clone();
         let request_timeout = timeout_for_size(context.config.rpc_timeout, batch.len());
         let response = if leader == context.replica.node_id() {
-            timeout(request_timeout, context.leader_service.commit_batch(self.group, batch)).await.unwrap_or(Err(NotLeader(None)))
+            timeout(request_timeout, context.leader_service.commit_batch(self.group, batch))
+                .await
+                .unwrap_or(Err(NotLeader(None)))
         } else {
             self.propose_remotely(leader, batch).await
         };
@@ -105,12 +123,11 @@ impl LeaderClient {
         let mut client = self.context.peers.client(&address).map_err(|_| NotLeader(None))?;
         let group = self.group;
         let request_timeout = timeout_for_size(self.context.config.rpc_timeout, batch.len());
-        // A task of its own: the log often brings the batch here before the answer comes, and to cancel the call then,
-        // batch after batch, is more work for both ends than to let it be answered.
-        let call =
-            tokio::spawn(
-                async move { timeout(request_timeout, client.propose(ProposeRequest { batch, group: group.0 })).await },
-            );
+        // Spawn the call. Replication often settles the batch before the response arrives, and cancelling the call each
+        // time costs both nodes more than letting it finish.
+        let call = tokio::spawn(async move {
+            timeout(request_timeout, client.propose(ProposeRequest { batch, group: group.0 })).await
+        });
         let reply = unwrap_response(call.await.map_err(|_| NotLeader(None))?, &address)?;
         match reply.result {
             Some(propose_reply::Result::Applied(index)) => Ok(CommittedBatch {
@@ -124,8 +141,8 @@ impl LeaderClient {
         }
     }
 
-    /// An index at or above that of everything committed in the group when it was asked; and the group's members, if
-    /// they are settled.
+    /// Asks the leader once for an index that covers everything committed so far. Also returns the voters, which are
+    /// empty during a membership change.
     pub(crate) async fn read_index(&mut self) -> Result<(LogIndex, Vec<NodeId>), NotLeader> {
         let Some(leader) = self.presumed_leader() else { return Err(self.record_redirect(NotLeader(None))) };
         let context = self.context.clone();
@@ -153,7 +170,7 @@ impl LeaderClient {
         }
     }
 
-    /// As [`Self::confirm`], until it is answered.
+    /// Like [`Self::read_index`], but retries until a leader responds.
     pub(crate) async fn read_index_with_retries(&mut self) -> LogIndex {
         loop {
             match self.read_index().await {
@@ -163,7 +180,8 @@ impl LeaderClient {
         }
     }
 
-    /// The group's members by its leader; `None` if it cannot be found at once, or they are not settled.
+    /// Returns the group's voters according to its leader, or `None` if no leader is found quickly or the membership is
+    /// changing.
     pub(crate) async fn stable_voters(&mut self) -> Option<Vec<NodeId>> {
         for _ in 0..MAX_LEADER_LOOKUPS {
             if let Ok((_, members)) = self.read_index().await {
@@ -173,7 +191,7 @@ impl LeaderClient {
         None
     }
 
-    /// By its own word; `None` if it is not found at once.
+    /// Returns the node that has just confirmed its leadership, or `None` if none is found quickly.
     pub(crate) async fn find_leader(&mut self) -> Option<LeaderAddress> {
         for _ in 0..MAX_LEADER_LOOKUPS {
             if self.read_index().await.is_ok() {
@@ -191,7 +209,7 @@ impl LeaderClient {
         self.context.groups.get(self.group).and_then(|group| group.leader())
     }
 
-    /// Who is to be asked: whoever was named last, else who leads by this node's own replica, else the members in turn.
+    /// Returns the node to try next: the last hint, else the local replica's leader, else the next member in turn.
     fn presumed_leader(&self) -> Option<NodeId> {
         self.leader_hint.or_else(|| self.leader_of_local_replica()).or_else(|| {
             let roster = self.context.replica.roster();
@@ -202,14 +220,15 @@ impl LeaderClient {
         })
     }
 
-    /// Where a replica of its own tells who leads, it is the first to hear of another.
+    /// Remembers the leader, unless the local replica knows one. The replica is the first to learn of a change.
     fn record_success(&mut self, leader: NodeId) {
         self.consecutive_hints = 0;
         self.leader_hint = self.leader_of_local_replica().is_none().then_some(leader);
     }
 
-    /// A hint is followed, but not for ever: who has stopped may name itself, or two each other. Without one, the next
-    /// member is asked.
+    /// Records the hint in a `NotLeader` response, or moves on to the next member.
+    ///
+    /// Hints are not followed for ever, because a stopped node may name itself, and two nodes may name each other.
     fn record_redirect(&mut self, not_leader: NotLeader) -> NotLeader {
         self.leader_hint = not_leader.0.filter(|_| self.consecutive_hints < MAX_CONSECUTIVE_HINTS);
         if self.leader_hint.is_some() {
@@ -227,6 +246,7 @@ impl LeaderClient {
     }
 }
 
+/// Extracts the reply of a gRPC call, and treats a failure or a timeout as an unknown leader.
 fn unwrap_response<T>(
     response: Result<Result<Response<T>, Status>, tokio::time::error::Elapsed>,
     address: &str,
@@ -234,40 +254,50 @@ fn unwrap_response<T>(
     match response {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
         Ok(Err(status)) => {
-            tracing::debug!(%status, %address, "the leader did not answer");
+            tracing::debug!(%status, %address, "request to leader failed");
             Err(NotLeader(None))
         }
         Err(_) => Err(NotLeader(None)),
     }
 }
 
-/// Commands in a batch by which a lane counts as busy.
+/// After a batch with more commands than this, the next one waits for the whole batch interval.
 const BUSY_BATCH_COMMANDS: u32 = 8;
 
-/// When the next batch leaves. Whoever sends one command after the other's answer waits for nothing but the log; the more
-/// commands came together, the longer the next batch gathers more, up to the whole interval: fewer entries for as much. Once as
-/// many have gathered, those whose answers came have most likely sent their next ones, and there is no more to wait for.
+/// Delays the next batch under load, so that more commands share one log entry.
+///
+/// A single caller that sends one command at a time is never delayed. The larger the last batch was, the longer the
+/// next one waits, up to `cluster.batch_interval`. The wait ends early once as many commands are queued as the last
+/// batch had, because its callers have then most likely all sent their next ones.
 #[derive(Debug, Default)]
 pub(crate) struct BatchPacer {
+    /// When the last batch was sent, and its number of commands.
     last_batch: Option<(Instant, usize)>,
 }
 
 impl BatchPacer {
-    /// `gathered` waits until there are so many commands.
-    pub(crate) async fn wait_for_next_batch<F: Future<Output = ()>>(&self, interval: Duration, wait_for_commands: impl FnOnce(usize) -> F) {
+    /// Waits until the next batch is due. `wait_for_commands` must complete when the given number of commands is
+    /// queued.
+    pub(crate) async fn wait_for_next_batch<F: Future<Output = ()>>(
+        &self,
+        interval: Duration,
+        wait_for_commands: impl FnOnce(usize) -> F,
+    ) {
         let Some((sent_at, commands)) = self.last_batch else { return };
         let next = sent_at + batch_delay(interval, commands);
-        // The runtime's clock ticks in milliseconds: also a sleep that is over already may last until the next.
+        // Tokio's timers have millisecond resolution, so even an expired one may wait for the next tick.
         if next > Instant::now() {
             drop(timeout_at(next, wait_for_commands(commands)).await);
         }
     }
 
+    /// Records that a batch with this many commands is sent now.
     pub(crate) fn record_batch(&mut self, commands: usize) {
         self.last_batch = Some((Instant::now(), commands));
     }
 }
 
+/// Returns the minimum time between a batch with this many commands and the next one.
 fn batch_delay(interval: Duration, commands: usize) -> Duration {
     let others = u32::try_from(commands.saturating_sub(1)).unwrap_or(BUSY_BATCH_COMMANDS);
     interval * others.min(BUSY_BATCH_COMMANDS) / BUSY_BATCH_COMMANDS
@@ -296,6 +326,6 @@ mod tests {
         pacer.wait_for_next_batch(interval, |commands| async move { assert_eq!(commands, 50) }).await;
         assert_eq!(started_at.elapsed(), Duration::ZERO);
         pacer.wait_for_next_batch(interval, |_| std::future::pending()).await;
-        assert_eq!(started_at.elapsed(), interval, "as no more come");
+        assert_eq!(started_at.elapsed(), interval, "no more commands arrive");
     }
 }

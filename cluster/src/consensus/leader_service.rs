@@ -1,5 +1,7 @@
-//! What leaders do for the others: they log their batches and confirm positions; the roster's grants leases and
-//! announces the barrier. Every node has a leader_service; only that of a group's leader answers.
+//! The leader's side of consensus: commits the batches of all nodes and serves ReadIndex requests. The roster leader
+//! also grants leases and announces the barrier.
+//!
+//! Every node has a [`LeaderService`], which rejects requests for the groups that it does not lead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,42 +12,44 @@ use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId};
-use rollcall_proto::schema::node::{RetainPredecessor, FollowerReport};
-use rollcall_proto::schema::roster::{RosterBatch, NodeState, roster_command};
+use rollcall_proto::schema::node::{FollowerReport, RetainPredecessor};
+use rollcall_proto::schema::roster::{NodeState, RosterBatch, roster_command};
 use rollcall_proto::schema::shard;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use tokio::sync::{Notify, watch};
 
 use crate::consensus::cluster_clock::ClusterClock;
-use crate::consensus::partition::PartitionDetector;
-use crate::consensus::groups::{RaftGroups, RaftGroup};
+use crate::consensus::groups::{RaftGroup, RaftGroups};
 use crate::consensus::lease::LeaseTable;
 use crate::consensus::log_writer::NotLeader;
+use crate::consensus::partition::PartitionDetector;
 use crate::node::clock::boottime;
 use crate::replica::RosterReplica;
 
-/// What became of a batch.
+/// The leader's response to a batch that it has committed and applied.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct CommittedBatch {
-    /// At which the leader has applied it.
+    /// The index of the batch's log entry.
     pub index: LogIndex,
-    /// One for each command of a shard's batch.
+    /// The outcome of each command of a shard batch. Empty for the roster.
     pub outcomes: Vec<shard::ShardOutcome>,
-    /// The time of the shard's log a moment ago.
+    /// The shard's current log time.
     pub time: LogTime,
-    /// What its retained messages have to wait for.
+    /// The earlier retained messages that those in this batch must be delivered after.
     pub predecessors: Vec<RetainPredecessor>,
 }
 
+/// Serves the requests that only a Raft leader can handle, from this node and from others.
 pub(crate) struct LeaderService {
     groups: Arc<RaftGroups>,
-    /// The roster's.
+    /// The roster group.
     group: Arc<RaftGroup>,
     replica: Arc<RosterReplica>,
     table: Mutex<LeaseTable>,
-    /// Locked after the table, and before the roster.
+    /// Lock order: `table`, then this, then the roster.
     partitions: Mutex<PartitionDetector>,
     barrier: watch::Sender<LogIndex>,
+    /// Notified when a grant or a progress report may have moved the barrier.
     changed: Notify,
     cluster_clock: Arc<ClusterClock>,
 }
@@ -69,13 +73,18 @@ impl LeaderService {
         }
     }
 
-    /// Logs a batch in a group that this node leads.
+    /// Commits a batch in a group that this node leads, and waits until it is applied locally.
     pub(crate) async fn commit_batch(&self, group_id: GroupId, batch: Bytes) -> Result<CommittedBatch, NotLeader> {
         let group = self.groups.get(group_id).ok_or(NotLeader(None))?;
         let Some(term) = group.leader_term() else { return Err(NotLeader(group.leader())) };
         if group_id == GroupId::ROSTER {
             let index = group.log_writer.commit(term, self.add_timestamp(self.validate_batch(term, batch)?)).await?;
-            return Ok(CommittedBatch { index: LogIndex(index), outcomes: Vec::new(), time: LogTime(0), predecessors: Vec::new() });
+            return Ok(CommittedBatch {
+                index: LogIndex(index),
+                outcomes: Vec::new(),
+                time: LogTime(0),
+                predecessors: Vec::new(),
+            });
         }
         let shard = self.groups.shard(group_id).ok_or(NotLeader(None))?;
         let decoded = shard::ShardBatch::decode(batch.clone()).map_err(|error| reject_undecodable(&error))?;
@@ -85,7 +94,8 @@ impl LeaderService {
         Ok(CommittedBatch { index: LogIndex(index), outcomes, time: shard.log_now(), predecessors })
     }
 
-    /// What people are told of it happened now. A field that is added at the end is as good as one that was there.
+    /// Adds the current wall-clock time to an encoded roster batch, for its events. Protobuf merges concatenated
+    /// messages, so the field can be appended without decoding.
     fn add_timestamp(&self, batch: Bytes) -> Bytes {
         if self.replica.roster().level() < ORDERED_TAKEOVER {
             return batch;
@@ -101,15 +111,18 @@ impl LeaderService {
         &self.cluster_clock
     }
 
-    /// An index at or above that of everything committed in the group before, and its members.
+    /// Confirms that this node leads the group. Returns an index that covers everything committed before, and the
+    /// group's stable voters.
     pub(crate) async fn read_index(&self, group_id: GroupId) -> Result<(LogIndex, Vec<NodeId>), NotLeader> {
         let group = self.groups.get(group_id).ok_or(NotLeader(None))?;
         let (_, index) = group.read_index().await?;
         Ok((index, group.stable_voters().into_iter().collect()))
     }
 
-    /// What every node would fail to apply is never logged. Nor is a node's death that another leader has found: leases
-    /// may have been given to that node since, so whoever leads now must find it dead anew.
+    /// Rejects a roster batch that cannot be decoded, because every node would fail to apply it.
+    ///
+    /// Also blanks `NodeDown` commands that this leader has not decided itself. The node may have been granted a lease
+    /// since another leader did, so its failure must be detected again.
     fn validate_batch(&self, term: u64, bytes: Bytes) -> Result<Bytes, NotLeader> {
         let mut batch = RosterBatch::decode(bytes.clone()).map_err(|error| reject_undecodable(&error))?;
         self.reset_on_new_term(term);
@@ -126,7 +139,7 @@ impl LeaderService {
         Ok(if changed { batch.encode_to_vec().into() } else { bytes })
     }
 
-    /// Grants a lease. Returns the index that the asking node must have applied before the lease counts.
+    /// Grants a lease to the requesting node, and returns the index that it must apply before the lease is valid.
     pub(crate) async fn grant_lease(&self, request: &FollowerReport) -> Result<LogIndex, NotLeader> {
         let node = request.node();
         let epoch = request.node_epoch();
@@ -147,7 +160,8 @@ impl LeaderService {
         index.ok_or(NotLeader(None))
     }
 
-    /// See [`LeaseTable::keeps_up`].
+    /// Returns whether the requesting node keeps up with the log, and warns when it stops doing so: see
+    /// [`LeaseTable::keeps_up`].
     fn check_progress(&self, request: &FollowerReport) -> bool {
         let node = request.node();
         let now = boottime();
@@ -157,39 +171,38 @@ impl LeaderService {
         let keeps_up = table.keeps_up(node, LogIndex(request.applied_index), request.slow_disk, now);
         if !keeps_up && !was_lagging && table.has_route_lease(node, now) {
             let name = self.replica.roster().node(node).map(|node| node.name.clone());
-            tracing::warn!(
-                node = name,
-                slow_disk = request.slow_disk,
-                "a node does not keep up: not renewing its lease"
-            );
+            tracing::warn!(node = name, slow_disk = request.slow_disk, "node is lagging; not renewing its lease");
         }
         keeps_up
     }
 
+    /// Records how far a node has applied the roster log.
     pub(crate) fn report_applied(&self, node: NodeId, applied: LogIndex) {
         self.table.lock().report_applied(node, applied);
         self.changed.notify_one();
     }
 
+    /// Watches the barrier, which advances only while this node leads.
     pub(crate) fn barrier(&self) -> watch::Receiver<LogIndex> {
         self.barrier.subscribe()
     }
 
-    /// The term this node leads the roster in.
+    /// Returns the current term if this node leads the roster.
     pub(crate) fn leader_term(&self) -> Option<u64> {
         self.group.leader_term()
     }
 
-    /// The node that leads the roster.
+    /// Returns the roster leader, as far as this node knows.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         self.group.leader()
     }
 
-    /// Where a member of the cluster is reached.
+    /// Returns the RPC address of a member of the cluster.
     pub(crate) fn address_of(&self, member: NodeId) -> Option<String> {
         self.group.address_of(member)
     }
 
+    /// Resets the lease table and the partition reports if `term` is new.
     fn reset_on_new_term(&self, term: u64) {
         let mut table = self.table.lock();
         if table.term() < term {
@@ -199,8 +212,7 @@ impl LeaderService {
         }
     }
 
-    /// Sets apart one of each two nodes that are in touch with this one, which leads, but have not reached each other for
-    /// `patience`.
+    /// Isolates one of each two nodes that reach this leader, but have not reached each other for `timeout`.
     pub(crate) fn evaluate_partitions(&self, timeout: Duration) {
         let now = boottime();
         let table = self.table.lock();
@@ -208,7 +220,8 @@ impl LeaderService {
         let live_nodes: BTreeMap<NodeId, u64> = {
             let roster = self.replica.roster();
             let current = roster.nodes().filter(|node| roster.is_current(node.id(), node.epoch()));
-            let leased = current.filter(|node| table.has_route_lease(node.id(), now) || partitions.is_isolated(node.id()));
+            let leased =
+                current.filter(|node| table.has_route_lease(node.id(), now) || partitions.is_isolated(node.id()));
             leased.map(|node| (node.id(), node.connections)).collect()
         };
         let isolated = partitions.evaluate(self.replica.node_id(), &live_nodes, timeout, now);
@@ -216,12 +229,12 @@ impl LeaderService {
         for node in isolated {
             tracing::warn!(
                 node = node.to_string(),
-                "this node and another do not reach each other: it gets no lease until they do"
+                "partial network partition: not renewing the node's lease until it heals"
             );
         }
     }
 
-    /// Announces the barrier while this node leads.
+    /// Recomputes and announces the barrier whenever this node leads the roster.
     pub(crate) async fn run(&self) {
         let mut applied = self.replica.applied();
         let mut metrics = self.group.raft.server_metrics();
@@ -231,8 +244,8 @@ impl LeaderService {
                 self.reset_on_new_term(term);
                 let now = boottime();
                 let mut table = self.table.lock();
-                // Before the roster is looked at: a node that the roster takes for stopped and that has come up again has
-                // applied more than this.
+                // Read the index before the roster. A node that the roster then shows as stopped, but that has
+                // restarted, has applied more than this index.
                 let index = *applied.borrow_and_update();
                 table.record_progress(index, now);
                 let roster = self.replica.roster();
@@ -252,22 +265,24 @@ impl LeaderService {
         }
     }
 
-    /// Who is in touch, and so could take over the lead.
+    /// Returns the best voter to transfer the roster leadership to.
     pub(crate) fn successor(&self) -> Option<NodeId> {
         let voters = self.group.voters();
         self.table.lock().successor(self.replica.node_id(), &voters, boottime())
     }
 
-    /// Whether that node has a lease: this node, which leads the roster, has heard from it just now.
+    /// Returns whether this node, as the roster leader, has granted `node` a route lease that has not expired.
     pub(crate) fn has_route_lease(&self, node: NodeId) -> bool {
         self.table.lock().has_route_lease(node, boottime())
     }
 
-    /// Nodes that are up by the roster, but have had no lease for `node_timeout`. From now on they get none.
+    /// Returns the nodes that are up according to the roster but have had no lease for `node_timeout`, and denies them
+    /// further leases in their current epoch.
     pub(crate) fn block_overdue_nodes(&self, node_timeout: Duration) -> Vec<(NodeId, NodeEpoch)> {
         let Some(term) = self.leader_term() else { return Vec::new() };
         self.reset_on_new_term(term);
-        // In this order, as everywhere: a reader that waits after a waiting writer must not hold up who holds the other.
+        // Keep the usual lock order. A reader of the roster queues behind a waiting writer, so any other order could
+        // deadlock.
         let mut table = self.table.lock();
         let partitions = self.partitions.lock();
         let roster = self.replica.roster();
@@ -277,7 +292,7 @@ impl LeaderService {
         }
         let overdue: Vec<_> = roster
             .nodes()
-            // Who is set apart and holds nothing would only come up again, and be overdue again.
+            // Skip isolated nodes without connections. They would only register again and become overdue again.
             .filter(|node| node.connections > 0 || !partitions.is_isolated(node.id()))
             .map(|node| (node.id(), node.epoch()))
             .filter(|(id, epoch)| roster.is_current(*id, *epoch))
@@ -290,10 +305,10 @@ impl LeaderService {
     }
 }
 
-/// Looks again at the latest after this time when no lease runs.
+/// How often the barrier is recomputed when no lease is about to expire.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 fn reject_undecodable(error: &prost::DecodeError) -> NotLeader {
-    tracing::error!(%error, "a batch that cannot be read was refused");
+    tracing::error!(%error, "rejected undecodable batch");
     NotLeader(None)
 }

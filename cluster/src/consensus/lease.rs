@@ -1,7 +1,8 @@
-//! Leases, on both sides: the right to go on without asking, and who was given it.
+//! Leases, which let a node act on its local copy of the roster without asking the leader.
 //!
-//! A lease runs from when the question was SENT and is measured by CLOCK_BOOTTIME, so the asker's always ends before
-//! the leader's record of it. It counts only once the index that came with it is applied.
+//! [`NodeLeases`] is the holder's side, and `LeaseTable` is the roster leader's record of all holders. A lease starts
+//! when its request was *sent* and is measured with `CLOCK_BOOTTIME`, so it always expires on the holder before it does
+//! in the leader's table. It is valid only once the holder has applied the index that came with the grant.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,25 +14,26 @@ use tokio::sync::watch;
 
 use crate::node::clock::boottime;
 
-/// What this node was granted.
+/// The two leases of the local node: the route lease allows it to match publishes, and the longer node lease to keep
+/// its connections.
 #[derive(Debug)]
 pub struct NodeLeases {
     route_lease: Duration,
     node_lease: Duration,
-    /// Boot time in nanoseconds until which publishes may be matched without asking; or [`REVOKED`].
+    /// The boot time at which the route lease expires, or [`REVOKED`] or [`NO_LEASE`].
     route_expiry_ns: AtomicU64,
-    /// Boot time in nanoseconds until which connections may be kept; or [`REVOKED`].
+    /// The boot time at which the node lease expires, or [`REVOKED`] or [`NO_LEASE`].
     node_expiry_ns: watch::Sender<u64>,
-    /// How often a route lease was granted when there was none, as the one before had run out or was given up.
+    /// How often a route lease was granted after the previous one had expired or been invalidated.
     lapse_count: AtomicU64,
     was_granted: AtomicBool,
-    /// Boot time in nanoseconds at which the last question was asked that a majority has answered; at first the start.
+    /// The boot time at which the last granted request was sent. Initially, the start of the node.
     last_quorum_contact_ns: AtomicU64,
 }
 
-/// No lease counts any more.
+/// The expiry of a lease that is permanently revoked.
 const REVOKED: u64 = 0;
-/// No lease counts until the next is granted.
+/// The expiry of a lease that is invalid until the next grant.
 const NO_LEASE: u64 = 1;
 
 impl NodeLeases {
@@ -47,64 +49,68 @@ impl NodeLeases {
         }
     }
 
-    /// Checked after a PUBLISH is read and before it is matched.
+    /// Returns whether the route lease is valid. Check it after reading a PUBLISH and before matching it.
     pub fn may_route(&self) -> bool {
         boottime().as_nanos() < self.route_expiry_ns.load(Ordering::Acquire)
     }
 
-    /// Waits until publishes may be matched.
+    /// Waits until the route lease is valid.
     pub async fn wait_for_route_lease(&self) {
         let mut granted = self.node_expiry_ns.subscribe();
         while !self.may_route() {
-            // Never closed: this very struct holds the sender.
+            // The channel never closes, because `self` holds the sender.
             if granted.changed().await.is_err() {
                 return;
             }
         }
     }
 
+    /// Returns whether the node lease is valid.
     pub fn may_keep_connections(&self) -> bool {
         boottime().as_nanos() < *self.node_expiry_ns.borrow()
     }
 
-    /// Whether a majority answered less than a route lease ago, also where nothing is routed any more.
+    /// Returns whether a lease was granted within the last route lease. Unlike [`Self::may_route`], it stays true after
+    /// a drain has revoked the route lease.
     pub fn has_recent_quorum_contact(&self) -> bool {
         self.node_lease_remaining() + self.route_lease > self.node_lease
     }
 
-    /// How long no majority has answered, once that is longer than a route lease.
+    /// Returns the time since the last lease grant, if that is longer than a route lease.
     pub fn time_without_quorum(&self) -> Option<Duration> {
         let silence = boottime().since(BootTime::from_nanos(self.last_quorum_contact_ns.load(Ordering::Acquire)));
         Some(silence).filter(|silence| *silence > self.route_lease)
     }
 
-    /// How long publishes may still be matched.
+    /// Returns the time until the route lease expires.
     pub fn route_lease_remaining(&self) -> Duration {
         Duration::from_nanos(self.route_expiry_ns.load(Ordering::Acquire).saturating_sub(boottime().as_nanos()))
     }
 
-    /// How long connections may still be kept.
+    /// Returns the time until the node lease expires.
     pub fn node_lease_remaining(&self) -> Duration {
         Duration::from_nanos(self.node_expiry_ns.borrow().saturating_sub(boottime().as_nanos()))
     }
 
-    /// Whether this node has had a lease since it started.
+    /// Returns whether this node has had a lease since it started.
     pub(crate) fn was_granted(&self) -> bool {
         self.was_granted.load(Ordering::Acquire)
     }
 
-    /// Changes whenever this node is back in touch: what it had left from before may have been overtaken.
+    /// Returns a counter that increases each time the route lease is regained. Work queued before that may have been
+    /// overtaken on other nodes.
     pub(crate) fn lapse_count(&self) -> u64 {
         self.lapse_count.load(Ordering::Acquire)
     }
 
+    /// Watches the expiry of the node lease: see [`is_granted`].
     pub(crate) fn watch(&self) -> watch::Receiver<u64> {
         self.node_expiry_ns.subscribe()
     }
 
-    /// The answer to a question sent at `asked`, its index applied.
+    /// Extends both leases for a grant that was requested at `requested_at` and whose index has been applied.
     pub(crate) fn renew(&self, requested_at: BootTime) {
-        // Before the first one there was nothing that others could have overtaken.
+        // The first grant is no lapse, because no work can have been queued before it.
         if self.was_granted.swap(true, Ordering::AcqRel) && !self.may_route() {
             self.lapse_count.fetch_add(1, Ordering::AcqRel);
         }
@@ -113,18 +119,18 @@ impl NodeLeases {
         self.node_expiry_ns.send_modify(|last| *last = extend_expiry(*last, requested_at + self.node_lease));
     }
 
-    /// Nothing may be done any more, whatever leases come.
+    /// Revokes both leases and ignores all future grants.
     pub(crate) fn revoke_permanently(&self) {
         self.revoke_route_lease_permanently();
         self.node_expiry_ns.send_replace(REVOKED);
     }
 
-    /// Nothing may be matched any more, whatever leases come: nobody needs to wait for this node.
+    /// Revokes the route lease and ignores future grants of it, so that the barrier need not wait for this node.
     pub(crate) fn revoke_route_lease_permanently(&self) {
         self.route_expiry_ns.store(REVOKED, Ordering::Release);
     }
 
-    /// Nothing may be done any more until a new lease.
+    /// Invalidates both leases until the next grant.
     pub(crate) fn invalidate(&self) {
         let invalidated = |last| if last == REVOKED { REVOKED } else { NO_LEASE };
         self.update_route_expiry(invalidated);
@@ -132,45 +138,51 @@ impl NodeLeases {
     }
 
     fn update_route_expiry(&self, change: impl Fn(u64) -> u64) {
-        // Always something: it cannot be refused.
+        // This cannot fail, because the closure always returns `Some`.
         let _ = self.route_expiry_ns.fetch_update(Ordering::AcqRel, Ordering::Acquire, |last| Some(change(last)));
     }
 }
 
-/// Whether what is watched is a lease at all.
+/// Returns whether an expiry from [`NodeLeases::watch`] belongs to a granted lease, which may have expired since.
 pub(crate) fn is_granted(until: u64) -> bool {
     until > NO_LEASE
 }
 
+/// Returns the later of two expiries, unless the lease is revoked.
 fn extend_expiry(last: u64, until: BootTime) -> u64 {
     if last == REVOKED { REVOKED } else { last.max(until.as_nanos()) }
 }
 
+/// The leader's record of one node's lease.
 #[derive(Debug, Clone, Copy, Default)]
 struct LeaseHolder {
     epoch: NodeEpoch,
-    /// When its route lease ends at the latest.
+    /// The latest time at which its route lease can expire.
     until: BootTime,
-    /// When it was last granted one, or first missed.
+    /// When it was last granted a lease, or when the leader first noticed its current epoch.
     last_granted_at: BootTime,
+    /// The highest index that it has reported as applied.
     applied: LogIndex,
 }
 
-/// How often the leader notes how far it has applied the log.
+/// How often the leader samples its own applied index.
 const PROGRESS_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What the leader knows of the leases of all nodes; pure, the time is an argument.
+/// The roster leader's record of all leases, from which it computes the barrier and detects failed nodes. It is pure:
+/// the time is an argument.
 #[derive(Debug)]
 pub(crate) struct LeaseTable {
     route_lease: Duration,
     term: u64,
+    /// Since when this leader has had a quorum without interruption. Node timeouts count from here at the earliest.
     observing_since: BootTime,
     holders: BTreeMap<NodeId, LeaseHolder>,
+    /// The node epochs that are being declared down, and get no more leases.
     blocked: BTreeSet<(NodeId, NodeEpoch)>,
     announced_barrier: LogIndex,
-    /// When the leader had applied which index, the oldest first. Only the first may be older than the allowed lag.
+    /// When the leader had applied which index, oldest first. Only the first sample may be older than the allowed lag.
     progress: VecDeque<(BootTime, LogIndex)>,
-    /// The nodes whose leases are not renewed, because they do not keep up.
+    /// The nodes whose leases are not renewed because they lag behind.
     lagging: BTreeSet<NodeId>,
 }
 
@@ -192,7 +204,8 @@ impl LeaseTable {
         self.term
     }
 
-    /// A leader of a new term knows nothing of the leases before: it takes every member's to run for one route lease.
+    /// Resets the table for a new term. The leader does not know what its predecessor granted, so it assumes that every
+    /// member holds a full route lease.
     pub(crate) fn start_term(&mut self, term: u64, members: impl IntoIterator<Item = NodeId>, now: BootTime) {
         if term <= self.term {
             return;
@@ -208,8 +221,9 @@ impl LeaseTable {
             .collect();
     }
 
-    /// Counts the node as a holder from now on; the index that it must have applied first, or `None` if it gets nothing.
-    /// `read_index` was confirmed by a quorum after the question had come.
+    /// Records a lease for `node`, and returns the index that it must apply first, or `None` if the node is blocked.
+    ///
+    /// `read_index` must have been confirmed by a quorum after the request arrived.
     pub(crate) fn grant(
         &mut self,
         node: NodeId,
@@ -226,9 +240,17 @@ impl LeaseTable {
         Some(read_index.max(self.announced_barrier))
     }
 
-    /// Whether a node that had applied so much when it asked may have its lease renewed. Everybody's SUBACKs wait for each holder,
-    /// so it may be at most half a route lease behind. One that has fallen behind stays out for as long as its disk is slow.
-    pub(crate) fn keeps_up(&mut self, node: NodeId, applied: LogIndex, has_slow_disk: bool, requested_at: BootTime) -> bool {
+    /// Returns whether a node that has applied the log up to `applied` may have its lease renewed.
+    ///
+    /// Every SUBACK in the cluster waits for all lease holders, so a holder may lag by at most half a route lease. A
+    /// node that has fallen behind stays excluded for as long as its disk is slow.
+    pub(crate) fn keeps_up(
+        &mut self,
+        node: NodeId,
+        applied: LogIndex,
+        has_slow_disk: bool,
+        requested_at: BootTime,
+    ) -> bool {
         let max_lag = self.route_lease / 2;
         let due = self.progress.front().filter(|(at, _)| *at + max_lag <= requested_at);
         let is_behind = due.is_some_and(|(_, index)| applied < *index);
@@ -244,7 +266,7 @@ impl LeaseTable {
         self.lagging.contains(&node)
     }
 
-    /// Notes how far the leader has applied the log, for [`Self::keeps_up`].
+    /// Samples the leader's applied index, for [`Self::keeps_up`].
     pub(crate) fn record_progress(&mut self, applied: LogIndex, now: BootTime) {
         if self.progress.back().is_none_or(|(at, index)| applied > *index && *at + PROGRESS_SAMPLE_INTERVAL <= now) {
             self.progress.push_back((now, applied));
@@ -254,14 +276,18 @@ impl LeaseTable {
         }
     }
 
+    /// Records how far a lease holder has applied the log.
     pub(crate) fn report_applied(&mut self, node: NodeId, applied: LogIndex) {
         if let Some(holder) = self.holders.get_mut(&node) {
             holder.applied = holder.applied.max(applied);
         }
     }
 
-    /// The index that every node that may still match publishes has applied; never beyond our own. A node `has_stopped` that
-    /// gave up its route lease before it said so.
+    /// Advances and returns the barrier: the index that the leader and every holder of a valid route lease have
+    /// applied.
+    ///
+    /// Nodes for which `has_stopped` is true are ignored, because they gave up their route lease before they announced
+    /// the stop.
     pub(crate) fn advance_barrier(
         &mut self,
         own_applied: LogIndex,
@@ -275,12 +301,13 @@ impl LeaseTable {
         self.announced_barrier
     }
 
-    /// When the barrier may rise without anyone's doing.
+    /// Returns when the next lease expires, which may let the barrier advance.
     pub(crate) fn next_expiry(&self, now: BootTime) -> Option<BootTime> {
         self.holders.values().map(|holder| holder.until).filter(|until| *until > now).min()
     }
 
-    /// A leader that has itself had no quorum for a while cannot tell who is gone: it counts from now.
+    /// Returns whether the leader itself holds a lease. Without a quorum it cannot tell which nodes have failed, so all
+    /// node timeouts restart.
     pub(crate) fn may_detect_failures(&mut self, me: NodeId, now: BootTime) -> bool {
         let confirmed = self.holders.get(&me).is_some_and(|holder| holder.until > now);
         if !confirmed {
@@ -289,10 +316,15 @@ impl LeaseTable {
         confirmed
     }
 
-    /// Whether a node that is up has had no lease for so long that it must have fenced itself.
+    /// Returns whether a node that is up has had no lease for so long that it must have fenced itself.
     pub(crate) fn is_overdue(&mut self, node: NodeId, epoch: NodeEpoch, node_timeout: Duration, now: BootTime) -> bool {
-        let holder = self.holders.entry(node).or_insert(LeaseHolder { epoch, until: now, last_granted_at: now, applied: LogIndex(0) });
-        // Seen for the first time since it came up, or since the election.
+        let holder = self.holders.entry(node).or_insert(LeaseHolder {
+            epoch,
+            until: now,
+            last_granted_at: now,
+            applied: LogIndex(0),
+        });
+        // This is the first check since the node registered or since the election, so its timeout starts now.
         if holder.epoch != epoch {
             holder.epoch = epoch;
             holder.last_granted_at = now;
@@ -300,7 +332,7 @@ impl LeaseTable {
         now >= holder.last_granted_at.max(self.observing_since) + node_timeout
     }
 
-    /// The other voter that has a lease and has applied the most: the best to lead next.
+    /// Returns the best next leader: the other voter with a valid lease that has applied the most.
     pub(crate) fn successor(&self, me: NodeId, voters: &BTreeSet<NodeId>, now: BootTime) -> Option<NodeId> {
         let others = self.holders.iter().filter(|(node, holder)| **node != me && holder.until > now);
         let others = others.filter(|(node, _)| voters.contains(node));
@@ -315,7 +347,7 @@ impl LeaseTable {
         self.blocked.contains(&(node, epoch))
     }
 
-    /// From the proposal that it is down until it is up anew, this epoch gets no lease.
+    /// Denies all further leases to this epoch of a node, because it is about to be declared down.
     pub(crate) fn block(&mut self, node: NodeId, epoch: NodeEpoch) {
         self.blocked.insert((node, epoch));
     }
@@ -398,7 +430,11 @@ mod tests {
         let mut table = table_after_election();
         assert_eq!(table.advance_barrier(LogIndex(50), NONE_STOPPED, at(3000)), LogIndex(50));
         assert_eq!(table.grant(NodeId(3), NodeEpoch(1), LogIndex(40), at(3001)), Some(LogIndex(50)));
-        assert_eq!(table.advance_barrier(LogIndex(60), NONE_STOPPED, at(3002)), LogIndex(50), "it has reported nothing yet");
+        assert_eq!(
+            table.advance_barrier(LogIndex(60), NONE_STOPPED, at(3002)),
+            LogIndex(50),
+            "it has reported nothing yet"
+        );
     }
 
     #[test]

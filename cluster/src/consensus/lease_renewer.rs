@@ -1,4 +1,4 @@
-//! What every node asks of the leader all the time: leases up to date, the barrier.
+//! The task on every node that renews its leases with the roster leader, reports its progress and learns the barrier.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,13 +21,14 @@ use crate::node::disk_health::DiskHealth;
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;
 
-/// Before a leader that could not be reached is tried again.
+/// The delay before reconnecting to the leader.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
-/// Messages that may wait in the stream to the leader.
+/// How many requests the stream to the leader buffers.
 const REQUEST_BUFFER_SIZE: usize = 64;
-/// Leases asked for per route lease: several may be lost before it runs out.
+/// How often the leases are renewed per route lease, so that several requests can be lost before it expires.
 const RENEWALS_PER_LEASE: u32 = 4;
 
+/// Renews this node's leases with whichever node leads the roster.
 pub(crate) struct LeaseRenewer {
     pub config: Arc<ClusterNodeConfig>,
     pub replica: Arc<RosterReplica>,
@@ -36,11 +37,11 @@ pub(crate) struct LeaseRenewer {
     pub leases: Arc<NodeLeases>,
     pub peer_monitor: PeerMonitor,
     pub disk_health: watch::Receiver<DiskHealth>,
-    /// The highest barrier any leader announced.
+    /// The highest barrier that any leader has announced.
     pub barrier: watch::Sender<LogIndex>,
 }
 
-/// Leases that were granted but do not count yet: when asked, and the index that must be applied first.
+/// Granted leases that are not valid yet: when each was requested, and the index that must be applied first.
 type PendingGrants = VecDeque<(BootTime, LogIndex)>;
 
 impl LeaseRenewer {
@@ -69,7 +70,7 @@ impl LeaseRenewer {
         });
     }
 
-    /// As long as this node leads.
+    /// Renews the leases through the local [`LeaderService`] for as long as this node leads.
     async fn renew_as_leader(&self) {
         let mut ticks = self.renewal_interval();
         let mut epoch = self.replica.epoch();
@@ -99,7 +100,7 @@ impl LeaseRenewer {
         }
     }
 
-    /// As long as that node leads and can be reached.
+    /// Renews the leases over a gRPC stream for as long as `leader` leads and responds.
     async fn renew_as_follower(&self, leader: NodeId) {
         let Some(address) = self.leader_service.address_of(leader) else { return };
         let Ok(mut client) = self.peers.client(&address) else { return };
@@ -107,7 +108,7 @@ impl LeaseRenewer {
         let opening = client.follow(ReceiverStream::new(requests));
         let mut responses = match timeout(self.config.rpc_timeout, opening).await {
             Ok(Ok(reply)) => reply.into_inner(),
-            Ok(Err(status)) => return tracing::debug!(%status, %address, "the leader cannot be followed"),
+            Ok(Err(status)) => return tracing::debug!(%status, %address, "failed to open lease stream to leader"),
             Err(_) => return,
         };
         let mut ticks = self.renewal_interval();
@@ -120,7 +121,7 @@ impl LeaseRenewer {
             let response = tokio::select! {
                 _ = ticks.tick() => {
                     if boottime() > last_response_at + self.config.route_lease {
-                        return tracing::debug!(%address, "the leader is silent");
+                        return tracing::debug!(%address, "lease stream to leader timed out");
                     }
                     if sender.try_send(self.build_request(self.wants_lease())).is_err() { return }
                     None
@@ -144,8 +145,8 @@ impl LeaseRenewer {
             }
             let index = *applied.borrow_and_update();
             self.activate_grants(&mut pending, index);
-            // Only changed routes have anyone waiting for our progress. A change that is not applied to its end yet
-            // is reported when it is.
+            // Report progress only after routing changes, because nobody waits for other entries. A change that is
+            // still being applied is reported when it is complete.
             let routes = self.replica.route_index().min(index);
             if routes > reported && sender.try_send(self.build_request(false)).is_ok() {
                 reported = routes;
@@ -153,19 +154,25 @@ impl LeaseRenewer {
         }
     }
 
-    /// A node whose disk alone hangs lets its lease end, so that its clients go to nodes that can store their messages.
+    /// Returns false if only this node's disk is stalled. It then lets its lease expire, so that its clients move to
+    /// nodes that can store their messages.
     fn wants_lease(&self) -> bool {
         let disk = self.disk_health.borrow();
         !(disk.is_stalled && disk.is_unhealthy)
     }
 
+    /// Builds a progress report for the leader, which also requests a lease if `wants_lease` is set.
     fn build_request(&self, wants_lease: bool) -> FollowerReport {
         FollowerReport {
             node: self.replica.node_id().0,
             node_epoch: self.replica.epoch().borrow().0,
             applied_index: self.replica.applied().borrow().0,
             lease_request_id: wants_lease.then(|| boottime().as_nanos()),
-            unreachable_nodes: if wants_lease { self.unreachable_peers().into_iter().map(|node| node.0).collect() } else { Vec::new() },
+            unreachable_nodes: if wants_lease {
+                self.unreachable_peers().into_iter().map(|node| node.0).collect()
+            } else {
+                Vec::new()
+            },
             slow_disk: self.disk_health.borrow().is_slow,
         }
     }
@@ -181,13 +188,14 @@ impl LeaseRenewer {
         }
     }
 
+    /// Makes the pending grants valid whose index has been applied.
     fn activate_grants(&self, pending: &mut PendingGrants, applied: LogIndex) {
         while let Some((requested_at, index)) = pending.front().copied() {
             if index > applied {
                 return;
             }
             pending.pop_front();
-            // A node that is not up has nothing to keep.
+            // A node that is not up has no connections, and must not get a lease.
             if *self.replica.epoch().borrow() != NodeEpoch(0) {
                 self.leases.renew(requested_at);
             }

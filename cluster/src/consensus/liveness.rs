@@ -1,5 +1,6 @@
-//! Whether the members of one group hear of each other by the heartbeats that their nodes send for all groups
-//! ([`HeartbeatSender`](super::heartbeat::HeartbeatSender)). As long as they do, an idle group needs no heartbeats and no elections of its own.
+//! Tracks, for one group, what the [node-level heartbeats](super::heartbeat) say about its leader and followers.
+//!
+//! While they confirm all members, an idle group needs no Raft heartbeats and no election timer.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,24 +15,25 @@ use tokio::time::timeout;
 use super::raft::Raft;
 use crate::node::clock::boottime;
 
-/// So many election timeouts after its last use, a group is idle.
+/// A group becomes idle this many election timeouts after its last use.
 const IDLE_AFTER_ELECTION_TIMEOUTS: u32 = 10;
 
-/// What one replica knows of it.
+/// One replica's knowledge of whether its leader, or as the leader its quorum, is alive.
 #[derive(Debug, Default)]
 pub(crate) struct GroupLiveness {
-    /// How long the leader counts as alive without a sign of it.
+    /// How long the leader counts as alive after a heartbeat.
     leader_timeout: Duration,
-    /// The last term of which this replica has accepted a heartbeat of Raft since it was started. Before that, it may lack what the
-    /// leader believes it has: such a heartbeat finds this out.
+    /// The last term in which this replica has accepted a Raft heartbeat since it started. Until then it may lack
+    /// entries that the leader believes it has, and only a Raft heartbeat detects that.
     accepted_term: AtomicU64,
-    /// As a follower: the leader's term, and until when it counts as alive.
+    /// On a follower: the leader's term, and until when it counts as alive.
     leader_alive_until: Mutex<Option<(u64, BootTime)>>,
-    /// As the leader: when a majority last followed it.
+    /// On the leader: when a quorum last confirmed it.
     last_quorum_ack: Mutex<Option<BootTime>>,
-    /// As the leader: when the group was last needed.
+    /// On the leader: when the group was last used.
     last_used_at: Mutex<BootTime>,
-    /// The term in which this replica has handed the lead over, or has tried to: others may be elected at once.
+    /// The term in which this replica has tried to transfer its leadership. In that term, others may be elected
+    /// immediately.
     transferred_term: AtomicU64,
 }
 
@@ -40,13 +42,14 @@ impl GroupLiveness {
         GroupLiveness { leader_timeout, ..GroupLiveness::default() }
     }
 
-    /// This replica has accepted a heartbeat of Raft.
+    /// Records that this replica has accepted a Raft heartbeat in `term`.
     pub(crate) fn record_raft_heartbeat(&self, term: u64, now: BootTime) {
         self.accepted_term.fetch_max(term, Ordering::Relaxed);
         self.record_node_heartbeat(term, now);
     }
 
-    /// The node that leads in that term is alive. Returns whether this replica relies on it.
+    /// Records a node-level heartbeat from the leader of `term`. Returns whether it counts, which requires an earlier
+    /// Raft heartbeat in that term.
     pub(crate) fn record_node_heartbeat(&self, term: u64, now: BootTime) -> bool {
         let relies = self.accepted_term.load(Ordering::Relaxed) == term;
         if relies {
@@ -55,12 +58,12 @@ impl GroupLiveness {
         relies
     }
 
-    /// Whether the leader of that term counts as alive.
+    /// Returns whether the leader of `term` has sent a heartbeat recently.
     pub(crate) fn is_leader_alive(&self, term: u64, now: BootTime) -> bool {
         self.leader_alive_until.lock().is_some_and(|(leader_term, until)| leader_term == term && now < until)
     }
 
-    /// The leader has heard from those who follow it. Returns whether all others do.
+    /// Records on the leader which nodes follow it, and returns whether all members do.
     pub(crate) fn record_followers(
         &self,
         leader: NodeId,
@@ -75,16 +78,18 @@ impl GroupLiveness {
         members.all.iter().all(|node| follows(&node))
     }
 
-    /// The leader is needed. If the group was idle, Raft has to hear from a majority first: it refuses to write until then.
+    /// Marks the group as active and confirms the leadership with a quorum. After an idle period, openraft rejects
+    /// writes until it has done that.
     pub(crate) async fn wake(&self, raft: &Raft) {
         self.mark_active();
         raft.runtime_config().tick(true);
         let max_wait = Duration::from_millis(raft.config().election_timeout_max);
         if let Ok(Err(error)) = timeout(max_wait, raft.get_read_log_id(ReadPolicy::ReadIndex)).await {
-            tracing::debug!(%error, "an idle group does not answer yet");
+            tracing::debug!(%error, "failed to confirm leadership of idle group");
         }
     }
 
+    /// Records that the group is in use, so that it keeps sending Raft heartbeats.
     pub(crate) fn mark_active(&self) {
         *self.last_used_at.lock() = boottime();
     }
@@ -101,15 +106,16 @@ impl GroupLiveness {
         self.transferred_term.load(Ordering::Relaxed) == term
     }
 
-    /// When a majority last followed this replica, if it has led since it was started.
+    /// Returns when a quorum last confirmed this replica as the leader, or `None` if it has not led since it started.
     pub(crate) fn last_quorum_ack(&self) -> Option<BootTime> {
         *self.last_quorum_ack.lock()
     }
 }
 
-/// The members of a group, and the sets of which a majority each has to agree.
+/// The members of a group, for quorum checks.
 pub(crate) struct GroupMembers<'a> {
     pub all: BTreeSet<NodeId>,
+    /// The voter sets that each need a majority. There are two during joint consensus.
     pub voters: &'a [BTreeSet<NodeId>],
 }
 
@@ -127,7 +133,10 @@ mod tests {
         assert!(!replica.record_node_heartbeat(3, at(10)) && !replica.is_leader_alive(3, at(11)));
         replica.record_raft_heartbeat(3, at(20));
         assert!(replica.record_node_heartbeat(3, at(50)) && !replica.record_node_heartbeat(4, at(60)));
-        assert_eq!([(3, 99), (3, 100), (4, 99)].map(|(term, now)| replica.is_leader_alive(term, at(now))), [true, false, false]);
+        assert_eq!(
+            [(3, 99), (3, 100), (4, 99)].map(|(term, now)| replica.is_leader_alive(term, at(now))),
+            [true, false, false]
+        );
     }
 
     #[test]

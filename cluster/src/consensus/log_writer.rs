@@ -1,4 +1,4 @@
-//! What the leader of a group does with a batch: it stamps it and logs it.
+//! Writes batches to the Raft log of a group that this node leads, each stamped with the log time.
 
 use std::sync::Arc;
 
@@ -14,18 +14,18 @@ use crate::consensus::raft::{Raft, StampedBatch};
 use crate::node::clock::{LogClock, boottime, wall_ms};
 use crate::replica::replicated::ReplicatedState;
 
-/// This node does not lead; who does, if it knows.
+/// The error for a request that needs the leader. It holds the actual leader, if that is known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NotLeader(pub Option<NodeId>);
 
-/// One group's.
+/// Stamps and commits the batches of one group.
 pub(crate) struct LogWriter {
     raft: Raft,
     state: Arc<dyn ReplicatedState>,
     stamper: Mutex<LogTimeStamper>,
-    /// The time of the roster's log.
+    /// The log time of the roster.
     roster_clock: Arc<LogClock>,
-    /// Passed by every batch, and shut for a moment by a backup.
+    /// Every write holds this for reading. A backup takes it for writing to pause the group.
     pause_lock: Arc<RwLock<()>>,
     liveness: Arc<GroupLiveness>,
 }
@@ -40,22 +40,23 @@ impl LogWriter {
         LogWriter { raft, state, stamper: Mutex::default(), roster_clock, pause_lock: Arc::default(), liveness }
     }
 
-    /// Waits for the batches that are on their way; others wait until what is returned is dropped.
+    /// Waits for the writes in progress, and blocks new ones until the guard is dropped.
     pub(crate) async fn pause(&self) -> OwnedRwLockWriteGuard<()> {
         self.pause_lock.clone().write_owned().await
     }
 
-    /// Logs a batch in that term of this node's; the index at which it has been applied here.
+    /// Commits a batch as the leader of `term`, and returns its index once it is applied locally.
     pub(crate) async fn commit(&self, term: u64, batch: Bytes) -> Result<u64, NotLeader> {
         let _pause_guard = self.pause_lock.read().await;
-        // The roster's time is everybody's; a shard's may be ahead of it by an earlier version's doing.
+        // All groups follow the roster's time. But an older version may have left a shard's time ahead of it.
         let present = self.state.clock().now().max(self.roster_clock.now()).max(self.state.time());
-        // A log begins with a date, so that its time reads as one.
+        // A new log starts at the wall-clock time, so that log time roughly reads as a date.
         let present = if present == LogTime::NEVER { LogTime(wall_ms()) } else { present };
         let time = self.stamper.lock().stamp(term, present, boottime());
         let entry = StampedBatch { time, batch };
         self.liveness.mark_active();
         let mut written = self.raft.client_write(entry.clone()).await;
+        // openraft's leader lease expires while a group is idle, so renew it and retry.
         if let Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) = &written
             && to.reason == ForwardReason::LeaseExpired
         {
@@ -66,14 +67,14 @@ impl LogWriter {
             Ok(written) => Ok(written.log_id.index),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => Err(NotLeader(to.leader_id)),
             Err(error) => {
-                tracing::debug!(%error, "a batch was not logged");
+                tracing::debug!(%error, "failed to write batch to Raft log");
                 Err(NotLeader(None))
             }
         }
     }
 }
 
-/// The leader's stamp: it goes on from the log's last time by what has passed since, and never back.
+/// Generates the log time of new entries. It advances with the monotonic clock, and never goes back within a term.
 #[derive(Debug, Default)]
 struct LogTimeStamper {
     term: u64,
@@ -82,11 +83,13 @@ struct LogTimeStamper {
 }
 
 impl LogTimeStamper {
-    /// `present` is what the log's time must have come to by now, as this node has counted.
+    /// Returns the log time for a new entry. `present` is this node's estimate of the current log time, and a lower
+    /// bound.
     fn stamp(&mut self, term: u64, present: LogTime, now: BootTime) -> LogTime {
         let counted = self.last.after(now.since(self.at).as_millis() as u64);
         if term != self.term || present > counted {
-            // What this node counted in an earlier term may be ahead of what came after it.
+            // Do not continue from an earlier term of this node, whose count may be ahead of what other leaders have
+            // logged since.
             *self = LogTimeStamper { term, last: present, at: now };
             return present;
         }
@@ -106,10 +109,18 @@ mod tests {
         assert_eq!(
             stamper.stamp(1, LogTime(1_009_990), second(20)),
             LogTime(1_010_000),
-            "what was counted from an entry on lags a little"
+            "the estimate from applied entries lags a little"
         );
-        assert_eq!(stamper.stamp(1, LogTime(9_000_000), second(30)), LogTime(9_000_000), "a majority has counted more");
+        assert_eq!(
+            stamper.stamp(1, LogTime(9_000_000), second(30)),
+            LogTime(9_000_000),
+            "log time jumps forward after downtime"
+        );
         assert_eq!(stamper.stamp(1, LogTime(0), second(31)), LogTime(9_001_000));
-        assert_eq!(stamper.stamp(3, LogTime(5_000_000), second(32)), LogTime(5_000_000), "another one has led meanwhile");
+        assert_eq!(
+            stamper.stamp(3, LogTime(5_000_000), second(32)),
+            LogTime(5_000_000),
+            "another one has led meanwhile"
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! Nodes that the roster's leader hears, but that do not hear each other; pure, the time is an argument.
+//! Detects partial network partitions: two nodes that both reach the roster leader, but not each other.
 //!
-//! What one of two such nodes publishes does not reach the sessions of the other, and each could go on for ever. So one of
-//! them is set apart, and gets no lease until the two have met again.
+//! Publishes on one of them do not reach the sessions on the other, and Raft alone would never notice. So the leader
+//! isolates one of the two, which gets no lease until they reach each other again. This module is pure: the time is an
+//! argument.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,22 +10,23 @@ use std::time::Duration;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::time::BootTime;
 
+/// Collects the nodes' reports of unreachable peers, and decides which nodes to isolate.
 #[derive(Debug, Default)]
 pub(crate) struct PartitionDetector {
-    /// Who says that it does not reach whom, and since when.
+    /// Since when each reporter has been unable to reach a peer, by reporter and peer.
     reports: BTreeMap<(NodeId, NodeId), BootTime>,
-    /// Who gets no lease, and from whom it is apart.
+    /// Each node that gets no lease, with the peer that it is partitioned from.
     isolated: BTreeMap<NodeId, NodeId>,
 }
 
 impl PartitionDetector {
-    /// A new leader has heard nothing yet; who was set apart is so no longer than it takes to hear it again.
+    /// Forgets everything, for a new leader. A partition that persists is detected again from new reports.
     pub(crate) fn clear(&mut self) {
         self.reports.clear();
         self.isolated.clear();
     }
 
-    /// All that `node` does not reach now.
+    /// Replaces the set of peers that `node` cannot reach, and ends the isolation of nodes whose partition has healed.
     pub(crate) fn report(&mut self, node: NodeId, unreachable: &[NodeId], now: BootTime) {
         self.reports.retain(|(reporter, other), _| *reporter != node || unreachable.contains(other));
         for other in unreachable {
@@ -35,12 +37,15 @@ impl PartitionDetector {
             .retain(|node, other| reports.contains_key(&(*node, *other)) || reports.contains_key(&(*other, *node)));
     }
 
+    /// Returns whether `node` is denied leases because of a partition.
     pub(crate) fn is_isolated(&self, node: NodeId) -> bool {
         self.isolated.contains_key(&node)
     }
 
-    /// Sets apart one of each two that have not reached each other for `patience`: the one with fewer connections, but never
-    /// `me`, and never so many that fewer than a majority of `living`, with their connections, would serve. Who they are.
+    /// Isolates one node of each pair that has been partitioned for `timeout`, and returns the newly isolated nodes.
+    ///
+    /// `live_nodes` has the number of connections of each node, and the one with fewer is chosen. The leader `me` is
+    /// never isolated, and a majority of `live_nodes` always keeps serving.
     pub(crate) fn evaluate(
         &mut self,
         me: NodeId,
@@ -97,14 +102,23 @@ mod tests {
         assert_eq!(detector.evaluate(NodeId(1), &nodes, PARTITION_TIMEOUT, at(109)), NO_NODES);
         assert_eq!(detector.evaluate(NodeId(1), &nodes, PARTITION_TIMEOUT, at(110)), [NodeId(2)]);
         assert!(detector.is_isolated(NodeId(2)) && !detector.is_isolated(NodeId(3)));
-        assert_eq!(detector.evaluate(NodeId(1), &nodes, PARTITION_TIMEOUT, at(120)), NO_NODES, "once");
+        assert_eq!(
+            detector.evaluate(NodeId(1), &nodes, PARTITION_TIMEOUT, at(120)),
+            NO_NODES,
+            "a node is reported only once"
+        );
         let mut detector = PartitionDetector::default();
         detector.report(NodeId(3), &[NodeId(2)], at(0));
         detector.report(NodeId(2), &[NodeId(3)], at(5));
         assert_eq!(
-            detector.evaluate(NodeId(1), &connection_counts(&[(NodeId(1), 0), (NodeId(2), 9), (NodeId(3), 7)]), PARTITION_TIMEOUT, at(10)),
+            detector.evaluate(
+                NodeId(1),
+                &connection_counts(&[(NodeId(1), 0), (NodeId(2), 9), (NodeId(3), 7)]),
+                PARTITION_TIMEOUT,
+                at(10)
+            ),
             [NodeId(3)],
-            "one way is enough"
+            "a report from one side is enough"
         );
     }
 
@@ -118,7 +132,7 @@ mod tests {
         assert_eq!(
             detector.evaluate(NodeId(1), &nodes, PARTITION_TIMEOUT, at(19)),
             NO_NODES,
-            "it counts from the last time they met"
+            "the timeout restarts after contact"
         );
         detector.report(NodeId(3), &[NodeId(2)], at(19));
         assert_eq!(detector.evaluate(NodeId(1), &nodes, PARTITION_TIMEOUT, at(20)), [NodeId(2)]);
@@ -133,24 +147,44 @@ mod tests {
         let mut detector = PartitionDetector::default();
         detector.report(NodeId(1), &[NodeId(2)], at(0));
         assert_eq!(
-            detector.evaluate(NodeId(1), &connection_counts(&[(NodeId(1), 0), (NodeId(2), 99), (NodeId(3), 0)]), PARTITION_TIMEOUT, at(10)),
+            detector.evaluate(
+                NodeId(1),
+                &connection_counts(&[(NodeId(1), 0), (NodeId(2), 99), (NodeId(3), 0)]),
+                PARTITION_TIMEOUT,
+                at(10)
+            ),
             [NodeId(2)]
         );
         detector.report(NodeId(3), &[NodeId(1)], at(0));
         assert_eq!(
-            detector.evaluate(NodeId(1), &connection_counts(&[(NodeId(1), 0), (NodeId(2), 99), (NodeId(3), 0)]), PARTITION_TIMEOUT, at(10)),
+            detector.evaluate(
+                NodeId(1),
+                &connection_counts(&[(NodeId(1), 0), (NodeId(2), 99), (NodeId(3), 0)]),
+                PARTITION_TIMEOUT,
+                at(10)
+            ),
             NO_NODES,
-            "one of three is enough"
+            "at most one of three nodes is isolated"
         );
         detector.report(NodeId(1), &[], at(11));
         assert!(!detector.is_isolated(NodeId(2)));
         assert_eq!(
-            detector.evaluate(NodeId(1), &connection_counts(&[(NodeId(1), 0), (NodeId(3), 0)]), PARTITION_TIMEOUT, at(10)),
+            detector.evaluate(
+                NodeId(1),
+                &connection_counts(&[(NodeId(1), 0), (NodeId(3), 0)]),
+                PARTITION_TIMEOUT,
+                at(10)
+            ),
             NO_NODES,
-            "of two neither"
+            "neither of two nodes is isolated"
         );
         assert_eq!(
-            detector.evaluate(NodeId(1), &connection_counts(&[(NodeId(1), 0), (NodeId(3), 0), (NodeId(4), 0)]), PARTITION_TIMEOUT, at(10)),
+            detector.evaluate(
+                NodeId(1),
+                &connection_counts(&[(NodeId(1), 0), (NodeId(3), 0), (NodeId(4), 0)]),
+                PARTITION_TIMEOUT,
+                at(10)
+            ),
             [NodeId(3)]
         );
     }

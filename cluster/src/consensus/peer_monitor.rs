@@ -1,5 +1,5 @@
-//! Which of the other nodes this one reaches, and what time it is there: it asks each of them, again and again, for a sign of
-//! life.
+//! Pings all other nodes periodically, to learn which are reachable, how their clocks differ, and the state of their
+//! disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,46 +13,48 @@ use rollcall_proto::time::BootTime;
 use crate::consensus::context::NodeContext;
 use crate::node::clock::{boottime, next_tick, wall_ms};
 
-/// Questions per route lease: several may be lost before a node counts as apart.
+/// How often each peer is pinged per route lease, so that a lost ping does not make it count as unreachable.
 const PINGS_PER_LEASE: u32 = 2;
 
-/// After so much silence a node's route lease has ended. It counts from when the node last heard of a majority, which may have been
-/// right before this one's next question.
+/// Returns how long a peer must have been silent before its route lease has certainly expired. It may have renewed the
+/// lease up to one ping interval after its last response.
 pub(crate) fn silence_until_lease_expiry(route_lease: Duration) -> Duration {
     route_lease + route_lease / PINGS_PER_LEASE
 }
 
+/// Pings the other nodes and keeps the results. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PeerMonitor(Arc<Mutex<PingResults>>);
 
 #[derive(Debug, Default)]
 struct PingResults {
-    /// When each other node that is up last answered.
+    /// When each peer that is up last responded.
     last_response_at: BTreeMap<(NodeId, NodeEpoch), BootTime>,
-    /// Questions that each member has not answered.
+    /// The total number of failed pings of each member.
     failed_pings: BTreeMap<NodeId, u64>,
     clocks: BTreeMap<NodeId, ClockOffsets>,
-    /// The nodes that have last said that their disks are sick.
+    /// The peers whose last response reported an unhealthy disk.
     unhealthy_disks: BTreeSet<NodeId>,
 }
 
-/// Another node's clocks beside this one's, in milliseconds.
+/// The offsets of another node's clocks from the local ones.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClockOffsets {
-    /// By how much its count of the roster's time is ahead of this machine's time since boot, at least: where an answer took long, the
-    /// log's time would run ahead by a guess.
+    /// How far its log time is ahead of the local boot time. This is a lower bound without a correction for latency,
+    /// because a wrong guess would push log time ahead.
     log_time_ms: i64,
-    /// By how much its wall clock is ahead of this one's.
+    /// How far its wall clock is ahead of the local one.
     pub wall_clock_ms: i64,
 }
 
 impl ClockOffsets {
-    /// What it would say now of the roster's time.
+    /// Returns the peer's estimate of the current log time.
     pub(crate) fn log_time(self) -> LogTime {
         LogTime((boottime().as_millis() as i64 + self.log_time_ms).max(0) as u64)
     }
 
-    /// Compares the clocks by an answer to a question sent at `asked`. The wall clock is estimated as if the answer was given half-way.
+    /// Computes the offsets from the reply to a ping. The wall clock is assumed to have been read halfway through the
+    /// round trip. Returns `None` if the reply has no clocks.
     fn from_reply(reply: &PingReply, sent_at: BootTime) -> Option<ClockOffsets> {
         let now = boottime();
         let half_round_trip_ms = (boottime().since(sent_at) / 2).as_millis() as i64;
@@ -65,14 +67,19 @@ impl ClockOffsets {
 }
 
 impl PeerMonitor {
-    /// Those that have been silent for longer than `silence`.
+    /// Returns the peers that are up but have not responded for longer than `max_silence`.
     pub(crate) fn unreachable_peers(&self, max_silence: Duration) -> Vec<NodeId> {
         let now = boottime();
         let results = self.0.lock();
-        results.last_response_at.iter().filter(|(_, responded_at)| now > **responded_at + max_silence).map(|((node, _), _)| *node).collect()
+        results
+            .last_response_at
+            .iter()
+            .filter(|(_, responded_at)| now > **responded_at + max_silence)
+            .map(|((node, _), _)| *node)
+            .collect()
     }
 
-    /// How long another node has not answered, if it is up, and how many questions it has not answered in all.
+    /// Returns the time since a peer's last response, if it is up, and its total number of failed pings.
     pub(crate) fn ping_status(&self, node: NodeId) -> (Option<Duration>, u64) {
         let results = self.0.lock();
         let last = results.last_response_at.iter().find(|((peer, _), _)| *peer == node);
@@ -80,12 +87,12 @@ impl PeerMonitor {
         (silence, results.failed_pings.get(&node).copied().unwrap_or_default())
     }
 
-    /// As of its last answer.
+    /// Returns whether the peer's last response reported an unhealthy disk.
     pub(crate) fn has_unhealthy_disk(&self, node: NodeId) -> bool {
         self.0.lock().unhealthy_disks.contains(&node)
     }
 
-    /// As of its last answer.
+    /// Returns the peer's clock offsets as of its last response.
     pub(crate) fn clock_offsets(&self, node: NodeId) -> Option<ClockOffsets> {
         self.0.lock().clocks.get(&node).copied()
     }
@@ -99,7 +106,8 @@ impl PeerMonitor {
         }
     }
 
-    /// The other nodes that are up. One that has just come up counts as heard.
+    /// Returns the other nodes that are up, and drops the results of those that are not. A node that has just come up
+    /// counts as having responded.
     fn refresh_peers(&self, context: &NodeContext) -> Vec<(NodeId, NodeEpoch, String)> {
         let roster = context.replica.roster();
         let others = roster.nodes().filter(|node| node.id() != context.replica.node_id());
@@ -113,7 +121,7 @@ impl PeerMonitor {
         results.last_response_at.retain(|known, _| {
             let is_up = found.iter().any(|(node, epoch, _)| (*node, *epoch) == *known);
             if !is_up {
-                // It says so anew when it is back.
+                // It will report its disk space again when it is back.
                 context.disk_space.set_low(known.0, false);
             }
             is_up

@@ -1,5 +1,7 @@
-//! This node's commands for one group, the roster or a shard: gathered into numbered batches, one in flight, and taken to whoever
-//! leads.
+//! Collects this node's commands for one group into numbered batches, and proposes them one batch at a time.
+//!
+//! [`BatchProposer`] is the loop that the roster and the shards have in common. [`RosterClient`] and [`RosterQueue`]
+//! are the two ends of the roster's queue.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,44 +16,50 @@ use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use crate::consensus::changes::{ChangeTracker, ChangeStatus};
+use crate::consensus::changes::{ChangeStatus, ChangeTracker};
 use crate::consensus::context::NodeContext;
-use crate::consensus::leader_client::{LeaderClient, BatchPacer};
 use crate::consensus::error::ClusterError;
+use crate::consensus::leader_client::{BatchPacer, LeaderClient};
 use crate::node::clock::boottime;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
-use crate::replica::pending::{RosterResponse, RosterProposal};
+use crate::replica::pending::{RosterProposal, RosterResponse};
 use crate::transport::peers::MAX_BATCH_BYTES;
 
-/// The commands that wait for one group, and how they are carried there.
+/// The queue of commands for one group, as a [`BatchProposer`] consumes it.
 pub(crate) trait ProposalSource: Send + 'static {
+    /// A queued command with its reply channel.
     type Item: Send;
 
-    /// Waits until there is something to propose; false once nobody is left who could ask for anything.
+    /// Waits until there is something to propose. Returns false if all senders are gone.
     fn wait_until_non_empty(&mut self) -> impl Future<Output = bool> + Send;
 
-    /// Waits until there are so many commands, or nobody is left who could ask for more.
+    /// Waits until this many commands are queued, or all senders are gone.
     fn wait_for_commands(&mut self, commands: usize) -> impl Future<Output = ()> + Send;
 
-    /// In order, so many commands and so many bytes at most; `None` where nothing is worth a batch.
+    /// Removes the next commands in order, within the limits. Returns `None` if there is no reason to send a batch.
     fn take_batch(&mut self, max_commands: usize, max_bytes: usize) -> Option<Vec<Self::Item>>;
 
-    /// What waits is of an epoch that has ended: the callers learn it by their reply's end.
+    /// Drops all queued commands, because their node epoch has ended. Their callers see a closed reply channel.
     fn clear(&mut self);
 
-    /// This node is not up. Returns when it may be; false once the node stops.
+    /// Called while this node has no epoch. Returns true when that is worth checking again, and false if the node is
+    /// stopping.
     fn wait_until_node_up(&mut self, sequencer: &mut BatchSequencer) -> impl Future<Output = bool> + Send;
 
-    /// Until all of it is carried out, or refused.
-    fn propose_batch(&mut self, proposals: Vec<Self::Item>, sequencer: &mut BatchSequencer) -> impl Future<Output = ()> + Send;
+    /// Proposes the commands, and waits until all of them are applied, rejected or abandoned.
+    fn propose_batch(
+        &mut self,
+        proposals: Vec<Self::Item>,
+        sequencer: &mut BatchSequencer,
+    ) -> impl Future<Output = ()> + Send;
 }
 
-/// Batches are numbered within this node's epoch: one that is offered again is known by its number.
+/// Numbers the batches within this node's epoch, so that the state machine can detect a batch that is proposed twice.
 pub(crate) struct BatchSequencer {
     pub leader_client: LeaderClient,
     pub node_epoch: watch::Receiver<NodeEpoch>,
-    /// The epoch that is numbered.
+    /// The epoch in which batches are currently numbered.
     pub epoch: NodeEpoch,
     last_number: u64,
 }
@@ -62,15 +70,15 @@ impl BatchSequencer {
         self.last_number
     }
 
-    /// Waits until the epoch has ended.
+    /// Waits until the current epoch has ended.
     pub(crate) async fn wait_for_epoch_end(&mut self) {
         let epoch = self.epoch;
-        // A node that stops ends it too.
+        // An error means that the node has stopped, which also ends the epoch.
         drop(self.node_epoch.wait_for(|now| *now != epoch).await);
     }
 }
 
-/// The task that empties the queue.
+/// The task that takes batches from a [`ProposalSource`] and proposes them, one at a time.
 pub(crate) struct BatchProposer<W> {
     config: Arc<ClusterNodeConfig>,
     source: W,
@@ -81,7 +89,8 @@ pub(crate) struct BatchProposer<W> {
 impl<W: ProposalSource> BatchProposer<W> {
     pub(crate) fn new(context: &Arc<NodeContext>, group: GroupId, source: W) -> Self {
         let leader_client = LeaderClient::new(context.clone(), group);
-        let sequencer = BatchSequencer { leader_client, node_epoch: context.replica.epoch(), epoch: NodeEpoch(0), last_number: 0 };
+        let sequencer =
+            BatchSequencer { leader_client, node_epoch: context.replica.epoch(), epoch: NodeEpoch(0), last_number: 0 };
         BatchProposer { config: context.config.clone(), source, sequencer, pacer: BatchPacer::default() }
     }
 
@@ -101,7 +110,9 @@ impl<W: ProposalSource> BatchProposer<W> {
                     continue;
                 }
             }
-            self.pacer.wait_for_next_batch(self.config.batch_interval, |commands| self.source.wait_for_commands(commands)).await;
+            self.pacer
+                .wait_for_next_batch(self.config.batch_interval, |commands| self.source.wait_for_commands(commands))
+                .await;
             if let Some(proposals) = self.source.take_batch(self.config.max_batch_commands, MAX_BATCH_BYTES) {
                 self.pacer.record_batch(proposals.len());
                 self.source.propose_batch(proposals, &mut self.sequencer).await;
@@ -109,7 +120,8 @@ impl<W: ProposalSource> BatchProposer<W> {
         }
     }
 
-    /// Nothing more is done in an ended epoch's name. What waits at the very first is of this one.
+    /// Restarts the numbering when the node epoch changes, and drops the commands of an epoch that has ended. Commands
+    /// that are queued when an epoch begins belong to it.
     fn sync_epoch(&mut self) {
         let before = self.sequencer.epoch;
         let epoch = *self.sequencer.node_epoch.borrow_and_update();
@@ -123,7 +135,7 @@ impl<W: ProposalSource> BatchProposer<W> {
     }
 }
 
-/// Where commands for the roster enter.
+/// A handle for proposing roster commands. Clones feed the same queue.
 #[derive(Clone)]
 pub(crate) struct RosterClient {
     queue: mpsc::Sender<RosterProposal>,
@@ -133,18 +145,27 @@ pub(crate) struct RosterClient {
 }
 
 impl RosterClient {
-    /// The answer, once this node has applied the command; at the latest after `cluster.claim_timeout`.
-    pub(crate) fn propose(&self, kind: roster_command::Kind) -> impl Future<Output = Result<RosterResponse, ClusterError>> {
+    /// Proposes a command and returns its outcome once this node has applied it, or fails after
+    /// `cluster.claim_timeout`.
+    pub(crate) fn propose(
+        &self,
+        kind: roster_command::Kind,
+    ) -> impl Future<Output = Result<RosterResponse, ClusterError>> {
         self.propose_boxed(Box::new(RosterCommand { kind: Some(kind) }))
     }
 
-    pub(crate) fn propose_boxed(&self, command: Box<RosterCommand>) -> impl Future<Output = Result<RosterResponse, ClusterError>> {
-        // Mapped, where an async block would have room for it twice.
+    /// Like [`Self::propose`], for a command that is already boxed.
+    pub(crate) fn propose_boxed(
+        &self,
+        command: Box<RosterCommand>,
+    ) -> impl Future<Output = Result<RosterResponse, ClusterError>> {
+        // Use `map`, because an async block would reserve space for the inner future twice.
         let proposing = timeout(self.claim_timeout, self.enqueue(command));
         proposing.map(|response| response.unwrap_or(Err(ClusterError::Timeout)))
     }
 
-    /// As [`Self::propose`], for somebody who is to know what becomes of the command also when that takes longer.
+    /// Like [`Self::propose`], but if the command has left this node and its outcome is unknown, fails with
+    /// [`ClusterError::Undecided`] and keeps tracking it.
     pub(crate) async fn propose_tracked(&self, kind: roster_command::Kind) -> Result<RosterResponse, ClusterError> {
         let dispatched = Arc::new(AtomicBool::new(false));
         let command = Box::new(RosterCommand { kind: Some(kind) });
@@ -156,19 +177,22 @@ impl RosterClient {
                 Err(ClusterError::Undecided(self.changes.track(std::future::ready(Err(ClusterError::NodeNotUp)))))
             }
             Ok(response) => response,
-            // What has not left this node by now never will: it goes with its caller.
+            // A command that is still queued is dropped with its caller, so it will never be applied.
             Err(_) if !dispatched.load(Ordering::Acquire) => Err(ClusterError::Timeout),
             Err(_) => Err(ClusterError::Undecided(self.changes.track(response))),
         }
     }
 
-    /// What has become of a change that was [`ClusterError::Undecided`].
+    /// Returns the status of a change that failed with [`ClusterError::Undecided`].
     pub(crate) fn change_status(&self, change_id: u32) -> Option<ChangeStatus> {
         self.changes.get(change_id)
     }
 
-    /// Waits as long as it takes, unless this node goes down.
-    pub(crate) fn propose_without_timeout(&self, kind: roster_command::Kind) -> impl Future<Output = Result<RosterResponse, ClusterError>> {
+    /// Like [`Self::propose`], but waits until the command is applied or this node is declared down.
+    pub(crate) fn propose_without_timeout(
+        &self,
+        kind: roster_command::Kind,
+    ) -> impl Future<Output = Result<RosterResponse, ClusterError>> {
         self.enqueue(Box::new(RosterCommand { kind: Some(kind) }))
     }
 
@@ -176,7 +200,12 @@ impl RosterClient {
         self.enqueue_with_flag(command, None)
     }
 
-    async fn enqueue_with_flag(&self, command: Box<RosterCommand>, dispatched: Option<Arc<AtomicBool>>) -> Result<RosterResponse, ClusterError> {
+    /// Queues a command and waits for its outcome. `dispatched` is set when the command is put into a batch.
+    async fn enqueue_with_flag(
+        &self,
+        command: Box<RosterCommand>,
+        dispatched: Option<Arc<AtomicBool>>,
+    ) -> Result<RosterResponse, ClusterError> {
         if *self.epoch.borrow() == NodeEpoch(0) {
             return Err(ClusterError::NodeNotUp);
         }
@@ -190,16 +219,17 @@ impl RosterClient {
     }
 }
 
-/// What waits for the roster.
+/// The receiving end of the queue of roster commands.
 pub(crate) struct RosterQueue {
     pub(super) config: Arc<ClusterNodeConfig>,
     pub(super) replica: Arc<RosterReplica>,
     queue: mpsc::Receiver<RosterProposal>,
-    /// Those for the next batch that were taken out of the queue already.
+    /// The commands that have been received for the next batch.
     next_batch: Vec<RosterProposal>,
 }
 
 impl RosterQueue {
+    /// Creates the queue and the client that feeds it.
     pub(crate) fn open(config: Arc<ClusterNodeConfig>, replica: Arc<RosterReplica>) -> (Self, RosterClient) {
         let (sender, queue) = mpsc::channel(config.roster_queue_capacity);
         let proposals = RosterClient {
@@ -223,7 +253,7 @@ impl ProposalSource for RosterQueue {
                     Some(first) => self.next_batch.push(first),
                     None => return false,
                 },
-                // On a quiet node no other command would come to take it along.
+                // An abandoned claim needs a release, and an idle node has no other batch to add it to.
                 () = self.replica.pending.wait_for_abandoned() => {}
             }
         }
@@ -259,7 +289,7 @@ impl ProposalSource for RosterQueue {
     }
 
     async fn propose_batch(&mut self, mut proposals: Vec<RosterProposal>, sequencer: &mut BatchSequencer) {
-        // Who has been told that nothing came of it would be told wrong.
+        // Drop the commands whose callers have timed out. They were told that nothing happened.
         proposals.retain(RosterProposal::is_wanted);
         if proposals.is_empty() && !self.replica.pending.has_abandoned() {
             return;
@@ -269,7 +299,7 @@ impl ProposalSource for RosterQueue {
         let epoch = sequencer.epoch;
         let number = sequencer.next_number();
         let mut commands = self.replica.pending.start(epoch, number, proposals);
-        // At the end, so that the answers of the others keep their places.
+        // Append these last, so that the other outcomes still line up with their callers.
         commands.extend(self.replica.pending.take_abandoned());
         self.config.meters.roster.batch_size.record(commands.len() as f64);
         let node = self.replica.node_id().0;
@@ -279,12 +309,15 @@ impl ProposalSource for RosterQueue {
             self.replica.pending.abandon();
             return;
         }
-        sequencer.leader_client.propose_until_settled(batch.encode_to_vec().into(), self.replica.pending.in_flight(), |_| {}).await;
+        sequencer
+            .leader_client
+            .propose_until_settled(batch.encode_to_vec().into(), self.replica.pending.in_flight(), |_| {})
+            .await;
     }
 }
 
 impl RosterQueue {
-    /// The time of the log at which the first of the callers gives up.
+    /// Returns the log time at which the batch's oldest caller times out, or 0 if the feature level has no deadlines.
     fn batch_deadline(&self, oldest_proposed_at: BootTime) -> u64 {
         if self.replica.roster().level() < ORDERED_TAKEOVER {
             return 0;

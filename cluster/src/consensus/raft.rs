@@ -1,9 +1,9 @@
-//! Raft, by openraft: the types that it is used with, its log, state machine and network.
+//! The glue to openraft: its type configuration, and the implementations of its log, state machine and network.
 
+pub(crate) mod heartbeat_acks;
 mod heartbeat_client;
 pub(crate) mod log;
 pub(crate) mod machine;
-pub(crate) mod heartbeat_acks;
 pub(crate) mod network;
 pub(crate) mod receive;
 #[cfg(test)]
@@ -17,11 +17,12 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 
 pub(crate) use machine::RaftSnapshot;
-pub(crate) use types::{RaftLogEntry, LogId, RaftMetrics, TypeConfig, Vote};
+pub(crate) use types::{LogId, RaftLogEntry, RaftMetrics, TypeConfig, Vote};
 pub use types::{MemberInfo, StampedBatch};
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, machine::GroupStateMachine>;
 
+/// Builds the openraft configuration that all groups use.
 pub(crate) fn build_config(
     cluster: &str,
     heartbeat: Duration,
@@ -33,14 +34,15 @@ pub(crate) fn build_config(
         election_timeout_min: election.as_millis() as u64,
         election_timeout_max: election.as_millis() as u64 * 4 / 3,
         enable_pre_vote: Some(true),
-        // A leader's entries reach its followers before its own disk has them. After a crash it could lack what they hold
-        // of its term, and number other entries the same: replicas would differ for ever. So it never goes on in its old
-        // term, and another election decides whose log counts.
+        // A leader sends entries to its followers before they are on its own disk. After a crash it could lack entries
+        // of its own term and write different ones at the same indexes, so replicas would diverge. So it never resumes
+        // its old term, and a new election decides whose log counts.
         enable_leader_restore: Some(false),
-        // We know the size of the log, openraft only its length: snapshots are asked for, and so is the end of old log.
+        // openraft only counts entries, while `SnapshotScheduler` knows their size. So that triggers snapshots and
+        // purges.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // A follower that has lost entries gets them again. It does not vote meanwhile: see `VoteGuard`.
+        // A follower that has lost entries receives them again. It does not vote meanwhile: see `VoteGuard`.
         allow_log_reversion: Some(true),
         install_snapshot_timeout: 60_000,
         max_payload_entries: 256,

@@ -1,8 +1,8 @@
-//! How this node comes up in the cluster: it is given a new epoch.
+//! Registers this node as up in the roster, which gives it a new node epoch.
 
 use prost::Message as _;
 use rollcall_proto::ids::NodeEpoch;
-use rollcall_proto::schema::roster::{RosterBatch, RosterCommand, InitCluster, NodeUp, roster_command, roster_outcome};
+use rollcall_proto::schema::roster::{InitCluster, NodeUp, RosterBatch, RosterCommand, roster_command, roster_outcome};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -11,12 +11,13 @@ use crate::consensus::propose::RosterQueue;
 use crate::replica::pending::RosterProposal;
 
 impl RosterQueue {
-    /// Brings this node up with a new epoch.
+    /// Proposes `NodeUp` and waits for the outcome. The same batch initializes the roster if the cluster is new.
     pub(super) async fn register_node(&self, leader_client: &mut LeaderClient) {
         if self.has_left() {
-            tracing::info!("this node is leaving the cluster and holds nothing any more: it does not come up again");
+            tracing::info!("not registering this node: it is being removed and holds no shards");
             return sleep(self.config.node_timeout).await;
         }
+        // Without an epoch there are no batch numbers yet, so a random one identifies this attempt.
         let boot_id = rand::random::<u64>() | 1;
         let commands = [
             roster_command::Kind::InitCluster(InitCluster {
@@ -43,7 +44,9 @@ impl RosterQueue {
             .unzip();
         let commands = self.replica.pending.start(NodeEpoch(0), boot_id, proposals);
         let batch = RosterBatch { node: self.replica.node_id().0, number: boot_id, commands, ..RosterBatch::default() };
-        leader_client.propose_until_settled(batch.encode_to_vec().into(), self.replica.pending.in_flight(), |_| {}).await;
+        leader_client
+            .propose_until_settled(batch.encode_to_vec().into(), self.replica.pending.in_flight(), |_| {})
+            .await;
         let Some(response) = responses.pop() else { return };
         match response.await.map(|response| response.outcome) {
             Ok(roster_outcome::Kind::NodeEpoch(granted)) => {
@@ -53,13 +56,15 @@ impl RosterQueue {
                 tracing::error!(why = conflict.reason, "the cluster refuses this node; give it another node.name");
                 sleep(self.config.node_timeout).await;
             }
-            Ok(other) => tracing::warn!(?other, "an unexpected answer to this node's arrival"),
+            Ok(other) => tracing::warn!(?other, "unexpected outcome for node registration"),
             Err(_) => {}
         }
     }
 
-    /// Whoever was drained to leave may be started again at once by what looks after processes. Coming up would hold up its
-    /// removal.
+    /// Returns whether this node is being removed and holds no shards any more.
+    ///
+    /// A process supervisor may restart a node right after it was drained for its removal. Registering again would
+    /// delay the removal.
     fn has_left(&self) -> bool {
         let me = self.replica.node_id();
         let roster = self.replica.roster();

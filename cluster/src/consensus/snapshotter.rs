@@ -1,4 +1,4 @@
-//! When a group's log gives way to a snapshot; one group at a time on a node.
+//! Decides when to take a snapshot of a group and purge its log. A node takes one snapshot at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,64 +9,72 @@ use rollcall_proto::ids::{GroupId, LogIndex};
 use rollcall_storage::SegmentPin;
 use tokio::time::Instant;
 
-use crate::consensus::groups::{RaftGroups, RaftGroup};
+use crate::consensus::groups::{RaftGroup, RaftGroups};
 use crate::consensus::raft::TypeConfig;
 use crate::node::disk_space::DiskSpaceMonitor;
 
-/// Entries older than a snapshot that stay in the log, so that a follower that lags a little needs no snapshot.
+/// How many entries before a snapshot stay in the log, so that a slightly lagging follower needs no snapshot.
 const ENTRIES_KEPT_BEHIND_SNAPSHOT: u64 = 500;
-/// Without new log for so long, a group counts as quiet.
+/// A group counts as idle when its log has not changed for this long.
 const IDLE_THRESHOLD: Duration = Duration::from_secs(5);
-/// What a quiet group's log may take on disk.
+/// An idle group gets a snapshot when its log exceeds this size.
 const MAX_IDLE_LOG_BYTES: u64 = 1 << 20;
-/// What its snapshot may take besides what is known to be in it.
+/// An idle group gets a new snapshot when the old one exceeds four times the current state by this much.
 const MAX_SNAPSHOT_SLACK_BYTES: u64 = 16 << 20;
-/// Both of any group while the disk is almost full.
+/// Replaces the thresholds for the log and snapshot sizes while the disk is almost full.
 const LOW_DISK_THRESHOLD_BYTES: u64 = 1 << 20;
-/// A snapshot that is not there by then is no longer waited for.
+/// How long a requested snapshot is waited for.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
-/// Between two requests to free the same entries: a follower may still be reading them.
+/// The minimum time between two attempts to purge the same entries. A follower may still be reading them.
 const PURGE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What is known of one group's log.
+/// The size of one group's log, and when it last changed.
 struct LogUsage {
     size_bytes: u64,
-    /// Bytes of log that were there when the last snapshot was asked for, less what was freed since.
+    /// The size of the log when the last snapshot was requested, less what has been purged since.
     covered_bytes: u64,
     changed_at: Instant,
-    /// When a snapshot was last asked for.
+    /// When a snapshot was last requested.
     requested_at: Option<Instant>,
 }
 
-/// A snapshot that has been asked for.
+/// A snapshot that has been requested and is not complete yet.
 struct PendingSnapshot {
     group: GroupId,
-    /// It holds at least that.
+    /// The snapshot will cover at least this index.
     index: LogIndex,
-    /// Up to which entry the log is freed then, at least.
+    /// The log is then purged at least up to this index.
     purge_to: u64,
     requested_at: Instant,
-    /// [`SnapshotStore::abandoned`] of the group before it.
-    ///
-    /// [`SnapshotStore::abandoned`]: rollcall_storage::Snapshots::abandoned
+    /// The group's count of abandoned snapshots before the request. If it rises, this one has failed.
     abandoned: u64,
 }
 
+/// Requests snapshots and log purges for all groups of this node.
 pub(crate) struct SnapshotScheduler {
     groups: Arc<RaftGroups>,
     disk_space: Arc<DiskSpaceMonitor>,
-    /// Bytes of log that are kept before a snapshot replaces them.
+    /// `cluster.snapshot_after`: the size of log that triggers a snapshot.
     snapshot_after_bytes: u64,
     log_usage: BTreeMap<GroupId, LogUsage>,
     pending: Option<PendingSnapshot>,
+    /// The group that kept the oldest log segment alive at the last attempt to release it, and when that was.
     last_purge: Option<(SegmentPin, Instant)>,
 }
 
 impl SnapshotScheduler {
     pub(crate) fn new(groups: Arc<RaftGroups>, disk_space: Arc<DiskSpaceMonitor>, snapshot_after_bytes: u64) -> Self {
-        SnapshotScheduler { groups, disk_space, snapshot_after_bytes, log_usage: BTreeMap::new(), pending: None, last_purge: None }
+        SnapshotScheduler {
+            groups,
+            disk_space,
+            snapshot_after_bytes,
+            log_usage: BTreeMap::new(),
+            pending: None,
+            last_purge: None,
+        }
     }
 
+    /// Completes the pending snapshot, if any, and then requests the next one that is due.
     pub(crate) async fn tick(&mut self) {
         let groups = self.groups.all();
         self.log_usage.retain(|group_id, _| groups.iter().any(|group| group.group_id == *group_id));
@@ -96,7 +104,7 @@ impl SnapshotScheduler {
         }
     }
 
-    /// Whether nothing is under way any more.
+    /// Purges the log if the pending snapshot is complete. Returns whether no snapshot is pending any more.
     async fn finish_pending(&mut self) -> bool {
         let Some(pending) = self.pending.take() else { return true };
         let Some(group) = self.groups.get(pending.group) else { return true };
@@ -109,23 +117,27 @@ impl SnapshotScheduler {
             return true;
         }
         if pending.requested_at.elapsed() > SNAPSHOT_TIMEOUT {
-            tracing::warn!(group = group.group_id.0, "a snapshot has not come");
+            tracing::warn!(group = group.group_id.0, "timed out waiting for snapshot");
             return true;
         }
         self.pending = Some(pending);
         false
     }
 
-    /// If a snapshot is due: up to which entry the log is to be freed with it, at least.
+    /// If the group needs a snapshot, returns the index up to which its log must then be purged, or 0 for the default.
     fn snapshot_due(&self, group: &RaftGroup) -> Option<u64> {
         let usage = self.log_usage.get(&group.group_id)?;
         let (index, snapshot_bytes) = group.snapshots.latest().map_or((0, 0), |latest| (latest.index, latest.len));
         let applied = group.metrics().last_applied.map_or(0, |id| id.index);
         let uncovered_bytes = usage.size_bytes - usage.covered_bytes;
         let is_low_on_disk = self.disk_space.is_low();
-        // So that a large state is not written again and again.
-        let bound = if is_low_on_disk { LOW_DISK_THRESHOLD_BYTES.max(snapshot_bytes / 4) } else { self.snapshot_after_bytes.max(snapshot_bytes) };
-        // A damaged file of the log goes at once, however little the log takes.
+        // Scale the threshold with the state, so that a large state is not rewritten too often.
+        let bound = if is_low_on_disk {
+            LOW_DISK_THRESHOLD_BYTES.max(snapshot_bytes / 4)
+        } else {
+            self.snapshot_after_bytes.max(snapshot_bytes)
+        };
+        // A corrupt segment is replaced immediately, however small the log is.
         let max_log_bytes = if self.groups.log().has_retired_segment() { 0 } else { bound };
         if let Some(pin) = self.pin_to_release(group.group_id, max_log_bytes) {
             return Some(pin.up_to);
@@ -140,22 +152,25 @@ impl SnapshotScheduler {
         if since.is_some_and(|since| since.elapsed() < IDLE_THRESHOLD) {
             return None;
         }
-        // The time to give disk back: log that a small snapshot replaces, or a snapshot of what is no longer there.
+        // The group is idle, so reclaim disk space: from a log that a small snapshot can replace, or from a snapshot of
+        // data that has been deleted.
         let state_bytes = group.state.estimated_snapshot_bytes();
         let is_log_oversized = uncovered_bytes > MAX_IDLE_LOG_BYTES.max(state_bytes / 16);
-        let is_snapshot_oversized = snapshot_bytes > 4 * state_bytes + if is_low_on_disk { LOW_DISK_THRESHOLD_BYTES } else { MAX_SNAPSHOT_SLACK_BYTES };
+        let is_snapshot_oversized = snapshot_bytes
+            > 4 * state_bytes + if is_low_on_disk { LOW_DISK_THRESHOLD_BYTES } else { MAX_SNAPSHOT_SLACK_BYTES };
         (is_log_oversized || is_snapshot_oversized).then_some(applied)
     }
 
-    /// What the group keeps of the oldest file while all files take more than the bound, unless it was to be freed just
-    /// now.
+    /// Returns the group's hold on the oldest log segment if the whole log is larger than `bound`, unless releasing it
+    /// was just attempted.
     fn pin_to_release(&self, group: GroupId, bound: u64) -> Option<SegmentPin> {
         let pin = self.groups.log().oldest_pin().filter(|pin| pin.group == group.0)?;
         let tried = self.last_purge.is_some_and(|(last, at)| last == pin && at.elapsed() < PURGE_RETRY_INTERVAL);
         (!tried && self.groups.log().stats().disk_bytes > bound).then_some(pin)
     }
 
-    /// Whether there was something to do, and room for it.
+    /// Purges the log if an existing snapshot covers `purge_to`, and otherwise requests a snapshot. Returns false if
+    /// there is nothing to do or no disk space.
     async fn request_snapshot(&mut self, group: &RaftGroup, purge_to: u64) -> bool {
         if let Some(pin) = self.groups.log().oldest_pin().filter(|pin| pin.group == group.group_id.0) {
             self.last_purge = Some((pin, Instant::now()));
@@ -178,7 +193,7 @@ impl SnapshotScheduler {
         self.pending =
             Some(PendingSnapshot { group: group.group_id, index: LogIndex(index), purge_to, requested_at, abandoned });
         if let Err(fatal) = group.raft.trigger().snapshot().await {
-            log_fatal(group, &fatal, "no snapshot can be taken");
+            log_fatal(group, &fatal, "failed to trigger snapshot");
             self.pending = None;
         }
         true
@@ -189,11 +204,11 @@ async fn purge_log(group: &RaftGroup, up_to: u64) {
     if up_to != 0
         && let Err(fatal) = group.raft.trigger().purge_log(up_to).await
     {
-        log_fatal(group, &fatal, "the log cannot be freed");
+        log_fatal(group, &fatal, "failed to purge log");
     }
 }
 
-/// A group that was asked to stop has not failed.
+/// Logs a fatal Raft error, unless the group was stopped on request.
 fn log_fatal(group: &RaftGroup, fatal: &Fatal<TypeConfig>, message: &str) {
     if !matches!(fatal, Fatal::Stopped) {
         tracing::error!(group = group.group_id.0, %fatal, "{message}: Raft has stopped");

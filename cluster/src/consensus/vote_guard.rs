@@ -1,12 +1,13 @@
 //! Keeps a node that may have lost acknowledged entries from electing a leader that lacks them.
 //!
-//! Raft assumes that a disk never forgets. One that was restored from a volume snapshot does, and its node cannot see that by itself.
-//! The [survey](crate::recovery::survey) compares its logs with those of the others, and tells this guard:
+//! Raft assumes that a disk never forgets. One that was restored from a volume snapshot does, and its node cannot
+//! detect that by itself. The [survey](crate::recovery::survey) compares its logs with those of the other nodes, and
+//! this guard enforces the result:
 //!
-//! - Before the first survey has ended, the node takes no part in Raft.
-//! - Right after the start, it elects no candidate whose log is shorter than that of a node which has answered.
-//! - If it has lost data, it elects nobody in a group until it has caught up there. The exception is a candidate whose log is at
-//!   least as long as those of all other voters.
+//! - Until the first survey has ended, the node takes no part in Raft.
+//! - Right after the start, it votes for no candidate whose log is behind that of a node which has responded.
+//! - If it has lost data, it does not vote in a group until it has caught up there, except for a candidate whose log is
+//!   at least as up to date as those of all other voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +17,11 @@ use tokio::sync::watch;
 
 use crate::consensus::raft::LogId;
 
-/// The longest log of a group on other nodes.
+/// The most up-to-date log that the other nodes have of one group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BestPeerLog {
     pub last: LogId,
-    /// This node's log is shorter.
+    /// Whether it has entries that this node lacks.
     pub is_ahead: bool,
 }
 
@@ -28,13 +29,15 @@ pub(crate) type BestPeerLogs = BTreeMap<GroupId, BestPeerLog>;
 
 #[derive(Default)]
 struct VoteGuardState {
+    /// The best logs while the node is starting, for groups without a leader.
     at_start: BestPeerLogs,
-    /// From a survey that all other voters have answered during the repair.
+    /// The best logs from a survey during the repair, to which all other voters have responded.
     of_all_voters: BestPeerLogs,
     /// The groups that have caught up during the repair.
     repaired: BTreeSet<GroupId>,
 }
 
+/// Decides whether this node may vote and campaign in each group, given that it may have lost data.
 #[derive(Default)]
 pub(crate) struct VoteGuard {
     state: Mutex<VoteGuardState>,
@@ -43,11 +46,12 @@ pub(crate) struct VoteGuard {
 }
 
 impl VoteGuard {
-    /// Whether a candidate with this last entry may get this node's vote.
+    /// Returns whether this node may vote for a candidate whose log ends at `last`.
     pub(crate) fn may_vote_for(&self, group: GroupId, last: Option<LogId>) -> bool {
         self.allows(group, |best| last >= Some(best.last))
     }
 
+    /// Returns whether this node may become a candidate.
     pub(crate) fn may_campaign(&self, group: GroupId) -> bool {
         self.allows(group, |best| !best.is_ahead)
     }
@@ -65,11 +69,12 @@ impl VoteGuard {
 
     /// Waits until the first survey has ended.
     pub(crate) async fn wait_for_first_survey(&self) {
-        // It is never closed, because `self` holds the sender.
+        // The channel never closes, because `self` holds the sender.
         let _ = self.is_surveyed.subscribe().wait_for(|is_surveyed| *is_surveyed).await;
     }
 
-    /// Takes the result of a survey. `at_start` is empty once the start is over.
+    /// Stores the result of a survey. `at_start` is empty once the startup phase is over, and `of_all_voters` is `None`
+    /// if a voter has not responded.
     pub(crate) fn update(&self, at_start: BestPeerLogs, of_all_voters: Option<BestPeerLogs>) {
         let mut state = self.state.lock();
         state.at_start = at_start;
@@ -84,9 +89,9 @@ impl VoteGuard {
         *self.is_repairing.borrow()
     }
 
-    /// Waits until a repair begins.
+    /// Waits until a repair has begun.
     pub(crate) async fn wait_for_repair_start(&self) {
-        // It is never closed, because `self` holds the sender.
+        // The channel never closes, because `self` holds the sender.
         let _ = self.is_repairing.subscribe().wait_for(|is_repairing| *is_repairing).await;
     }
 
@@ -94,7 +99,7 @@ impl VoteGuard {
         self.is_repairing.send_replace(true);
     }
 
-    /// The replica has everything that was committed before the repair began.
+    /// Records that the group's replica has everything that was committed before the repair began.
     pub(crate) fn mark_repaired(&self, group: GroupId) {
         self.state.lock().repaired.insert(group);
     }
@@ -122,7 +127,7 @@ mod tests {
         [(GROUP, BestPeerLog { last: id(index), is_ahead: true })].into()
     }
 
-    /// Whether it campaigns, and votes for candidates with 9 and 10 entries.
+    /// Returns whether the guard allows campaigning, and voting for candidates with 9 and with 10 entries.
     fn allowed(guard: &VoteGuard) -> [bool; 3] {
         [guard.may_campaign(GROUP), guard.may_vote_for(GROUP, Some(id(9))), guard.may_vote_for(GROUP, Some(id(10)))]
     }

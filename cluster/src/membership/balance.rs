@@ -1,11 +1,11 @@
-//! Which nodes have more connections than their part, and where these should go; pure.
+//! Plans how to move client connections so that all nodes have about the same number. This module is pure.
 
 use rollcall_proto::ids::NodeId;
 
-/// Percent by which a node may be above the mean.
+/// How far a node may be above the mean before it gives up connections.
 const TOLERANCE_PERCENT: u64 = 5;
 
-/// So many connections are to go from one node to another.
+/// A number of client connections that should move from one node to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConnectionMove {
     pub from: NodeId,
@@ -13,8 +13,8 @@ pub struct ConnectionMove {
     pub count: u64,
 }
 
-/// From the nodes that are more than 5 % above the mean, as many as bring them to it, to those below it. Nodes with their
-/// connections.
+/// Plans the moves that bring each node with more than 5 % above the mean down to the mean, by filling up the nodes
+/// below it. `nodes` has the number of connections of each node.
 pub(crate) fn plan_moves(nodes: &[(NodeId, u64)]) -> Vec<ConnectionMove> {
     let total = nodes.iter().map(|(_, connections)| connections).sum::<u64>();
     let count = nodes.len() as u64;
@@ -23,7 +23,8 @@ pub(crate) fn plan_moves(nodes: &[(NodeId, u64)]) -> Vec<ConnectionMove> {
     }
     let mean = total / count;
     let is_above = |connections: u64| connections > mean + (mean * TOLERANCE_PERCENT / 100).max(1);
-    let mut deficits: Vec<(NodeId, u64)> = nodes.iter().map(|(node, connections)| (*node, mean.saturating_sub(*connections))).collect();
+    let mut deficits: Vec<(NodeId, u64)> =
+        nodes.iter().map(|(node, connections)| (*node, mean.saturating_sub(*connections))).collect();
     let mut moves = Vec::new();
     for (from, connections) in nodes.iter().filter(|(_, connections)| is_above(*connections)) {
         let mut surplus = connections - mean;
@@ -69,7 +70,7 @@ mod tests {
         assert_eq!(
             plan_moves(&[(NodeId(1), 1), (NodeId(2), 0), (NodeId(3), 0)]),
             [],
-            "a single connection is nobody's surplus"
+            "a single connection is not moved"
         );
         assert_eq!(plan_moves(&[(NodeId(1), 70)]), []);
         assert_eq!(plan_moves(&[]), []);

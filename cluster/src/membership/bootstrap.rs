@@ -1,4 +1,5 @@
-//! Becoming a member: the initial ones form the cluster together, later ones join it.
+//! Makes this node a member: the initial nodes form a new cluster together, and later ones join it. Also notices when
+//! the node has been removed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,12 +21,12 @@ use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
 use crate::transport::protocol::PROTOCOL_VERSION;
 
-/// Between two rounds of asking peers that have not all answered.
+/// The delay between attempts to form or join a cluster.
 const BOOTSTRAP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Between two questions of a node that is not up, whether it is still a member.
+/// How often a node that is not up asks its peers whether it has been removed.
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Brings an empty node into its cluster.
+/// Forms or joins a cluster when this node starts with an empty disk.
 #[derive(Clone)]
 pub(crate) struct ClusterBootstrap {
     pub config: Arc<ClusterNodeConfig>,
@@ -33,13 +34,14 @@ pub(crate) struct ClusterBootstrap {
     pub replica: Arc<RosterReplica>,
     pub peers: PeerConnections,
     pub log_once: LogOnce,
-    /// Has the node stop as an operator does.
+    /// Set to shut the node down gracefully, as an operator's drain request does.
     pub drain_requested: watch::Sender<bool>,
 }
 
 impl ClusterBootstrap {
-    /// Returns once this node is a member. The initial members form only together: while one of them does not answer,
-    /// or has a cluster already, an empty node forms nothing.
+    /// Returns once this node is a member, and never if it has been removed.
+    ///
+    /// An empty node forms a cluster only if all initial members respond and none of them has a cluster already.
     pub(crate) async fn run(self) {
         let mut last_status = String::new();
         if matches!(self.raft.is_initialized().await, Ok(true)) && self.is_removed().await {
@@ -61,8 +63,11 @@ impl ClusterBootstrap {
         }
     }
 
-    /// A node that was removed while it was away is told nothing by the log: it asks before it comes up, and as long as it
-    /// cannot. Several that a recovered cluster has left behind could otherwise be a majority of their own.
+    /// Asks the peers whether this node has been removed from the cluster.
+    ///
+    /// A node that was removed while it was down never learns that from the log, so it asks before it registers and for
+    /// as long as it cannot. Otherwise several nodes that a recovered cluster has left behind could form a quorum of
+    /// their own.
     async fn is_removed(&self) -> bool {
         let others = self.config.peers.iter().filter(|address| **address != self.config.rpc_advertise);
         let requests = others.map(|address| async move {
@@ -76,7 +81,7 @@ impl ClusterBootstrap {
                 Err(refused) if refused.code() == Code::FailedPrecondition => {
                     let reason = refused.message();
                     if self.log_once.is_new(address, reason) {
-                        tracing::error!(peer = address, reason, "this node was a member, and is refused now");
+                        tracing::error!(peer = address, reason, "peer rejects this node, although it was a member");
                     }
                     None
                 }
@@ -86,7 +91,7 @@ impl ClusterBootstrap {
         futures_util::future::join_all(requests).await.into_iter().flatten().next().is_some()
     }
 
-    /// Until that is known.
+    /// Polls for this node's removal while it is not up, and records `node.place` once it is up.
     pub(crate) async fn watch_removal(self) {
         let mut is_place_recorded = false;
         loop {
@@ -100,31 +105,32 @@ impl ClusterBootstrap {
         }
     }
 
-    /// Notes where this node is a member; whether that is done.
+    /// Writes `node.place` to the data directory, and returns whether that is done.
     async fn record_place(&self) -> bool {
         let Some(place) = self.config.place.clone() else { return true };
         let data_dir = self.config.data_dir.clone();
         let written = run_blocking(move || rollcall_storage::record_location(&data_dir, &place)).await.flatten();
-        written.inspect_err(|error| tracing::warn!(%error, "node.place could not be noted on the disk")).is_ok()
+        written.inspect_err(|error| tracing::warn!(%error, "failed to record node.place in data directory")).is_ok()
     }
 
-    /// Where it was removed it stays so, even if it is started again; in another place it is wanted.
+    /// Handles this node's removal. If `node.place` has changed, it discards its data and shuts down, to join as a new
+    /// node. In the same place it stays removed, even after a restart.
     async fn discard_data_if_moved(self) {
         let Some(place) = self.config.place.clone() else { return };
         let data_dir = self.config.data_dir.clone();
         match run_blocking(move || rollcall_storage::discard_if_relocated(&data_dir, &place)).await.flatten() {
             Ok(true) => {
                 tracing::warn!(
-                    "it is started in another place now: it empties its disk and ends, to join as a new one"
+                    "removed node has a new node.place; discarding its data and exiting to join as a new node"
                 );
                 self.drain_requested.send_replace(true);
             }
             Ok(false) => {}
-            Err(error) => tracing::error!(%error, "the disk cannot be emptied"),
+            Err(error) => tracing::error!(%error, "failed to discard data of removed node"),
         }
     }
 
-    /// What this round came to.
+    /// Makes one attempt to form or join a cluster, and returns a status message for the log.
     async fn try_bootstrap(&self) -> String {
         let mut listed = self.config.peers.clone();
         listed.sort();
@@ -167,7 +173,7 @@ impl ClusterBootstrap {
         }
     }
 
-    /// A peer has a cluster that does not know this node: it comes later than the initial members.
+    /// Asks a member of an existing cluster to admit this node, and returns a status message for the log.
     async fn request_join(&self, address: &str) -> String {
         let MemberInfo { rpc_address, name } = self.local_member();
         let request = JoinRequest {
@@ -197,6 +203,7 @@ impl ClusterBootstrap {
         MemberInfo { rpc_address: self.config.rpc_advertise.clone(), name: self.config.node_name.clone() }
     }
 
+    /// Introduces this node to a peer, which responds with its identity and whether it has a cluster.
     async fn hello(&self, address: &str) -> Result<HelloReply, Status> {
         let mut client = self.peers.client(address).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let request = HelloRequest {
@@ -210,7 +217,8 @@ impl ClusterBootstrap {
     }
 }
 
-/// With what lies under it: that a certificate is not trusted stands far below "transport error".
+/// Formats a gRPC error with its chain of sources. The real cause, such as an untrusted certificate, is far below
+/// "transport error".
 fn describe_with_sources(status: &Status) -> String {
     let mut description = status.message().to_owned();
     let mut source = std::error::Error::source(status);
@@ -224,7 +232,7 @@ fn describe_with_sources(status: &Status) -> String {
     description
 }
 
-/// The same on every node that lists the same peers, in whatever order.
+/// Hashes a list of peers with FNV-1a, ignoring order and duplicates, so that nodes can compare their `cluster.peers`.
 pub(crate) fn peers_hash(peers: &[String]) -> u64 {
     let mut sorted = peers.to_vec();
     sorted.sort();

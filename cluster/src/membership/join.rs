@@ -1,4 +1,4 @@
-//! A node that comes later: it asks any member to become one, and the roster's leader takes it in as a learner.
+//! Admits a new node to a running cluster. It may ask any member, and the roster leader adds it as a learner.
 
 use std::sync::Arc;
 
@@ -14,27 +14,33 @@ use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::MemberInfo;
 use crate::transport::protocol::PROTOCOL_VERSION;
 
-/// The members' side.
+/// Handles the join requests of new nodes.
 pub(crate) struct JoinHandler {
     pub context: Arc<NodeContext>,
-    /// The roster's.
+    /// The roster group.
     pub group: Arc<RaftGroup>,
     pub proposals: RosterClient,
 }
 
 impl JoinHandler {
+    /// Admits the caller if this node leads the roster, and otherwise forwards the request to the leader.
     pub(crate) async fn join(&self, request: JoinRequest) -> Result<JoinReply, Status> {
         if request.cluster != self.context.config.cluster_name || request.protocol_version != PROTOCOL_VERSION {
             return Err(Status::failed_precondition(
                 "the caller belongs to another cluster, or speaks another protocol",
             ));
         }
-        let result = if self.group.leader_term().is_some() { self.admit(&request).await } else { self.forward_to_leader(request).await };
+        let result = if self.group.leader_term().is_some() {
+            self.admit(&request).await
+        } else {
+            self.forward_to_leader(request).await
+        };
         Ok(JoinReply { result: Some(result) })
     }
 
+    /// Adds the new node to the roster group as a learner, unless its version is too old or its name is taken.
     async fn admit(&self, request: &JoinRequest) -> join_reply::Result {
-        let Some(newcomer) = &request.member else { return rejection("a request to join that does not say who asks") };
+        let Some(newcomer) = &request.member else { return rejection("the join request does not identify the node") };
         let level = self.context.replica.roster().level();
         if request.max_feature_level.max(INITIAL_LEVEL) < level {
             return rejection(&format!("its version is too old: the cluster is at feature level {level}"));
@@ -49,19 +55,21 @@ impl JoinHandler {
         let adding = self.group.wake_raft().await.add_learner(newcomer.id(), member, false);
         match timeout(self.context.config.rpc_timeout, adding).await {
             Ok(Ok(_)) => {
-                tracing::info!(node = newcomer.name, address = newcomer.rpc_address, "a node has joined the cluster");
+                tracing::info!(node = newcomer.name, address = newcomer.rpc_address, "node joined the cluster");
                 join_reply::Result::Joined(Joined {})
             }
             Ok(Err(error)) => {
-                tracing::debug!(%error, node = newcomer.name, "a node could not join yet");
+                tracing::debug!(%error, node = newcomer.name, "failed to add node as learner");
                 join_reply::Result::NotLeader(NotLeader::with_leader(self.group.leader()))
             }
             Err(_) => join_reply::Result::NotLeader(NotLeader::with_leader(None)),
         }
     }
 
-    /// A node that has lost its disk comes back as another of its name: the one it was is to leave. It may only come when
-    /// that one is known to be down, so that no two of the name ever serve.
+    /// Starts the removal of an existing member that has the new node's name.
+    ///
+    /// A node that has lost its disk comes back with the same name and a new id. It may join only once its former self
+    /// is down, so that two nodes with one name never serve together.
     async fn resolve_name_conflict(&self, newcomer: &wire::RaftMember) -> Result<(), String> {
         let (namesake, leaving) = {
             let roster = self.context.replica.roster();
@@ -83,7 +91,7 @@ impl JoinHandler {
         if let Some(leaving) = leaving {
             return Err(format!("{} is leaving the cluster, and one node is replaced at a time: wait", leaving.name));
         }
-        tracing::info!(node = name, "a node has come back without its disk: it takes the place of what it was");
+        tracing::info!(node = name, "node came back with an empty disk; replacing its old identity");
         let leaving = NodeLeaving { node: namesake.id };
         match self.proposals.propose(roster_command::Kind::NodeLeaving(leaving)).await {
             Ok(response) => match &response.outcome {
@@ -94,7 +102,7 @@ impl JoinHandler {
         }
     }
 
-    /// Once: who is taken for the leader and is not says so.
+    /// Forwards the request to the leader. A request is forwarded only once, so that it cannot loop.
     async fn forward_to_leader(&self, request: JoinRequest) -> join_reply::Result {
         let leader = self.group.leader();
         let unknown = join_reply::Result::NotLeader(NotLeader::with_leader(leader));

@@ -1,5 +1,7 @@
-//! What the roster's leader does for all: declare the dead, reap, expire, plan; and each node for itself:
-//! snapshots, the fence.
+//! Periodic maintenance, and fencing a node whose lease has expired.
+//!
+//! Every node schedules its snapshots and reports its zone. The roster leader also declares failed nodes down, reaps
+//! their sessions, expires sessions, places shards and raises the feature level.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +24,17 @@ use crate::node::clock::next_tick;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 
-/// Between two looks at what there is to clean up.
+/// The time between two rounds of maintenance.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
-/// Between two looks at whether a lease still runs. The runtime's timers stand still while the machine is suspended; leases do not.
+/// The longest sleep between two checks of the node lease. Tokio's timers stop while the machine is suspended, but
+/// leases keep running.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Pages of the roster looked through for expired sessions at one look: all of them in half a minute.
+/// How many roster pages are scanned for expired sessions per tick. A full scan takes about half a minute.
 const PAGES_PER_TICK: usize = PAGE_COUNT / 128;
-/// Sessions ended by one command.
+/// The maximum number of sessions that one `Expire` command ends.
 const MAX_SESSIONS_PER_EXPIRE: usize = 1_000;
 
+/// The task that runs all periodic maintenance of a node.
 pub(crate) struct MaintenanceTask {
     pub config: Arc<ClusterNodeConfig>,
     pub replica: Arc<RosterReplica>,
@@ -61,7 +65,8 @@ impl MaintenanceTask {
         }
     }
 
-    /// Not a part of `NodeUp`, because a node comes up before the feature level rises.
+    /// Records this node's zone in the roster if it has changed. It is not part of `NodeUp`, because a node registers
+    /// before the feature level allows zones.
     async fn report_zone(&self) {
         let zone = self.config.zone.as_deref().unwrap_or_default();
         let is_outdated = {
@@ -75,15 +80,16 @@ impl MaintenanceTask {
 
     async fn declare_overdue_nodes_down(&self) {
         for (node, epoch) in self.leader_service.block_overdue_nodes(self.config.node_timeout) {
-            tracing::warn!(node = node.to_string(), epoch = epoch.0, "a node is gone: declaring it down");
+            tracing::warn!(node = node.to_string(), epoch = epoch.0, "node timed out; declaring it down");
             self.try_propose(roster_command::Kind::NodeDown(NodeDown { node: node.0, epoch: epoch.0 })).await;
         }
     }
 
+    /// Releases the sessions of dead nodes, in batches of `cluster.reap_batch`.
     async fn reap_orphans(&self) {
         let orphans: Vec<_> = self.replica.roster().orphans().copied().collect();
         for orphans in orphans {
-            tracing::info!(remaining = orphans.remaining, "releasing the sessions of a node that is gone");
+            tracing::info!(remaining = orphans.remaining, "releasing sessions of dead node");
             let reap = ReapOrphans { node: orphans.node, epoch: orphans.epoch, limit: self.config.reap_batch };
             while self.replica.roster().orphans().any(|left| (left.node, left.epoch) == (reap.node, reap.epoch)) {
                 if !self.try_propose(roster_command::Kind::Reap(reap)).await {
@@ -93,7 +99,7 @@ impl MaintenanceTask {
         }
     }
 
-    /// Looks through some pages; where to go on.
+    /// Ends the expired sessions in the roster pages from `page` on, and returns the page at which to continue.
     async fn expire_sessions(&self, page: usize, now: LogTime) -> usize {
         let pages = page..(page + PAGES_PER_TICK).min(PAGE_COUNT);
         let next = if pages.end == PAGE_COUNT { 0 } else { pages.end };
@@ -104,18 +110,19 @@ impl MaintenanceTask {
         next
     }
 
+    /// Proposes a command, and returns whether it was applied. A failure is only logged, because the next tick retries.
     async fn try_propose(&self, kind: roster_command::Kind) -> bool {
         match self.proposals.propose(kind).await {
             Ok(_) => true,
             Err(error) => {
-                tracing::warn!(%error, "housekeeping has to wait");
+                tracing::warn!(%error, "maintenance command failed; will retry");
                 false
             }
         }
     }
 }
 
-/// Closes this node's connections when its lease has run out.
+/// Closes all of this node's connections whenever its node lease expires.
 pub(crate) async fn fence_on_lease_expiry(leases: Arc<NodeLeases>, replica: Arc<RosterReplica>, fences: Counter) {
     let mut granted = leases.watch();
     let mut epoch = replica.epoch();
@@ -131,7 +138,7 @@ pub(crate) async fn fence_on_lease_expiry(leases: Arc<NodeLeases>, replica: Arc<
         }
         let remaining = leases.node_lease_remaining();
         if remaining.is_zero() {
-            tracing::warn!("no quorum has renewed this node's lease: closing its connections");
+            tracing::warn!("node lease expired without a quorum; closing all connections");
             fences.increment(1);
             leases.invalidate();
             replica.observer().on_fenced();

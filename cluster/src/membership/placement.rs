@@ -1,5 +1,8 @@
-//! Where shards are, carried out: every node runs the shards that the roster places on it and lets go of the others;
-//! each shard's leader brings the group's members to what the roster says; the roster's leader plans.
+//! Carries out the placement of shards.
+//!
+//! The roster leader plans which nodes hold each shard (`planner`). Each shard's leader changes its Raft membership to
+//! match (`shard_membership`). And the [`ShardManager`] of every node starts the shards that are placed on it and
+//! removes the others.
 
 mod planner;
 mod roster_membership;
@@ -20,40 +23,46 @@ use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::MemberInfo;
 use crate::replica::spill::SpillManager;
-use crate::shard::handoff::HandoffTask;
 use crate::shard::cleanup::ShardCleanupTask;
+use crate::shard::handoff::HandoffTask;
 use crate::shard::{ShardReplica, ShardRouter};
 
 pub(crate) use planner::PlacementController;
 use rollcall_proto::ids::{GroupId, NodeEpoch, NodeId};
 use shard_membership::ShardMembership;
 
-/// Between two looks at what the roster has placed here.
+/// How often the placements are checked while there is work or the roster changes.
 const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Before a shard that could not be started is looked at again.
+/// The delay before retrying a shard that could not be started or formed.
 const START_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The same for one that is moving away. Its readers on this node get nothing from its removal from the group until it is stopped.
+/// The delay between checks of a shard that is moving away. It is short because local readers get nothing from the
+/// replica's removal from the group until it is stopped.
 const MOVING_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How a node is reached, by the roster.
+/// Returns a node's name and address from the roster, as a Raft member.
 fn raft_member(roster: &Roster, node: NodeId) -> Option<MemberInfo> {
     roster.node(node).map(|node| MemberInfo { rpc_address: node.rpc_address.clone(), name: node.name.clone() })
 }
 
-/// One node's.
+/// The task that starts, forms and removes the local shard replicas according to the roster's placements.
 pub(crate) struct ShardManager {
     context: Arc<NodeContext>,
     shards: Arc<ShardRouter>,
     spill: Arc<SpillManager>,
     proposals: RosterClient,
-    /// Shards that are left alone until then.
+    /// The shards that are skipped until the given time.
     retry_at: BTreeMap<GroupId, Instant>,
-    /// Shards of which the disk holds nothing.
+    /// The shards that are known to have no files on this disk.
     absent: BTreeSet<GroupId>,
 }
 
 impl ShardManager {
-    pub(crate) fn new(context: Arc<NodeContext>, shards: Arc<ShardRouter>, spill: Arc<SpillManager>, proposals: RosterClient) -> Self {
+    pub(crate) fn new(
+        context: Arc<NodeContext>,
+        shards: Arc<ShardRouter>,
+        spill: Arc<SpillManager>,
+        proposals: RosterClient,
+    ) -> Self {
         ShardManager { context, shards, spill, proposals, retry_at: BTreeMap::new(), absent: BTreeSet::new() }
     }
 
@@ -74,7 +83,8 @@ impl ShardManager {
                     (true, false) => self.start(placement.shard()).await,
                     (true, true) if !placement.formed => self.initialize_shard(placement).await,
                     (false, true) => self.remove_if_no_longer_member(placement).await,
-                    // What a stop has left behind half removed: whether it is still needed its members say.
+                    // A restart may have interrupted its removal. Start it, so that its leader can say whether it is
+                    // still needed.
                     (false, false) if self.has_leftover_files(placement.shard()) => self.start(placement.shard()).await,
                     (true, true) | (false, false) => continue,
                 }
@@ -88,7 +98,7 @@ impl ShardManager {
         self.retry_at.insert(shard, Instant::now() + START_RETRY_INTERVAL);
     }
 
-    /// Looked for once.
+    /// Returns whether the disk has files of a shard that is not placed here. Each shard is checked only once.
     fn has_leftover_files(&mut self, shard: GroupId) -> bool {
         self.absent.insert(shard) && self.context.groups.has_files(shard)
     }
@@ -106,17 +116,18 @@ impl ShardManager {
             }
             Err(GroupError::Stopping) => self.retry_later(shard),
             Err(error) => {
-                tracing::error!(shard = shard.0, %error, "a shard cannot be started on this node");
+                tracing::error!(shard = shard.0, %error, "failed to start shard");
                 self.retry_later(shard);
             }
         }
     }
 
-    /// What the node does for all while it leads the shard.
+    /// Spawns the handoff and cleanup tasks of a shard, which work while this node leads it.
     fn spawn_leader_tasks(&self, group: &RaftGroup, replica: Arc<ShardReplica>) {
         let shards = self.shards.clone();
         let leader_term = group.watch_leader_term();
-        let handoff = HandoffTask { shards: shards.clone(), replica: replica.clone(), leader_term: leader_term.clone() };
+        let handoff =
+            HandoffTask { shards: shards.clone(), replica: replica.clone(), leader_term: leader_term.clone() };
         let supervisor = &self.context.config.supervisor;
         supervisor.spawn("shard hand-on", handoff.run());
         let roster = self.context.replica.clone();
@@ -124,12 +135,14 @@ impl ShardManager {
         supervisor.spawn("shard janitor", ShardCleanupTask { shards, roster, proposals, replica, leader_term }.run());
     }
 
-    /// The first member that is up begins a shard that has never had a leader. If that member dies, the next one does. Raft
-    /// allows two beginnings with the same members, and the members of a shard do not change while it forms.
+    /// Initializes the Raft group of a new shard if this node is its first member that is up.
+    ///
+    /// If that member dies, the next one takes over. Raft allows several nodes to initialize a group with the same
+    /// members, and a shard's members do not change while it forms.
     async fn initialize_shard(&mut self, placement: &ShardPlacement) {
         let shard = placement.shard();
         let Some(group) = self.context.groups.get(shard) else { return };
-        // A node that is not up may be replaying the roster's past, in which the shard was not formed yet.
+        // A node that is not up may be replaying old roster entries, from before the shard was formed.
         if *self.context.replica.epoch().borrow() == NodeEpoch(0) {
             return;
         }
@@ -148,21 +161,22 @@ impl ShardManager {
         match group.raft.initialize(members).await {
             Ok(()) | Err(RaftError::Fatal(Fatal::Stopped)) => {}
             Err(error) => {
-                tracing::error!(shard = shard.0, %error, "a shard could not be formed");
+                tracing::error!(shard = shard.0, %error, "failed to initialize shard");
                 self.retry_later(shard);
             }
         }
     }
 
-    /// A replica that the roster no longer places here stays until the shard's members have been changed: until then
-    /// its majority may need it.
+    /// Removes a replica that the roster no longer places here, once the shard's leader confirms that it has left the
+    /// group. Until then the quorum may need it.
     async fn remove_if_no_longer_member(&mut self, placement: &ShardPlacement) {
         let shard = placement.shard();
         self.retry_at.insert(shard, Instant::now() + MOVING_RETRY_INTERVAL);
         if placement.members.is_empty() || *self.context.replica.epoch().borrow() == NodeEpoch(0) {
             return;
         }
-        let Some(members) = LeaderClient::ignoring_local_replica(self.context.clone(), shard).stable_voters().await else {
+        let Some(members) = LeaderClient::ignoring_local_replica(self.context.clone(), shard).stable_voters().await
+        else {
             return;
         };
         if members.is_empty() || members.contains(&self.context.replica.node_id()) {
@@ -171,9 +185,9 @@ impl ShardManager {
         match self.context.groups.remove_shard(shard).await {
             Ok(()) => {
                 self.absent.insert(shard);
-                tracing::info!(shard = shard.0, "this node no longer holds the shard");
+                tracing::info!(shard = shard.0, "removed shard from this node");
             }
-            Err(error) => tracing::error!(shard = shard.0, %error, "a shard that has moved away cannot be removed"),
+            Err(error) => tracing::error!(shard = shard.0, %error, "failed to remove shard from this node"),
         }
     }
 }

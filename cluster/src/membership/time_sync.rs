@@ -1,5 +1,7 @@
-//! What the roster's leader does for the time: where all nodes were stopped, the log's goes on from what a majority of the
-//! voters has counted; and dates are those of the clock in their middle.
+//! Keeps the cluster's two clocks right, on the roster leader.
+//!
+//! After all nodes were stopped, it advances log time by the downtime that a majority of the voters has measured. It
+//! also points the [`ClusterClock`] at the median of the voters' wall clocks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,14 +12,15 @@ use tokio::time::timeout;
 
 use crate::consensus::cluster_clock::ClusterClock;
 use crate::consensus::groups::RaftGroup;
-use crate::consensus::propose::RosterClient;
 use crate::consensus::peer_monitor::PeerMonitor;
-use crate::node::downtime::{DowntimeClock, LOG_TIME_TOLERANCE_MS, quorum_time, median_offset_ms};
+use crate::consensus::propose::RosterClient;
+use crate::node::downtime::{DowntimeClock, LOG_TIME_TOLERANCE_MS, median_offset_ms, quorum_time};
 use crate::replica::RosterReplica;
 
+/// Adjusts log time and the cluster's wall clock from the clocks that the voters report in their pings.
 pub(crate) struct TimeSync {
     pub replica: Arc<RosterReplica>,
-    /// The roster's.
+    /// The roster group.
     pub group: Arc<RaftGroup>,
     pub proposals: RosterClient,
     pub peer_monitor: PeerMonitor,
@@ -26,7 +29,7 @@ pub(crate) struct TimeSync {
 }
 
 impl TimeSync {
-    /// As the roster's leader.
+    /// Adjusts both clocks once. Call it only while this node leads the roster.
     pub(crate) async fn tick(&self) {
         let me = self.replica.node_id();
         let clock = self.replica.clock();
@@ -40,17 +43,19 @@ impl TimeSync {
         if time <= clock.now().after(LOG_TIME_TOLERANCE_MS) {
             return;
         }
-        tracing::info!(seconds = time.since(clock.now()) / 1_000, "the cluster was away for so long");
+        tracing::info!(seconds = time.since(clock.now()) / 1_000, "advancing log time after cluster downtime");
         clock.observe(time);
-        // Any entry takes it along.
+        // Any entry records the new time in the log, so propose an empty command.
         if let Err(error) = self.proposals.propose(roster_command::Kind::Expire(ExpireSessions::default())).await {
-            tracing::debug!(%error, "the time has to wait");
+            tracing::debug!(%error, "failed to commit advanced log time");
         }
     }
 }
 
-/// Waits until the log's time includes the time for which the cluster was stopped. `started_at` is this node's own count at its
-/// start. Its clock may be wrong, so that the log never gets there: hence `max_wait`.
+/// Waits until log time includes the downtime of the cluster.
+///
+/// `started_at` is this node's estimate of log time at its start. Its clock may be wrong, so the log may never get
+/// there, and the wait ends after `max_wait`.
 pub(crate) async fn wait_for_downtime(replica: &RosterReplica, started_at: LogTime, max_wait: Duration) {
     let mut applied = replica.applied();
     let counted = applied.wait_for(|_| replica.roster().time().after(LOG_TIME_TOLERANCE_MS) >= started_at);

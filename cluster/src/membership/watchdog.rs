@@ -1,12 +1,14 @@
-//! Watches how long the write-ahead log waits for the disk, and takes this node out of the way if only its disk is slow.
+//! Watches how long the write-ahead log waits for the disk, and takes this node out of service if only its disk is
+//! slow.
 //!
 //! | a write has waited for | this node |
 //! |---|---|
-//! | half a route lease | has the other nodes test their disks. If a majority is fast, it hands over all that it leads |
-//! | one and a half route leases | is not ready. If the others are fast, it also lets its lease end |
+//! | half a route lease | asks the other nodes to test their disks. If a majority is fast, it transfers all its leadership |
+//! | one and a half route leases | is not ready. If the others are fast, it also lets its lease expire |
 //! | `disk.stall_timeout` | exits, if the others are fast |
 //!
-//! If the other disks hang too, or there are no other nodes, nobody could take over. Then the node keeps its clients.
+//! If the other disks are stalled too, or there are no other nodes, nobody could take over. Then the node keeps its
+//! clients.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use crate::node::clock::next_tick;
 
 const SAMPLES_PER_ROUTE_LEASE: u32 = 8;
 
+/// The task that measures the [`DiskHealth`](crate::DiskHealth) and reacts to a slow disk.
 pub(crate) struct DiskWatchdog(pub Arc<NodeContext>);
 
 impl DiskWatchdog {
@@ -33,7 +36,8 @@ impl DiskWatchdog {
         self.0.config.route_lease / SAMPLES_PER_ROUTE_LEASE
     }
 
-    /// Counts samples instead of reading a clock, so that a process that was paused does not blame its disk.
+    /// Updates the disk health. It counts samples instead of reading a clock, so that a process that was paused does
+    /// not blame its disk.
     async fn sample_write_latency(&self) {
         let log = self.0.groups.log();
         let mut last = log.stats();
@@ -45,13 +49,14 @@ impl DiskWatchdog {
             last = now;
             self.0.disk_health.send_if_modified(|health| {
                 let before = *health;
-                health.write_pending_for = if is_waiting { health.write_pending_for + self.sample_interval() } else { Duration::ZERO };
+                health.write_pending_for =
+                    if is_waiting { health.write_pending_for + self.sample_interval() } else { Duration::ZERO };
                 health.is_slow = is_waiting || health.is_slow && !has_caught_up;
                 health.is_stalled = health.write_pending_for >= self.0.config.route_lease * 3 / 2;
                 health.is_unhealthy &= health.is_slow;
                 match (before.is_stalled, health.is_stalled) {
-                    (false, true) => tracing::warn!("the disk does not complete a write: this node is not ready"),
-                    (true, false) => tracing::info!(waited = ?before.write_pending_for, "the disk has completed the write"),
+                    (false, true) => tracing::warn!("disk write is stalled; this node is not ready"),
+                    (true, false) => tracing::info!(waited = ?before.write_pending_for, "stalled disk write completed"),
                     _ => {}
                 }
                 *health != before
@@ -59,6 +64,8 @@ impl DiskWatchdog {
         }
     }
 
+    /// While a write is slow, compares the disk with those of the other nodes, transfers leadership, and finally fails
+    /// the node.
     async fn react_to_slow_disk(&self) {
         let config = &self.0.config;
         let mut health = self.0.disk_health.subscribe();
@@ -69,13 +76,13 @@ impl DiskWatchdog {
             self.0.disk_health.send_modify(|health| {
                 let is_unhealthy = others_have_quorum && health.is_slow;
                 if is_unhealthy && !health.is_unhealthy {
-                    tracing::warn!("the disk is much slower than those of the other nodes: handing over all groups");
+                    tracing::warn!("disk is much slower than those of the other nodes; transferring all leadership");
                 }
                 health.is_unhealthy = is_unhealthy;
             });
             let now = *health.borrow();
             if now.is_slow {
-                // A Raft that waits for the disk may not take the request.
+                // A Raft instance that is waiting for the disk may never take the request.
                 let groups = self.0.groups.all();
                 let transfers = join_all(groups.iter().map(|group| transfer_to_fast_node(group, &fast)));
                 let _ = tokio::time::timeout(self.sample_interval(), transfers).await;
@@ -89,7 +96,8 @@ impl DiskWatchdog {
         }
     }
 
-    /// The other nodes that complete a write right now. An idle disk may hang without knowing it, so each has to try.
+    /// Returns the other nodes that have a lease and complete a test write promptly. An idle disk may be stalled
+    /// without its node knowing, so each has to write.
     async fn nodes_with_fast_disks(&self) -> BTreeSet<NodeId> {
         let NodeContext { config, replica, peers, .. } = &*self.0;
         let others: Vec<(NodeId, String)> = {
@@ -110,7 +118,10 @@ fn is_majority(nodes: &BTreeSet<NodeId>, group: &RaftGroup) -> bool {
     voters.intersection(nodes).count() * 2 > voters.len()
 }
 
-/// An election needs a majority that can save its votes. Without one, the group would have no leader at all.
+/// Transfers a group's leadership to the most up-to-date voter in `fast`.
+///
+/// It does nothing unless they are a majority. An election needs a quorum that can save its votes, or the group would
+/// be left without a leader.
 async fn transfer_to_fast_node(group: &RaftGroup, fast: &BTreeSet<NodeId>) {
     if group.leader_term().is_none_or(|term| group.liveness.is_transferring(term)) || !is_majority(fast, group) {
         return;
@@ -120,6 +131,6 @@ async fn transfer_to_fast_node(group: &RaftGroup, fast: &BTreeSet<NodeId>) {
     if let Some(successor) = successor
         && let Err(error) = group.transfer_leader(successor).await
     {
-        tracing::warn!(group = group.group_id.0, %error, "leadership could not be handed over");
+        tracing::warn!(group = group.group_id.0, %error, "failed to transfer leadership");
     }
 }

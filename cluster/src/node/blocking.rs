@@ -1,9 +1,11 @@
-//! Work that may block, off the runtime.
+//! Runs blocking work outside of the async runtime.
 
 use std::io;
 
+/// Runs `work` on Tokio's blocking pool. In the simulation it runs inline, to stay deterministic.
+///
 /// # Errors
-/// When it panicked, or the runtime is stopping.
+/// If `work` panics, or the runtime is shutting down.
 pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     #[cfg(all(test, target_os = "linux"))]
     if crate::simulation::is_active() {

@@ -1,4 +1,4 @@
-//! The log's clock, and the machine's clocks as this crate reads them: in its tests, the simulation can replace those.
+//! The log clock, and this crate's access to the machine's clocks, which the simulation replaces in tests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,37 +11,40 @@ pub(crate) use rollcall_util::clock::{boottime, wall_ms};
 #[cfg(all(test, target_os = "linux"))]
 pub(crate) use crate::simulation::{boottime, wall_ms};
 
-/// Waits for the next multiple of `every`. All who look regularly do so at the same moments: else an idle node would wake up for each
-/// of them.
+/// Sleeps until the boot time is the next multiple of `interval`.
+///
+/// All periodic tasks tick at the same moments this way, so an idle node wakes up once for all of them.
 pub async fn next_tick(interval: Duration) {
     let interval = interval.as_nanos() as u64;
     tokio::time::sleep(Duration::from_nanos(interval - boottime().as_nanos() % interval)).await;
 }
 
-/// The time of a log between its entries: that of one of the last, and what this node has counted since. No clock that anybody
-/// sets has a say in it.
+/// Estimates the current log time between entries, from recently applied entries and the monotonic clock. The wall
+/// clock has no effect on it.
 #[derive(Debug, Default)]
 pub struct LogClock {
-    /// By how many milliseconds the log is ahead of this machine's boot; 0 before the first entry.
+    /// How far log time is ahead of the boot time, or 0 before the first entry.
     offset_ms: AtomicU64,
     max_offset: Mutex<WindowedMaxOffset>,
 }
 
-/// Milliseconds for which an entry is believed that was applied sooner than others.
+/// The length of one window of [`WindowedMaxOffset`].
 const OFFSET_WINDOW_MS: u64 = 30_000;
 
-/// Entries are applied a little after their time, and much later on a busy machine: the one that was applied soonest puts the log
-/// farthest ahead, and is right.
+/// The largest offset of log time from boot time in the current and the previous window.
+///
+/// An entry is applied some time after it was stamped, and much later on a busy machine. The entry with the least delay
+/// gives the largest offset, which is the most accurate.
 #[derive(Debug, Default)]
 struct WindowedMaxOffset {
-    /// The highest value since `began`, and in the period before it.
+    /// The largest offset since `window_start_ms`.
     current: Option<i64>,
     previous: Option<i64>,
     window_start_ms: u64,
 }
 
 impl WindowedMaxOffset {
-    /// By how much the log is ahead, after an entry at `boot` that says `ahead`.
+    /// Adds an offset that was measured at `uptime_ms`, and returns the largest recent one.
     fn record(&mut self, offset_ms: i64, uptime_ms: u64) -> i64 {
         if uptime_ms >= self.window_start_ms + OFFSET_WINDOW_MS {
             self.previous = self.current;
@@ -54,14 +57,14 @@ impl WindowedMaxOffset {
 }
 
 impl LogClock {
-    /// An entry of that time was applied just now.
+    /// Records that an entry with this log time has just been applied.
     pub fn observe(&self, time: LogTime) {
         let uptime_ms = boot_ms();
         let offset_ms = self.max_offset.lock().record(time.0.wrapping_sub(uptime_ms) as i64, uptime_ms);
         self.offset_ms.store(offset_ms as u64, Ordering::Release);
     }
 
-    /// 0 before the first entry.
+    /// Returns the current log time, or 0 before the first entry.
     pub fn now(&self) -> LogTime {
         match self.offset_ms.load(Ordering::Acquire) {
             0 => LogTime(0),
@@ -92,6 +95,9 @@ mod tests {
     fn old_offsets_expire_after_two_windows() {
         let mut max_offset = WindowedMaxOffset::default();
         let samples = [(100, 0), (70, 20_000), (60, 35_000), (80, 50_000), (60, 70_000), (60, 101_000)];
-        assert_eq!(samples.map(|(offset_ms, uptime_ms)| max_offset.record(offset_ms, uptime_ms)), [100, 100, 100, 100, 80, 60]);
+        assert_eq!(
+            samples.map(|(offset_ms, uptime_ms)| max_offset.record(offset_ms, uptime_ms)),
+            [100, 100, 100, 100, 80, 60]
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! What a node's part in the cluster needs to know. Every bound and timeout here is a key of the same name.
+//! The settings of the clustering layer. Each field names the configuration key that it comes from.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,97 +13,102 @@ use rollcall_util::supervisor::Supervisor;
 use crate::node::meters::ClusterMetrics;
 use crate::node::tls::NodeTlsConfig;
 
+/// Everything that [`Cluster::start`](crate::Cluster::start) needs to run a node.
 #[derive(Debug, Clone)]
 pub struct ClusterNodeConfig {
-    /// `cluster.name`: two clusters of different names never mix.
+    /// `cluster.name`. Nodes with different cluster names reject each other.
     pub cluster_name: String,
-    /// `node.name`
+    /// `node.name`, which is unique in the cluster.
     pub node_name: String,
     /// `node.data_dir`
     pub data_dir: PathBuf,
-    /// `disk.reserve`: bytes that are to stay free on the disk.
+    /// `disk.reserve`: how much of the disk is kept free.
     pub disk_reserve_bytes: u64,
-    /// `disk.stall_timeout`
+    /// `disk.stall_timeout`: the node exits if a write takes this long while the other nodes' disks work.
     pub disk_stall_timeout: Duration,
-    /// `disk.scrub_rate`, in bytes per second.
+    /// `disk.scrub_rate`: how fast files are read in the background to detect corruption.
     pub scrub_bytes_per_second: u64,
-    /// `node.zone`
+    /// `node.zone`: the failure domain. Voters and replicas are spread across zones.
     pub zone: Option<String>,
-    /// `cluster.peers`: the node-to-node addresses of the initial members, this node's included; empty for a single node.
+    /// `cluster.peers`: the RPC addresses of the initial members, including this node. Empty for a single node.
     pub peers: Vec<String>,
-    /// `node.place`: in another one a removed node begins anew.
+    /// `node.place`: where the node runs. A removed node that is started in another place discards its data and joins
+    /// as a new one.
     pub place: Option<String>,
-    /// `cluster.rpc_bind`
+    /// `cluster.rpc_bind`: the address on which this node listens for other nodes.
     pub rpc_bind: SocketAddr,
-    /// `cluster.rpc_advertise`: as the other nodes list this one in their peers.
+    /// `cluster.rpc_advertise`: this node's address as the others list it in `cluster.peers`.
     pub rpc_advertise: String,
-    /// `cluster.tls`: without it nodes speak plain gRPC.
+    /// `cluster.tls`. Without it, nodes use unencrypted gRPC.
     pub tls: Option<NodeTlsConfig>,
-    /// `node.advertise_mqtt`: `ip:port`, the `node` of events.
+    /// `node.advertise_mqtt`: the `ip:port` that events show as their `node`.
     pub mqtt_address: String,
-    /// Where this node's HTTP can be reached, for the node list.
+    /// The address of this node's HTTP API, for the node list.
     pub http_address: String,
     /// The program's version, for the node list.
     pub version: String,
-    /// `limits.*` as they are at the cluster's formation.
+    /// `limits.*`. They are used only when the cluster is formed.
     pub limits: ConnectionLimits,
-    /// `cluster.shards`: groups of inboxes and retained messages, as they are at the cluster's formation.
+    /// `cluster.shards`: the number of shards. It is used only when the cluster is formed.
     pub shards: u32,
-    /// `cluster.replicas`: members of each of them, likewise.
+    /// `cluster.replicas`: the number of replicas of each shard. It is used only when the cluster is formed.
     pub replicas: u32,
-    /// `cluster.voters`: the most members that vote in the roster.
+    /// `cluster.voters`: the maximum number of voters in the roster group.
     pub max_voters: usize,
-    /// `cluster.heartbeat` of Raft leaders.
+    /// `cluster.heartbeat`: the time between two heartbeats of a leader.
     pub heartbeat_interval: Duration,
-    /// `cluster.election`: the shortest time without a leader before an election; at most a third more.
+    /// `cluster.election`: the minimum election timeout. The maximum is a third longer.
     pub election_timeout: Duration,
-    /// `cluster.route_lease`
+    /// `cluster.route_lease`: how long a node may match publishes without contact to the leader.
     pub route_lease: Duration,
-    /// `cluster.lease`
+    /// `cluster.lease`: how long a node may keep its connections without contact to the leader.
     pub node_lease: Duration,
-    /// `cluster.node_timeout`
+    /// `cluster.node_timeout`: how long a node may be without a lease before it is declared down.
     pub node_timeout: Duration,
     /// `cluster.batch_interval`: the time between two batches of a busy node.
     pub batch_interval: Duration,
-    /// `cluster.batch_commands`: the most commands in one batch.
+    /// `cluster.batch_commands`: the maximum number of commands in one batch.
     pub max_batch_commands: usize,
-    /// `cluster.queue`: commands that may wait for a batch; beyond, callers wait to enter.
+    /// `cluster.queue`: how many roster commands may be queued. Further callers wait.
     pub roster_queue_capacity: usize,
-    /// `cluster.shard_queue`: commands that may wait for one shard's batch.
+    /// `cluster.shard_queue`: how many commands may be queued for one shard.
     pub shard_queue_capacity: usize,
-    /// `cluster.shard_queue_bytes`: the same in bytes.
+    /// `cluster.shard_queue_bytes`: the maximum size of the commands that are queued for one shard.
     pub shard_queue_bytes: usize,
     /// `cluster.claim_timeout`: how long a caller waits for its command to be applied.
     pub claim_timeout: Duration,
-    /// `cluster.rpc_timeout` of one request between nodes.
+    /// `cluster.rpc_timeout`: the timeout of one request between nodes.
     pub rpc_timeout: Duration,
-    /// `cluster.link_window`: messages that may wait for one node to acknowledge them.
+    /// `cluster.link_window`: the maximum number of unacknowledged messages on a link.
     pub link_window: usize,
-    /// `cluster.link_window_bytes`: their payloads and topics.
+    /// `cluster.link_window_bytes`: the maximum size of the unacknowledged messages on a link.
     pub link_window_bytes: usize,
-    /// `cluster.snapshot_after`: bytes of log that are kept before a snapshot replaces them.
+    /// `cluster.snapshot_after`: the size of a group's log that triggers a snapshot.
     pub snapshot_after_bytes: u64,
-    /// `cluster.reap_batch`: sessions of a dead node released by one command.
+    /// `cluster.reap_batch`: how many sessions of a dead node one command releases.
     pub reap_batch: u32,
-    /// `events.retention`: events kept on disk.
+    /// `events.retention`: how many events are kept on disk.
     pub event_retention: u64,
-    /// `events.memory`: the latest events kept in memory for readers.
+    /// `events.memory`: how many of the latest events are cached in memory.
     pub event_memory: usize,
     /// `inbox.max_messages`, `inbox.max_bytes` and `inbox.overflow`, for inboxes that are opened through this node.
     pub inbox_limits: InboxLimits,
-    /// `sinks.max_messages` and `sinks.max_bytes`: the same for the cluster's own sessions.
+    /// `sinks.max_messages` and `sinks.max_bytes`: the inbox limits of internal sessions.
     pub internal_inbox_limits: InboxLimits,
-    /// `retained.max_messages` and `retained.max_bytes`, of the whole cluster.
+    /// `retained.max_messages` and `retained.max_bytes`, for the whole cluster.
     pub retained_limits: RetainedLimits,
-    /// `inbox.memory`: bytes of message bodies in memory beyond which they are spilled.
+    /// `inbox.memory`: how much memory message bodies may take before they are spilled to disk.
     pub inbox_memory_bytes: u64,
     pub meters: ClusterMetrics,
     pub supervisor: Supervisor,
 }
 
 impl ClusterNodeConfig {
-    /// What each shard may keep of retained messages: its part, and an eighth more, as topics do not fall on all shards alike.
-    /// Versions that know no such limits would keep more than others.
+    /// Returns one shard's share of the limits on retained messages, plus an eighth because topics are not spread
+    /// evenly.
+    ///
+    /// Returns `None` below the feature level that has these limits, because older replicas would keep what newer ones
+    /// reject.
     pub(crate) fn retained_limits_per_shard(&self, roster: &Roster) -> Option<RetainedLimits> {
         let shards = u64::from(roster.shard_count().max(1));
         let share = |total: u64| (total + total / 8).div_ceil(shards);

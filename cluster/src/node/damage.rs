@@ -1,4 +1,4 @@
-//! What is damaged on this node's disk, for the log, the metrics and the health warnings.
+//! Tracks corrupt data on the local disk, for logs, metrics and health warnings.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -8,25 +8,27 @@ use tokio::sync::Notify;
 
 use crate::node::clock::wall_ms;
 
-/// What has been found since the node started.
+/// The disk corruption that has been found since the node started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DamageStatus {
-    /// What is not repaired yet, with the time at which it was found, in milliseconds since 1970.
+    /// The parts that are still corrupt, each with the Unix time in milliseconds at which that was found.
     pub unrepaired: BTreeMap<String, u64>,
-    /// When something was last found, in milliseconds since 1970; 0 if never.
+    /// The Unix time at which corruption was last found, or 0 if never.
     pub last_found_ms: u64,
+    /// The number of completed repairs.
     pub repairs: u64,
 }
 
+/// Records which parts of the local data are corrupt, and logs each finding and repair once.
 #[derive(Debug, Default)]
 pub(crate) struct DamageTracker {
     damage: Mutex<DamageStatus>,
-    /// Notified when a file could not be read. The scrubber then checks all files at once.
+    /// Notified when a file could not be read. The scrubber then checks all files immediately.
     pub suspected: Notify,
 }
 
 impl DamageTracker {
-    /// Logs it, unless it is known already.
+    /// Records and logs that `part` is corrupt, unless that is known already.
     pub(crate) fn record_damage(&self, part: &str, cause: impl Display) {
         let mut damage = self.damage.lock();
         if !damage.unrepaired.contains_key(part) {
@@ -37,7 +39,7 @@ impl DamageTracker {
         }
     }
 
-    /// Does nothing if that part was not damaged.
+    /// Records that `part` is intact again. It does nothing if the part was not corrupt.
     pub(crate) fn record_repair(&self, part: &str) {
         let mut damage = self.damage.lock();
         if damage.unrepaired.remove(part).is_some() {

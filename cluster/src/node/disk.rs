@@ -1,16 +1,16 @@
-//! All that a node keeps on its disk, opened.
+//! Opens everything that a node stores in its data directory.
 
 use std::collections::BTreeMap;
 
 use rollcall_storage::{
-    SpillStore, SpillError, SpillOptions, DataDir, DataDirError, EventLog, EventLogError, EventLogOptions, FileStore,
-    DataDirIdentity, RaftLogError, RaftLog, RaftLogOptions, DiskSpace, SnapshotStoreError, SnapshotStore,
+    DataDir, DataDirError, DataDirIdentity, DiskSpace, EventLog, EventLogError, EventLogOptions, FileStore, RaftLog,
+    RaftLogError, RaftLogOptions, SnapshotStore, SnapshotStoreError, SpillError, SpillOptions, SpillStore,
 };
 
 use crate::node::config::ClusterNodeConfig;
-use crate::node::disk_space::{DiskSpaceMonitor, log_segment_bytes, free_reserve_if_full};
+use crate::node::disk_space::{DiskSpaceMonitor, free_reserve_if_full, log_segment_bytes};
 
-/// Why a node's disk cannot be used.
+/// Why a node's storage could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
     #[error(transparent)]
@@ -26,7 +26,7 @@ pub enum DiskError {
 }
 
 impl DiskError {
-    /// Whether data is damaged or missing that the other nodes have too.
+    /// Returns whether replicated data is corrupt or missing, which the other nodes can replace.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Log(error) => error.is_damage(),
@@ -37,10 +37,11 @@ impl DiskError {
     }
 }
 
+/// The open stores of a node's data directory.
 pub(crate) struct NodeStorage {
     pub data_dir: DataDir,
     pub log: RaftLog,
-    /// The index of each group's snapshot.
+    /// The index of each group's latest snapshot, by group id.
     pub snapshot_indexes: BTreeMap<u32, u64>,
     pub events: EventLog,
     pub bodies: SpillStore,
@@ -49,8 +50,10 @@ pub(crate) struct NodeStorage {
 }
 
 impl NodeStorage {
+    /// Opens and verifies all stores.
+    ///
     /// # Errors
-    /// [`DiskError`]; nothing on disk was changed then.
+    /// [`DiskError`]. Nothing on disk has been changed then.
     pub(crate) fn open(config: &ClusterNodeConfig) -> Result<NodeStorage, DiskError> {
         free_reserve_if_full(&config.data_dir);
         let data_dir = open_data_dir(config)?;
@@ -58,8 +61,12 @@ impl NodeStorage {
         Self::open_with_log(config, data_dir, log)
     }
 
-    /// What else there is.
-    pub(crate) fn open_with_log(config: &ClusterNodeConfig, data_dir: DataDir, log: RaftLog) -> Result<NodeStorage, DiskError> {
+    /// Opens the remaining stores, given the data directory and the write-ahead log.
+    pub(crate) fn open_with_log(
+        config: &ClusterNodeConfig,
+        data_dir: DataDir,
+        log: RaftLog,
+    ) -> Result<NodeStorage, DiskError> {
         let snapshot_indexes = SnapshotStore::verify_all(&data_dir.snapshots())?;
         let events = EventLog::open(&data_dir.events(), event_log_options(config.event_retention))?;
         let bodies = SpillStore::open(&data_dir.bodies(), SpillOptions::default())?;
@@ -72,6 +79,7 @@ impl NodeStorage {
     }
 }
 
+/// Opens and locks the data directory, and finishes discarding data if a crash has interrupted that.
 pub(crate) fn open_data_dir(config: &ClusterNodeConfig) -> Result<DataDir, DiskError> {
     let identity = DataDirIdentity { cluster: config.cluster_name.clone(), node: config.node_name.clone() };
     let data_dir = DataDir::open(&config.data_dir, &identity, rand::random::<u64>() >> 1 | 1)?;
@@ -80,7 +88,7 @@ pub(crate) fn open_data_dir(config: &ClusterNodeConfig) -> Result<DataDir, DiskE
     Ok(data_dir)
 }
 
-/// On a small disk the log has small files.
+/// Returns the options of the write-ahead log, with smaller segments on a small disk.
 pub(crate) fn raft_log_options(data_dir: &DataDir) -> RaftLogOptions {
     let options = RaftLogOptions::default();
     match DiskSpace::query(data_dir.path()) {
@@ -89,11 +97,14 @@ pub(crate) fn raft_log_options(data_dir: &DataDir) -> RaftLogOptions {
     }
 }
 
-/// Whole segments are dropped, so a short retention needs small ones.
+/// Returns the options of the event log. Only whole segments are deleted, so a short retention needs small ones.
 fn event_log_options(retention: u64) -> EventLogOptions {
-    /// Bytes, roughly, and segments per retention.
+    /// A rough estimate of the size of one event.
     const AVERAGE_EVENT_BYTES: u64 = 128;
     const SEGMENTS_PER_RETENTION: u64 = 8;
     let max_segment_bytes = EventLogOptions::default().segment_size_bytes;
-    EventLogOptions { segment_size_bytes: (retention * AVERAGE_EVENT_BYTES / SEGMENTS_PER_RETENTION).clamp(16 << 10, max_segment_bytes) }
+    EventLogOptions {
+        segment_size_bytes: (retention * AVERAGE_EVENT_BYTES / SEGMENTS_PER_RETENTION)
+            .clamp(16 << 10, max_segment_bytes),
+    }
 }

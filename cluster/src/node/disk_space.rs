@@ -1,5 +1,7 @@
-//! Room on disks: how much this node's has left, and which nodes are short of it. Where one is short, what can be refused is
-//! not stored there any more; everything else goes on.
+//! Monitors the free space on the local disk, and tracks which nodes are low on it.
+//!
+//! While a node is low, writes to it that can be rejected are, such as new retained messages. Everything else
+//! continues.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,51 +15,60 @@ use tokio::sync::watch;
 
 use crate::node::clock::next_tick;
 
-/// Between two looks at a disk that is almost full: what comes meanwhile has to fit into what is kept free.
+/// How often a nearly full disk is polled. What is written in between must fit into the space that is kept free.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Between two looks at any disk, at most.
+/// How often a disk with plenty of space is polled.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Bytes a second that no disk fills faster than: one with much room is looked at less often.
+/// The fastest rate at which a disk is assumed to fill. It determines the poll interval.
 const MAX_FILL_BYTES_PER_SECOND: u64 = 8 << 30;
-/// `disk.reserve` is at most this part of the disk.
+/// `disk.reserve` is capped at the disk's size divided by this.
 const MAX_RESERVE_DIVISOR: u64 = 4;
-/// This part of what is kept free is left to the logs: snapshots and spilled messages wait.
+/// The space that is kept free, divided by this, is left to the logs. Snapshots and spilling must not use it.
 const LOG_HEADROOM_DIVISOR: u64 = 4;
-/// A snapshot is small if it takes this part of what is free.
+/// A snapshot counts as small if it is at most the free space divided by this.
 const SMALL_SNAPSHOT_DIVISOR: u64 = 8;
-/// Having been short, a disk counts as such until it has so much more than it needs to have: this part of that.
+/// A disk stays low until its free space exceeds the minimum by the minimum divided by this.
 const HYSTERESIS_DIVISOR: u64 = 8;
-/// Files of the write-ahead log that fit on a disk, at least.
+/// Segments of the write-ahead log are sized so that this many fit on the disk.
 const MIN_LOG_SEGMENTS_PER_DISK: u64 = 32;
 
+/// The free space of the local disk, and the set of nodes whose disks are almost full.
 #[derive(Debug)]
 pub struct DiskSpaceMonitor {
     me: NodeId,
     dir: PathBuf,
-    /// Bytes that are to be free.
+    /// With less free space than this, the disk counts as low.
     min_free_bytes: u64,
+    /// A file that holds back some space, and is deleted when the disk is full.
     reserve: DiskReserve,
     usage: Mutex<DiskSpace>,
     low_nodes: watch::Sender<BTreeSet<NodeId>>,
 }
 
 impl DiskSpaceMonitor {
-    /// `reserved` is `disk.reserve`.
+    /// Measures the disk for the first time. `reserve_bytes` is `disk.reserve`.
     ///
     /// # Errors
-    /// If the disk does not say how much room there is.
+    /// If the file system does not report its free space.
     pub(crate) fn open(data_dir: &DataDir, reserve_bytes: u64) -> io::Result<DiskSpaceMonitor> {
         let usage = measure_usage(data_dir.path())?;
         let min_free_bytes = reserve_bytes.min(usage.total_bytes / MAX_RESERVE_DIVISOR);
         let reserve = DiskReserve::new(data_dir.reserve(), log_segment_bytes(usage).min(min_free_bytes));
         let me = data_dir.node_id();
         let dir = data_dir.path().to_owned();
-        let space =
-            DiskSpaceMonitor { me: NodeId(me), dir, min_free_bytes, reserve, usage: Mutex::new(usage), low_nodes: watch::Sender::default() };
+        let space = DiskSpaceMonitor {
+            me: NodeId(me),
+            dir,
+            min_free_bytes,
+            reserve,
+            usage: Mutex::new(usage),
+            low_nodes: watch::Sender::default(),
+        };
         space.evaluate(usage);
         Ok(space)
     }
 
+    /// Polls the free space for ever.
     pub(crate) async fn run(&self) {
         let mut is_logged = false;
         loop {
@@ -67,7 +78,7 @@ impl DiskSpaceMonitor {
                     is_logged = false;
                 }
                 Err(error) if !is_logged => {
-                    tracing::warn!(%error, "the disk does not say how much room it has");
+                    tracing::warn!(%error, "failed to query free disk space");
                     is_logged = true;
                 }
                 Err(_) => {}
@@ -76,12 +87,14 @@ impl DiskSpaceMonitor {
         }
     }
 
-    /// When the disk could be full at the earliest.
+    /// Returns the earliest time at which the disk could become low, within the bounds of the poll interval.
     fn poll_interval(&self) -> Duration {
         let headroom_bytes = self.usage.lock().free_bytes.saturating_sub(self.min_free_bytes);
-        Duration::from_millis(headroom_bytes * 1_000 / MAX_FILL_BYTES_PER_SECOND).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+        Duration::from_millis(headroom_bytes * 1_000 / MAX_FILL_BYTES_PER_SECOND)
+            .clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
     }
 
+    /// Stores a measurement, updates whether the disk is low, and deletes or recreates the reserve file.
     fn evaluate(&self, usage: DiskSpace) {
         *self.usage.lock() = usage;
         let was_low = self.is_low();
@@ -106,47 +119,52 @@ impl DiskSpaceMonitor {
             Ok(())
         };
         if let Err(error) = changed {
-            tracing::debug!(%error, "what is put by of the disk could not be changed");
+            tracing::debug!(%error, "failed to update disk reserve file");
         }
     }
 
-    /// What is known of a node's disk.
+    /// Records whether a node is low on disk space.
     pub(crate) fn set_low(&self, node: NodeId, is_low: bool) {
-        self.low_nodes.send_if_modified(|low_nodes| if is_low { low_nodes.insert(node) } else { low_nodes.remove(&node) });
+        self.low_nodes
+            .send_if_modified(|low_nodes| if is_low { low_nodes.insert(node) } else { low_nodes.remove(&node) });
     }
 
-    /// Whether this node's own disk is almost full.
+    /// Returns whether the local disk is almost full.
     pub fn is_low(&self) -> bool {
         self.low_nodes.borrow().contains(&self.me)
     }
 
-    /// Whether a disk of one of these nodes is almost full.
+    /// Returns whether the disk of any of these nodes is almost full.
     pub(crate) fn is_low_on_any(&self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
         let low_nodes = self.low_nodes.borrow();
         !low_nodes.is_empty() && nodes.into_iter().any(|node| low_nodes.contains(&node))
     }
 
+    /// Returns whether the disk of any node in the cluster is almost full.
     pub(crate) fn is_low_anywhere(&self) -> bool {
         !self.low_nodes.borrow().is_empty()
     }
 
-    /// Changes when a disk fills or has room again.
+    /// Watches the set of nodes that are low on disk space.
     pub(crate) fn watch(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.low_nodes.subscribe()
     }
 
-    /// Whether so many bytes can be written that may as well wait.
+    /// Reserves space for a write that can be postponed, and returns false if it would use the logs' headroom.
     pub(crate) fn try_reserve(&self, bytes: u64) -> bool {
         self.try_reserve_if(bytes, |free| free >= bytes + self.min_free_bytes / LOG_HEADROOM_DIVISOR)
     }
 
-    /// The same for a snapshot. A small one may have of what is left to the logs: only snapshots free logs, and where much was
-    /// deleted they are small.
+    /// Like [`Self::try_reserve`], but a small snapshot may use the logs' headroom. Only a snapshot can free a log, and
+    /// after many deletions it is small.
     pub(crate) fn try_reserve_for_snapshot(&self, bytes: u64) -> bool {
-        self.try_reserve_if(bytes, |free| free >= bytes + self.min_free_bytes / LOG_HEADROOM_DIVISOR || bytes <= free / SMALL_SNAPSHOT_DIVISOR)
+        self.try_reserve_if(bytes, |free| {
+            free >= bytes + self.min_free_bytes / LOG_HEADROOM_DIVISOR || bytes <= free / SMALL_SNAPSHOT_DIVISOR
+        })
     }
 
-    /// They count as written until the next look, so that two who ask are not both given the same room.
+    /// Subtracts `bytes` from the free space if `is_enough` agrees. This holds until the next poll, so two callers
+    /// cannot get the same space.
     fn try_reserve_if(&self, bytes: u64, is_enough: impl FnOnce(u64) -> bool) -> bool {
         let mut usage = self.usage.lock();
         let fits = is_enough(usage.free_bytes);
@@ -154,35 +172,35 @@ impl DiskSpaceMonitor {
         fits
     }
 
-    /// As of the last look.
+    /// Returns the size and the free space of the disk, as of the last poll.
     pub fn usage(&self) -> DiskSpace {
         *self.usage.lock()
     }
 
-    /// With less than that free, the disk counts as almost full.
+    /// Returns the free space below which the disk counts as almost full.
     pub fn min_free_bytes(&self) -> u64 {
         self.min_free_bytes
     }
 }
 
-/// Before a node's data are opened, which takes a little room: what is put by is for this.
+/// Deletes the reserve file if the disk is full. Call it before opening the data directory, which needs a little space.
 pub(crate) fn free_reserve_if_full(data_dir: &Path) {
     let reserve = data_dir.join(DataDir::RESERVE_FILE);
     let reserve_bytes = std::fs::metadata(&reserve).map_or(0, |reserve| reserve.len());
     if reserve_bytes > 0 && measure_usage(data_dir).is_ok_and(|usage| usage.free_bytes < reserve_bytes) {
-        // Who opens the data meets whatever is wrong with the disk.
+        // Ignore errors. Opening the data directory reports any problem with the disk.
         let _ = std::fs::remove_file(reserve);
     }
 }
 
-/// Bytes of one file of the write-ahead log: what is freed of it is freed by files, which must be small on a small disk.
+/// Returns the segment size of the write-ahead log. Space is freed in whole segments, so a small disk needs small ones.
 pub(crate) fn log_segment_bytes(usage: DiskSpace) -> u64 {
     const MAX_SEGMENT_BYTES: u64 = 64 << 20;
     const MIN_SEGMENT_BYTES: u64 = 4 << 20;
     (usage.total_bytes / MIN_LOG_SEGMENTS_PER_DISK).clamp(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES)
 }
 
-/// How much room the disk has that a node's data are on.
+/// Returns the size and the free space of the disk that holds `data_dir`.
 fn measure_usage(data_dir: &Path) -> io::Result<DiskSpace> {
     #[cfg(all(test, target_os = "linux"))]
     if let Some(simulated) = crate::simulation::disk_space(data_dir) {

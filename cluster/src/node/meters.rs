@@ -1,32 +1,33 @@
-//! What this crate counts. The program around it says under which names; without any nothing is counted.
+//! The metrics that this crate records. The broker registers them under their names, and the defaults record nothing.
 
 use metrics::{Counter, Gauge, Histogram};
 
+/// The handles of all metrics of the clustering layer.
 #[derive(Debug, Clone)]
 pub struct ClusterMetrics {
-    /// This node has closed its connections for want of a lease.
+    /// How often this node has closed its connections because its lease expired.
     pub fences: Counter,
-    /// When the certificate for the links between nodes ends, in seconds since 1970.
+    /// When the certificate for connections between nodes expires, in seconds since the Unix epoch.
     pub certificate_expiry: Gauge,
-    /// Messages that overflow policies have dropped from inboxes, of publishers on this node.
+    /// The messages of local publishers that overflow policies have dropped from inboxes.
     pub inbox_dropped: Counter,
-    /// Messages moved from memory to disk.
+    /// The message bodies that were spilled from memory to disk.
     pub spilled: Counter,
-    /// Seconds that a sync of the write-ahead log took.
+    /// The duration of a sync of the write-ahead log, in seconds.
     pub log_sync: Histogram,
-    /// Seconds from handing a message to a link to its acknowledgement, now and then.
+    /// The time from queueing a message on a link to its acknowledgement, in seconds. It is sampled.
     pub link_ack: Histogram,
     pub roster: GroupMetrics,
-    /// The shards' groups, taken together.
+    /// The metrics of all shards together.
     pub shards: GroupMetrics,
 }
 
-/// What is measured of one kind of Raft groups.
+/// The metrics of the batches that this node proposes, either to the roster or to shards.
 #[derive(Debug, Clone)]
 pub struct GroupMetrics {
-    /// Seconds from a batch's leaving this node until it is committed and applied.
+    /// The time from proposing a batch until it is committed and applied, in seconds.
     pub commit_latency: Histogram,
-    /// Commands in one batch of this node.
+    /// The number of commands in a batch.
     pub batch_size: Histogram,
 }
 

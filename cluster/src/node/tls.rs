@@ -1,4 +1,4 @@
-//! TLS between nodes: each shows a certificate of the cluster's own authority, and sees the other's.
+//! Mutual TLS between nodes. Both sides present a certificate from the cluster's own certificate authority.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use metrics::Gauge;
 use parking_lot::Mutex;
-use rollcall_util::pem::{PemFile, ReloadStatus, PemError, chain_expiry_secs, reload_periodically};
+use rollcall_util::pem::{PemError, PemFile, ReloadStatus, chain_expiry_secs, reload_periodically};
 use rustls::client::Resumption;
 use rustls::crypto::ring;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -17,17 +17,18 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// `cluster.tls.*`
+/// The `cluster.tls.*` settings: the PEM files for TLS between nodes.
 #[derive(Debug, Clone)]
 pub struct NodeTlsConfig {
-    /// The authority of all nodes' certificates.
+    /// The certificate authority that has issued the certificates of all nodes.
     pub ca: PathBuf,
     pub cert: PathBuf,
     pub key: PathBuf,
-    /// How often the files are looked at.
+    /// How often the files are checked for changes.
     pub reload_interval: Duration,
 }
 
+/// Why the TLS files for connections between nodes cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeTlsError {
     #[error(transparent)]
@@ -36,24 +37,26 @@ pub enum NodeTlsError {
     Setup(String),
 }
 
-/// Both ends, by the files as they were when they were last found good.
+/// The client and server TLS configuration of this node, built from the last valid version of its files.
 pub(crate) struct NodeTlsContext {
     files: NodeTlsConfig,
     current: ArcSwap<RustlsConfigs>,
-    /// So that files that are bad are told of once.
+    /// The contents that were last read, so that invalid files are reported only once.
     last_contents: Mutex<[PemFile; 3]>,
 }
 
 impl fmt::Debug for NodeTlsContext {
-    /// Nothing of the key.
+    /// Shows only the certificate's path, and nothing of the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the certificate in {}", self.files.cert.display())
     }
 }
 
+/// The rustls configurations for both directions, built from one version of the files.
 struct RustlsConfigs {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    /// When the certificate chain expires, in seconds since the Unix epoch.
     expires_at: Option<i64>,
 }
 
@@ -70,7 +73,7 @@ impl RustlsConfigs {
         let server = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
         let server = server.map_err(|error| setup(&error))?;
         let mut server = server.with_client_cert_verifier(verifier).with_cert_resolver(own.clone());
-        // A resumed session would not be asked for its certificate again.
+        // Disable resumption, because a resumed session does not present its certificate again.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
@@ -99,7 +102,7 @@ impl NodeTlsContext {
         TlsConnector::from(self.current.load().client.clone())
     }
 
-    /// Whether something else is in use now.
+    /// Rereads the files, and returns whether they have changed and were loaded.
     fn reload(&self) -> Result<bool, NodeTlsError> {
         let contents = read_files(&self.files)?;
         let mut last_contents = self.last_contents.lock();
@@ -112,7 +115,8 @@ impl NodeTlsContext {
         Ok(true)
     }
 
-    /// New files are used by the next connection. `expiry` is told when what is in use ends.
+    /// Reloads the files whenever they change. New connections use the new certificates, and `expiry` shows when these
+    /// expire.
     pub(crate) async fn reload_periodically(self: Arc<Self>, expiry: Gauge) {
         let interval = self.files.reload_interval;
         let poll = move || ReloadStatus { reloaded: self.reload(), expires_at_secs: self.current.load().expires_at };

@@ -1,8 +1,8 @@
-//! A backup: the whole cluster as it was at one moment.
+//! Takes a consistent backup of the whole cluster.
 //!
-//! For that moment every group logs nothing, and its leader sets its state aside. Together these are what the disks would
-//! hold if all nodes had died then, so whoever starts from them goes on as after a power cut: what is on its way from one
-//! group to another is neither missing nor there twice.
+//! All groups pause their writes for a moment, and each leader freezes its state. Together these states are what the
+//! disks would hold if all nodes had crashed at that moment. So a restored cluster continues as after a power failure:
+//! a message on its way between groups is neither lost nor duplicated.
 
 mod file;
 pub(crate) mod part;
@@ -19,7 +19,7 @@ use rollcall_proto::schema::backup::{BackupEnd, BackupEvents, BackupGroup, Backu
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-pub use file::{BackupRecords, BackupReadError};
+pub use file::{BackupReadError, BackupRecords};
 
 use crate::consensus::context::NodeContext;
 use crate::node::blocking::run_blocking;
@@ -28,39 +28,39 @@ use file::BackupOutput;
 use part::{GroupCapture, LeaderConnection};
 use rollcall_proto::ids::{GroupId, Seq};
 
-/// How often the groups are brought to stand still before that is given up: elections may come in between.
+/// How often pausing all groups is attempted. An election can make an attempt fail.
 const MAX_PAUSE_ATTEMPTS: u32 = 10;
-/// The longest time between two attempts. It differs, so that two backups do not hinder each other again and again.
+/// The maximum delay between two attempts. It is random, so that two concurrent backups do not keep colliding.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Events read at once.
+/// How many events are read and written at a time.
 const EVENTS_PER_READ: usize = 10_000;
 
-/// Why there is no backup.
+/// The groups could not all be paused at the same moment, so no backup was taken.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
     "the cluster cannot be held for a moment: {0}; see whether every group has a leader (/api/v1/cluster), and try again"
 )]
 pub struct BackupPauseError(String);
 
-/// The states of all groups, set aside on their leaders until they are sent.
+/// The frozen states of all groups, which stay on their leaders until [`Self::send`] streams them.
 pub struct ClusterBackup {
     context: Arc<NodeContext>,
-    /// The roster first.
+    /// One per group, starting with the roster.
     parts: Vec<GroupCapture>,
 }
 
 impl ClusterBackup {
-    /// Everything that is acknowledged when this is called is in it. Commands wait for some milliseconds meanwhile.
+    /// Freezes the states of all groups, with retries. They include everything that was acknowledged before this call.
     ///
     /// # Errors
-    /// [`BackupPauseError`] where a group has no leader, or a node is too busy.
+    /// [`BackupPauseError`] if a group has no leader, or a node is too busy.
     pub(crate) async fn capture(context: &Arc<NodeContext>) -> Result<ClusterBackup, BackupPauseError> {
         let mut attempt = 1;
         loop {
             match capture_all_groups(context).await {
                 Ok(parts) => return Ok(ClusterBackup { context: context.clone(), parts }),
                 Err(error) if attempt == MAX_PAUSE_ATTEMPTS => return Err(BackupPauseError(error)),
-                Err(error) => tracing::debug!(error, attempt, "the cluster could not be held for a backup"),
+                Err(error) => tracing::debug!(error, attempt, "failed to pause all groups for a backup"),
             }
             attempt += 1;
             sleep(MAX_RETRY_DELAY.mul_f64(rand::random())).await;
@@ -68,29 +68,29 @@ impl ClusterBackup {
     }
 }
 
-/// All of them at one moment.
+/// Pauses all groups, and resumes them once every leader has frozen its state.
 async fn capture_all_groups(context: &Arc<NodeContext>) -> Result<Vec<GroupCapture>, String> {
     let groups = GroupId::ROSTER.0..=context.replica.roster().shard_count();
     let leaders = try_join_all(groups.map(|group| LeaderConnection::connect(context, GroupId(group)))).await?;
     let started_at = Instant::now();
     let mut parts = try_join_all(leaders.into_iter().map(|leader| GroupCapture::pause(context, leader))).await?;
     try_join_all(parts.iter_mut().map(GroupCapture::resume)).await?;
-    tracing::info!(held = ?started_at.elapsed(), "every group's state is set aside for a backup");
+    tracing::info!(held = ?started_at.elapsed(), "captured the state of all groups for a backup");
     Ok(parts)
 }
 
 impl ClusterBackup {
-    /// Sends the file, piece by piece. Where it cannot be completed, its last record says why. Nothing is sent any more
-    /// when nobody takes it.
+    /// Streams the backup file in chunks. If it cannot be completed, its last record has the reason. It stops when the
+    /// receiver is dropped or stalls.
     pub fn send(self, to: mpsc::Sender<Bytes>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let started_at = Instant::now();
             let mut output = BackupOutput::new(to);
             match self.write(&mut output).await {
-                Ok(()) => tracing::info!(bytes = output.bytes_sent(), took = ?started_at.elapsed(), "a backup was sent"),
+                Ok(()) => tracing::info!(bytes = output.bytes_sent(), took = ?started_at.elapsed(), "sent backup"),
                 Err(error) => {
-                    tracing::warn!(%error, "a backup was broken off");
-                    // Who has gone does not ask why.
+                    tracing::warn!(%error, "aborted backup");
+                    // This fails only if the receiver is gone, and then nobody needs the reason.
                     let _ = output.write_record(Kind::Failed(error.to_string())).await;
                 }
             }
@@ -101,7 +101,7 @@ impl ClusterBackup {
         let ClusterBackup { context, parts } = self;
         let seq = parts.iter().map(|part| part.seq).max().unwrap_or(Seq(0));
         let mut last = context.replica.feed().watch();
-        // This node may be behind the roster's leader.
+        // This node may lag behind the roster leader, so wait until it has all events.
         if timeout(context.config.claim_timeout, last.wait_for(|last| *last >= seq)).await.is_err() {
             return Err(io::Error::other("this node is far behind the others: ask another one"));
         }
@@ -115,7 +115,9 @@ impl ClusterBackup {
         output.write_record(Kind::Header(header)).await?;
         write_events(&context, seq, output).await?;
         for mut part in parts {
-            output.write_record(Kind::Group(BackupGroup { number: part.group.0, index: part.index.0, seq: part.seq.0 })).await?;
+            output
+                .write_record(Kind::Group(BackupGroup { number: part.group.0, index: part.index.0, seq: part.seq.0 }))
+                .await?;
             part.send_step().await.map_err(io::Error::other)?;
             while let Some(chunk) = part.next_chunk().await.map_err(io::Error::other)? {
                 output.write_record(Kind::State(chunk)).await?;
@@ -125,7 +127,7 @@ impl ClusterBackup {
     }
 }
 
-/// Those that are kept, up to that number.
+/// Writes the retained events up to `until`.
 async fn write_events(context: &NodeContext, until: Seq, output: &mut BackupOutput) -> io::Result<()> {
     let mut after = context.replica.feed().first().previous();
     let mut has_started = false;
@@ -137,7 +139,7 @@ async fn write_events(context: &NodeContext, until: Seq, output: &mut BackupOutp
         let Some((first, _)) = events.first() else { break };
         let first_seq = *first;
         if has_started && first_seq != after.next().0 {
-            return Err(io::Error::other("events went while they were read: raise events.retention"));
+            return Err(io::Error::other("events were deleted while they were read: raise events.retention"));
         }
         has_started = true;
         after = Seq(first_seq + events.len() as u64 - 1);

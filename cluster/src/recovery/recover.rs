@@ -1,7 +1,7 @@
-//! A cluster whose quorum is lost for good, made anew from what one node has on its disk. The node must not run.
+//! Rebuilds a cluster that has permanently lost its quorum from the disk of one stopped node.
 //!
-//! Every group on the disk gets one more membership, of that node alone, under another identity: whatever may still come
-//! back of the old cluster then takes it for a stranger, and it them.
+//! Every group on that disk gets a new membership entry with this node as its only member, under a new node id. If
+//! nodes of the old cluster come back, neither side recognizes the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,22 +12,23 @@ use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, Membership, RaftLogReader as _};
 use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogTime, NodeId};
-use rollcall_proto::schema::roster::{RosterBatch, RosterCommand, ClusterRecovered, roster_command};
+use rollcall_proto::schema::roster::{ClusterRecovered, RosterBatch, RosterCommand, roster_command};
 use rollcall_state::roster::SLOT_COUNT;
 use rollcall_storage::{
-    DataDir, DataDirError, GroupState, DataDirIdentity, RaftLogError, RaftLog, RaftLogOptions, SnapshotStoreError, SnapshotStore,
+    DataDir, DataDirError, DataDirIdentity, GroupState, RaftLog, RaftLogError, RaftLogOptions, SnapshotStore,
+    SnapshotStoreError,
 };
 
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::machine::SnapshotFile;
 use crate::consensus::raft::wire::encode_entry;
-use crate::consensus::raft::{RaftLogEntry, LogId, MemberInfo, StampedBatch, Vote};
+use crate::consensus::raft::{LogId, MemberInfo, RaftLogEntry, StampedBatch, Vote};
 use crate::node::clock::wall_ms;
 use crate::node::disk::raft_log_options;
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<crate::consensus::raft::TypeConfig>;
 
-/// Whose disk it is, and how the node is reached.
+/// The node whose data directory becomes a new single-node cluster.
 #[derive(Debug, Clone)]
 pub struct RecoveryTarget {
     pub data_dir: PathBuf,
@@ -36,17 +37,18 @@ pub struct RecoveryTarget {
     pub rpc_address: String,
 }
 
-/// One group as the disk has it.
+/// What a stopped node's disk holds of one Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredGroupSummary {
-    /// 0 is the roster.
+    /// 0 is the roster, and all others are shards.
     pub group: GroupId,
-    /// Term and index of the last entry.
+    /// The term and the index of the last entry.
     pub last: (u64, u64),
-    /// Names of the voters.
+    /// The names of the voters in the latest membership.
     pub voters: Vec<String>,
 }
 
+/// Why a data directory could not be inspected or recovered.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     #[error(transparent)]
@@ -61,18 +63,18 @@ pub enum RecoverError {
     Empty(PathBuf),
 }
 
-/// What the disk holds of each group; nothing is changed.
+/// Lists the groups in a data directory, without changing anything.
 ///
 /// # Errors
-/// [`RecoverError`]
+/// [`RecoverError`] if the directory holds no cluster or cannot be read.
 pub async fn inspect_groups(target: &RecoveryTarget) -> Result<Vec<StoredGroupSummary>, RecoverError> {
     OfflineStorage::open(target)?.inspect_groups().await
 }
 
-/// Makes the disk that of a cluster of one new node.
+/// Turns a data directory into that of a single-node cluster, with a new node id.
 ///
 /// # Errors
-/// [`RecoverError`]; the node can be recovered again then.
+/// [`RecoverError`]. The recovery can then be repeated.
 pub async fn recover(target: &RecoveryTarget) -> Result<(), RecoverError> {
     OfflineStorage::open(target)?.force_new_cluster(random_node_id(), target).await
 }
@@ -85,12 +87,16 @@ pub(crate) fn data_dir_identity(target: &RecoveryTarget) -> DataDirIdentity {
     DataDirIdentity { cluster: target.cluster_name.clone(), node: target.node_name.clone() }
 }
 
-/// A group's members where there is one node.
-pub(crate) fn single_node_membership(me: NodeId, target: &RecoveryTarget) -> io::Result<Membership<NodeId, MemberInfo>> {
+/// Returns a membership with `me` as the only voter.
+pub(crate) fn single_node_membership(
+    me: NodeId,
+    target: &RecoveryTarget,
+) -> io::Result<Membership<NodeId, MemberInfo>> {
     let member = MemberInfo { rpc_address: target.rpc_address.clone(), name: target.node_name.clone() };
     Membership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, member)])).map_err(io::Error::other)
 }
 
+/// The data directory and the write-ahead log of a node that is not running.
 pub(crate) struct OfflineStorage {
     pub dir: DataDir,
     pub log: RaftLog,
@@ -103,20 +109,21 @@ impl OfflineStorage {
         Ok(OfflineStorage { dir, log })
     }
 
-    /// From now on the disk is that of the node `me`, which is the whole cluster.
+    /// Makes `me` the only member of every stored group, and gives the data directory that id.
     pub(crate) async fn force_new_cluster(mut self, me: NodeId, target: &RecoveryTarget) -> Result<(), RecoverError> {
         let groups = self.stored_groups()?;
         for group in &groups {
             self.force_single_member(*group, me, &groups, target).await?;
         }
-        // There is nobody left to be repaired from.
+        // There is no other node left to repair this one from.
         self.dir.repair_marker().clear()?;
-        // The last: until then it is what it was before, and that has no vote any more.
+        // Change the id last. Until then the node keeps its old id, which is no longer a voter, so an interrupted
+        // recovery cannot serve.
         self.dir.change_node_id(&data_dir_identity(target), me.0)?;
         Ok(())
     }
 
-    /// The roster and the shards that are here.
+    /// Returns the roster and the shards that have data on this disk.
     fn stored_groups(&self) -> Result<Vec<GroupId>, RecoverError> {
         let mut groups = Vec::new();
         for group in (GroupId::ROSTER.0..=SLOT_COUNT).map(GroupId) {
@@ -141,7 +148,8 @@ impl OfflineStorage {
             let last = self.last_log_id(group).await?;
             let membership = self.latest_membership(group).await?;
             let voters = membership.iter().flat_map(|membership| {
-                let name = |id: NodeId| membership.get_node(&id).map_or_else(|| id.to_string(), |member| member.name.clone());
+                let name =
+                    |id: NodeId| membership.get_node(&id).map_or_else(|| id.to_string(), |member| member.name.clone());
                 membership.voter_ids().map(name).collect::<Vec<_>>()
             });
             let last = last.map_or((0, 0), |id| (id.leader_id.term, id.index));
@@ -158,7 +166,7 @@ impl OfflineStorage {
         Ok(logged.max(snapshot))
     }
 
-    /// The newest, committed or not.
+    /// Returns the latest membership in the log or the snapshot, whether or not it is committed.
     async fn latest_membership(&self, group: GroupId) -> Result<Option<Membership<NodeId, MemberInfo>>, RecoverError> {
         let state = self.log.group_state(group.0);
         let mut store = LogStore::new(self.log.clone(), group);
@@ -180,7 +188,8 @@ impl OfflineStorage {
         Ok(meta.map(|meta| meta.last_membership.membership().clone()))
     }
 
-    /// Behind all that is there: a term of the new node's own, in which it is the only member.
+    /// Appends to a group's log, in a new term, a membership with `me` as the only member. The roster also gets a
+    /// `Recovered` command.
     async fn force_single_member(
         &self,
         group: GroupId,
@@ -200,20 +209,22 @@ impl OfflineStorage {
             let kind = roster_command::Kind::Recovered(ClusterRecovered { node: me.0, shards, unique_ids: true });
             let commands = vec![RosterCommand { kind: Some(kind) }];
             let batch = RosterBatch { node: me.0, number: 1, commands, ..RosterBatch::default() };
-            payloads
-                .push(EntryPayload::Normal(StampedBatch { time: LogTime(wall_ms()), batch: batch.encode_to_vec().into() }));
+            payloads.push(EntryPayload::Normal(StampedBatch {
+                time: LogTime(wall_ms()),
+                batch: batch.encode_to_vec().into(),
+            }));
         }
         let next = last.map_or(0, |id| id.index + 1);
         let log_id = |index| LogId { leader_id: leader_id.to_committed(), index };
         let entries = (next..).zip(payloads).map(|(index, payload)| RaftLogEntry { log_id: log_id(index), payload });
         let encoded = entries.map(|entry| (entry.log_id.index, encode_entry(&entry).encode_to_vec().into())).collect();
         let (done, durable) = tokio::sync::oneshot::channel();
-        // Whoever no longer waits has an error already.
+        // Sending fails only if the caller was cancelled.
         self.log.append(group.0, encoded, move |result| drop(done.send(result)));
         durable.await.map_err(io::Error::other)??;
         Ok(())
     }
 }
 
-/// Entries read at once.
+/// How many log entries are read at a time in the search for a membership.
 const ENTRIES_PER_READ: u64 = 1_000;

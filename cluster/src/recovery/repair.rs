@@ -1,9 +1,9 @@
-//! Repairs a node that has lost data which it had acknowledged, from the other nodes.
+//! Repairs a node that has lost acknowledged data, by replicating it again from the other nodes.
 //!
-//! If its files are damaged at the start, the node discards them, but only when the others have a majority without it. It keeps its
-//! identity, and the leaders send it everything again. If its disk was rolled back, nothing has to be discarded. In both cases the
-//! [`VoteGuard`](crate::consensus::vote_guard::VoteGuard) keeps it out of elections until it has caught up, and a marker on the disk
-//! keeps it so after a restart.
+//! If its files are corrupt at startup, the node discards them, but only when the others have a quorum without it. It
+//! keeps its id, and the leaders send it everything again. If its disk was rolled back, nothing has to be discarded. In
+//! both cases the [`VoteGuard`](crate::consensus::vote_guard::VoteGuard) keeps it out of elections until it has caught
+//! up, and a marker file keeps that up across a restart.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,17 +25,23 @@ use crate::node::disk::{self, DiskError};
 use crate::shard::ShardRouter;
 use crate::transport::peers::PeerConnections;
 
-/// The part that is reported as damaged during a repair.
+/// The name of the part that is reported as damaged during a repair.
 pub(crate) const REPLICATED_DATA_LABEL: &str = "the replicated data";
 
-/// How long a node with damaged files waits for a majority of the others, before it exits.
+/// How long a node with corrupt files waits for the others to have a quorum, before it exits.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Handles the error with which the disk could not be opened. After `Ok`, it can be opened.
+/// Handles an error from opening the storage: discards the corrupt data if the other nodes have it too. After `Ok`, the
+/// storage can be opened.
 ///
 /// # Errors
-/// The same error if it is no damage, or if the others cannot replace the data. Nothing was changed then.
-pub(crate) async fn discard_if_replicated(config: &ClusterNodeConfig, peers: &PeerConnections, error: DiskError) -> Result<(), DiskError> {
+/// The given error if it is not corruption, or if the other nodes cannot replace the data. Nothing has been changed
+/// then.
+pub(crate) async fn discard_if_replicated(
+    config: &ClusterNodeConfig,
+    peers: &PeerConnections,
+    error: DiskError,
+) -> Result<(), DiskError> {
     let mut addresses: BTreeSet<String> = config.peers.iter().cloned().collect();
     if !error.is_damage() || addresses.iter().all(|address| *address == config.rpc_advertise) {
         return Err(error);
@@ -60,15 +66,17 @@ pub(crate) async fn discard_if_replicated(config: &ClusterNodeConfig, peers: &Pe
     Err(error)
 }
 
-/// Whether intact nodes are a majority in each of the caller's groups. Then one of them has each entry that was committed.
+/// Returns whether intact nodes form a majority in each of this node's groups. Every committed entry is then on at
+/// least one of them.
 fn have_intact_quorums(replies: &[SurveyReply]) -> bool {
     let intact = || replies.iter().filter(|reply| reply.is_intact);
     let nodes: BTreeSet<NodeId> = intact().map(SurveyReply::node).collect();
-    let has_majority = |group: &VoterSet| group.ids().filter(|voter| nodes.contains(voter)).count() * 2 > group.ids.len();
+    let has_majority =
+        |group: &VoterSet| group.ids().filter(|voter| nodes.contains(voter)).count() * 2 > group.ids.len();
     !nodes.is_empty() && intact().flat_map(|reply| &reply.shared_groups).all(has_majority)
 }
 
-/// Ends each repair when all replicas have caught up.
+/// The task that completes each repair, once all local replicas have caught up.
 pub(crate) struct RepairTask {
     pub context: Arc<NodeContext>,
     pub shards: Arc<ShardRouter>,
@@ -88,6 +96,7 @@ impl RepairTask {
         }
     }
 
+    /// Sets the marker file, waits until the roster and every local shard have caught up, and clears the marker.
     async fn repair(&self) -> io::Result<()> {
         let NodeContext { replica, groups, .. } = &*self.context;
         let marker = self.marker.clone();
@@ -107,7 +116,7 @@ impl RepairTask {
         });
         join_all(catching_up).await;
 
-        // Entries are applied before they are durable here.
+        // Entries can be applied before they are durable on this node, so sync first.
         groups.log_store(GroupId::ROSTER).probe_disk().await?;
         let marker = self.marker.clone();
         run_blocking(move || marker.clear()).await?

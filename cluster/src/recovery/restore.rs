@@ -1,4 +1,4 @@
-//! A cluster made anew from a backup: an empty directory becomes the disk of its only node.
+//! Restores a backup into an empty data directory, which becomes a single-node cluster.
 
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
@@ -12,16 +12,19 @@ use rollcall_proto::schema::backup::{BackupEvents, BackupGroup};
 use rollcall_proto::schema::node as wire;
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::{
-    DataDir, DataDirError, EventLog, EventLogError, EventLogOptions, RaftLogError, RaftLog, SnapshotStoreError, SnapshotWriter,
-    SnapshotStore,
+    DataDir, DataDirError, EventLog, EventLogError, EventLogOptions, RaftLog, RaftLogError, SnapshotStore,
+    SnapshotStoreError, SnapshotWriter,
 };
 
 use crate::consensus::raft::log::LogStore;
-use crate::consensus::raft::wire::{encode_membership, decode_log_id};
+use crate::consensus::raft::wire::{decode_log_id, encode_membership};
 use crate::node::disk::raft_log_options;
-use crate::recovery::backup::{BackupRecords, BackupReadError};
-use crate::recovery::recover::{OfflineStorage, RecoverError, RecoveryTarget, single_node_membership, data_dir_identity, random_node_id};
+use crate::recovery::backup::{BackupReadError, BackupRecords};
+use crate::recovery::recover::{
+    OfflineStorage, RecoverError, RecoveryTarget, data_dir_identity, random_node_id, single_node_membership,
+};
 
+/// Why a backup could not be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error(transparent)]
@@ -46,10 +49,10 @@ pub enum RestoreError {
     Recover(#[from] RecoverError),
 }
 
-/// Makes the empty directory that of a cluster of one new node, with all that the backup has.
+/// Restores a backup into an empty data directory, as a single-node cluster with a new node id.
 ///
 /// # Errors
-/// [`RestoreError`]; the directory is as empty as before then.
+/// [`RestoreError`]. The directory is then left empty again.
 pub async fn restore<R: Read>(backup: BackupRecords<R>, node: &RecoveryTarget) -> Result<(), RestoreError> {
     let level = backup.header().feature_level;
     if level > MAX_SUPPORTED_LEVEL {
@@ -68,15 +71,25 @@ fn remove_dir(path: &Path) {
     match std::fs::remove_dir_all(path) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => tracing::warn!(path = %path.display(), %error, "remove it before you try again"),
+        Err(error) => {
+            tracing::warn!(path = %path.display(), %error, "failed to remove partly restored data; remove it before you try again")
+        }
     }
 }
 
-/// Until the last step no node can be started on the directory.
-async fn write_data_dir<R: Read>(dir: DataDir, mut backup: BackupRecords<R>, node: &RecoveryTarget) -> Result<(), RestoreError> {
+/// Writes the events, the snapshots and the log. No node can start on the directory until the last step is done.
+async fn write_data_dir<R: Read>(
+    dir: DataDir,
+    mut backup: BackupRecords<R>,
+    node: &RecoveryTarget,
+) -> Result<(), RestoreError> {
     let me = random_node_id();
-    let mut snapshots =
-        SnapshotImporter { dir: dir.snapshots(), members: encode_membership(&single_node_membership(me, node)?), open: None, done: vec![] };
+    let mut snapshots = SnapshotImporter {
+        dir: dir.snapshots(),
+        members: encode_membership(&single_node_membership(me, node)?),
+        open: None,
+        done: vec![],
+    };
     let events = EventLog::open(&dir.events(), EventLogOptions::default())?;
     while let Some(kind) = backup.read()? {
         match kind {
@@ -111,12 +124,13 @@ fn append_events(log: &EventLog, BackupEvents { first_seq, records }: BackupEven
     Ok(log.append(&records)?)
 }
 
-/// In the first term of the new cluster; its log goes on after the old one's indexes, which the states name.
+/// Returns the log id of a restored snapshot. It has the new cluster's first term but the old index, because the state
+/// refers to log indexes.
 fn snapshot_log_id(group: &BackupGroup) -> wire::LogId {
     wire::LogId { term: 1, node: 0, index: group.index }
 }
 
-/// The groups' states, each as a snapshot of the new node.
+/// Writes the state of each group in a backup as a snapshot of the new node.
 struct SnapshotImporter {
     dir: PathBuf,
     members: wire::RaftMembership,
@@ -141,7 +155,8 @@ impl SnapshotImporter {
         let Some((group, writer)) = self.open.take() else { return Ok(()) };
         let last_log_id = Some(snapshot_log_id(&group));
         let members = Some(self.members.clone());
-        let meta = wire::SnapshotMeta { last_log_id, membership_log_id: last_log_id, membership: members, seq: group.seq };
+        let meta =
+            wire::SnapshotMeta { last_log_id, membership_log_id: last_log_id, membership: members, seq: group.seq };
         writer.finish(group.index, &meta.encode_to_vec())?;
         self.done.push(group);
         Ok(())

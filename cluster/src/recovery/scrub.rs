@@ -1,10 +1,10 @@
-//! Reads this node's files in the background, and repairs those that are damaged before anybody needs them.
+//! Verifies this node's files in the background, and repairs corrupt ones before they are needed.
 //!
-//! | damaged | repair |
+//! | corrupt file | repair |
 //! |---|---|
 //! | a snapshot | it is written again from memory |
-//! | a segment of the log | snapshots take its place, and it is deleted |
-//! | a segment of the events | it is written again from memory, or with the events of another node |
+//! | a segment of the write-ahead log | snapshots replace it, and it is deleted |
+//! | a segment of the event log | it is written again from memory, or with the events of another node |
 
 use std::io;
 use std::ops::Range;
@@ -21,7 +21,7 @@ use crate::node::blocking::run_blocking;
 
 /// The shortest pause between two passes over all files.
 const PASS_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause after a pass that has found damage. It doubles for as long as some is left, up to [`PASS_INTERVAL`].
+/// The pause after a pass that has found corruption. It doubles while some is left, up to [`PASS_INTERVAL`].
 const FIRST_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long another node may take to send the events of one segment.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,9 +29,10 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const WAL_LABEL: &str = "the write-ahead log";
 const EVENT_LOG_LABEL: &str = "the event log";
 
+/// The task that verifies all snapshots and log segments, over and over.
 pub(crate) struct DiskScrubber {
     context: Arc<NodeContext>,
-    /// Damage is suspected or known, so this pass is not limited to `disk.scrub_rate`.
+    /// Set when corruption is suspected or known. The pass then ignores `disk.scrub_rate`.
     is_urgent: bool,
 }
 
@@ -39,12 +40,15 @@ impl DiskScrubber {
     pub(crate) async fn run(context: Arc<NodeContext>) {
         let mut scrubber = DiskScrubber { context, is_urgent: false };
         let mut recheck_interval = FIRST_RECHECK_INTERVAL;
-        // The files were checked when they were opened.
+        // The files were verified when they were opened.
         scrubber.pause(PASS_INTERVAL).await;
         loop {
-            let is_intact = [scrubber.scrub_snapshots().await, scrubber.scrub_events().await, scrubber.scrub_log().await] == [true; 3];
+            let is_intact =
+                [scrubber.scrub_snapshots().await, scrubber.scrub_events().await, scrubber.scrub_log().await]
+                    == [true; 3];
             scrubber.is_urgent = false;
-            // Not interrupted: a file that cannot be repaired may be asked for again and again.
+            // This sleep cannot be cut short, because reads of a file that is beyond repair may report it again and
+            // again.
             sleep(recheck_interval).await;
             if is_intact {
                 recheck_interval = FIRST_RECHECK_INTERVAL;
@@ -56,21 +60,23 @@ impl DiskScrubber {
         }
     }
 
-    /// Ends early if damage is suspected.
+    /// Sleeps for `time`, unless corruption is suspected before or during the pause.
     async fn pause(&mut self, time: Duration) {
         if !self.is_urgent {
             self.is_urgent = timeout(time, self.context.groups.damage().suspected.notified()).await.is_ok();
         }
     }
 
-    /// Runs a check that returns the bytes read, and then pauses to keep the rate. Returns whether the file is intact.
+    /// Runs `verify`, which returns the number of bytes read, and then pauses to keep the scrub rate. Returns whether
+    /// the file is intact.
     async fn check_file<E>(&mut self, part: &str, verify: impl FnOnce() -> Result<u64, E> + Send + 'static) -> bool
     where
         E: std::error::Error + Send + 'static,
     {
         match run_blocking(verify).await {
             Ok(Ok(bytes)) => {
-                self.pause(Duration::from_secs_f64(bytes as f64 / self.context.config.scrub_bytes_per_second as f64)).await;
+                self.pause(Duration::from_secs_f64(bytes as f64 / self.context.config.scrub_bytes_per_second as f64))
+                    .await;
                 true
             }
             Ok(Err(error)) => {
@@ -83,6 +89,7 @@ impl DiskScrubber {
         }
     }
 
+    /// Verifies all snapshots and triggers new ones for the corrupt. Returns whether all were intact.
     async fn scrub_snapshots(&mut self) -> bool {
         let mut is_intact = true;
         let groups = self.context.groups.clone();
@@ -102,6 +109,7 @@ impl DiskScrubber {
         is_intact
     }
 
+    /// Verifies the write-ahead log and retires corrupt segments. Returns whether all were intact.
     async fn scrub_log(&mut self) -> bool {
         let mut is_intact = true;
         let log = self.context.groups.log().clone();
@@ -118,6 +126,7 @@ impl DiskScrubber {
         is_intact
     }
 
+    /// Verifies the event log and rewrites corrupt segments. Returns whether all were intact.
     async fn scrub_events(&mut self) -> bool {
         let mut is_intact = true;
         for segment in self.context.replica.feed().log().segments() {
@@ -125,7 +134,7 @@ impl DiskScrubber {
             if !self.check_file(EVENT_LOG_LABEL, move || replica.feed().log().verify(segment)).await {
                 is_intact = false;
                 if let Err(error) = self.rewrite_events(segment).await {
-                    tracing::warn!(%error, "a damaged file of the event log cannot be repaired yet");
+                    tracing::warn!(%error, "failed to repair event log segment; will retry");
                 }
             }
         }
@@ -139,7 +148,7 @@ impl DiskScrubber {
         let replica = self.context.replica.clone();
         let Some(seqs) = run_blocking(move || replica.feed().log().seal(segment)).await?? else { return Ok(()) };
         let replica = self.context.replica.clone();
-        // Events beyond the retention may be gone everywhere else.
+        // Events beyond the retention may have been deleted on all other nodes.
         let retained = replica.feed().first().0.clamp(seqs.start, seqs.end)..seqs.end;
         let events = match replica.feed().encoded_from_memory(retained.clone()) {
             Some(events) => events,
@@ -164,7 +173,7 @@ impl DiskScrubber {
         Err(io::Error::other(format!("no other node has sent the events {seqs:?}")))
     }
 
-    /// `None` unless that node sends all of them.
+    /// Fetches events from one node, and returns `None` unless it has all of them.
     async fn fetch_events_from(&self, address: &str, seqs: Range<u64>) -> Option<Vec<(u64, Bytes)>> {
         let mut client = self.context.peers.dedicated_client(address).ok()?;
         let request = EventsRequest { after_seq: seqs.start - 1, until_seq: seqs.end - 1 };

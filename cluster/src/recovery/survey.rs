@@ -1,12 +1,14 @@
 //! The survey: a node asks all others directly, without Raft, whether it can trust its own disk and identity.
 //!
-//! It does so at its start, and whenever it has no lease. The answers tell it:
+//! It does so at startup and whenever it has no lease. The responses show:
 //!
-//! - whether another process has its identity, because a data directory was copied. The one that the others do not reach exits.
-//! - whether it has less than it has acknowledged, because its disk was rolled back. It is then [repaired](super::repair).
-//! - how long the logs of the others are, for the [`VoteGuard`](crate::consensus::vote_guard::VoteGuard).
+//! - whether another process has the same node id, because a data directory was copied. The one that the others do not
+//!   reach exits.
+//! - whether it lacks entries that it has acknowledged, because its disk was rolled back. It is then
+//!   [repaired](super::repair).
+//! - how up to date the other nodes' logs are, for the [`VoteGuard`](crate::consensus::vote_guard::VoteGuard).
 //!
-//! The question also tells the others its [address](crate::transport::addresses).
+//! The request also announces the node's current [address](crate::transport::addresses).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,30 +26,32 @@ use tonic::Code;
 use super::repair::REPLICATED_DATA_LABEL;
 use crate::consensus::context::NodeContext;
 use crate::consensus::raft::LogId;
-use crate::consensus::raft::wire::{encode_log_id, decode_log_id};
+use crate::consensus::raft::wire::{decode_log_id, encode_log_id};
 use crate::consensus::vote_guard::{BestPeerLog, BestPeerLogs};
 use crate::node::clock::{boottime, next_tick};
 use crate::node::config::ClusterNodeConfig;
 use crate::transport::peers::PeerConnections;
 
-/// For this many election timeouts after its start, a node waits for the candidate with the longest log.
+/// For this many election timeouts after startup, a node votes only for the most up-to-date log that it knows of.
 const START_ELECTION_TIMEOUTS: u32 = 10;
 const MIN_SURVEY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The answer takes two round trips: the node that is asked checks who is at the caller's known address.
+/// Returns the timeout of a survey request. It takes two round trips, because the responder first pings the caller's
+/// known address.
 fn survey_timeout(config: &ClusterNodeConfig) -> Duration {
     MIN_SURVEY_TIMEOUT.max(config.route_lease / 2)
 }
 
-/// The answers to one round of questions.
+/// The responses to one round of survey requests.
 #[derive(Default)]
 pub(super) struct PeerSurvey {
     pub replies: Vec<SurveyReply>,
-    /// A node has answered, even if its version does not know the question.
+    /// Whether any node has responded, even one whose version does not support surveys.
     has_response: bool,
 }
 
 impl PeerSurvey {
+    /// Sends a survey request to all `addresses` except this node's, and collects the responses.
     pub(super) async fn collect(
         config: &ClusterNodeConfig,
         peers: &PeerConnections,
@@ -77,12 +81,13 @@ impl PeerSurvey {
         survey
     }
 
+    /// Returns a fatal failure if a peer reaches another process with this node's id.
     pub(super) fn duplicate(&self) -> Option<NodeFailure> {
         let address = self.replies.iter().map(|reply| &reply.duplicate_address).find(|address| !address.is_empty())?;
         Some(NodeFailure::Duplicate(address.clone()))
     }
 
-    /// Whether all other voters of this node's groups have answered.
+    /// Returns whether all other voters of this node's groups have responded.
     fn is_complete(&self, me: NodeId) -> bool {
         let answered: BTreeSet<NodeId> = self.replies.iter().map(SurveyReply::node).chain([me]).collect();
         let mut voters = self.replies.iter().flat_map(|reply| &reply.shared_groups).flat_map(VoterSet::ids).peekable();
@@ -94,12 +99,12 @@ impl PeerSurvey {
     }
 }
 
-/// The asking side.
+/// The task that surveys the other nodes, and updates the vote guard with the result.
 pub(crate) struct SurveyTask {
     pub context: Arc<NodeContext>,
-    /// The index of each group's snapshot at the start. After a crash, it may be ahead of the log.
+    /// The index of each group's snapshot at startup. After a crash, it may be ahead of the log.
     pub snapshot_indexes: BTreeMap<u32, u64>,
-    /// Becomes true when another node has answered and knows of no duplicate, or no other node votes.
+    /// Becomes true when another node has responded and knows of no duplicate, or this node is the only voter.
     pub may_register: watch::Sender<bool>,
 }
 
@@ -108,14 +113,17 @@ impl SurveyTask {
         let NodeContext { config, replica, groups, leases, peers, instance_id, .. } = &*self.context;
         let start_ends = boottime() + config.election_timeout * START_ELECTION_TIMEOUTS;
         loop {
-            let survey = PeerSurvey::collect(config, peers, replica.node_id(), *instance_id, &known_addresses(&self.context)).await;
+            let survey =
+                PeerSurvey::collect(config, peers, replica.node_id(), *instance_id, &known_addresses(&self.context))
+                    .await;
             if let Some(duplicate) = survey.duplicate() {
                 return config.supervisor.fail(duplicate);
             }
             let best_logs = self.compare_logs(&survey).await;
             let is_starting = boottime() < start_ends;
-            // Where there is a leader, no election is about to be held.
-            let led: BTreeSet<GroupId> = survey.positions().filter(|position| position.is_leader).map(LogPosition::group).collect();
+            // A group that has a leader is not about to hold an election.
+            let led: BTreeSet<GroupId> =
+                survey.positions().filter(|position| position.is_leader).map(LogPosition::group).collect();
             let mut at_start = best_logs.clone();
             at_start.retain(|group, _| is_starting && !led.contains(group));
             let is_settled = at_start.is_empty();
@@ -133,7 +141,8 @@ impl SurveyTask {
         }
     }
 
-    /// Begins a repair if this node lacks an entry that it has acknowledged. Returns the longest log of each group on other nodes.
+    /// Starts a repair if this node lacks an entry that it has acknowledged. Returns the most up-to-date log that other
+    /// nodes have of each group.
     async fn compare_logs(&self, survey: &PeerSurvey) -> BestPeerLogs {
         let groups = &self.context.groups;
         let mut best_logs = BestPeerLogs::new();
@@ -157,7 +166,7 @@ impl SurveyTask {
     }
 }
 
-/// Those of `cluster.peers`, and of all members that this node knows.
+/// Returns the addresses in `cluster.peers`, and those of all known members.
 fn known_addresses(context: &NodeContext) -> BTreeSet<String> {
     let members = context.groups.get(GroupId::ROSTER).into_iter().flat_map(|roster| {
         let others = roster.members().into_keys().filter(|member| *member != context.replica.node_id());
@@ -170,7 +179,7 @@ async fn last_log_id(context: &NodeContext, group: GroupId) -> Option<LogId> {
     context.groups.log_store(group).get_log_state().await.ok()?.last_log_id
 }
 
-/// The answering side.
+/// Responds to another node's survey with this node's log positions, or with the address of a duplicate of the caller.
 pub(crate) async fn handle_survey(context: &NodeContext, request: SurveyRequest) -> SurveyReply {
     let NodeContext { config, replica, groups, leases, peers, .. } = context;
     let caller = request.node();
@@ -199,7 +208,8 @@ pub(crate) async fn handle_survey(context: &NodeContext, request: SurveyRequest)
     reply
 }
 
-/// The voters of each group in which the caller votes. While a shard moves, that includes its old members as far as they are known here.
+/// Returns the voter sets of the groups in which the caller votes. For a shard that is moving, that includes its old
+/// members as far as they are known here.
 fn shared_groups(context: &NodeContext, caller: NodeId) -> Vec<VoterSet> {
     let mut all: BTreeSet<BTreeSet<NodeId>> = context.groups.all().iter().map(|group| group.voters()).collect();
     all.extend(context.replica.roster().placements().iter().map(|placement| placement.members().collect()));

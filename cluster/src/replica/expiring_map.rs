@@ -1,4 +1,4 @@
-//! What was last noted of each key, forgotten after a while.
+//! A map whose entries expire, without a timer or a timestamp per entry.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -8,7 +8,10 @@ use rollcall_proto::time::BootTime;
 
 use crate::node::clock::boottime;
 
-/// Remembers for `kept` at least, and for twice as long at most while anything is noted.
+/// A map that keeps each entry for at least `ttl`.
+///
+/// It has two generations, which rotate on insertion. So while there are insertions, an entry is gone after about twice
+/// the `ttl`.
 #[derive(Debug)]
 pub(crate) struct ExpiringMap<K, V> {
     ttl: Duration,
@@ -26,7 +29,7 @@ impl<K: Eq + Hash, V: Copy> ExpiringMap<K, V> {
         self.current.get(key).or_else(|| self.previous.get(key)).copied()
     }
 
-    /// What was noted before.
+    /// Inserts a value, and returns the previous one for this key.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let now = boottime();
         if now >= self.rotated_at + self.ttl {
@@ -49,7 +52,7 @@ mod tests {
         assert_eq!(map.insert("a", 1), None);
         assert_eq!(map.insert("a", 2), Some(1));
         map.insert("b", 3);
-        assert_eq!(map.get(&"a"), Some(2), "it is as old as may be");
+        assert_eq!(map.get(&"a"), Some(2), "it is in the previous generation");
         map.insert("b", 4);
         assert_eq!((map.get(&"a"), map.get(&"b")), (None, Some(4)));
     }

@@ -1,7 +1,7 @@
-//! The event log as readers see it: the latest events from memory, older ones from disk.
+//! The log of lifecycle events as readers see it: the latest from memory, and older ones from disk.
 //!
-//! Events are appended while the roster's log is applied, which must never wait for a sync. So when a file is full, they stay in
-//! memory until a background task has synced it and begun the next one.
+//! Events are appended while the roster's log is applied, which must never wait for a sync. So when a segment is full,
+//! new events stay in memory until a background task has synced it and started the next one.
 
 mod client_index;
 
@@ -22,7 +22,7 @@ use rollcall_proto::ids::{Epoch, Seq};
 
 use crate::node::blocking::run_blocking;
 
-/// One event, and its rendering once a reader has asked for it.
+/// An event with a cache for its rendered form, shared by all readers.
 #[derive(Debug)]
 pub struct RecordedEvent {
     pub event: LifecycleEvent,
@@ -34,64 +34,78 @@ impl RecordedEvent {
         Arc::new(RecordedEvent { event, rendered: OnceLock::new() })
     }
 
-    /// `render` runs once however many readers there are.
+    /// Returns the rendered event. `render` runs only once, however many readers there are.
     pub fn rendered(&self, render: impl FnOnce(&LifecycleEvent) -> Bytes) -> &Bytes {
         self.rendered.get_or_init(|| render(&self.event))
     }
 }
 
-/// Events that are read at once to learn whom they are about.
+/// How many events are indexed or written to disk at a time.
 const EVENTS_PER_READ: usize = 10_000;
 
-/// Events that are read to find the ends of connections, for each of them: a client that is refused again and again makes many
-/// that do not count.
+/// How many events are read per connection in the search for disconnects. It bounds the work, because a client that is
+/// rejected repeatedly has many other events.
 const MAX_READS_PER_CONNECTION: usize = 50;
 
-/// Looks at the retention while as many events are appended as are retained.
+/// How often old events are pruned while a full retention's worth is appended.
 const PRUNES_PER_RETENTION: u64 = 10;
 
+/// The append-only log of lifecycle events, with a cache of the latest and an index by client id.
 pub struct EventFeed {
     log: EventLog,
+    /// The latest events, including all that are not on disk yet.
     recent: RwLock<VecDeque<Arc<RecordedEvent>>>,
     client_index: Mutex<ClientEventIndex>,
-    /// Held while `last` changes, but never while the disk is synced.
+    /// Held while `last` changes, but never during a sync.
     append_lock: Mutex<()>,
     max_cached_events: usize,
+    /// How many events are kept.
     retention: u64,
     last: watch::Sender<Seq>,
-    /// Events wait to be written, or old ones to be dropped.
+    /// Notified when events wait to be written, or old ones to be pruned.
     has_backlog: Notify,
 }
 
 impl EventFeed {
-    /// `memory` and `retention` in events.
+    /// Creates a feed on an open event log. `retention` is a number of events.
     pub(crate) fn new(log: EventLog, max_cached_events: usize, retention: u64) -> Self {
         let last = watch::Sender::new(Seq(log.last_seq()));
         let recent = RwLock::default();
         let client_index = Mutex::default();
         let append_lock = Mutex::new(());
-        EventFeed { log, recent, client_index, append_lock, max_cached_events, retention, last, has_backlog: Notify::new() }
+        EventFeed {
+            log,
+            recent,
+            client_index,
+            append_lock,
+            max_cached_events,
+            retention,
+            last,
+            has_backlog: Notify::new(),
+        }
     }
 
-    /// `seq` of the oldest event that can still be read; one above [`Self::last`] when there is none. Files are dropped
-    /// whole, so the disk may hold some that are older.
+    /// Returns the sequence number of the oldest retained event, or one above [`Self::last`] if there is none. Only
+    /// whole segments are deleted, so the disk may hold older ones.
     pub fn first(&self) -> Seq {
         Seq(self.log.first_seq().max((self.last().0 + 1).saturating_sub(self.retention)))
     }
 
+    /// Returns the sequence number of the latest event.
     pub fn last(&self) -> Seq {
         *self.last.borrow()
     }
 
-    /// Changes with every append, to the last `seq`.
+    /// Watches the sequence number of the latest event.
     pub fn watch(&self) -> watch::Receiver<Seq> {
         self.last.subscribe()
     }
 
-    /// At most `limit` events after `after`, in order and without a gap; from the oldest there is, if `after` is older.
+    /// Returns up to `limit` consecutive events after `after`. If those have been deleted, it starts with the oldest
+    /// one.
     ///
     /// # Errors
-    /// When the disk fails or a record on it is damaged.
+    /// If the disk fails or a record is corrupt.
     pub fn read(&self, after: Seq, limit: usize) -> io::Result<Vec<Arc<RecordedEvent>>> {
         {
             let recent = self.recent.read();
@@ -108,8 +122,10 @@ impl EventFeed {
             .collect()
     }
 
-    /// Events about one client whose `seq` is in the range: at most `limit`, the newest first or the oldest; and, where there
-    /// may be more, the `seq` of the last one looked at. When it is asked for the first time it reads all that is kept.
+    /// Returns up to `limit` events of one client whose sequence numbers are in `range`. If there may be more, it also
+    /// returns the last number that was examined.
+    ///
+    /// The first call reads all retained events, to build the index.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -138,12 +154,17 @@ impl EventFeed {
         Ok((found, last))
     }
 
-    /// How these connections have ended, each given by its client id and epoch: the event, or `None` if it is no longer stored or
-    /// too many others have come since. `None` for all of them while [`Self::build_client_index`] has much to read.
+    /// Finds the disconnect event of each connection, given by client id and epoch.
+    ///
+    /// An element is `None` if the event is no longer stored or too many others have followed it. The whole result is
+    /// `None` while the index is in use or far behind: see [`Self::build_client_index`].
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub fn find_disconnects(&self, connections: &[(&str, Epoch)]) -> io::Result<Option<Vec<Option<Arc<RecordedEvent>>>>> {
+    pub fn find_disconnects(
+        &self,
+        connections: &[(&str, Epoch)],
+    ) -> io::Result<Option<Vec<Option<Arc<RecordedEvent>>>>> {
         let Some(mut client_index) = self.client_index.try_lock() else { return Ok(None) };
         if self.last().0 + 1 > client_index.next_seq().max(self.first().0) + EVENTS_PER_READ as u64 {
             return Ok(None);
@@ -167,23 +188,23 @@ impl EventFeed {
         Ok(Some(disconnects))
     }
 
-    /// Learns whom all events are about that are kept. Reads them all when it is called for the first time.
+    /// Brings the index by client id up to date. The first call reads all retained events.
     ///
     /// # Errors
     /// As [`Self::read`].
     pub fn build_client_index(&self) -> io::Result<()> {
-        // Somebody else may be at it.
+        // If the lock is taken, another thread is updating the index already.
         self.client_index.try_lock().map_or(Ok(()), |mut client_index| self.update_client_index(&mut client_index))
     }
 
-    /// Whom the events are about that have come since it was last asked.
+    /// Adds the events since the last update to the index, and removes the pruned ones.
     fn update_client_index(&self, client_index: &mut ClientEventIndex) -> io::Result<()> {
         client_index.forget_before(self.first().0);
         while client_index.next_seq() <= self.last().0 {
             let records = self.read(Seq(client_index.next_seq() - 1), EVENTS_PER_READ)?;
             let Some(first) = records.first() else { break };
             if first.event.seq > client_index.next_seq() {
-                // What lay between is gone.
+                // The events in between have been deleted.
                 client_index.forget_before(first.event.seq);
             }
             records.iter().for_each(|record| client_index.push(&record.event.client_id));
@@ -191,7 +212,8 @@ impl EventFeed {
         Ok(())
     }
 
-    /// Events that are there already are passed over: a replay of the log makes the same ones again.
+    /// Appends events without waiting for the disk. Known ones are skipped, because replaying the Raft log generates
+    /// them again.
     pub(crate) fn append(&self, events: Vec<LifecycleEvent>) -> io::Result<()> {
         let _append_guard = self.append_lock.lock();
         let known = self.last().0;
@@ -213,7 +235,7 @@ impl EventFeed {
         Ok(())
     }
 
-    /// Events that are not on disk yet stay in memory.
+    /// Shrinks the cache to its limit, but keeps the events that are not on disk yet.
     fn trim_recent(&self) {
         let written = self.log.last_seq();
         let mut recent = self.recent.write();
@@ -222,7 +244,7 @@ impl EventFeed {
         recent.drain(..excess.min(droppable));
     }
 
-    /// Writes the backlog whenever there is one. Returns when the disk has failed.
+    /// Writes the backlog whenever there is one. It returns only when the disk has failed.
     pub(crate) async fn run_backlog_writer(replica: Arc<super::RosterReplica>) -> io::Error {
         loop {
             replica.feed().has_backlog.notified().await;
@@ -233,7 +255,7 @@ impl EventFeed {
         }
     }
 
-    /// Writes the events that are only in memory, and drops those beyond the retention. It waits for the disk.
+    /// Writes the events that are only in memory, and prunes those beyond the retention. It blocks on the disk.
     fn write_backlog(&self) -> io::Result<()> {
         let last = self.last().0;
         while self.log.last_seq() < last {
@@ -249,12 +271,12 @@ impl EventFeed {
         self.log.retain(self.retention)
     }
 
-    /// The files, for the scrubber.
+    /// Returns the files on disk, for the scrubber.
     pub(crate) fn log(&self) -> &EventLog {
         &self.log
     }
 
-    /// These events as they are on disk, if all of them are in memory.
+    /// Returns these events in their on-disk encoding, if all of them are cached.
     pub(crate) fn encoded_from_memory(&self, seqs: Range<u64>) -> Option<Vec<(u64, Bytes)>> {
         let recent = self.recent.read();
         let found = recent.iter().filter(|record| seqs.contains(&record.event.seq));
@@ -262,13 +284,13 @@ impl EventFeed {
         (records.len() == seqs.count()).then_some(records)
     }
 
-    /// As they are on disk, for a node that is given a snapshot.
+    /// Reads events from disk without decoding them, for another node or a backup.
     pub(crate) fn read_raw(&self, after: Seq, limit: usize) -> io::Result<Vec<(u64, Bytes)>> {
         self.log.read(after.0, limit)
     }
 
-    /// Takes over records of another node. Where they begin after a gap, what was here is older than what the others
-    /// retain, and goes.
+    /// Appends encoded events from another node. If they start after a gap, the local events are older than the other
+    /// nodes retain, and are deleted.
     pub(crate) fn import(&self, records: &[(u64, Bytes)]) -> io::Result<()> {
         let Some((first, _)) = records.first() else { return Ok(()) };
         self.write_backlog()?;
@@ -284,7 +306,7 @@ impl EventFeed {
         Ok(())
     }
 
-    /// Before the Raft log that the events came from is freed.
+    /// Makes all events durable. It must be called before the Raft log that they came from is purged.
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.write_backlog()?;
         self.log.sync()

@@ -1,36 +1,37 @@
-//! Who waits for what: the callers of the batch in flight.
+//! Tracks the callers of the batch that this node has in flight, and completes them when it is applied.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rollcall_proto::ids::{LogIndex, NodeEpoch};
-use rollcall_proto::schema::roster::{RosterCommand, RosterOutcome, Reason, Release, roster_command, roster_outcome};
+use rollcall_proto::schema::roster::{Reason, Release, RosterCommand, RosterOutcome, roster_command, roster_outcome};
 use rollcall_proto::time::BootTime;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::node::clock::boottime;
 
-/// What a caller is told once its own node has applied its command.
+/// The result of a roster command, sent to its caller once the local node has applied it.
 #[derive(Debug)]
 pub(crate) struct RosterResponse {
     pub outcome: roster_outcome::Kind,
-    /// Index of the entry.
+    /// The index of the command's log entry.
     pub index: LogIndex,
-    /// With a granted claim.
+    /// Set if the command was a claim that was granted.
     pub claim_guard: Option<ClaimGuard>,
 }
 
-/// A granted claim on its way to its caller: dropped before it is taken, wherever that happens, the session is given
-/// back.
+/// Releases a granted claim when it is dropped, unless it was disarmed. So a session is not leaked if its caller is
+/// cancelled at any point.
 #[derive(Debug)]
 pub(crate) struct ClaimGuard {
+    /// The client id and the session epoch.
     granted: Option<(String, u64)>,
     abandoned: Arc<AbandonedClaims>,
 }
 
 impl ClaimGuard {
-    /// There is a connection for it.
+    /// Keeps the claim, because a connection has taken over the responsibility for it.
     pub(crate) fn disarm(mut self) {
         self.granted = None;
     }
@@ -39,7 +40,7 @@ impl ClaimGuard {
 impl Drop for ClaimGuard {
     fn drop(&mut self) {
         let Some((client_id, epoch)) = self.granted.take() else { return };
-        // No CONNACK was sent, so there is no will yet [MQTT-3.1.2-7].
+        // No CONNACK was sent, so the will is not published [MQTT-3.1.2-7].
         let reason = Reason::TcpClosed.into();
         let release = Release { client_id, epoch, reason, discard_will: true, ..Release::default() };
         self.abandoned.releases.lock().push(RosterCommand { kind: Some(roster_command::Kind::Release(release)) });
@@ -47,22 +48,22 @@ impl Drop for ClaimGuard {
     }
 }
 
-/// Claims that were granted to callers who had gone: to be released with the next batch.
+/// The releases for claims that were granted to cancelled callers. They are sent with the next batch.
 #[derive(Debug, Default)]
 struct AbandonedClaims {
     releases: Mutex<Vec<RosterCommand>>,
     added: Notify,
 }
 
-/// One command on its way, and who waits for it.
+/// A queued roster command with its reply channel.
 #[derive(Debug)]
 pub(crate) struct RosterProposal {
-    /// Boxed, as many wait at once when everybody comes back.
+    /// Boxed, because very many are queued when all clients reconnect at once.
     pub command: Box<RosterCommand>,
     pub reply: oneshot::Sender<RosterResponse>,
-    /// By the clock of leases.
+    /// When the caller proposed it.
     pub proposed_at: BootTime,
-    /// For a caller who is to know whether the command has left this node.
+    /// Set when the command is put into a batch, if the caller needs to know that.
     pub dispatched: Option<Arc<AtomicBool>>,
 }
 
@@ -71,22 +72,24 @@ impl RosterProposal {
         RosterProposal { command, reply, proposed_at: boottime(), dispatched: None }
     }
 
-    /// From now on it may be carried out.
+    /// Records that the command is leaving this node, and may be applied from now on.
     pub(crate) fn mark_dispatched(&self) {
         self.dispatched.iter().for_each(|dispatched| dispatched.store(true, Ordering::Release));
     }
 
-    /// Whether it is to be carried out although it may have waited long: what its caller holds is given back in any case.
+    /// Returns whether the command should still be proposed: its caller is waiting, or it is a release, which must
+    /// happen in any case.
     pub(crate) fn is_wanted(&self) -> bool {
         !self.reply.is_closed() || matches!(self.command.kind, Some(roster_command::Kind::Release(_)))
     }
 }
 
-/// The batch of one group that is on its way. There is one at a time.
+/// The one batch that this node has in flight to a group, with the reply channels `R` of its callers.
 #[derive(Debug)]
 pub(crate) struct InFlightBatch<R> {
+    /// The node epoch, the batch number and the reply channels.
     batch: Mutex<Option<(NodeEpoch, u64, Vec<R>)>>,
-    /// Number of batches settled or given up.
+    /// The number of batches that have been settled or abandoned.
     settled: watch::Sender<u64>,
 }
 
@@ -97,11 +100,13 @@ impl<R> Default for InFlightBatch<R> {
 }
 
 impl<R> InFlightBatch<R> {
+    /// Registers the batch that is about to be proposed.
     pub(crate) fn start(&self, epoch: NodeEpoch, number: u64, replies: Vec<R>) {
         *self.batch.lock() = Some((epoch, number, replies));
     }
 
-    /// Lets `answer` have the callers if it is their batch; a repeated one finds nobody.
+    /// Passes the reply channels to `respond` if this is the batch in flight. A duplicate of an earlier batch has no
+    /// effect.
     pub(crate) fn settle(&self, epoch: NodeEpoch, number: u64, respond: impl FnOnce(Vec<R>)) {
         let settled = self.batch.lock().take_if(|batch| (batch.0, batch.1) == (epoch, number));
         if let Some((_, _, replies)) = settled {
@@ -110,13 +115,14 @@ impl<R> InFlightBatch<R> {
         }
     }
 
-    /// The batch will never be answered: its callers learn it by their reply's end.
+    /// Gives up the batch. Its callers see a closed reply channel.
     pub(crate) fn abandon(&self) {
         if self.batch.lock().take().is_some() {
             self.settled.send_modify(|count| *count += 1);
         }
     }
 
+    /// Returns whether the batch in flight has this epoch and number.
     pub(crate) fn is_for(&self, epoch: NodeEpoch, number: u64) -> bool {
         self.batch.lock().as_ref().is_some_and(|batch| (batch.0, batch.1) == (epoch, number))
     }
@@ -125,22 +131,22 @@ impl<R> InFlightBatch<R> {
         self.batch.lock().is_none()
     }
 
-    /// Changes with each batch that is settled or given up.
+    /// Returns a receiver that changes whenever a batch is settled or abandoned.
     pub(crate) fn watch(&self) -> watch::Receiver<u64> {
         self.settled.subscribe()
     }
 }
 
-/// The roster's batch on its way.
+/// The roster batch that is in flight, and the abandoned claims that still have to be released.
 #[derive(Debug, Default)]
 pub(crate) struct PendingProposals {
-    /// Who waits, and for a claim, of which client id.
+    /// Each caller's reply channel, with the client id if its command is a claim.
     in_flight: InFlightBatch<(Option<String>, oneshot::Sender<RosterResponse>)>,
     abandoned: Arc<AbandonedClaims>,
 }
 
 impl PendingProposals {
-    /// Keeps the callers until there are answers; the commands are to be sent.
+    /// Registers the callers as the batch in flight, and returns their commands to be proposed.
     pub(crate) fn start(&self, epoch: NodeEpoch, number: u64, proposals: Vec<RosterProposal>) -> Vec<RosterCommand> {
         let parts = proposals.into_iter().map(|RosterProposal { command, reply, .. }| {
             let claimed = match &command.kind {
@@ -154,13 +160,14 @@ impl PendingProposals {
         commands
     }
 
-    /// Answers the callers if it is their batch; a repeated one finds nobody.
+    /// Sends each caller its outcome if this is the batch in flight. A duplicate of an earlier batch has no effect.
     pub(crate) fn settle(&self, epoch: NodeEpoch, number: u64, index: LogIndex, outcomes: &[RosterOutcome]) {
         self.in_flight.settle(epoch, number, |replies| {
             for ((claimed, reply), outcome) in replies.into_iter().zip(outcomes) {
                 let Some(kind) = &outcome.kind else { continue };
-                let response = RosterResponse { outcome: kind.clone(), index, claim_guard: self.claim_guard(claimed, kind) };
-                // Where nobody waits any more, the ticket goes back with the answer.
+                let response =
+                    RosterResponse { outcome: kind.clone(), index, claim_guard: self.claim_guard(claimed, kind) };
+                // If the caller is gone, dropping the response releases its claim.
                 drop(reply.send(response));
             }
         });
@@ -175,7 +182,8 @@ impl PendingProposals {
         }
     }
 
-    /// The batch will never be answered: its callers learn it by their reply's end.
+    /// Gives up the batch and the pending releases, because the node epoch has ended. The callers see a closed reply
+    /// channel.
     pub(crate) fn abandon(&self) {
         self.in_flight.abandon();
         self.abandoned.releases.lock().clear();
@@ -189,6 +197,7 @@ impl PendingProposals {
         &self.in_flight
     }
 
+    /// Removes and returns the releases for abandoned claims.
     pub(crate) fn take_abandoned(&self) -> Vec<RosterCommand> {
         std::mem::take(&mut self.abandoned.releases.lock())
     }

@@ -1,4 +1,4 @@
-//! What a group replicates, as its Raft sees it: one type of Raft serves the roster and all shards.
+//! The interface between Raft and the state that it replicates, so that one Raft type serves the roster and all shards.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -8,43 +8,48 @@ use rollcall_proto::ids::{LogIndex, LogTime, Seq};
 
 use crate::node::clock::LogClock;
 
-/// This node's copy of what one group replicates.
+/// The local copy of the state that one Raft group replicates: the roster or a shard.
 pub(crate) trait ReplicatedState: Send + Sync + 'static {
-    /// Applies one logged batch; the entry counts as applied only after [`Self::mark_applied`]. An error stops the group on
-    /// this node: what is in memory may then differ from the log.
+    /// Applies one encoded batch. The entry counts as applied only after [`Self::mark_applied`].
+    ///
+    /// An error stops the group on this node, because the state in memory may then differ from the log.
     fn apply(&self, index: LogIndex, time: LogTime, batch: &Bytes) -> io::Result<()>;
 
-    /// Only now may anyone rely on the entry having been applied.
+    /// Publishes that the entry at `index` and all its effects are applied.
     fn mark_applied(&self, index: LogIndex);
 
-    /// Index of the last entry whose batch changed the state, or is changing it.
+    /// Returns the index of the last entry whose batch has changed the state, or is changing it now.
     fn last_batch_index(&self) -> LogIndex;
 
-    /// As of the last entry, in milliseconds.
+    /// Returns the log time of the last applied batch.
     fn time(&self) -> LogTime;
 
-    /// The same between entries.
+    /// Returns the clock that estimates the log time between batches.
     fn clock(&self) -> &LogClock;
 
-    /// Bytes that a snapshot would have, roughly.
+    /// Returns roughly how large a snapshot of the state would be.
     fn estimated_snapshot_bytes(&self) -> u64;
 
-    /// Panics if something does not hold that must hold between any two batches. It looks at everything.
+    /// Panics if an invariant of the state is violated. It scans the whole state.
     fn check_invariants(&self);
 
-    /// The state of this moment, to be written while entries go on being applied. It must be cheap.
+    /// Returns an immutable copy of the state, which can be written while further entries are applied. It must be
+    /// cheap.
     fn freeze(self: Arc<Self>) -> Box<dyn FrozenState>;
 
-    /// Takes a state in place of everything applied so far, but only if the reader's very end is met without an error:
-    /// the checksum comes last. Called where it may block.
+    /// Replaces the state with a snapshot. It is called where blocking is allowed.
+    ///
+    /// The state must change only after `reader` has been read to its end without an error, because the checksum comes
+    /// last.
     fn restore(&self, reader: &mut dyn Read, index: LogIndex) -> io::Result<()>;
 }
 
-/// A state that no longer changes. Called where it may block.
+/// An immutable copy of a group's state, for a snapshot or a backup.
 pub(crate) trait FrozenState: Send + Sync {
-    /// `seq` of the last event before it, where the group makes events.
+    /// Returns the sequence number of the last event before this state, or 0 if the group has no events.
     fn seq(&self) -> Seq;
 
-    /// What must be durable before the log that the state stands for is freed is made so first.
+    /// Serializes the state. It is called where blocking is allowed, and first syncs whatever must be durable before
+    /// the log is purged.
     fn write_to(&self, out: &mut dyn Write) -> io::Result<()>;
 }

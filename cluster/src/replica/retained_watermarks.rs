@@ -1,4 +1,4 @@
-//! Which retained message on each topic this node's live subscribers were given last.
+//! Keeps local subscribers from receiving an older retained message after a newer one on the same topic.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
@@ -8,23 +8,28 @@ use rollcall_proto::message::Message;
 
 use crate::replica::expiring_map::ExpiringMap;
 
-/// Retained messages reach a node in their shard's order, as each waits until everybody has the one before it. Nobody waits for
-/// a node that is stopped or cut off: when it is back, it finds them on several links at once.
+/// The log index of the newest retained message per topic that local live subscribers have received.
+///
+/// Retained messages normally arrive in their shard's order, because each waits until the previous one is delivered
+/// everywhere. But nobody waits for a node that is paused or partitioned, and when it is back they arrive on several
+/// links in any order.
 pub struct RetainedWatermarks {
     hasher: RandomState,
-    /// Their places in their shards' logs, by the hash of the topic.
+    /// The index in the shard's log, by the hash of the topic.
     indexes: Mutex<ExpiringMap<u64, u64>>,
 }
 
 impl RetainedWatermarks {
-    /// `longest` is how long a node may be out of touch and keep its connections.
+    /// Creates an empty tracker. `ttl` must cover the time for which a node can be out of contact and keep its
+    /// connections.
     pub(crate) fn new(ttl: Duration) -> Self {
         RetainedWatermarks { hasher: RandomState::new(), indexes: Mutex::new(ExpiringMap::new(ttl)) }
     }
 
-    /// Notes that subscribers are given the message now; `false` if they have a newer one, and must not be.
+    /// Records that a message is about to be delivered. Returns false if subscribers have a newer one on its topic, so
+    /// that it must be dropped.
     pub fn try_advance(&self, message: &Message) -> bool {
-        // It is not retained, or comes from a node that does not say.
+        // The message is not retained, or comes from a version that does not send the index.
         if message.retained_index == 0 {
             return true;
         }
@@ -37,7 +42,7 @@ impl RetainedWatermarks {
         is_newest
     }
 
-    /// Whether subscribers were given one on that topic that comes after that place.
+    /// Returns whether subscribers have received a retained message on `topic` from after this log index.
     pub fn has_newer_than(&self, topic: &str, index: u64) -> bool {
         self.indexes.lock().get(&self.hasher.hash_one(topic)).is_some_and(|last| last > index)
     }
@@ -51,7 +56,8 @@ mod tests {
     use rollcall_state::message::from_wire;
 
     fn message(topic: &'static str, retained_index: u64) -> Message {
-        from_wire(wire::WireMessage { topic: topic.into(), retained_index, ..wire::WireMessage::default() }, None).unwrap()
+        from_wire(wire::WireMessage { topic: topic.into(), retained_index, ..wire::WireMessage::default() }, None)
+            .unwrap()
     }
 
     #[test]

@@ -1,22 +1,24 @@
-//! Who wrote to a retained topic last: a node passes a retained message on only when everybody has the one before it.
+//! Remembers the last write to each retained topic, so that the next one can be delivered after it: see
+//! [`crate::shard`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_proto::ids::{NodeEpoch, NodeId};
-use rollcall_proto::schema::node::{RetainPredecessor, OrderingPermitId as Place};
+use rollcall_proto::schema::node::{OrderingPermitId as Place, RetainPredecessor};
 
 use crate::replica::expiring_map::ExpiringMap;
 
-/// How long a topic's last writer is remembered, at least.
+/// The minimum time for which a topic's last write is remembered.
 const LAST_WRITER_TTL: Duration = Duration::from_secs(4);
 
-/// The last writers of topics, as a replica applies them.
+/// The recent writes of retained messages in one shard, recorded as the replica applies them.
 #[derive(Debug)]
 pub(crate) struct RetainedWriters {
+    /// The node, batch and command that last wrote each topic.
     last: ExpiringMap<Arc<str>, Place>,
-    /// For each node's last batch: what others had written to the same topics a moment before.
+    /// For each node's last batch: the recent earlier writes to the same topics.
     predecessors: BTreeMap<NodeId, (NodeEpoch, u64, Vec<RetainPredecessor>)>,
 }
 
@@ -27,11 +29,17 @@ impl Default for RetainedWriters {
 }
 
 impl RetainedWriters {
-    /// A batch has retained messages on these topics, each by the command at that place.
-    pub(crate) fn record_batch(&mut self, (node, node_epoch, batch_number): (NodeId, NodeEpoch, u64), topics: &[(u32, Arc<str>)]) {
+    /// Records the retained messages of a batch. `topics` has the position of each command in the batch, and its topic.
+    pub(crate) fn record_batch(
+        &mut self,
+        (node, node_epoch, batch_number): (NodeId, NodeEpoch, u64),
+        topics: &[(u32, Arc<str>)],
+    ) {
         let predecessors = topics.iter().filter_map(|(at, topic)| {
             let command_index = *at;
-            let last = self.last.insert(topic.clone(), Place { node: node.0, node_epoch: node_epoch.0, batch_number, command_index })?;
+            let last = self
+                .last
+                .insert(topic.clone(), Place { node: node.0, node_epoch: node_epoch.0, batch_number, command_index })?;
             Some(RetainPredecessor { command_index, permit: Some(last) })
         });
         let predecessors: Vec<RetainPredecessor> = predecessors.collect();
@@ -42,7 +50,7 @@ impl RetainedWriters {
         }
     }
 
-    /// What the messages of that batch have to wait for, if it is the node's last.
+    /// Returns the writes that this batch's retained messages must be delivered after, if it is the node's last batch.
     pub(crate) fn predecessors(&self, node: NodeId, epoch: NodeEpoch, number: u64) -> &[RetainPredecessor] {
         match self.predecessors.get(&node) {
             Some((batch_epoch, last, predecessors)) if (*batch_epoch, *last) == (epoch, number) => predecessors,
@@ -67,11 +75,17 @@ mod tests {
         writers.record_batch((NodeId(1), NodeEpoch(1), 7), &[(0, a.clone()), (3, b.clone())]);
         assert!(writers.predecessors(NodeId(1), NodeEpoch(1), 7).is_empty());
         writers.record_batch((NodeId(2), NodeEpoch(1), 1), &[(1, a.clone())]);
-        assert_eq!(writers.predecessors(NodeId(2), NodeEpoch(1), 1), [RetainPredecessor { command_index: 1, permit: Some(position(NodeId(1), 7, 0)) }]);
+        assert_eq!(
+            writers.predecessors(NodeId(2), NodeEpoch(1), 1),
+            [RetainPredecessor { command_index: 1, permit: Some(position(NodeId(1), 7, 0)) }]
+        );
         assert!(writers.predecessors(NodeId(2), NodeEpoch(1), 2).is_empty(), "another batch");
         writers.record_batch((NodeId(1), NodeEpoch(1), 8), &[(0, a.clone()), (1, a)]);
-        let positions: Vec<_> =
-            writers.predecessors(NodeId(1), NodeEpoch(1), 8).iter().map(|predecessors| predecessors.permit.unwrap()).collect();
+        let positions: Vec<_> = writers
+            .predecessors(NodeId(1), NodeEpoch(1), 8)
+            .iter()
+            .map(|predecessors| predecessors.permit.unwrap())
+            .collect();
         assert_eq!(positions, [position(NodeId(2), 1, 1), position(NodeId(1), 8, 0)]);
     }
 }

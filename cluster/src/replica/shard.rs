@@ -1,4 +1,5 @@
-//! This node's copy of one shard, and what follows from it while entries are applied: answers, wake-ups, spilling.
+//! The local replica of one shard. Applying an entry also completes pending proposals, wakes inbox readers and spills
+//! message bodies.
 
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
@@ -11,53 +12,65 @@ use prost::Message as _;
 use rollcall_proto::ids::{Epoch, GroupId, LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_proto::schema::node::RetainPredecessor;
 use rollcall_proto::schema::shard::{ShardBatch, ShardOutcome, Stale, shard_outcome};
-use rollcall_state::inbox::{BodyRef, ShardEffects, Shard};
+use rollcall_state::inbox::{BodyRef, Shard, ShardEffects};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 
-use super::spill::{SpillReadGuard, SpillNamespace, SpillManager};
 use super::retained_writers::RetainedWriters;
+use super::spill::{SpillManager, SpillNamespace, SpillReadGuard};
 use crate::node::clock::LogClock;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
 
-/// Where this node's own batches come from: it is told what became of them.
+/// Receives the results of this node's own batches when a shard replica applies them.
 pub(crate) trait BatchListener: Send + Sync + 'static {
-    /// The batch of that number has been applied at that index; what its retained messages have to wait for.
-    fn on_batch_applied(&self, epoch: NodeEpoch, number: u64, index: LogIndex, outcomes: &[ShardOutcome], predecessors: &[RetainPredecessor]);
+    /// Called when this node's batch `number` has been applied at `index`. `predecessors` are the retained messages
+    /// that its own must be delivered after.
+    fn on_batch_applied(
+        &self,
+        epoch: NodeEpoch,
+        number: u64,
+        index: LogIndex,
+        outcomes: &[ShardOutcome],
+        predecessors: &[RetainPredecessor],
+    );
 
-    /// A batch has made inboxes overflow. What is read again after a start was counted before it. `full` is one of the
-    /// clients that the messages were for.
+    /// Called with the number of messages that a batch has dropped from full inboxes, and one of the affected clients.
+    ///
+    /// It is also called when the log is replayed after a restart, with an old `epoch`. Those messages were counted
+    /// before.
     fn on_messages_dropped(&self, epoch: NodeEpoch, messages: u64, full_client_id: Option<&str>);
 }
 
+/// The local copy of one shard's inboxes and retained messages.
 pub struct ShardReplica {
     shard_id: GroupId,
     me: NodeId,
     shard: RwLock<Shard>,
     clock: LogClock,
     roster_clock: Arc<LogClock>,
-    /// Index of the last entry that the shard has seen; stored under its lock.
+    /// The index of the last batch that was applied to `shard`. It is written under that lock.
     last_batch_index: AtomicU64,
     spill: Arc<SpillManager>,
-    /// Where the shard's spilled bodies are. Who looked one up before it changed finds the same under its id after it.
+    /// Where the spilled bodies are stored. A snapshot changes it, but a body id that was looked up before still means
+    /// the same body.
     namespace: Mutex<SpillNamespace>,
-    /// The last attempt to spill failed.
+    /// Whether the last attempt to spill has failed.
     spill_failed: AtomicBool,
-    /// The shard has moved off this node: nothing more is applied here.
+    /// Set when the shard has moved off this node. Nothing is applied after that.
     is_closed: AtomicBool,
-    /// Index of the last applied entry.
+    /// The index of the last applied entry.
     applied: watch::Sender<LogIndex>,
     listener: Arc<dyn BatchListener>,
     retained_writers: Mutex<RetainedWriters>,
-    /// Who reads which inbox.
+    /// Wakes the reader of each inbox, by client id.
     readers: Mutex<HashMap<Arc<str>, Arc<Notify>>>,
-    /// There may be something new to hand on.
+    /// Notified when there may be new handoffs.
     handoffs: Notify,
-    /// Sessions that are to end.
+    /// The sessions that must end because their inboxes have overflowed.
     overflowed: Mutex<Vec<(Arc<str>, Epoch)>>,
 }
 
-/// One reader's ear at an inbox; the last one to come is told.
+/// A reader's subscription to new messages in one inbox. Only the latest one for an inbox is notified.
 pub(crate) struct InboxWatch {
     replica: Arc<ShardReplica>,
     client_id: Arc<str>,
@@ -65,7 +78,7 @@ pub(crate) struct InboxWatch {
 }
 
 impl InboxWatch {
-    /// Waits until something may have come since the last time.
+    /// Waits until the inbox may have received messages since the last call.
     pub(crate) async fn changed(&self) {
         self.filled.notified().await;
     }
@@ -112,26 +125,28 @@ impl ShardReplica {
         self.shard_id
     }
 
-    /// Hold it briefly, entries wait meanwhile.
+    /// Read-locks the shard's state. Hold the guard briefly, because no log entry can be applied meanwhile.
     pub fn shard(&self) -> RwLockReadGuard<'_, Shard> {
         self.shard.read()
     }
 
-    /// A copy, which shares all pages with the original, and the index it is exactly the state of; `None` while an entry is
-    /// being applied.
+    /// Returns a copy of the state with the index that it reflects exactly, or `None` while an entry is being applied.
+    /// The copy shares its pages with the original, so it is cheap.
     pub(crate) fn consistent_copy(&self) -> Option<(LogIndex, Shard)> {
         let applied = *self.applied.borrow();
         let shard = self.shard.read();
         (self.last_batch_index.load(Ordering::Acquire) <= applied.0).then(|| (applied, shard.clone()))
     }
 
+    /// Watches the index of the last applied entry.
     pub fn applied(&self) -> watch::Receiver<LogIndex> {
         self.applied.subscribe()
     }
 
-    /// Waits until the entry at that index is applied here. Whether it is: a replica that has ended may be behind for ever.
+    /// Waits until the entry at `index` is applied. Returns false if the replica was closed, since it may then never
+    /// catch up.
     pub(crate) async fn wait_applied(&self, index: LogIndex) -> bool {
-        // Never closed: this very struct holds the sender.
+        // The channel never closes, because `self` holds the sender.
         let _ = self.applied().wait_for(|applied| *applied >= index || self.is_closed()).await;
         !self.is_closed()
     }
@@ -140,32 +155,32 @@ impl ShardReplica {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    /// Whoever reads here has to go on elsewhere, and is told.
+    /// Marks the replica as removed from this node, and wakes its readers so that they switch to another one.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
         self.applied.send_modify(|_| {});
         self.readers.lock().values().for_each(|filled| filled.notify_one());
     }
 
-    /// The time of the shard's log, also between entries.
+    /// Returns the shard's current log time.
     pub(crate) fn log_now(&self) -> LogTime {
-        // After all nodes were stopped, only the roster knows for how long, until the shard's next entry.
+        // After the whole cluster was down, only the roster's time includes the downtime, until the shard's next entry.
         self.clock.now().max(self.roster_clock.now())
     }
 
-    /// Is told from now on what comes into that inbox.
+    /// Subscribes to new messages in a client's inbox, replacing any earlier subscriber.
     pub(crate) fn watch_inbox(self: &Arc<Self>, client_id: &Arc<str>) -> InboxWatch {
         let filled = Arc::new(Notify::new());
         self.readers.lock().insert(client_id.clone(), filled.clone());
         InboxWatch { replica: self.clone(), client_id: client_id.clone(), filled }
     }
 
-    /// Waits until there may be something new to hand on; what came since the last time counts.
+    /// Waits until there may be new handoffs, including any that came since the last call.
     pub(crate) fn handoffs_changed(&self) -> Notified<'_> {
         self.handoffs.notified()
     }
 
-    /// Sessions that are to end; each is named once.
+    /// Removes and returns the sessions that must end because their inboxes have overflowed.
     pub(crate) fn take_overflowed(&self) -> Vec<(Arc<str>, Epoch)> {
         std::mem::take(&mut self.overflowed.lock())
     }
@@ -174,7 +189,8 @@ impl ShardReplica {
         self.overflowed.lock().push((client_id, incarnation));
     }
 
-    /// The bytes of a message; `NotFound` if it has gone since it was looked up.
+    /// Returns a message body from memory or from the spill store. Fails with `NotFound` if it was removed after it was
+    /// looked up.
     pub(crate) fn load_body(&self, load_body: BodyRef) -> io::Result<Bytes> {
         match load_body {
             BodyRef::Memory(bytes) => Ok(bytes),
@@ -186,7 +202,8 @@ impl ShardReplica {
         *self.namespace.lock()
     }
 
-    /// What is remembered of a batch that has been applied. A node's later epoch has made it stale.
+    /// Returns the stored outcomes of an applied batch. If it is no longer its node's last batch, a later epoch has
+    /// superseded it, and all outcomes are `Stale`.
     pub(crate) fn outcomes_of(&self, batch: &ShardBatch) -> Vec<ShardOutcome> {
         match self.shard().last_outcomes(batch.node) {
             Some((epoch, number, outcomes)) if (epoch, number) == (batch.node_epoch, batch.number) => outcomes.to_vec(),
@@ -197,7 +214,7 @@ impl ShardReplica {
         }
     }
 
-    /// What such a batch's retained messages have to wait for, if it is its node's last.
+    /// Returns the retained messages that those in `batch` must be delivered after, if it is its node's last batch.
     pub(crate) fn predecessors(&self, batch: &ShardBatch) -> Vec<RetainPredecessor> {
         self.retained_writers.lock().predecessors(batch.node(), batch.node_epoch(), batch.number).to_vec()
     }
@@ -217,11 +234,12 @@ impl ShardReplica {
         self.spill.release(self.namespace(), &effects.freed_spilled_bodies);
     }
 
-    /// Brings the bodies in memory back to what they may take.
+    /// Spills message bodies to disk until the shard is within its memory budget.
     fn spill_excess(&self, shard: &mut Shard) {
-        // The index cannot be spilled, so it takes room from the bodies. The newest of these keep a part, or else each live message
-        // would be written to disk and read back.
-        let budget = self.spill.budget_bytes().saturating_sub(shard.index_memory_bytes()).max(self.spill.budget_bytes() / 4);
+        // The index cannot be spilled, so it reduces the budget for bodies. But the newest bodies keep a quarter, or
+        // every live message would be written to disk and read back.
+        let budget =
+            self.spill.budget_bytes().saturating_sub(shard.index_memory_bytes()).max(self.spill.budget_bytes() / 4);
         let excess_bytes = shard.body_memory_bytes().saturating_sub(budget);
         if excess_bytes == 0 {
             return;
@@ -236,14 +254,15 @@ impl ShardReplica {
         self.spill.release(namespace, &gone);
     }
 
-    /// Whether they are spilled. Else they stay where they are, which is said once; the disk's own troubles show elsewhere.
+    /// Writes bodies to the spill store, and returns whether that worked. If not, they stay in memory. Only the first
+    /// failure in a row is logged, because disk problems are reported elsewhere.
     fn try_spill(&self, namespace: SpillNamespace, bodies: &[(u64, Bytes)]) -> bool {
         let result = self.spill.put(namespace, bodies);
         let failed_before = self.spill_failed.swap(result.is_err(), Ordering::Relaxed);
         if let Err(error) = &result
             && !failed_before
         {
-            tracing::error!(shard = self.shard_id.0, %error, "messages cannot be spilled: they stay in memory");
+            tracing::error!(shard = self.shard_id.0, %error, "failed to spill messages; keeping them in memory");
         }
         result.is_ok()
     }
@@ -267,7 +286,11 @@ impl ReplicatedState for ShardReplica {
         }
         if batch.node() == self.me {
             let predecessors = retained_writers.predecessors(batch.node(), batch.node_epoch(), batch.number);
-            self.listener.on_messages_dropped(batch.node_epoch(), effects.dropped_messages, effects.full_inbox.as_deref());
+            self.listener.on_messages_dropped(
+                batch.node_epoch(),
+                effects.dropped_messages,
+                effects.full_inbox.as_deref(),
+            );
             self.listener.on_batch_applied(batch.node_epoch(), batch.number, index, &effects.outcomes, predecessors);
         }
         Ok(())
@@ -298,7 +321,7 @@ impl ReplicatedState for ShardReplica {
     }
 
     fn freeze(self: Arc<Self>) -> Box<dyn FrozenState> {
-        // First: what is freed from now on stays to be read.
+        // Take the guard first, so that bodies which are freed after the copy stay readable.
         let read_guard = self.spill.read_guard();
         let shard = self.shard().clone();
         Box::new(FrozenShard { shard, namespace: self.namespace(), spill: self.spill.clone(), _read_guard: read_guard })
@@ -306,7 +329,9 @@ impl ReplicatedState for ShardReplica {
 
     fn restore(&self, mut reader: &mut dyn Read, index: LogIndex) -> io::Result<()> {
         let namespace = self.spill.new_namespace();
-        let shard = Shard::read_spilling(&mut reader, self.spill.budget_bytes(), &mut |bodies| self.try_spill(namespace, bodies));
+        let shard = Shard::read_spilling(&mut reader, self.spill.budget_bytes(), &mut |bodies| {
+            self.try_spill(namespace, bodies)
+        });
         let read = shard.map_err(io::Error::other).and_then(|shard| {
             io::copy(reader, &mut io::sink())?;
             Ok(shard)
@@ -320,7 +345,7 @@ impl ReplicatedState for ShardReplica {
             std::mem::replace(&mut *self.namespace.lock(), namespace)
         };
         self.spill.remove_namespace(old);
-        // The batch in flight may be among what the snapshot has replaced.
+        // The snapshot may include this node's batch in flight.
         if let Some((epoch, number, outcomes)) = self.shard().last_outcomes(self.me.0) {
             self.listener.on_batch_applied(NodeEpoch(epoch), number, index, outcomes, &[]);
         }
@@ -337,16 +362,17 @@ impl Drop for ShardReplica {
     }
 }
 
+/// A copy of a shard for a snapshot or a backup.
 struct FrozenShard {
     shard: Shard,
     namespace: SpillNamespace,
     spill: Arc<SpillManager>,
-    /// Spilled bodies stay as long as this does.
+    /// Keeps the spilled bodies readable while this copy exists.
     _read_guard: SpillReadGuard,
 }
 
 impl FrozenState for FrozenShard {
-    /// A shard makes no events.
+    /// Returns 0, because shards generate no events.
     fn seq(&self) -> Seq {
         Seq(0)
     }

@@ -1,4 +1,4 @@
-//! The bodies of all shards of this node that are spilled, and how many may stay in memory.
+//! Stores on disk the message bodies that exceed the shards' memory budget.
 
 use std::io;
 use std::sync::Arc;
@@ -7,28 +7,31 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::Bytes;
 use metrics::Counter;
 use parking_lot::Mutex;
-use rollcall_storage::{SpillStore, RaftLog};
+use rollcall_storage::{RaftLog, SpillStore};
 
 use crate::node::disk_space::DiskSpaceMonitor as DiskSpace;
 
+/// The spilled message bodies of all local shards. They need not be durable, because the log or a snapshot has them
+/// too.
 pub(crate) struct SpillManager {
     bodies: Arc<SpillStore>,
-    /// Bytes that the bodies of one shard may take in memory.
+    /// How much memory the bodies of one shard may take.
     budget_bytes: u64,
-    /// Fails when a spilled body cannot be read back: only a new start makes it again.
+    /// Marked as failed if a spilled body cannot be read back, because only a restart can rebuild it.
     log: RaftLog,
-    /// Messages that were spilled.
+    /// Counts the spilled messages.
     spilled: Counter,
     disk: Arc<DiskSpace>,
     next_namespace: AtomicU32,
     deferred: Arc<Mutex<DeferredRemovals>>,
 }
 
-/// The spilled bodies of one state of one shard: another state that takes its place gets another space.
+/// Separates the spilled bodies of one shard from all others. A state that is restored from a snapshot gets a new
+/// namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SpillNamespace(u32);
 
-/// What is freed while a snapshot may still have to read it.
+/// The removals that wait until no snapshot can read the bodies any more.
 #[derive(Default)]
 struct DeferredRemovals {
     read_guards: usize,
@@ -36,20 +39,27 @@ struct DeferredRemovals {
     forgotten: Vec<SpillNamespace>,
 }
 
-/// As long as there is one, nothing that is freed is removed.
+/// Defers all removals from the [`SpillManager`] while it exists, so that a snapshot can read the bodies that it refers
+/// to.
 pub(crate) struct SpillReadGuard {
     bodies: Arc<SpillStore>,
     deferred: Arc<Mutex<DeferredRemovals>>,
 }
 
 impl SpillManager {
-    pub(crate) fn new(bodies: SpillStore, budget_bytes: u64, log: RaftLog, spilled: Counter, disk: Arc<DiskSpace>) -> Arc<Self> {
+    pub(crate) fn new(
+        bodies: SpillStore,
+        budget_bytes: u64,
+        log: RaftLog,
+        spilled: Counter,
+        disk: Arc<DiskSpace>,
+    ) -> Arc<Self> {
         let bodies = Arc::new(bodies);
         let next_namespace = AtomicU32::new(1);
         Arc::new(SpillManager { bodies, budget_bytes, log, spilled, disk, next_namespace, deferred: Arc::default() })
     }
 
-    /// A new one, with nothing in it.
+    /// Allocates an empty namespace.
     pub(crate) fn new_namespace(&self) -> SpillNamespace {
         SpillNamespace(self.next_namespace.fetch_add(1, Ordering::Relaxed))
     }
@@ -58,6 +68,8 @@ impl SpillManager {
         self.budget_bytes
     }
 
+    /// Writes bodies, each with its id.
+    ///
     /// # Errors
     /// If the disk fails or is almost full. The messages then stay in memory.
     pub(crate) fn put(&self, namespace: SpillNamespace, bodies: &[(u64, Bytes)]) -> io::Result<()> {
@@ -69,9 +81,11 @@ impl SpillManager {
         Ok(())
     }
 
+    /// Reads a body back.
+    ///
     /// # Errors
-    /// `NotFound` if it has gone since it was looked up. Anything else means that this node has lost it: its log is
-    /// condemned.
+    /// `NotFound` if it was removed after it was looked up. Any other error means that this node has lost it, and also
+    /// marks the write-ahead log as failed.
     pub(crate) fn get(&self, namespace: SpillNamespace, id: u64) -> io::Result<Bytes> {
         self.bodies.get(namespace.0, id).inspect_err(|error| {
             if error.kind() != io::ErrorKind::NotFound {
@@ -80,7 +94,7 @@ impl SpillManager {
         })
     }
 
-    /// Nobody holds them any more.
+    /// Removes bodies that no inbox or retained message refers to any more.
     pub(crate) fn release(&self, namespace: SpillNamespace, ids: &[u64]) {
         if ids.is_empty() {
             return;
@@ -93,7 +107,7 @@ impl SpillManager {
         }
     }
 
-    /// Nobody will put anything there again.
+    /// Removes all bodies in a namespace that will not be used again.
     pub(crate) fn remove_namespace(&self, namespace: SpillNamespace) {
         let mut deferred = self.deferred.lock();
         if deferred.read_guards > 0 {
@@ -103,6 +117,7 @@ impl SpillManager {
         }
     }
 
+    /// Defers removals until the returned guard is dropped.
     pub(crate) fn read_guard(&self) -> SpillReadGuard {
         self.deferred.lock().read_guards += 1;
         SpillReadGuard { bodies: self.bodies.clone(), deferred: self.deferred.clone() }
@@ -126,7 +141,7 @@ impl Drop for SpillReadGuard {
 
 #[cfg(test)]
 mod tests {
-    use rollcall_storage::{SpillOptions, DataDir, DataDirIdentity, RaftLogOptions};
+    use rollcall_storage::{DataDir, DataDirIdentity, RaftLogOptions, SpillOptions};
 
     use super::*;
 
@@ -136,7 +151,7 @@ mod tests {
         let log = RaftLog::open(&dir.path().join("log"), RaftLogOptions::default()).unwrap();
         let bodies = SpillStore::open(&dir.path().join("bodies"), SpillOptions::default()).unwrap();
         let spill = SpillManager::new(bodies, 0, log.clone(), Counter::noop(), disk(dir.path()));
-        // More than sled keeps in memory of it.
+        // More than sled keeps in its cache.
         let many: Vec<_> = (0..40).map(|id| (id, Bytes::from(vec![id as u8; 4 << 20]))).collect();
         let namespace = spill.new_namespace();
         spill.put(namespace, &many).unwrap();
@@ -144,7 +159,10 @@ mod tests {
         assert_eq!(spill.get(namespace, 0).unwrap_err().kind(), io::ErrorKind::NotFound);
         assert_eq!((spill.get(namespace, 1).unwrap(), log.failure_reason()), (many[1].1.clone(), None));
         truncate_all_files(&dir.path().join("bodies"));
-        assert!(many[1..].iter().any(|(id, _)| spill.get(namespace, *id).is_err()), "sled needs no files");
+        assert!(
+            many[1..].iter().any(|(id, _)| spill.get(namespace, *id).is_err()),
+            "sled served all bodies from its cache"
+        );
         let reason = log.failure_reason().unwrap();
         assert!(reason.contains("while reading a spilled message"), "{reason}");
     }

@@ -1,10 +1,10 @@
-//! Who is told of a will, and when.
+//! Tests of when the roster replica delivers wills, and of its feature level check.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::{Claim, RosterCommand, NodeUp, RaiseLevel, Release, SessionWill, roster_command};
+use rollcall_proto::schema::roster::{Claim, NodeUp, RaiseLevel, Release, RosterCommand, SessionWill, roster_command};
 use rollcall_state::message::to_body;
 use rollcall_state::roster::level::INITIAL_LEVEL;
 use rollcall_storage::{EventLog, EventLogOptions};
@@ -54,11 +54,15 @@ impl ReplicaFixture {
         ReplicaFixture { replica, wills, index: 0, now: 1_000, _dir: dir }
     }
 
-    /// As the entry that this node has waited for.
+    /// Creates a replica that has applied its own `NodeUp`, and so has an epoch.
     fn up() -> ReplicaFixture {
         let mut fixture = ReplicaFixture::new();
         fixture.replica.pending.start(NodeEpoch(0), 7, Vec::new());
-        fixture.apply(NodeEpoch(0), 7, roster_command::Kind::NodeUp(NodeUp { boot_id: 7, name: "me".into(), ..NodeUp::default() }));
+        fixture.apply(
+            NodeEpoch(0),
+            7,
+            roster_command::Kind::NodeUp(NodeUp { boot_id: 7, name: "me".into(), ..NodeUp::default() }),
+        );
         assert_eq!(*fixture.replica.epoch().borrow(), NodeEpoch(1));
         fixture
     }
@@ -76,7 +80,7 @@ impl ReplicaFixture {
         self.replica.mark_applied(LogIndex(self.index));
     }
 
-    /// A connection that comes and goes, and leaves its will.
+    /// Applies a claim with a will and its release, which publishes the will.
     fn connect_and_drop(&mut self, client_id: &str, expires_in_ms: Option<u64>) {
         let message = Message {
             topic: format!("gone/{client_id}").into(),
@@ -106,7 +110,7 @@ fn will_is_delivered_when_its_entry_is_applied() {
     let wills = fixture.wills.0.lock().clone();
     assert_eq!((&*wills[0].topic, &*wills[0].publisher, wills.len()), ("gone/x", "x", 1));
     let remaining_ms = wills[0].expires_at.unwrap().since(boottime()).as_millis();
-    assert!((4_000..=5_000).contains(&remaining_ms), "its life begins now, by this node's clock: {remaining_ms}");
+    assert!((4_000..=5_000).contains(&remaining_ms), "its lifetime starts now on the local clock: {remaining_ms}");
 }
 
 #[test]
@@ -128,7 +132,11 @@ fn undecodable_will_is_skipped() {
 #[test]
 fn log_replay_after_restart_delivers_no_wills() {
     let mut fixture = ReplicaFixture::new();
-    fixture.apply(NodeEpoch(0), 7, roster_command::Kind::NodeUp(NodeUp { boot_id: 7, name: "me".into(), ..NodeUp::default() }));
+    fixture.apply(
+        NodeEpoch(0),
+        7,
+        roster_command::Kind::NodeUp(NodeUp { boot_id: 7, name: "me".into(), ..NodeUp::default() }),
+    );
     fixture.connect_and_drop("x", None);
     assert_eq!(fixture.replica.roster().last_will_number(), 1);
     assert!(fixture.wills.topics().is_empty());
@@ -148,9 +156,9 @@ fn snapshot_delivers_only_missed_wills() {
     fixture.replica.install_roster(roster.clone(), LogIndex(ahead.index));
     assert_eq!(fixture.wills.topics(), ["gone/known", "gone/missed", "gone/missed-too"]);
     let remaining_ms = fixture.wills.0.lock()[1].expires_at.unwrap().since(boottime()).as_millis();
-    assert!((2_000..=3_000).contains(&remaining_ms), "less what it has lived in the log: {remaining_ms}");
+    assert!((2_000..=3_000).contains(&remaining_ms), "its age in log time is subtracted: {remaining_ms}");
     fixture.replica.install_roster(roster, LogIndex(ahead.index));
-    assert_eq!(fixture.wills.topics().len(), 3, "once");
+    assert_eq!(fixture.wills.topics().len(), 3, "each will is delivered once");
 }
 
 #[test]
@@ -159,9 +167,11 @@ fn unknown_feature_level_stops_replica() {
     for level in INITIAL_LEVEL + 1..=MAX_SUPPORTED_LEVEL {
         fixture.apply(NodeEpoch(1), u64::from(level), roster_command::Kind::RaiseLevel(RaiseLevel { level }));
     }
-    let next = RosterCommand { kind: Some(roster_command::Kind::RaiseLevel(RaiseLevel { level: MAX_SUPPORTED_LEVEL + 1 })) };
+    let next =
+        RosterCommand { kind: Some(roster_command::Kind::RaiseLevel(RaiseLevel { level: MAX_SUPPORTED_LEVEL + 1 })) };
     let batch = RosterBatch { node: ME.0, node_epoch: 1, number: 100, commands: vec![next], ..RosterBatch::default() };
-    let refused = fixture.replica.apply(LogIndex(fixture.index + 1), LogTime(fixture.now), &batch.encode_to_vec().into());
+    let refused =
+        fixture.replica.apply(LogIndex(fixture.index + 1), LogTime(fixture.now), &batch.encode_to_vec().into());
     assert!(refused.unwrap_err().to_string().contains("start a newer version"));
     let mut ahead = Vec::new();
     fixture.replica.roster().write_to(&mut ahead).unwrap();
@@ -177,7 +187,11 @@ fn startup_snapshot_delivers_no_wills() {
     fixture.replica.install_roster(ahead.replica.roster().clone(), LogIndex(ahead.index));
     fixture.index = ahead.index;
     fixture.replica.pending.start(NodeEpoch(0), 8, Vec::new());
-    fixture.apply(NodeEpoch(0), 8, roster_command::Kind::NodeUp(NodeUp { boot_id: 8, name: "me".into(), ..NodeUp::default() }));
+    fixture.apply(
+        NodeEpoch(0),
+        8,
+        roster_command::Kind::NodeUp(NodeUp { boot_id: 8, name: "me".into(), ..NodeUp::default() }),
+    );
     let roster = fixture.replica.roster().clone();
     fixture.replica.install_roster(roster, LogIndex(fixture.index));
     assert!(fixture.wills.topics().is_empty());

@@ -1,4 +1,4 @@
-//! How often a task looks at the roster for work, so that an idle node can sleep.
+//! A ticker for tasks that poll the roster, which slows down so that an idle node can sleep.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use tokio::sync::watch;
 
 use crate::node::clock::next_tick;
 
-/// Between two looks while nothing happens. They find what changes without an entry in the log.
+/// The tick interval while nothing happens. These ticks catch changes that come without a log entry.
 const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A task looks often while it has work or entries are applied, and seldom otherwise.
+/// Ticks at a short interval while its task has work or roster entries are applied, and once a second otherwise.
 pub struct AdaptiveTicker {
     interval: Duration,
     applied: watch::Receiver<LogIndex>,
@@ -21,7 +21,7 @@ impl AdaptiveTicker {
         AdaptiveTicker { interval, applied }
     }
 
-    /// Waits for the next look. `has_work`: the last look has left something that no entry will announce.
+    /// Waits for the next tick. `has_work` means that the last round left work which no log entry will announce.
     pub async fn tick(&mut self, has_work: bool) {
         let is_active = has_work
             || tokio::select! {
@@ -54,7 +54,8 @@ mod tests {
         assert!(began.elapsed() < IDLE_TICK_INTERVAL, "{:?}", began.elapsed());
     }
 
-    /// In real time, because ticks are aligned to the machine's clock. A slow machine can only make the wait longer.
+    /// Runs in real time, because ticks are aligned to the machine's clock. A slow machine can only make the wait
+    /// longer.
     #[tokio::test]
     async fn ticks_slowly_while_idle() {
         let (_applied, watching) = watch::channel(LogIndex(0));

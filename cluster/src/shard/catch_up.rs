@@ -1,4 +1,4 @@
-//! Whether this node's replicas have what was acknowledged while it was away.
+//! Waits until the local shard replicas have what was committed while this node was down.
 
 use std::time::Duration;
 
@@ -8,12 +8,14 @@ use tokio::time::sleep;
 
 use super::ShardRouter;
 
-/// Between two looks for a replica that is still being started.
+/// How often to check for a replica that is still starting.
 const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl ShardRouter {
-    /// Returns when each shard on this node has all that was committed in it before. Who restarts nodes one after the other can
-    /// rely on this one then. A shard whose leader does not answer is not waited for: it may lack this very node.
+    /// Waits until each local shard has applied everything that was committed before the call, so that a rolling
+    /// restart can move on to the next node.
+    ///
+    /// A shard whose leader does not respond is skipped, because it may need this very node for a quorum.
     pub(crate) async fn catch_up(&self) {
         let me = self.context.replica.node_id();
         let placements = self.context.replica.roster().placements().to_vec();
@@ -27,11 +29,11 @@ impl ShardRouter {
         }
     }
 
-    /// Waits until this node's replica has applied that index, or the shard has moved away.
+    /// Waits until the local replica has applied `index`, or the shard has moved away.
     pub(crate) async fn wait_applied(&self, shard: GroupId, index: LogIndex) {
         while self.is_placed_here(shard) {
             match self.replica(shard) {
-                // One that has ended is looked for anew.
+                // If the replica was closed, look it up again.
                 Some(replica) if replica.wait_applied(index).await => return,
                 Some(_) | None => sleep(REPLICA_POLL_INTERVAL).await,
             }

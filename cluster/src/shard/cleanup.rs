@@ -1,5 +1,7 @@
-//! What the leader of a shard cleans up: inboxes of sessions that have ended, expired messages, origins that will hand on
-//! nothing more; and sessions that are to end because their inbox has overflowed.
+//! The periodic cleanup of a shard by its leader.
+//!
+//! It closes the inboxes of ended sessions, removes expired messages, forgets the deduplication state of origins that
+//! are gone, and ends sessions whose inboxes have overflowed.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,27 +20,28 @@ use crate::consensus::propose::RosterClient;
 use crate::node::clock::next_tick;
 use crate::replica::RosterReplica;
 
-/// Between two looks.
+/// The time between two rounds of cleanup.
 const CLEANUP_INTERVAL: Duration = Duration::from_millis(250);
-/// Pages looked through at one look: all of them in half a minute.
+/// How many pages of inboxes are scanned per tick. A full scan takes about half a minute.
 const PAGES_PER_TICK: usize = PAGE_COUNT / 128;
-/// Inboxes closed, and messages swept, at one look.
+/// The maximum number of inboxes, topics or origins that each step handles per tick.
 const MAX_ITEMS_PER_TICK: usize = 1_000;
-/// How long an origin is remembered that has handed on nothing and whose session has ended: longer than any leader of
-/// its shard that was cut off may still believe to lead.
+/// How long an origin is remembered after its last message, once its session has ended. It must be longer than a
+/// partitioned leader of the origin's shard can keep resending.
 const ORIGIN_TTL: Duration = Duration::from_secs(3_600);
 
+/// The task that cleans up one shard while this node leads it.
 pub(crate) struct ShardCleanupTask {
     pub shards: Arc<ShardRouter>,
     pub roster: Arc<RosterReplica>,
     pub proposals: RosterClient,
     pub replica: Arc<ShardReplica>,
-    /// 0 while this node does not lead the shard.
+    /// The term in which this node leads the shard, or 0.
     pub leader_term: watch::Receiver<u64>,
 }
 
 impl ShardCleanupTask {
-    /// Until the group stops.
+    /// Runs until the group stops.
     pub(crate) async fn run(mut self) {
         let mut pages = 0..PAGES_PER_TICK;
         let mut origin = None;
@@ -53,7 +56,8 @@ impl ShardCleanupTask {
         }
     }
 
-    /// Closes the inboxes of sessions that this node's roster, at least as new as the inbox's opening, does not know any more.
+    /// Closes the inboxes in `pages` whose sessions are no longer in the roster. Inboxes that were opened after the
+    /// local roster's index are skipped.
     async fn close_ended_inboxes(&self, pages: Range<usize>) {
         let roster_index = *self.roster.applied().borrow();
         let ended: Vec<CloseInbox> = {
@@ -77,18 +81,22 @@ impl ShardCleanupTask {
         }
     }
 
+    /// Removes the expired messages of the inboxes in `pages`, and expired retained messages.
     async fn sweep_expired(&self, pages: Range<usize>) {
         let now = self.replica.log_now();
         let sweep = {
             let shard = self.replica.shard();
-            SweepExpired { client_ids: shard.inboxes_with_expired(pages, now, MAX_ITEMS_PER_TICK), topics: shard.expired_topics(now, MAX_ITEMS_PER_TICK) }
+            SweepExpired {
+                client_ids: shard.inboxes_with_expired(pages, now, MAX_ITEMS_PER_TICK),
+                topics: shard.expired_topics(now, MAX_ITEMS_PER_TICK),
+            }
         };
         if !sweep.client_ids.is_empty() || !sweep.topics.is_empty() {
             drop(self.shards.submit(self.replica.shard_id(), shard_command::Kind::Sweep(sweep)));
         }
     }
 
-    /// Goes on after `after`, and returns how far it has come.
+    /// Forgets old origins whose sessions have ended. It starts after `after`, and returns where to continue.
     async fn forget_origins(&self, after: Option<OriginKey>) -> Option<OriginKey> {
         let cutoff = self.replica.log_now().before(ORIGIN_TTL.as_millis() as u64);
         let mut last = None;
@@ -108,23 +116,28 @@ impl ShardCleanupTask {
                 }
             }
             if origins.iter().any(|origin| origin.kind() == OriginKind::Will) {
-                // What the roster still has, its next leader brings again: however old it is by a clock that has jumped.
+                // The roster's next leader resends every will that is still pending, so keep its origin, however old a
+                // clock jump makes it look.
                 let pending: BTreeSet<&str> = roster.pending_wills().map(|will| &*will.client_id).collect();
                 origins
                     .retain(|origin| origin.kind() != OriginKind::Will || !pending.contains(origin.client_id.as_str()));
             }
         }
         if !origins.is_empty() {
-            drop(self.shards.submit(self.replica.shard_id(), shard_command::Kind::ForgetOrigins(ForgetOrigins { origins })));
+            drop(
+                self.shards
+                    .submit(self.replica.shard_id(), shard_command::Kind::ForgetOrigins(ForgetOrigins { origins })),
+            );
         }
         last
     }
 
+    /// Asks the roster to end the sessions whose inboxes have overflowed.
     async fn end_overflowed_sessions(&self) {
         for (client_id, incarnation) in self.replica.take_overflowed() {
             let overflowed = InboxOverflowed { client_id: client_id.to_string(), incarnation: incarnation.0 };
             if let Err(error) = self.proposals.propose(roster::roster_command::Kind::Overflowed(overflowed)).await {
-                tracing::warn!(%error, %client_id, "a session that has overflowed goes on for the moment");
+                tracing::warn!(%error, %client_id, "failed to end session with overflowed inbox; will retry");
                 self.replica.record_overflowed(client_id, incarnation);
                 return;
             }

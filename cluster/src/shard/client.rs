@@ -1,5 +1,5 @@
-//! One node's way to one shard: its commands in numbered batches, one in flight; and its questions, those of one moment
-//! as one.
+//! This node's client for one shard. It proposes commands in numbered batches, one at a time, and merges concurrent
+//! ReadIndex requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,39 +17,41 @@ use rollcall_state::roster::SessionOwner;
 use rollcall_state::roster::level::{ORDERED_TAKEOVER, RETAINED_ORDER};
 use tokio::sync::{Notify, oneshot};
 
-use super::response::ShardResponse;
-use super::queue::{ShardProposal, ShardQueue, ReplySlot};
 use super::ordering::OrderingPermits;
+use super::queue::{ReplySlot, ShardProposal, ShardQueue};
+use super::response::ShardResponse;
 use crate::consensus::context::NodeContext;
+use crate::consensus::error::ClusterError;
 use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::leader_service::CommittedBatch;
-use crate::consensus::propose::{BatchSequencer, BatchProposer, ProposalSource};
-use crate::consensus::error::ClusterError;
+use crate::consensus::propose::{BatchProposer, BatchSequencer, ProposalSource};
 use crate::node::clock::{LogClock, boottime};
 use crate::replica::pending::InFlightBatch;
 use crate::replica::shard::BatchListener;
 
+/// Queues and proposes this node's commands for one shard, and completes their callers.
 pub(crate) struct ShardClient {
     shard_id: GroupId,
     context: Arc<NodeContext>,
     queue: ShardQueue,
     in_flight: InFlightBatch<ReplySlot>,
-    /// Messages of the last batch that came too late, by their place in it, and who waits for them.
+    /// The commands of the last batch that missed its deadline, by position in the batch, with their callers.
     late: Mutex<Vec<(usize, ReplySlot)>>,
-    /// The time of the shard's log, as far as this node has heard of it.
+    /// The shard's log time according to the leader's responses, used if there is no local replica.
     clock: LogClock,
     ordering_permits: Arc<OrderingPermits>,
-    /// Who waits for the next question's answer.
+    /// The callers that wait for the next ReadIndex request.
     read_index_waiters: Mutex<Vec<oneshot::Sender<LogIndex>>>,
     read_index_requested: Notify,
-    /// When the log last said that an inbox is full.
+    /// When a warning about a full inbox was last logged.
     last_overflow_warning: Mutex<Option<BootTime>>,
 }
 
-/// Between two words about full inboxes.
+/// The minimum time between two warnings about full inboxes.
 const OVERFLOW_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl ShardClient {
+    /// Creates the client and spawns its background tasks.
     pub(crate) fn open(context: Arc<NodeContext>, shard_id: GroupId) -> Arc<Self> {
         let queue = ShardQueue::new(context.config.shard_queue_capacity, context.config.shard_queue_bytes);
         let client = Arc::new(ShardClient {
@@ -79,7 +81,8 @@ impl ShardClient {
         &self.ordering_permits
     }
 
-    /// Who waits for the answer; `None` while this node is not up. A retained message is of some connection.
+    /// Queues a command and returns the receiver for its response, or `None` while this node is not up. `retained_by`
+    /// is the connection that has published a retained message.
     pub(super) fn submit(
         &self,
         command: ShardCommand,
@@ -94,6 +97,7 @@ impl ShardClient {
         Some(response)
     }
 
+    /// Returns an index that covers everything committed in the shard before the call.
     pub(super) async fn read_index(&self) -> Result<LogIndex, ClusterError> {
         let (reply, response) = oneshot::channel();
         self.read_index_waiters.lock().push(reply);
@@ -101,7 +105,8 @@ impl ShardClient {
         response.await.map_err(|_| ClusterError::NodeNotUp)
     }
 
-    /// Whoever comes while a question is under way waits for the next: an answer counts only for those before it.
+    /// Sends one ReadIndex request for all waiting callers, for ever. A caller that arrives during a request waits for
+    /// the next, because a response only covers what was committed before it was requested.
     async fn serve_read_index_requests(self: Arc<Self>, mut leader_client: LeaderClient) {
         loop {
             self.read_index_requested.notified().await;
@@ -111,14 +116,17 @@ impl ShardClient {
             }
             let index = leader_client.read_index_with_retries().await;
             for reply in waiters {
-                // The caller may have gone.
+                // The caller may have been cancelled.
                 let _ = reply.send(index);
             }
         }
     }
 
-    /// Whether this node's replica speaks for itself; one that still catches up would keep callers waiting. So would one that is
-    /// moving away: it is not told when it has been removed from the group.
+    /// Returns whether a local replica can be relied on to apply this node's batches promptly. Otherwise callers are
+    /// completed from the leader's response.
+    ///
+    /// A learner is still catching up. And a replica that is moving away is not told when it has been removed from the
+    /// group.
     fn has_voting_replica(&self) -> bool {
         let me = self.context.replica.node_id();
         let is_placed =
@@ -128,7 +136,14 @@ impl ShardClient {
 }
 
 impl BatchListener for ShardClient {
-    fn on_batch_applied(&self, epoch: NodeEpoch, number: u64, index: LogIndex, outcomes: &[ShardOutcome], predecessors: &[RetainPredecessor]) {
+    fn on_batch_applied(
+        &self,
+        epoch: NodeEpoch,
+        number: u64,
+        index: LogIndex,
+        outcomes: &[ShardOutcome],
+        predecessors: &[RetainPredecessor],
+    ) {
         self.in_flight.settle(epoch, number, |replies| {
             for (at, (reply, outcome)) in replies.into_iter().zip(outcomes).enumerate() {
                 let Some(outcome) = outcome.kind else { continue };
@@ -136,9 +151,14 @@ impl BatchListener for ShardClient {
                     self.late.lock().push((at, reply));
                     continue;
                 }
-                let ordering_permit = reply.retained_by.map(|connection| self.ordering_permits.issue((number, at as u32), index, connection));
-                let predecessor = predecessors.iter().find(|predecessor| predecessor.command_index == at as u32).and_then(|predecessor| predecessor.permit);
-                // The caller may have gone.
+                let ordering_permit = reply
+                    .retained_by
+                    .map(|connection| self.ordering_permits.issue((number, at as u32), index, connection));
+                let predecessor = predecessors
+                    .iter()
+                    .find(|predecessor| predecessor.command_index == at as u32)
+                    .and_then(|predecessor| predecessor.permit);
+                // The caller may have been cancelled.
                 let _ = reply.sender.send(ShardResponse { outcome, index, ordering_permit, predecessor });
             }
             self.ordering_permits.mark_committed(epoch, number);
@@ -162,12 +182,10 @@ impl BatchListener for ShardClient {
     }
 }
 
-/// What waits for the shard.
+/// Feeds a [`ShardClient`]'s queue to its batch proposer, and drops publishes that have become obsolete.
 struct ShardProposalSource {
     client: Arc<ShardClient>,
-    /// [`NodeLeases::lapse_count`] when this node was last known to be in touch.
-    ///
-    /// [`NodeLeases::lapse_count`]: crate::consensus::lease::Leases::lapses
+    /// The node's count of lease lapses when the queue was last checked for obsolete publishes.
     lapse_count: u64,
 }
 
@@ -225,6 +243,7 @@ impl ProposalSource for ShardProposalSource {
 }
 
 impl ShardProposalSource {
+    /// Proposes one batch, and waits until it is settled or the node epoch ends.
     async fn send_batch(&self, batch: Bytes, number: u64, sequencer: &mut BatchSequencer) {
         let client = &self.client;
         let epoch = sequencer.epoch;
@@ -241,13 +260,15 @@ impl ShardProposalSource {
         }
     }
 
-    /// Whether clients' messages are among them.
+    /// Returns whether the batch needs a deadline, because it has messages of clients.
     fn needs_deadline(&self, commands: &[ShardCommand]) -> bool {
         self.client.context.replica.roster().level() >= ORDERED_TAKEOVER && commands.iter().any(is_client_publish)
     }
 
-    /// Waits until this node is in touch; `false` if its epoch ends before that. If it was out of touch it knows now whose clients
-    /// are still here, and what others have published is nobody's business any more.
+    /// Waits for a valid route lease, and returns false if the node epoch ends first.
+    ///
+    /// If the lease has lapsed, clients may have moved to other nodes meanwhile, so the publishes of those that are
+    /// gone are dropped.
     async fn wait_for_route_lease(
         &mut self,
         commands: &mut Vec<ShardCommand>,
@@ -267,9 +288,12 @@ impl ShardProposalSource {
         true
     }
 
-    /// Those of them that still count, and none that wait after them and do not: a client's later messages never go without its
-    /// earlier ones.
-    fn drop_unwanted(&self, pairs: impl Iterator<Item = (ShardCommand, ReplySlot)>) -> (Vec<ShardCommand>, Vec<ReplySlot>) {
+    /// Drops the obsolete publishes from `pairs` and also from the queue, so that a client's later messages are never
+    /// applied without its earlier ones.
+    fn drop_unwanted(
+        &self,
+        pairs: impl Iterator<Item = (ShardCommand, ReplySlot)>,
+    ) -> (Vec<ShardCommand>, Vec<ReplySlot>) {
         let wanted = pairs.filter(|(command, reply)| self.is_wanted(command, reply)).unzip();
         self.client.queue.retain(|command, reply| self.is_wanted(command, reply));
         wanted
@@ -279,33 +303,33 @@ impl ShardProposalSource {
         !reply.is_publish || self.is_publisher_connected(command, reply)
     }
 
-    /// The time of the shard's log until which clients' messages may be taken: that at which this node's route lease ends. From
-    /// then on others no longer wait for it, and their clients may have moved on.
+    /// Returns the log time after which the shard must reject the clients' messages in a batch: the end of this node's
+    /// route lease. From then on, other nodes no longer wait for this one, and its clients may have moved.
     fn batch_deadline(&self) -> u64 {
         let context = &self.client.context;
         let now = match context.groups.shard(self.client.shard_id) {
             Some(replica) => replica.log_now(),
             None => self.client.clock.now(),
         };
-        // Who has not heard of the shard yet sets no limit, this once.
+        // A node that does not know the shard's log time yet sets no deadline, this once.
         if now == LogTime::NEVER { 0 } else { now.after(context.leases.route_lease_remaining().as_millis() as u64).0 }
     }
 
-    /// What came too late, to be offered again where it still counts.
+    /// Returns the commands of `batch` that missed its deadline and are still wanted, to be proposed again.
     fn take_late(&mut self, batch: Bytes) -> (Vec<ShardCommand>, Vec<ReplySlot>) {
         let late = std::mem::take(&mut *self.client.late.lock());
         if late.is_empty() {
             return Default::default();
         }
         let Ok(mut batch) = ShardBatch::decode(batch) else { return Default::default() };
-        tracing::debug!(shard = self.client.shard_id.0, messages = late.len(), "messages came too late");
+        tracing::debug!(shard = self.client.shard_id.0, messages = late.len(), "messages missed their batch deadline");
         let retries =
             late.into_iter().filter_map(|(at, reply)| Some((std::mem::take(batch.commands.get_mut(at)?), reply)));
         self.drop_unwanted(retries)
     }
 
-    /// Whether the client that has published it is connected to this node and waits for it, by the same connection where one is named.
-    /// What no client has published is from here.
+    /// Returns whether the publisher is still connected to this node and waiting; for a retained message, on the same
+    /// connection. A message without a publisher always counts.
     fn is_publisher_connected(&self, command: &ShardCommand, reply: &ReplySlot) -> bool {
         let message = match &command.kind {
             Some(shard_command::Kind::Enqueue(enqueue)) => from_body(enqueue.message.clone(), None),

@@ -1,36 +1,39 @@
-//! QoS 2 messages of persistent publishers on their way from their own shard to the others: carried by the leader of the
-//! publisher's shard, in order, again and again until all targets have taken them. Targets pass over what they have had.
+//! Hands off the QoS 2 messages of persistent publishers from their own shard to the shards of their subscribers.
+//!
+//! The leader of the publisher's shard sends them in order, and repeats that until all target shards have applied them.
+//! The targets skip duplicates.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::shard::{Enqueue, ConfirmHandoffs, shard_command};
+use rollcall_proto::schema::shard::{ConfirmHandoffs, Enqueue, shard_command};
 use rollcall_state::inbox::PendingHandoff;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::{ShardResponseFuture, ShardReplica, ShardRouter};
+use super::{ShardReplica, ShardResponseFuture, ShardRouter};
 use crate::consensus::error::ClusterError;
 
-/// Hand-ons that may be on their way at once.
+/// How many handoffs may be unconfirmed at a time.
 const MAX_IN_FLIGHT_HANDOFFS: usize = 256;
-/// Before everything is sent again after a failure.
+/// The delay before all unconfirmed handoffs are sent again after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// The task that sends one shard's pending handoffs while this node leads it.
 pub(crate) struct HandoffTask {
     pub shards: Arc<ShardRouter>,
     pub replica: Arc<ShardReplica>,
-    /// 0 while this node does not lead the shard.
+    /// The term in which this node leads the shard, or 0.
     pub leader_term: watch::Receiver<u64>,
 }
 
-/// Sent, in order: its number and what its targets answer.
+/// The unconfirmed handoffs in order, each with its number and the pending responses of its target shards.
 type InFlightHandoffs = VecDeque<(u64, Vec<ShardResponseFuture>)>;
 
 impl HandoffTask {
-    /// Until the group stops.
+    /// Runs until the group stops.
     pub(crate) async fn run(mut self) {
         loop {
             if self.leader_term.wait_for(|term| *term != 0).await.is_err() {
@@ -41,7 +44,7 @@ impl HandoffTask {
             tokio::select! {
                 result = self.forward_handoffs() => {
                     if let Err(error) = result {
-                        tracing::debug!(%error, shard = self.replica.shard_id().0, "handing on has to begin again");
+                        tracing::debug!(%error, shard = self.replica.shard_id().0, "handoff failed; restarting");
                     }
                     sleep(RETRY_DELAY).await;
                 }
@@ -50,7 +53,7 @@ impl HandoffTask {
         }
     }
 
-    /// As long as nothing fails.
+    /// Sends all pending handoffs and waits for new ones. It returns only on an error.
     async fn forward_handoffs(&self) -> Result<(), ClusterError> {
         let mut after = 0;
         let mut in_flight = InFlightHandoffs::new();
@@ -69,14 +72,14 @@ impl HandoffTask {
         }
     }
 
-    /// To each of its target shards.
+    /// Submits one handoff to each of its target shards.
     async fn send(&self, pending: PendingHandoff) -> Result<Vec<ShardResponseFuture>, ClusterError> {
         let now = self.replica.log_now();
         let message = self.replica.load_body(pending.body).map_err(|error| {
-            tracing::error!(%error, "a message to be handed on cannot be read");
+            tracing::error!(%error, "failed to read message for handoff");
             ClusterError::MessageUnreadable
         })?;
-        // Expired ones go too: their number is taken, and who has an inbox there drops them.
+        // Expired messages are sent too, because they have a sequence number. The target shards drop them.
         let expires_in_ms = (pending.expires_at != LogTime::NEVER).then(|| pending.expires_at.since(now));
         let mut responses = Vec::with_capacity(pending.handoff.targets.len());
         for targets in &pending.handoff.targets {
@@ -93,7 +96,7 @@ impl HandoffTask {
         Ok(responses)
     }
 
-    /// Waits for what was sent, and says in the shard how far that has come.
+    /// Waits for all handoffs in flight, and records in the publisher's shard that they are done.
     async fn confirm_in_flight(&self, in_flight: &mut InFlightHandoffs) -> Result<(), ClusterError> {
         let mut up_to = 0;
         while let Some((number, responses)) = in_flight.pop_front() {
@@ -102,7 +105,9 @@ impl HandoffTask {
             }
             up_to = number;
         }
-        self.shards.submit(self.replica.shard_id(), shard_command::Kind::ConfirmHandoffs(ConfirmHandoffs { up_to })).await?;
+        self.shards
+            .submit(self.replica.shard_id(), shard_command::Kind::ConfirmHandoffs(ConfirmHandoffs { up_to }))
+            .await?;
         Ok(())
     }
 }

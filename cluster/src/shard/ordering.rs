@@ -1,6 +1,9 @@
-//! Retained messages on one topic reach everybody in the order in which the shard has them, so that the last one that
-//! subscribers were given is the one that stays. A node passes one on only when everybody has the one before it; who wrote
-//! that is remembered for a few seconds, by which time everybody has it.
+//! Delivers the retained messages on one topic in the order of the shard's log, so that the last one that subscribers
+//! receive is the one that stays retained.
+//!
+//! The publishing node holds an [`OrderingPermit`] until all subscribers have its message. The next publisher on the
+//! topic learns from the shard who wrote before it, and waits for that permit. The shard remembers a write for a few
+//! seconds, by which time it has been delivered.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -10,23 +13,24 @@ use rollcall_proto::ids::{LogIndex, NodeEpoch};
 use rollcall_proto::schema::node::OrderingPermitId as Place;
 use tokio::sync::watch;
 
-/// This node's retained messages in one shard that not everybody has yet.
+/// The permits for this node's retained messages in one shard that are still being delivered.
 #[derive(Debug, Default)]
 pub(super) struct OrderingPermits {
-    /// By batch and place in it.
+    /// The permits that are held, by batch number and position in the batch.
     active: Mutex<BTreeMap<(u64, u32), ActivePermit>>,
-    /// Epoch and number of the last batch that was answered.
+    /// The node epoch and the number of the last committed batch.
     last_committed: watch::Sender<(NodeEpoch, u64)>,
 }
 
 #[derive(Debug)]
 struct ActivePermit {
     connection: u64,
-    /// Who waits learns it by its end.
+    /// Waiters subscribe to this, and are woken when it is dropped.
     released: watch::Sender<()>,
 }
 
-/// As long as there is this, others on its topic are held back.
+/// Holds back later retained messages on the same topic until it is dropped. Keep it until all subscribers have the
+/// message.
 #[derive(Debug)]
 pub struct OrderingPermit {
     permits: Weak<OrderingPermits>,
@@ -35,7 +39,7 @@ pub struct OrderingPermit {
 }
 
 impl OrderingPermit {
-    /// The index of the message's entry in the shard's log.
+    /// Returns the index of the message's entry in the shard's log.
     pub fn index(&self) -> LogIndex {
         self.index
     }
@@ -50,28 +54,38 @@ impl Drop for OrderingPermit {
 }
 
 impl OrderingPermits {
-    pub(super) fn issue(self: &Arc<Self>, (number, at): (u64, u32), index: LogIndex, connection: u64) -> OrderingPermit {
+    /// Issues the permit for the command at position `at` of batch `number`.
+    pub(super) fn issue(
+        self: &Arc<Self>,
+        (number, at): (u64, u32),
+        index: LogIndex,
+        connection: u64,
+    ) -> OrderingPermit {
         self.active.lock().insert((number, at), ActivePermit { connection, released: watch::Sender::new(()) });
         OrderingPermit { permits: Arc::downgrade(self), key: (number, at), index }
     }
 
-    /// All of that batch that nobody has gone away from has begun.
+    /// Marks the batch as committed. Every retained message in it whose caller is still waiting now holds its permit.
     pub(super) fn mark_committed(&self, epoch: NodeEpoch, number: u64) {
         self.last_committed.send_replace((epoch, number));
     }
 
-    /// Waits until everybody has what is at that place. What the same connection has published before goes the same way, and
-    /// is not waited for.
+    /// Waits until the permit for the message at `position` has been released.
+    ///
+    /// A connection does not wait for its own earlier message, which takes the same path and so stays in order.
     pub(super) async fn wait_for_release(&self, position: &Place, connection: Option<u64>) {
         let is_known = |last: &(NodeEpoch, u64)| *last >= (position.node_epoch(), position.batch_number);
-        // Never closed: this very struct holds the sender.
+        // The channel never closes, because `self` holds the sender. Permits of an earlier epoch no longer count.
         if self.last_committed.subscribe().wait_for(is_known).await.is_ok_and(|last| last.0 != position.node_epoch()) {
             return;
         }
         let waited_for = |permit: &ActivePermit| permit.connection == 0 || Some(permit.connection) != connection;
         let waiting = {
             let active = self.active.lock();
-            active.get(&(position.batch_number, position.command_index)).filter(|permit| waited_for(permit)).map(|permit| permit.released.subscribe())
+            active
+                .get(&(position.batch_number, position.command_index))
+                .filter(|permit| waited_for(permit))
+                .map(|permit| permit.released.subscribe())
         };
         let Some(mut waiting) = waiting else { return };
         while waiting.changed().await.is_ok() {}
@@ -89,13 +103,13 @@ mod tests {
         let permits = Arc::new(OrderingPermits::default());
         let position = Place { node: 1, node_epoch: 1, batch_number: 2, command_index: 0 };
         let mut early = Box::pin(permits.wait_for_release(&position, Some(6)));
-        assert!(early.as_mut().now_or_never().is_none(), "its batch has not been answered");
+        assert!(early.as_mut().now_or_never().is_none(), "its batch is not committed yet");
         let permit = permits.issue((2, 0), LogIndex(9), 5);
         permits.mark_committed(NodeEpoch(1), 2);
         assert!(early.as_mut().now_or_never().is_none());
         assert!(permits.wait_for_release(&position, Some(5)).now_or_never().is_some());
         drop(permit);
         assert!(early.now_or_never().is_some());
-        assert!(permits.wait_for_release(&position, None).now_or_never().is_some(), "whoever asks late");
+        assert!(permits.wait_for_release(&position, None).now_or_never().is_some(), "a released permit blocks nobody");
     }
 }

@@ -1,4 +1,4 @@
-//! Commands that wait for a shard's next batch; bounded by number and by bytes.
+//! The queue of commands for a shard's next batch, with soft limits on their number and size.
 
 use std::collections::VecDeque;
 
@@ -9,16 +9,17 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::response::ShardResponse;
 
-/// Who waits for an answer.
+/// The reply channel of a shard command, with what is needed to decide whether the command is still wanted.
 #[derive(Debug)]
 pub(crate) struct ReplySlot {
     pub sender: oneshot::Sender<ShardResponse>,
-    /// The connection, where a retained message is to be answered for.
+    /// For a retained message, the connection that has published it, or 0 if there is none.
     pub retained_by: Option<u64>,
-    /// It is a client's publish: worth nothing more where the client has gone on elsewhere.
+    /// Whether the command is a client's publish, which is obsolete if the client has moved to another node.
     pub is_publish: bool,
 }
 
+/// A queued shard command with its reply channel.
 pub(crate) struct ShardProposal {
     pub command: ShardCommand,
     pub reply: ReplySlot,
@@ -31,7 +32,8 @@ impl ShardProposal {
         ShardProposal { command, reply, size_bytes }
     }
 
-    /// Whoever has published a retained message waits for the answer; if not, the client may have gone on elsewhere.
+    /// Returns whether this is a retained message whose publisher has stopped waiting. The client may have moved to
+    /// another node, so the message is dropped.
     fn is_cancelled(&self) -> bool {
         self.reply.retained_by.is_some() && self.reply.sender.is_closed()
     }
@@ -41,24 +43,32 @@ impl ShardProposal {
 struct QueueState {
     commands: VecDeque<ShardProposal>,
     bytes: usize,
-    /// So many commands wake the one who gathers them.
+    /// The queue length at which the proposer is woken.
     wake_threshold: usize,
 }
 
+/// The commands that wait for one shard's next batch. It has many producers and one consumer.
 pub(crate) struct ShardQueue {
     state: Mutex<QueueState>,
     max_commands: usize,
     max_bytes: usize,
     threshold_reached: Notify,
-    /// Changes when something was taken out.
+    /// Changes whenever commands are removed.
     dequeued: watch::Sender<()>,
 }
 
 impl ShardQueue {
     pub(crate) fn new(max_commands: usize, max_bytes: usize) -> Self {
-        ShardQueue { state: Mutex::default(), max_commands, max_bytes, threshold_reached: Notify::new(), dequeued: watch::Sender::new(()) }
+        ShardQueue {
+            state: Mutex::default(),
+            max_commands,
+            max_bytes,
+            threshold_reached: Notify::new(),
+            dequeued: watch::Sender::new(()),
+        }
     }
 
+    /// Returns whether the queue is below both of its limits.
     pub(crate) fn has_capacity(&self) -> bool {
         self.is_below_limits(&self.state.lock())
     }
@@ -67,13 +77,14 @@ impl ShardQueue {
         state.commands.len() < self.max_commands && state.bytes < self.max_bytes
     }
 
+    /// Waits until the queue is below both of its limits.
     pub(crate) async fn wait_for_capacity(&self) {
         let mut taken = self.dequeued.subscribe();
-        // Never closed: this very queue holds the sender.
+        // The channel never closes, because `self` holds the sender.
         while !self.has_capacity() && taken.changed().await.is_ok() {}
     }
 
-    /// Enters in any case: the bound is for those who can wait.
+    /// Appends a command, even if the queue is full. The limits only apply to callers that can wait.
     pub(crate) fn push(&self, proposal: ShardProposal) {
         let mut state = self.state.lock();
         state.bytes += proposal.size_bytes;
@@ -85,20 +96,21 @@ impl ShardQueue {
         }
     }
 
-    /// Waits until so many commands are there. Only for the one who takes them.
+    /// Waits until this many commands are queued. Only the consumer may call it.
     pub(crate) async fn wait_for_commands(&self, commands: usize) {
         while !self.check_threshold(commands) {
             self.threshold_reached.notified().await;
         }
     }
 
+    /// Sets the wake threshold, and returns whether it is reached already.
     fn check_threshold(&self, commands: usize) -> bool {
         let mut state = self.state.lock();
         state.wake_threshold = commands;
         state.commands.len() >= commands
     }
 
-    /// In order, at most so many and so many bytes, but at least one if there is any.
+    /// Removes the next commands in order, within the limits. A single command may exceed `max_bytes`.
     pub(crate) fn take_batch(&self, max_commands: usize, max_bytes: usize) -> Vec<ShardProposal> {
         let mut state = self.state.lock();
         let mut taken = Vec::new();
@@ -116,7 +128,7 @@ impl ShardQueue {
         taken
     }
 
-    /// As with [`Self::clear`], for those who are not wanted.
+    /// Drops the commands that are not wanted. Their callers see a closed reply channel.
     pub(crate) fn retain(&self, is_wanted: impl Fn(&ShardCommand, &ReplySlot) -> bool) {
         let mut state = self.state.lock();
         state.commands.retain(|proposal| is_wanted(&proposal.command, &proposal.reply));
@@ -125,7 +137,7 @@ impl ShardQueue {
         self.dequeued.send_replace(());
     }
 
-    /// Those who wait learn it by their reply's end.
+    /// Drops all commands. Their callers see a closed reply channel.
     pub(crate) fn clear(&self) {
         let mut state = self.state.lock();
         state.commands = VecDeque::new();

@@ -1,4 +1,4 @@
-//! Reading this node's replica of a shard: inboxes for their connections, retained messages for new subscriptions.
+//! Reads from a local shard replica: inboxes for their connections, and retained messages for new subscriptions.
 
 use std::io;
 use std::sync::Arc;
@@ -8,81 +8,84 @@ use rollcall_proto::ids::{Epoch, LogIndex, LogTime};
 use rollcall_proto::message::{Message, SubscriptionIds};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::time::BootTime;
-use rollcall_state::inbox::{BodyRef, RetainedItem, QueuedMessage};
+use rollcall_state::inbox::{BodyRef, QueuedMessage, RetainedItem};
 use rollcall_state::message::{self, QueueStamp};
 
 use crate::node::clock::boottime;
 use crate::replica::shard::ShardReplica;
 use crate::transport::peers::MAX_BATCH_BYTES;
 
-/// How often what has gone meanwhile is looked up again.
+/// How often a read is repeated because a spilled body was removed during it.
 const MAX_READ_RETRIES: usize = 4;
 
-/// A message of an inbox, ready to be sent.
+/// A message from an inbox, ready to be sent to the client.
 #[derive(Debug, Clone)]
 pub struct InboxMessage {
+    /// The message's sequence number in its inbox.
     pub position: u64,
     pub qos: QoS,
-    /// As the subscriber is to see it.
+    /// The retain flag to send to the subscriber.
     pub retain: bool,
     pub subscription_ids: SubscriptionIds,
-    /// `None` where the client has it already: only its PUBREL is due.
+    /// `None` if the client has received this QoS 2 message already, and only its PUBREL is due.
     pub message: Option<Arc<Message>>,
     pub stamp: QueueStamp,
 }
 
-/// How much waits in an inbox.
+/// The backlog of an inbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct InboxDepth {
     pub messages: u64,
-    /// Bytes of the whole inbox.
+    /// The size of the whole inbox.
     pub bytes: u64,
-    /// Messages that were dropped because it was full.
+    /// How many messages were dropped because the inbox was full.
     pub dropped: u64,
-    /// [`QueueStamp::queued_at_ms`] of the oldest message.
+    /// The Unix time at which the oldest message was queued, or 0 if there is none.
     pub oldest_queued_at_ms: u64,
 }
 
-/// What an inbox knows besides its messages.
+/// The delivery state that an inbox keeps for its session between connections.
 #[derive(Debug, Clone, Default)]
 pub struct InboxState {
     /// Messages up to this position may have been sent before.
     pub sent_up_to: u64,
-    /// Packet ids of QoS 2 messages from the client whose PUBREL has not come; sorted.
+    /// The sorted packet ids of the client's QoS 2 publishes whose PUBREL has not arrived.
     pub inbound_qos2_ids: Vec<u16>,
-    /// `seq` of the last lifecycle event that the client is done with.
+    /// The sequence number of the last lifecycle event that the client has acknowledged.
     pub events_acked_up_to: Option<u64>,
     /// Events up to this one may have been sent before.
     pub events_sent_up_to: u64,
-    /// Whoever had it open before has not said how far it came: anything may have been sent.
+    /// The previous connection did not record its progress, so any message may have been sent before.
     pub unclean: bool,
 }
 
-/// Some retained messages, in the order of their topics.
+/// One page of retained messages, ordered by topic.
 #[derive(Debug, Default)]
 pub struct RetainedMessagePage {
     pub messages: Vec<Arc<Message>>,
-    /// Where to go on; `None` at the end.
+    /// The topic after which the next page starts, or `None` on the last page.
     pub next: Option<String>,
 }
 
-/// How much is read at once.
+/// The maximum number and total size of the messages that one read returns.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadLimit {
     pub messages: usize,
     pub bytes: usize,
 }
 
-/// A moment of a shard: what was retained until then, and what came later.
+/// A position in a shard's history, which separates the messages that were retained before it from later ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetainedReadPoint {
-    /// The index from which it shows all that was committed before.
+    /// The log index that a replica must have applied to read at this position.
     pub index: LogIndex,
+    /// Only retained messages with a lower write number are read. It is 0 if the responding version does not report
+    /// one.
     pub before: u64,
 }
 
 impl ShardReplica {
-    /// `None` if there is no inbox of that incarnation.
+    /// Returns the delivery state of an inbox, or `None` if there is no inbox of that incarnation.
     pub(crate) fn inbox_state(&self, client_id: &str, incarnation: Epoch) -> Option<InboxState> {
         let shard = self.shard();
         let inbox = shard.inbox(client_id).filter(|inbox| inbox.incarnation() == incarnation)?;
@@ -95,7 +98,7 @@ impl ShardReplica {
         })
     }
 
-    /// What waits after that position; `None` if there is no such inbox.
+    /// Returns the backlog after the position `after`, or `None` if there is no such inbox.
     pub(crate) fn inbox_depth(&self, client_id: &str, after: u64) -> Option<InboxDepth> {
         let (incarnation, messages, bytes, dropped) = {
             let shard = self.shard();
@@ -112,10 +115,11 @@ impl ShardReplica {
         })
     }
 
-    /// What waits after that position, at most `limit`; and whether some of it was left out because all together would be too large.
+    /// Returns up to `limit` messages after the position `after`, and whether some were left out to limit the total
+    /// size.
     ///
     /// # Errors
-    /// When a spilled message cannot be read back.
+    /// If a spilled message cannot be read back.
     pub(crate) fn read_inbox(
         &self,
         client_id: &str,
@@ -155,8 +159,8 @@ impl ShardReplica {
         })
     }
 
-    /// Retained messages whose topics match and come after `after`, so many and so many bytes, but at least one; only those from
-    /// before a mark, where there is one.
+    /// Returns the retained messages that match `filter` and whose topics sort after `after`, within `limit` but at
+    /// least one. With `before`, later writes are left out.
     ///
     /// # Errors
     /// As [`Self::read_inbox`].
@@ -183,7 +187,8 @@ impl ShardReplica {
         })
     }
 
-    /// A body that is spilled may go between looking it up and reading it: then there is another answer.
+    /// Repeats `read` if it fails with `NotFound`. A spilled body can be removed between its lookup and its read, and a
+    /// new lookup then gives a different result.
     fn retry_if_body_removed<T>(&self, read: impl Fn(&ClockReading) -> io::Result<T>) -> io::Result<T> {
         let mut last = read(&ClockReading::take(self));
         for _ in 0..MAX_READ_RETRIES {
@@ -202,7 +207,7 @@ impl ShardReplica {
     }
 }
 
-/// Log time as this node may reckon it between entries, and what it is on the node's own clock.
+/// The shard's log time and the local boot time at the same moment, to convert expiry times between them.
 struct ClockReading {
     log: LogTime,
     boot: BootTime,

@@ -1,5 +1,5 @@
-//! An inbox as the connection that owns it reads it: from this node's replica, or, where there is none, through a
-//! windowed stream from another node's.
+//! Reads an inbox for the connection that owns it: from the local replica or, without one, through a flow-controlled
+//! stream from another node.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,52 +22,59 @@ use tonic::Streaming;
 use super::ShardRouter;
 use super::read::{InboxMessage, InboxState};
 use crate::node::clock::boottime;
-use crate::replica::shard::{ShardReplica, InboxWatch};
+use crate::replica::shard::{InboxWatch, ShardReplica};
 use crate::transport::peers::PeerConnections;
 
-/// Messages that a stream may be ahead of its reader.
+/// How many messages a remote replica may send ahead of the reader.
 const STREAM_WINDOW_MESSAGES: u32 = 256;
-/// Before another replica is tried.
+/// The delay before the next replica is tried.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
-/// Which inbox, and from when on.
+/// Identifies one incarnation of a session's inbox.
 #[derive(Debug, Clone)]
 pub(crate) struct InboxLocator {
     pub shard: GroupId,
     pub client_id: Arc<str>,
     pub incarnation: Epoch,
-    /// The index at which it was opened.
+    /// The log index at which the inbox was opened. A replica must have applied it before it is read.
     pub index: LogIndex,
 }
 
-/// One connection's way into its session's inbox. Messages come in the order of their positions, each once.
+/// A connection's cursor in its session's inbox. It returns each message once, in order, and follows the shard when it
+/// moves.
 pub struct InboxReader {
     address: InboxLocator,
     state: InboxState,
     source: InboxSource,
-    /// Knows where to go on when the shard moves off this node.
+    /// Used to switch to a remote replica when the shard moves off this node.
     failover: Option<Arc<ShardRouter>>,
-    /// Position of the last message that was read.
+    /// The position of the last message that was read.
     position: u64,
-    /// There is more than the last read could take.
+    /// Whether the last read left messages out because of their size.
     is_truncated: bool,
 }
 
+/// Where an [`InboxReader`] gets its messages.
 enum InboxSource {
     Local { replica: Arc<ShardReplica>, filled: InboxWatch },
     Remote { stream: Arc<ReceiveBuffer>, _task: AbortOnDrop },
 }
 
 impl InboxSource {
-    /// From other nodes, after that position.
-    fn spawn_remote(shards: Arc<ShardRouter>, address: InboxLocator, after: u64, opened: oneshot::Sender<InboxState>) -> InboxSource {
+    /// Spawns a task that streams the messages after the position `after` from other nodes.
+    fn spawn_remote(
+        shards: Arc<ShardRouter>,
+        address: InboxLocator,
+        after: u64,
+        opened: oneshot::Sender<InboxState>,
+    ) -> InboxSource {
         let stream = Arc::new(ReceiveBuffer::default());
         let task = tokio::spawn(RemoteInboxTask { shards, address, buffer: stream.clone(), after }.run(opened));
         InboxSource::Remote { stream, _task: AbortOnDrop(task.abort_handle()) }
     }
 }
 
-/// What a stream has brought and nobody has read.
+/// The messages that a remote replica has sent and the reader has not taken yet.
 #[derive(Default)]
 struct ReceiveBuffer {
     messages: Mutex<VecDeque<InboxMessage>>,
@@ -84,9 +91,14 @@ impl Drop for AbortOnDrop {
 }
 
 impl InboxReader {
-    /// The replica has applied the opening. `None` if the inbox has gone since. Without `elsewhere` it ends with the replica.
-    pub(crate) fn local(replica: Arc<ShardReplica>, address: InboxLocator, failover: Option<Arc<ShardRouter>>) -> Option<Self> {
-        // First: what comes from now on is noticed.
+    /// Creates a reader on a local replica that has applied the opening, or returns `None` if the inbox has been closed
+    /// since. Without `failover`, reads fail once the replica is closed.
+    pub(crate) fn local(
+        replica: Arc<ShardReplica>,
+        address: InboxLocator,
+        failover: Option<Arc<ShardRouter>>,
+    ) -> Option<Self> {
+        // Subscribe first, so that no later message is missed.
         let filled = replica.watch_inbox(&address.client_id);
         let state = replica.inbox_state(&address.client_id, address.incarnation)?;
         Some(InboxReader {
@@ -99,7 +111,7 @@ impl InboxReader {
         })
     }
 
-    /// From one of the nodes that have a replica; waits for the first answer of any.
+    /// Creates a reader that streams from another node, and waits for the first response of any replica.
     pub(crate) async fn remote(shards: Arc<ShardRouter>, address: InboxLocator) -> Option<Self> {
         let (opened, state) = oneshot::channel();
         let source = InboxSource::spawn_remote(shards, address.clone(), 0, opened);
@@ -107,7 +119,7 @@ impl InboxReader {
         Some(InboxReader { address, state, source, failover: None, position: 0, is_truncated: false })
     }
 
-    /// As it was when the inbox was opened.
+    /// Returns the delivery state from when the inbox was opened.
     pub fn state(&self) -> &InboxState {
         &self.state
     }
@@ -120,10 +132,10 @@ impl InboxReader {
         self.address.incarnation
     }
 
-    /// The next messages, at most `limit`.
+    /// Returns up to `limit` of the next messages, without waiting for any.
     ///
     /// # Errors
-    /// When the disk cannot give back a message.
+    /// If a spilled message cannot be read back.
     pub fn read(&mut self, limit: usize) -> io::Result<Vec<InboxMessage>> {
         if let InboxSource::Local { replica, .. } = &self.source
             && replica.is_closed()
@@ -131,7 +143,7 @@ impl InboxReader {
             let Some(shards) = self.failover.take() else {
                 return Err(io::Error::other("the shard has moved off this node"));
             };
-            // What it was when the inbox was opened is known.
+            // The delivery state is known already, so ignore the one that the stream sends.
             let (opened, _) = oneshot::channel();
             self.source = InboxSource::spawn_remote(shards, self.address.clone(), self.position, opened);
         }
@@ -157,12 +169,12 @@ impl InboxReader {
         Ok(messages)
     }
 
-    /// The reader has what lies before.
+    /// Continues after `position`, because the remote reader has the messages up to it.
     pub(super) fn skip_to(&mut self, position: u64) {
         self.position = position;
     }
 
-    /// Waits until there may be more.
+    /// Waits until there may be more messages to read.
     pub async fn changed(&self) {
         if self.is_truncated {
             return;
@@ -174,12 +186,12 @@ impl InboxReader {
     }
 }
 
-/// The task that reads for a remote reader.
+/// The task that streams an inbox from another node into a [`ReceiveBuffer`], and switches replicas on errors.
 struct RemoteInboxTask {
     shards: Arc<ShardRouter>,
     address: InboxLocator,
     buffer: Arc<ReceiveBuffer>,
-    /// Position of the last message that came.
+    /// The position of the last message that was received.
     after: u64,
 }
 
@@ -187,18 +199,18 @@ impl RemoteInboxTask {
     async fn run(mut self, opened: oneshot::Sender<InboxState>) {
         let mut opened = Some(opened);
         for attempt in 0.. {
-            // Looked up each time: the shard may move on.
+            // Look up the replicas each time, because the shard may move again.
             let (peers, replicas) = self.shards.replica_addresses(self.address.shard);
             if let Some(replica) = replicas.get(attempt % replicas.len().max(1))
                 && let Err(error) = self.stream_from(&peers, replica, &mut opened).await
             {
-                tracing::debug!(%error, %replica, client_id = %self.address.client_id, "an inbox cannot be followed there");
+                tracing::debug!(%error, %replica, client_id = %self.address.client_id, "failed to stream inbox from replica");
             }
             sleep(RECONNECT_DELAY).await;
         }
     }
 
-    /// Until the stream breaks.
+    /// Streams from one replica until the stream fails, and grants it more credit as the reader takes messages.
     async fn stream_from(
         &mut self,
         peers: &PeerConnections,
@@ -219,7 +231,7 @@ impl RemoteInboxTask {
         sender.send(first).await.map_err(|_| tonic::Status::unavailable("closed"))?;
         let chunks = timeout(self.shards.rpc_timeout(), client.inbox(ReceiverStream::new(requests))).await;
         let mut chunks: Streaming<wire::InboxChunk> =
-            chunks.map_err(|_| tonic::Status::deadline_exceeded("no answer"))??.into_inner();
+            chunks.map_err(|_| tonic::Status::deadline_exceeded("no response"))??.into_inner();
         loop {
             let more = tokio::select! {
                 chunk = chunks.next() => {
@@ -243,7 +255,7 @@ impl RemoteInboxTask {
     fn handle_chunk(&mut self, chunk: wire::InboxChunk, opened: &mut Option<oneshot::Sender<InboxState>>) {
         if let (Some(state), Some(opened)) = (chunk.state, opened.take()) {
             let inbound_qos2_ids = state.inbound_qos2_ids.iter().filter_map(|id| u16::try_from(*id).ok()).collect();
-            // The reader may have gone already; then this task is about to be ended.
+            // If the reader is gone, this task is about to be aborted.
             let _ = opened.send(InboxState {
                 sent_up_to: state.sent_up_to,
                 inbound_qos2_ids,

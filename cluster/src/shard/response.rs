@@ -1,4 +1,4 @@
-//! What a shard answers.
+//! The response to a shard command, and the future that yields it.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -12,22 +12,23 @@ use tokio::sync::oneshot;
 use super::ordering::OrderingPermit;
 use crate::consensus::error::ClusterError;
 
-/// What a command came to.
+/// The result of a shard command that has been applied.
 #[derive(Debug)]
 pub struct ShardResponse {
     pub outcome: shard_outcome::Kind,
-    /// Index of its entry in the shard's log.
+    /// The index of the command's entry in the shard's log.
     pub index: LogIndex,
-    /// A retained message has one: while it is kept, others on its topic are held back.
+    /// Set for a retained message. While it is held, later retained messages on the topic wait.
     pub ordering_permit: Option<OrderingPermit>,
-    /// The one on its topic that everybody is to have first.
+    /// The previous retained message on the topic, which must be delivered first.
     pub(super) predecessor: Option<Place>,
 }
 
-/// The answer to a command that is on its way; dropping it leaves the command on its way.
+/// The pending response to a shard command. Dropping it does not cancel the command.
 ///
-/// It comes to [`ClusterError::Superseded`] when the command was refused as stale, its node's epoch or its session's having
-/// ended; and to [`ClusterError::NodeNotUp`] when this node's epoch ends before an answer: then it may have been carried out.
+/// It fails with [`ClusterError::Superseded`] if the command was rejected because its node epoch or session epoch had
+/// ended. It fails with [`ClusterError::NodeNotUp`] if this node's epoch ends before the response, and then the command
+/// may have been applied.
 #[derive(Debug)]
 pub struct ShardResponseFuture(pub(super) Option<oneshot::Receiver<ShardResponse>>);
 

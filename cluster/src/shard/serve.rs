@@ -1,4 +1,4 @@
-//! What a replica answers to nodes that have none: inboxes as they fill, and pages of retained messages.
+//! Serves inboxes and retained messages from a local replica to nodes that have none.
 
 use std::io;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use super::reader::{InboxLocator, InboxReader, encode_inbox_message};
 use crate::node::clock::boottime;
 use crate::replica::shard::ShardReplica;
 
-/// Messages in one chunk.
+/// The maximum number of inbox messages in one response.
 const MAX_MESSAGES_PER_CHUNK: usize = 64;
 
-/// Until the reader goes.
+/// Streams an inbox to a remote reader within the credit that it grants, until it disconnects.
 pub(crate) async fn serve_inbox(
     replica: Arc<ShardReplica>,
     open: wire::InboxStreamOpen,
@@ -35,7 +35,7 @@ pub(crate) async fn serve_inbox(
         index: open.index(),
     };
     let Some(mut reader) = InboxReader::local(replica, address, None) else {
-        // Whoever hung up has no use for the answer.
+        // Sending fails only if the reader has disconnected.
         let _ = chunks.send(Err(Status::not_found("there is no such inbox (any more)"))).await;
         return;
     };
@@ -78,7 +78,7 @@ pub(crate) async fn serve_inbox(
     }
 }
 
-/// The reader asks another replica.
+/// Returns the error that makes the reader try another replica.
 fn shard_moved() -> Status {
     Status::unavailable("the shard has moved off this node")
 }
@@ -87,8 +87,10 @@ fn data_loss(error: &io::Error) -> Status {
     Status::data_loss(error.to_string())
 }
 
+/// Returns one page of retained messages, once the replica has applied the requested index.
+///
 /// # Errors
-/// When a spilled message cannot be read back.
+/// If the shard has moved away, or a spilled message cannot be read back.
 pub(crate) async fn serve_retained(
     replica: Arc<ShardReplica>,
     request: wire::ReadRetainedRequest,

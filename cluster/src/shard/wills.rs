@@ -1,5 +1,7 @@
-//! Wills on their way to everyone: the roster's leader fires those that are due, has retained ones committed by their
-//! shards, brings published ones into inboxes, and forgets those that everyone has. Each step can be repeated.
+//! Publishes wills, on the roster leader.
+//!
+//! It fires the wills that are due, stores retained ones in their shards, puts published ones into inboxes, and finally
+//! drops them from the roster. Every step is idempotent, so a new leader can repeat it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,18 +18,19 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::cluster::durable::nonce_for;
+use crate::consensus::error::ClusterError;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::propose::RosterClient;
-use crate::consensus::error::ClusterError;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::shard::ShardRouter;
 
-/// Between two looks at what is due.
+/// How often due wills are checked for while there are any or the roster changes.
 const WILL_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Wills of one command.
+/// The maximum number of wills that one step handles.
 const MAX_WILLS_PER_COMMAND: usize = 1_000;
 
+/// The task that takes wills through all their steps while this node leads the roster.
 pub(crate) struct WillPublisher {
     pub config: Arc<ClusterNodeConfig>,
     pub replica: Arc<RosterReplica>,
@@ -39,13 +42,13 @@ pub(crate) struct WillPublisher {
 
 impl WillPublisher {
     pub(crate) async fn run(self) {
-        // The term this node has led in, and the last will that is in all inboxes it is for.
+        // The last term in which this node has led, and the number of the last will that is in all its inboxes.
         let mut term = 0;
         let mut delivered = 0;
         let mut ticker = self.replica.ticker(WILL_POLL_INTERVAL);
         loop {
             let has_work = self.replica.roster().has_undelivered_wills();
-            // Somebody who comes back may wait for the will that was left.
+            // React to fired wills immediately, because a reconnecting client may be waiting for its own.
             tokio::select! {
                 () = ticker.tick(has_work) => {}
                 () = self.replica.wait_for_fired_wills() => {}
@@ -57,7 +60,7 @@ impl WillPublisher {
             }
             let now = self.replica.clock().now();
             if let Err(error) = self.process_wills(now, &mut delivered).await {
-                tracing::warn!(%error, "wills have to wait");
+                tracing::warn!(%error, "failed to publish wills; will retry");
             }
         }
     }
@@ -71,7 +74,7 @@ impl WillPublisher {
     }
 
     async fn fire_due(&self, now: LogTime) -> Result<(), ClusterError> {
-        // The log's time may be behind: what it does not find due is due at a later look.
+        // Log time may lag behind `now`. A will that the roster does not find due yet is fired at a later tick.
         let wills = self.replica.roster().due_wills(now, MAX_WILLS_PER_COMMAND);
         if wills.is_empty() {
             return Ok(());
@@ -79,9 +82,10 @@ impl WillPublisher {
         self.proposals.propose(roster_command::Kind::FireWills(FireWills { wills })).await.map(|_| ())
     }
 
-    /// A retained message is matched only after its shard has committed it.
+    /// Stores the fired wills that are retained in their shards, and only then has them matched against subscriptions.
     async fn commit_retained(&self) -> Result<(), ClusterError> {
-        let firing: Vec<Arc<PendingWill>> = self.replica.roster().firing_wills().take(MAX_WILLS_PER_COMMAND).cloned().collect();
+        let firing: Vec<Arc<PendingWill>> =
+            self.replica.roster().firing_wills().take(MAX_WILLS_PER_COMMAND).cloned().collect();
         if firing.is_empty() {
             return Ok(());
         }
@@ -105,7 +109,7 @@ impl WillPublisher {
                     wills.push(WillId { retained_index: response.index.0, ..id });
                     permits.extend(response.ordering_permit);
                 }
-                // Those who are subscribed get it all the same.
+                // It cannot be retained, but current subscribers still get it.
                 Err(ClusterError::TooManyRetained) => wills.push(id),
                 Err(error) => return Err(error),
             }
@@ -114,14 +118,15 @@ impl WillPublisher {
         let mut barrier = self.barrier.clone();
         let max_wait = self.config.route_lease;
         tokio::spawn(async move {
-            // Until every node has given them to its clients; who is out of touch longer has no say.
+            // Hold the permits until every node has delivered the wills, or has lost its route lease.
             drop(timeout(max_wait, barrier.wait_for(|index| *index >= matched.index)).await);
             drop(permits);
         });
         Ok(())
     }
 
-    /// Live sessions were given it as it was matched; persistent ones find it in their inboxes, once.
+    /// Puts matched wills into the inboxes of persistent sessions, which skip duplicates. Live sessions got them when
+    /// they were matched.
     async fn enqueue_in_inboxes(&self, delivered: &mut u64) -> Result<(), ClusterError> {
         let matched: Vec<Arc<PendingWill>> =
             self.replica.roster().matched_wills_after(*delivered).take(MAX_WILLS_PER_COMMAND).cloned().collect();
@@ -149,6 +154,7 @@ impl WillPublisher {
         Ok(())
     }
 
+    /// Records in the roster that all wills up to `up_to` are in their inboxes.
     async fn report_delivered(&self, up_to: u64) -> Result<(), ClusterError> {
         let has_advanced = {
             let roster = self.replica.roster();
@@ -160,6 +166,7 @@ impl WillPublisher {
         self.proposals.propose(roster_command::Kind::DeliveredWills(DeliveredWills { up_to })).await.map(|_| ())
     }
 
+    /// Returns the persistent sessions that should receive a will, grouped by shard.
     fn inbox_targets(&self, message: &Message) -> Vec<ShardTargets> {
         let mut gathering = TargetCollector::default();
         let mut shared = Vec::new();
@@ -176,8 +183,10 @@ impl WillPublisher {
         targets
     }
 
-    /// A node that has not applied a match for `cluster.node_timeout` has no lease from after it: its connections are
-    /// closed, and nobody there misses the will if a snapshot takes it past the match.
+    /// Drops delivered wills from the roster, `cluster.node_timeout` after they were matched.
+    ///
+    /// A node that has not applied the match by then has had no lease since, and has closed its connections. So no
+    /// client there misses the will if a snapshot skips the match.
     async fn drop_delivered(&self, delivered: u64) -> Result<(), ClusterError> {
         let retention_ms = self.config.node_timeout.as_millis() as u64;
         let numbers: Vec<u64> = {

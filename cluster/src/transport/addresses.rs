@@ -1,7 +1,8 @@
-//! Where the other members are reached.
+//! Resolves node ids to their current RPC addresses.
 //!
-//! Raft's membership has the address with which a node joined. The roster has the one with which it last came up. If a majority has
-//! moved, nothing can be written to either, so a node without a lease also announces its address directly.
+//! Raft's membership has the address with which a node joined, and the roster has the one with which it last
+//! registered. If a majority of the nodes has moved, neither can be updated. So a node without a lease also announces
+//! its address directly, and that takes precedence.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,9 +15,10 @@ use rollcall_proto::time::BootTime;
 use crate::node::clock::boottime;
 use crate::replica::RosterReplica;
 
+/// Looks up the RPC address of each member, from announcements and the roster.
 pub(crate) struct AddressBook {
     replica: Arc<RosterReplica>,
-    /// With the time until which each counts. It is repeated until the roster has it.
+    /// Each announced address with its expiry. A node repeats the announcement until the roster has its address.
     announced: Mutex<BTreeMap<NodeId, (String, BootTime)>>,
     announcement_ttl: Duration,
 }
@@ -26,6 +28,7 @@ impl AddressBook {
         AddressBook { replica, announced: Mutex::default(), announcement_ttl }
     }
 
+    /// Records the address that a node has announced directly.
     pub(crate) fn announce(&self, node: NodeId, address: String) {
         let now = boottime();
         let mut announced = self.announced.lock();
@@ -33,7 +36,7 @@ impl AddressBook {
         announced.insert(node, (address, now + self.announcement_ttl));
     }
 
-    /// `None` for a node that has never come up. The caller must not hold the roster.
+    /// Returns a node's address, or `None` if it has never registered. The caller must not hold the roster lock.
     pub(crate) fn lookup(&self, node: NodeId) -> Option<String> {
         let announced = self.announced.lock().get(&node).filter(|(_, until)| boottime() < *until).cloned();
         match announced {
@@ -42,7 +45,7 @@ impl AddressBook {
         }
     }
 
-    /// As [`Self::lookup`], or else the address in Raft's membership.
+    /// Like [`Self::lookup`], but falls back to the address in Raft's membership.
     pub(crate) fn lookup_or(&self, node: NodeId, membership_address: &str) -> String {
         self.lookup(node).unwrap_or_else(|| membership_address.to_owned())
     }

@@ -1,5 +1,7 @@
-//! Links: publishes for the sessions of other nodes. Ordered, windowed, acknowledged on receipt, sent again after a
-//! reconnect; the receiver passes over what it had already.
+//! Links, which forward publishes to the live sessions on other nodes.
+//!
+//! A link is ordered and has a window. The receiver acknowledges messages on receipt. After a reconnect the sender
+//! retransmits the unacknowledged ones, and the receiver skips duplicates.
 
 mod link;
 
@@ -27,35 +29,40 @@ pub use link::NodeLink;
 
 pub use crate::replica::link_message::LinkMessage;
 
-/// Frames that may wait in the stream.
+/// How many frames the gRPC stream of a link buffers.
 const MAX_BUFFERED_FRAMES: usize = 16;
-/// Before a node that could not be reached is tried again.
+/// The delay before reconnecting to a node.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
-/// Between two looks at whether the other node's epoch has ended.
+/// How often a link checks whether the other node's epoch has ended.
 const EPOCH_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A link whose messages have not been acknowledged for this long is reported.
+/// A link that has had no acknowledgement for this long is reported as stalled.
 pub const LINK_STALL_THRESHOLD: Duration = Duration::from_secs(5);
 const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// All links of this node.
+/// The links from this node to all others.
 pub struct OutboundLinks {
     config: Arc<ClusterNodeConfig>,
     replica: Arc<RosterReplica>,
     peers: PeerConnections,
-    /// Tells one link's numbers from those of an earlier one.
+    /// The id of the next link. It lets the receiver tell that link's message numbers from those of an earlier one.
     next_link_id: AtomicU64,
     links: RwLock<BTreeMap<NodeId, Arc<NodeLink>>>,
 }
 
 impl OutboundLinks {
-    pub(crate) fn new(config: Arc<ClusterNodeConfig>, replica: Arc<RosterReplica>, peers: PeerConnections) -> Arc<Self> {
+    pub(crate) fn new(
+        config: Arc<ClusterNodeConfig>,
+        replica: Arc<RosterReplica>,
+        peers: PeerConnections,
+    ) -> Arc<Self> {
         let next_link_id = AtomicU64::new(rand::random::<u64>() >> 1 | 1);
         Arc::new(OutboundLinks { config, replica, peers, next_link_id, links: RwLock::default() })
     }
 
-    /// The link to that node as it is now, made at first use; `None` while the node is not up: nobody is there. A message
-    /// for the node's new epoch must not wait in the link to its old one: it would end with it.
+    /// Returns the link to a node's current epoch, creating it on first use, or `None` if the node is not up.
+    ///
+    /// Each epoch has its own link, because the messages in a link are dropped when its epoch ends.
     pub fn link_to(&self, node: NodeId) -> Option<Arc<NodeLink>> {
         let epoch = {
             let roster = self.replica.roster();
@@ -83,17 +90,18 @@ impl OutboundLinks {
         Some(link)
     }
 
-    /// Messages that that node has not acknowledged.
+    /// Returns how many messages that node has not acknowledged.
     pub(crate) fn unacked_count(&self, node: NodeId) -> usize {
         self.links.read().get(&node).map_or(0, |link| link.unacked_count())
     }
 
-    /// For how long that node has acknowledged none of the messages that wait for it.
+    /// Returns for how long that node has acknowledged none of its pending messages.
     pub(crate) fn stalled_for(&self, node: NodeId) -> Duration {
         self.links.read().get(&node).map_or(Duration::ZERO, |link| link.stalled_for())
     }
 }
 
+/// The task that transmits the messages of one [`NodeLink`].
 struct LinkSender {
     link: Arc<NodeLink>,
     node: NodeId,
@@ -104,7 +112,7 @@ struct LinkSender {
 }
 
 impl LinkSender {
-    /// Until the other node's epoch has ended: what waits for it then would find no session.
+    /// Runs until the other node's epoch has ended. The remaining messages would find no session there.
     async fn run(self) {
         tokio::select! {
             () = self.transmit_all() => {}
@@ -133,9 +141,12 @@ impl LinkSender {
         }
     }
 
+    /// Connects whenever there are messages, and reconnects after errors, until the epoch ends.
     async fn transmit_all(&self) {
         while self.replica.roster().is_current(self.node, self.link.epoch) {
-            if self.link.unacked_count() > 0 || timeout(EPOCH_POLL_INTERVAL, self.link.wait_for_outgoing()).await.is_ok() {
+            if self.link.unacked_count() > 0
+                || timeout(EPOCH_POLL_INTERVAL, self.link.wait_for_outgoing()).await.is_ok()
+            {
                 self.transmit().await;
                 sleep(RECONNECT_DELAY).await;
             }
@@ -148,7 +159,7 @@ impl LinkSender {
         }
     }
 
-    /// Over one stream, until it breaks.
+    /// Sends messages and processes acknowledgements over one gRPC stream, until it fails.
     async fn transmit(&self) {
         let Some(address) = self.replica.roster().node(self.node).map(|node| node.rpc_address.clone()) else { return };
         let Ok(mut client) = self.peers.client(&address) else { return };
@@ -161,7 +172,7 @@ impl LinkSender {
         let opening = client.forward(ReceiverStream::new(receiver));
         let mut acks = match timeout(self.config.rpc_timeout, opening).await {
             Ok(Ok(reply)) => reply.into_inner(),
-            Ok(Err(status)) => return tracing::debug!(%status, %address, "the link cannot be opened"),
+            Ok(Err(status)) => return tracing::debug!(%status, %address, "failed to open link"),
             Err(_) => return,
         };
         let listening = async {
@@ -179,7 +190,8 @@ impl LinkSender {
                 };
                 next = last + 1;
                 let now = boottime();
-                let messages = batch.iter().map(|(number, message)| encode_link_message(*number, message, now)).collect();
+                let messages =
+                    batch.iter().map(|(number, message)| encode_link_message(*number, message, now)).collect();
                 if frames.send(ForwardFrame { open: None, messages }).await.is_err() {
                     return;
                 }
@@ -193,27 +205,33 @@ impl LinkSender {
     }
 }
 
-/// What this node has received from the others.
+/// The receiving ends of the links from other nodes.
 #[derive(Default)]
 pub(crate) struct InboundLinks {
     senders: Mutex<BTreeMap<NodeId, Arc<Mutex<InboundLink>>>>,
 }
 
+/// The deduplication state of the link from one node.
 #[derive(Default)]
 pub(crate) struct InboundLink {
     link_id: u64,
+    /// The number of the last message that was received.
     received: u64,
-    /// Number of the stream that speaks for the sender now; an older one is not listened to any more.
+    /// The number of the sender's current stream. Frames on older streams are rejected.
     stream: u64,
 }
 
 impl InboundLinks {
-    /// A stream was opened; it gets the sender's record and its own number.
+    /// Registers a new stream of a sender. Returns the sender's state and the stream's number.
     pub(crate) fn open(&self, open: ForwardOpen) -> (Arc<Mutex<InboundLink>>, u64) {
         let inbound = self.senders.lock().entry(open.node()).or_default().clone();
         let mut record = inbound.lock();
         if record.link_id != open.boot_id {
-            *record = InboundLink { link_id: open.boot_id, received: open.first_number.saturating_sub(1), stream: record.stream };
+            *record = InboundLink {
+                link_id: open.boot_id,
+                received: open.first_number.saturating_sub(1),
+                stream: record.stream,
+            };
         }
         record.stream += 1;
         let stream = record.stream;
@@ -223,8 +241,14 @@ impl InboundLinks {
 }
 
 impl InboundLink {
-    /// Hands over what is new; `None` when another stream has taken over.
-    pub(crate) fn receive(&mut self, stream: u64, messages: Vec<ForwardedMessage>, replica: &RosterReplica) -> Option<ForwardAck> {
+    /// Passes the new messages of a frame to the broker, and returns the acknowledgement. Returns `None` if a newer
+    /// stream has replaced this one.
+    pub(crate) fn receive(
+        &mut self,
+        stream: u64,
+        messages: Vec<ForwardedMessage>,
+        replica: &RosterReplica,
+    ) -> Option<ForwardAck> {
         if self.stream != stream {
             return None;
         }
@@ -243,7 +267,7 @@ impl InboundLink {
                     busy_connections.extend(connections.filter(|connection| observer.is_busy(*connection)));
                     fresh.push(message);
                 }
-                None => tracing::error!("another node sent a malformed message; dropped"),
+                None => tracing::error!("dropped malformed message from another node"),
             }
         }
         observer.on_forwarded(fresh);
@@ -257,7 +281,13 @@ fn encode_link_message(number: u64, parcel: &LinkMessage, now: BootTime) -> Forw
     let LinkMessage { message, recipients_only, recipients } = parcel;
     let expires_in_ms = message::expires_in_ms(message, now);
     let message = Some(message::to_wire(message));
-    ForwardedMessage { number, message, expires_in_ms, recipients_only: *recipients_only, recipients: recipients.clone() }
+    ForwardedMessage {
+        number,
+        message,
+        expires_in_ms,
+        recipients_only: *recipients_only,
+        recipients: recipients.clone(),
+    }
 }
 
 fn decode_link_message(forwarded: ForwardedMessage, now: BootTime) -> Option<LinkMessage> {

@@ -1,4 +1,5 @@
-//! How many callers from one address are connecting at once: who only connects and is silent takes nobody else's place.
+//! Limits the concurrent handshakes per IP address, so that a peer which connects and then stalls cannot lock out the
+//! others.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -7,11 +8,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// Callers that have not come in yet, by address.
+/// Counts the unfinished handshakes of each IP address. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct HandshakeLimiter(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
-/// One of them, as long as it is kept.
+/// Counts as one unfinished handshake of an address until it is dropped.
 #[derive(Debug)]
 pub struct HandshakePermit {
     address: IpAddr,
@@ -19,7 +20,7 @@ pub struct HandshakePermit {
 }
 
 impl HandshakeLimiter {
-    /// `None` where `most` from that address are there already.
+    /// Returns a permit, or `None` if `address` already has `max_per_address` of them.
     pub fn try_acquire(&self, address: IpAddr, max_per_address: usize) -> Option<HandshakePermit> {
         let mut counts = self.0.lock();
         let count = counts.entry(address).or_default();

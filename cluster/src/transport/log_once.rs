@@ -1,18 +1,20 @@
-//! What was said of whom: who tries again and again, and fails for the same reason, is told of once.
+//! Suppresses repeated log messages about a peer that keeps retrying and failing for the same reason.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// When there are more, all are forgotten.
+/// How many messages are remembered. Beyond that, the least recently seen is forgotten.
 const MAX_REMEMBERED_MESSAGES: usize = 1_024;
 
+/// Remembers which messages have been logged about which peers. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogOnce(Arc<Mutex<BTreeSet<(String, String)>>>);
 
 impl LogOnce {
-    /// Whether this was not said of `whom` yet; numbers, such as what time it is, make no difference.
+    /// Records the message, and returns whether it is new for this peer. Digits are ignored, so that a changing
+    /// timestamp does not make it new.
     pub(crate) fn is_new(&self, peer: &str, message: &str) -> bool {
         let mut logged = self.0.lock();
         if logged.len() >= MAX_REMEMBERED_MESSAGES {

@@ -1,5 +1,7 @@
-//! The one stream of appends to another node. Every group's replication has a lane on it: a bounded number of requests
-//! without an answer each, so that no group's slowness holds up another's. Heartbeats go before everything else.
+//! Multiplexes the Raft appends of all groups to one node over a single gRPC stream.
+//!
+//! Each group's replication is a lane with its own window of unanswered requests, so that a slow group cannot block the
+//! others. Heartbeats overtake everything that is queued.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -16,21 +18,22 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Requests of one lane that may be without an answer; a receiver has room for as many.
+/// The maximum number of requests without a response in one lane. The receiver buffers this many.
 pub(crate) const MAX_IN_FLIGHT_REQUESTS: usize = 64;
-/// The same in KiB, of all but the largest: one request may always be on its way.
+/// The maximum size of the requests without a response in one lane. A single larger request is always allowed.
 const MAX_IN_FLIGHT_KIB: usize = 16 << 10;
-/// Requests that wait for the connection to take them.
+/// How many requests may wait for the connection.
 const MAX_QUEUED_REQUESTS: usize = 16;
-/// Heartbeats that wait: far more than groups.
+/// How many heartbeats may wait for the connection. It is far more than the number of groups.
 const MAX_QUEUED_HEARTBEATS: usize = 1024;
 
+/// The multiplexed stream has failed, or cannot take the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the stream of appends to the other node has broken")]
 pub(crate) struct StreamClosed;
 
-/// One direction of the stream. A type of its own, since the compiler loses sight of a boxed stream's lifetime within a
-/// task.
+/// One direction of the stream. It is a newtype because the compiler loses track of a boxed stream's lifetime inside a
+/// spawned task.
 pub(super) struct MessageStream<T>(BoxStream<'static, T>);
 
 impl<T> MessageStream<T> {
@@ -47,12 +50,13 @@ impl<T> Stream for MessageStream<T> {
     }
 }
 
-/// Where the answers of a lane go.
+/// Where the responses of a lane are sent.
 enum ReplySender {
     Many(mpsc::Sender<AppendReply>),
     One(oneshot::Sender<AppendReply>),
 }
 
+/// The open lanes of a stream, by number.
 #[derive(Default)]
 struct LaneTable {
     is_closed: bool,
@@ -60,6 +64,7 @@ struct LaneTable {
     open: BTreeMap<u64, ReplySender>,
 }
 
+/// The sending end of the stream that carries all groups' appends to one node.
 pub(crate) struct MultiplexedStream {
     urgent: mpsc::Sender<AppendRequest>,
     requests: mpsc::Sender<AppendRequest>,
@@ -67,7 +72,7 @@ pub(crate) struct MultiplexedStream {
 }
 
 impl MultiplexedStream {
-    /// `connect` brings the requests to the other node and its answers back.
+    /// Opens the stream. `connect` must deliver the requests to the other node, and return its responses.
     pub(super) fn open<F>(connect: impl FnOnce(MessageStream<AppendRequest>) -> F) -> Arc<MultiplexedStream>
     where
         F: Future<Output = Option<MessageStream<AppendReply>>> + Send + 'static,
@@ -75,10 +80,11 @@ impl MultiplexedStream {
         let (urgent, urgent_receiver) = mpsc::channel(MAX_QUEUED_HEARTBEATS);
         let (requests, request_receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let stream = Arc::new(MultiplexedStream { urgent, requests, lanes: Mutex::default() });
-        let outgoing =
-            stream::select_with_strategy(ReceiverStream::new(urgent_receiver), ReceiverStream::new(request_receiver), |(): &mut ()| {
-                PollNext::Left
-            });
+        let outgoing = stream::select_with_strategy(
+            ReceiverStream::new(urgent_receiver),
+            ReceiverStream::new(request_receiver),
+            |(): &mut ()| PollNext::Left,
+        );
         tokio::spawn(stream.clone().receive_replies(connect(MessageStream::new(outgoing))));
         stream
     }
@@ -93,20 +99,21 @@ impl MultiplexedStream {
                 self.dispatch_reply(reply);
             }
         }
-        // Whoever waits for an answer learns it by its lane's end.
+        // Dropping the senders tells everyone who waits for a response.
         let mut lanes = self.lanes.lock();
         lanes.is_closed = true;
         lanes.open.clear();
     }
 
-    /// A lane that is gone has no interest in the answer; one that has no room for it has broken the rule.
+    /// Passes a response to its lane. It is dropped if the lane is gone, and a lane that overflows is closed, because
+    /// the peer has exceeded the window.
     fn dispatch_reply(&self, reply: AppendReply) {
         let mut lanes = self.lanes.lock();
         let number = reply.lane;
         let still_open = match lanes.open.remove(&number) {
             Some(ReplySender::Many(replies)) => replies.try_send(reply).is_ok().then_some(replies),
             Some(ReplySender::One(sender)) => {
-                // Nobody waits any more when the asker has run out of time.
+                // Sending fails if the caller has timed out.
                 drop(sender.send(reply));
                 None
             }
@@ -128,7 +135,7 @@ impl MultiplexedStream {
         Ok(number)
     }
 
-    /// One request by itself, ahead of what waits.
+    /// Sends a single request ahead of all queued ones, and returns its response.
     pub(crate) async fn send_single(self: &Arc<Self>, mut request: AppendRequest) -> Result<AppendReply, StreamClosed> {
         let (replies, reply) = oneshot::channel();
         request.lane = self.add_lane(ReplySender::One(replies))?;
@@ -138,7 +145,7 @@ impl MultiplexedStream {
         reply.await.map_err(|_| StreamClosed)
     }
 
-    /// A stream of one group: as many answers as requests, in their order, unless it breaks.
+    /// Opens a lane for one group's requests. It yields one response per request, in order, or ends with an error.
     pub(crate) fn open_lane(
         self: &Arc<Self>,
         group: GroupId,
@@ -148,7 +155,8 @@ impl MultiplexedStream {
         let opened = self.add_lane(ReplySender::Many(replies)).map(|number| {
             let lane = LaneGuard { stream: self.clone(), number, is_end_sent: false };
             let window = Arc::new(LaneWindow::default());
-            let sending = tokio::spawn(send_lane_requests(self.requests.clone(), number, group, requests, window.clone()));
+            let sending =
+                tokio::spawn(send_lane_requests(self.requests.clone(), number, group, requests, window.clone()));
             LaneReceiver { lane, incoming, window, sending, sent_all: false }
         });
         stream::unfold(Some(opened), |receiver| async move {
@@ -163,11 +171,11 @@ impl MultiplexedStream {
     }
 }
 
-/// Forgotten when it is dropped, on the other side too.
+/// Closes a lane when it is dropped, both locally and on the peer.
 struct LaneGuard {
     stream: Arc<MultiplexedStream>,
     number: u64,
-    /// The other side knows.
+    /// Whether the peer needs no further request to close the lane.
     is_end_sent: bool,
 }
 
@@ -178,7 +186,7 @@ impl Drop for LaneGuard {
             return;
         }
         let end = AppendRequest { lane: self.number, closes_lane: true, ..AppendRequest::default() };
-        // Behind the lane's requests: an end that comes first would be undone by them.
+        // Queue this behind the lane's requests. If it overtook them, they would reopen the lane.
         if let Err(mpsc::error::TrySendError::Full(end)) = self.stream.requests.try_send(end)
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
@@ -188,24 +196,28 @@ impl Drop for LaneGuard {
     }
 }
 
-/// What one lane has on its way.
+/// Limits the number and size of one lane's requests that have no response yet.
 struct LaneWindow {
     requests: Semaphore,
     kib: Semaphore,
-    /// Sizes of the requests without an answer, in their order.
+    /// The sizes of these requests in KiB, in order.
     sizes: Mutex<VecDeque<u32>>,
 }
 
 impl Default for LaneWindow {
     fn default() -> Self {
-        LaneWindow { requests: Semaphore::new(MAX_IN_FLIGHT_REQUESTS), kib: Semaphore::new(MAX_IN_FLIGHT_KIB), sizes: Mutex::default() }
+        LaneWindow {
+            requests: Semaphore::new(MAX_IN_FLIGHT_REQUESTS),
+            kib: Semaphore::new(MAX_IN_FLIGHT_KIB),
+            sizes: Mutex::default(),
+        }
     }
 }
 
 impl LaneWindow {
     async fn acquire(&self, bytes: usize) {
         let kib = (bytes >> 10).clamp(1, MAX_IN_FLIGHT_KIB) as u32;
-        // Never closed: the window is dropped first.
+        // The semaphores are never closed.
         if let (Ok(one), Ok(size)) = (self.requests.acquire().await, self.kib.acquire_many(kib).await) {
             one.forget();
             size.forget();
@@ -240,7 +252,7 @@ async fn send_lane_requests(
     }
 }
 
-/// The receiving end of a lane.
+/// Receives the responses of one lane, and owns the task that sends its requests.
 struct LaneReceiver {
     lane: LaneGuard,
     incoming: mpsc::Receiver<AppendReply>,
@@ -250,7 +262,7 @@ struct LaneReceiver {
 }
 
 impl LaneReceiver {
-    /// `None` when all requests have gone and been answered.
+    /// Returns the next response, or `None` when all requests have been sent and answered.
     async fn next(&mut self) -> Option<Result<AppendReply, StreamClosed>> {
         loop {
             if self.sent_all && self.window.is_empty() {
@@ -270,7 +282,7 @@ impl LaneReceiver {
 impl Drop for LaneReceiver {
     fn drop(&mut self) {
         self.sending.abort();
-        tracing::trace!(lane = self.lane.number, "a lane has ended");
+        tracing::trace!(lane = self.lane.number, "closed lane");
     }
 }
 

@@ -1,4 +1,5 @@
-//! The ways to the other nodes: a connection each, and on it one stream of appends.
+//! The pool of gRPC connections to other nodes: one connection per node, which also carries its multiplexed Raft
+//! stream.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,19 +20,19 @@ use super::socket::connect;
 use crate::node::tls::NodeTlsContext;
 use crate::transport::protocol::user_agent;
 
-/// The largest request between nodes has one MQTT packet, of 256 MiB at most, and what there is to say about it.
+/// The size limit of a gRPC message. The largest holds one MQTT packet of up to 256 MiB and its metadata.
 pub(crate) const MAX_RPC_MESSAGE_BYTES: usize = 320 << 20;
-/// Bytes of messages in one request, unless a single one has more.
+/// The maximum total size of the messages in one batch, frame or page, unless a single one is larger.
 pub(crate) const MAX_BATCH_BYTES: usize = 4 << 20;
-/// Bytes a second that every link between nodes carries: a large request is waited for so much longer.
+/// The bandwidth that any connection between nodes is assumed to have, for scaling timeouts.
 const MIN_LINK_BYTES_PER_SECOND: u64 = 10 << 20;
 
-/// How long a request of that size may take where a small one may take so long.
+/// Extends the timeout of a small request by the time needed to transfer `bytes`.
 pub(crate) fn timeout_for_size(base_timeout: Duration, bytes: usize) -> Duration {
     base_timeout + Duration::from_millis(bytes as u64 * 1_000 / MIN_LINK_BYTES_PER_SECOND)
 }
 
-/// One connection per peer, made at first use and again whenever it breaks.
+/// One connection per peer address, opened on first use and again whenever it breaks. Clones share their connections.
 #[derive(Clone)]
 pub(crate) struct PeerConnections {
     channels: Arc<Mutex<BTreeMap<String, Channel>>>,
@@ -41,13 +42,14 @@ pub(crate) struct PeerConnections {
 }
 
 impl PeerConnections {
-    /// `timeout` bounds the connecting.
     pub(crate) fn new(connect_timeout: Duration, tls: Option<Arc<NodeTlsContext>>) -> Self {
         PeerConnections { channels: Arc::default(), streams: Arc::default(), connect_timeout, tls }
     }
 
+    /// Returns a client on the shared connection to `address`.
+    ///
     /// # Errors
-    /// When the address is none.
+    /// If the address is invalid.
     pub(crate) fn client(&self, address: &str) -> Result<NodeClient<Channel>, tonic::transport::Error> {
         let mut channels = self.channels.lock();
         let channel = match channels.get(address) {
@@ -58,15 +60,17 @@ impl PeerConnections {
                 channel
             }
         };
-        Ok(NodeClient::new(channel).max_decoding_message_size(MAX_RPC_MESSAGE_BYTES).max_encoding_message_size(MAX_RPC_MESSAGE_BYTES))
+        Ok(NodeClient::new(channel)
+            .max_decoding_message_size(MAX_RPC_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_RPC_MESSAGE_BYTES))
     }
 
-    /// What a node says of itself; `None` when it says nothing within this time.
+    /// Pings a node and returns its status, or `None` if it does not respond within `max_wait`.
     pub(crate) async fn ping(&self, node: NodeId, address: &str, max_wait: Duration) -> Option<PingReply> {
         self.send_ping(PingRequest { to: node.0, probe_disk: false }, address, max_wait).await
     }
 
-    /// As [`Self::ping`], but the node only answers after its disk has completed a write.
+    /// Like [`Self::ping`], but the node responds only after its disk has completed a write.
     pub(crate) async fn probe_disk(&self, node: NodeId, address: &str, max_wait: Duration) -> Option<PingReply> {
         self.send_ping(PingRequest { to: node.0, probe_disk: true }, address, max_wait).await
     }
@@ -77,10 +81,10 @@ impl PeerConnections {
         Some(response.ok()?.ok()?.into_inner())
     }
 
-    /// The stream of all groups' appends to that node; another one once it has broken.
+    /// Returns the stream that carries all groups' appends to a node, and reopens it if it has closed.
     ///
     /// # Errors
-    /// When the address is none.
+    /// If the address is invalid.
     pub(crate) fn append_stream(&self, address: &str) -> Result<Arc<MultiplexedStream>, tonic::transport::Error> {
         let mut streams = self.streams.lock();
         if let Some(stream) = streams.get(address).filter(|stream| stream.is_open()) {
@@ -93,14 +97,16 @@ impl PeerConnections {
         Ok(stream)
     }
 
-    /// A connection of its own, so that a long transfer does not hold up what is urgent.
+    /// Returns a client on a new connection, so that a long transfer does not delay urgent requests.
     pub(crate) fn dedicated_client(&self, address: &str) -> Result<NodeClient<Channel>, tonic::transport::Error> {
         let channel = self.new_channel(address)?;
-        Ok(NodeClient::new(channel).max_decoding_message_size(MAX_RPC_MESSAGE_BYTES).max_encoding_message_size(MAX_RPC_MESSAGE_BYTES))
+        Ok(NodeClient::new(channel)
+            .max_decoding_message_size(MAX_RPC_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_RPC_MESSAGE_BYTES))
     }
 
     fn new_channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
-        // Whatever the scheme says: how it is encrypted is up to the connector.
+        // The scheme is always `http`, because the connector does the encryption.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
         let tls = self.tls.clone();
         let address = address.to_owned();
@@ -121,13 +127,14 @@ impl PeerConnections {
     }
 }
 
+/// Starts the `Append` call, and returns its replies, or `None` if that fails.
 async fn open_append_rpc(
     mut client: NodeClient<Channel>,
     requests: MessageStream<AppendRequest>,
     connect_timeout: Duration,
 ) -> Option<MessageStream<AppendReply>> {
     let opened = timeout(connect_timeout, client.append(requests)).await.ok()?.ok()?;
-    // An error ends it as the end does.
+    // An error simply ends the stream.
     Some(MessageStream::new(stream::unfold(opened.into_inner(), |mut replies| async move {
         let reply = replies.message().await.ok().flatten()?;
         Some((reply, replies))

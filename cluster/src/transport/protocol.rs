@@ -1,18 +1,20 @@
-//! Which messages nodes exchange. Nodes of different protocols do not talk, and both say why.
+//! The version of the protocol between nodes. Nodes with different versions reject each other, and both log why.
 
 use tonic::{Request, Status};
 
+/// The version of the protocol between nodes. Only equal versions are compatible.
 pub(crate) const PROTOCOL_VERSION: u32 = 2;
-/// How a caller tells its protocol, with the number after it: the beginning of its `user-agent`.
+/// The start of a node's `user-agent` header, which is followed by its protocol version.
 const USER_AGENT_PREFIX: &str = "rollcall-node/";
 
-/// What this node calls itself in every request.
+/// Returns the `user-agent` that this node sends with every request.
 pub(crate) fn user_agent() -> String {
     format!("{USER_AGENT_PREFIX}{PROTOCOL_VERSION}")
 }
 
-/// Before anything a caller says is read: a node that was a member before it was given another version never asks whether it
-/// may come.
+/// Rejects a request from a node with another protocol version.
+///
+/// Every request is checked, because an existing member that restarts with another version never asks to join.
 pub(crate) fn check_protocol_version(request: Request<()>) -> Result<Request<()>, Status> {
     let user_agent = request.metadata().get("user-agent").and_then(|agent| agent.to_str().ok());
     let caller_version = user_agent.and_then(|agent| agent.strip_prefix(USER_AGENT_PREFIX)?.split(' ').next());
@@ -20,7 +22,7 @@ pub(crate) fn check_protocol_version(request: Request<()>) -> Result<Request<()>
         Some(version) if version != PROTOCOL_VERSION.to_string() => Err(Status::failed_precondition(format!(
             "this node speaks node protocol {PROTOCOL_VERSION}, the caller {version}: run compatible versions"
         ))),
-        // Versions before this was told say it by `SimConnect`.
+        // Older versions send no such header, and are checked in `Hello` instead.
         Some(_) | None => Ok(request),
     }
 }

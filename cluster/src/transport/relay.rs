@@ -1,5 +1,5 @@
-//! Questions that nodes hand on to each other: about what only one of them knows. The program puts and answers them; they look
-//! like GET requests.
+//! Relays requests to the one node that can serve them. They are shaped like HTTP GET requests, and the broker both
+//! sends and handles them.
 
 use std::io;
 use std::pin::Pin;
@@ -16,21 +16,21 @@ use tonic::{Code, Status};
 
 use crate::transport::peers::PeerConnections;
 
-/// How long another node may take before it begins to answer.
+/// How long another node may take to start its response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An answer as it comes. It ends with an error if the connection between the nodes breaks.
+/// The streaming response to a relayed request. Its body ends with an error if the connection between the nodes breaks.
 pub struct RelayResponse {
-    /// HTTP status.
+    /// The HTTP status code.
     pub status: u16,
     pub content_type: String,
     pub body: Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>,
 }
 
-/// Answers the path and query of a GET request.
+/// A function that serves a relayed GET request, given its path and query.
 pub type RelayHandler = Box<dyn Fn(String) -> BoxFuture<'static, RelayResponse> + Send + Sync>;
 
-/// Why another node has not answered.
+/// Why a relayed request got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RelayError {
     #[error("there is no such node")]
@@ -41,18 +41,21 @@ pub enum RelayError {
     Unreachable(String),
 }
 
-/// How this node answers; nothing until the program has said so.
+/// Sends relayed requests, and serves incoming ones once the broker has set a handler.
 #[derive(Clone, Default)]
 pub(crate) struct RelayService(Arc<OnceLock<RelayHandler>>);
 
 impl RelayService {
-    /// Nothing happens if there is one already.
+    /// Sets the handler, unless there is one already.
     pub(crate) fn set_handler(&self, handler: RelayHandler) {
         let _ = self.0.set(handler);
     }
 
+    /// Sends a request to `node`, and returns as soon as its response starts.
+    ///
     /// # Errors
-    /// [`RelayError`]; what the node itself has to say against the question is in the answer.
+    /// [`RelayError`] if the request could not be delivered. If the handler rejects it, that shows in the response's
+    /// status.
     pub(crate) async fn request(
         peers: &PeerConnections,
         node: NodeId,
@@ -60,7 +63,7 @@ impl RelayService {
         path_and_query: &str,
     ) -> Result<RelayResponse, RelayError> {
         let unreachable = |reason: &dyn ToString| RelayError::Unreachable(reason.to_string());
-        // A connection of its own: who reads slowly must not hold up what the nodes have to say to each other.
+        // Use a dedicated connection, so that a slow reader cannot block other traffic between the nodes.
         let mut client = peers.dedicated_client(address).map_err(|error| unreachable(&error))?;
         let request = RelayRequest { node: node.0, path_and_query: path_and_query.to_owned() };
         let call = async {
@@ -79,7 +82,7 @@ impl RelayService {
         Ok(RelayResponse { status, content_type: first.content_type, body: Box::pin(body) })
     }
 
-    /// This node's answer: how it goes comes first, and then the body.
+    /// Serves a relayed request. The first chunk has the status and content type, and the others have the body.
     pub(crate) async fn handle(
         &self,
         path_and_query: String,

@@ -1,4 +1,4 @@
-//! The sockets under the node links, plain or encrypted, on both ends.
+//! Opens and accepts the sockets between nodes, with or without TLS.
 
 use std::future::Future;
 use std::io;
@@ -21,23 +21,26 @@ use crate::node::tls::NodeTlsContext;
 use crate::transport::handshake_limiter::HandshakeLimiter;
 use crate::transport::log_once::LogOnce;
 
-/// After an accept that failed for want of something, such as file descriptors.
+/// The delay after a failed `accept`, for example for lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Connections that may be shaking hands at once; the others wait in the kernel.
+/// The maximum number of concurrent handshakes. Further connections wait in the kernel's backlog.
 const MAX_CONCURRENT_HANDSHAKES: usize = 256;
-/// The same for one address, so that silent callers do not keep all the others waiting; more are closed at once.
+/// The maximum number of concurrent handshakes from one IP address, so that stalled peers cannot block the others.
+/// Further connections are closed immediately.
 const MAX_HANDSHAKES_PER_ADDRESS: usize = 32;
-/// The first byte of a TLS handshake.
+/// The first byte of a TLS handshake record.
 const TLS_HANDSHAKE_BYTE: u8 = 0x16;
-/// How long a caller that is refused may take to hear why, and how much of what it still says is read meanwhile.
+/// How long a rejected peer gets to read the reason.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How much a rejected peer may still send, which is read and discarded.
 const MAX_LINGER_BYTES: u64 = 64 << 10;
 
+/// A byte stream in both directions, as a trait object can hold it.
 pub(crate) trait AsyncReadWrite: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> AsyncReadWrite for T {}
 
-/// One end of a link.
+/// A connection to another node, with or without TLS.
 pub(crate) enum NodeSocket {
     Plain(TcpStream),
     Encrypted(Box<dyn AsyncReadWrite>),
@@ -99,8 +102,12 @@ impl AsyncWrite for NodeSocket {
     }
 }
 
-/// Connects to `address`, a host and a port. Over TLS the host is the name that the other's certificate must bear.
-pub(crate) async fn connect(address: String, tls: Option<Arc<NodeTlsContext>>, max_wait: Duration) -> io::Result<NodeSocket> {
+/// Connects to `address`, which is `host:port`. With TLS, the peer's certificate must be valid for that host.
+pub(crate) async fn connect(
+    address: String,
+    tls: Option<Arc<NodeTlsContext>>,
+    max_wait: Duration,
+) -> io::Result<NodeSocket> {
     #[cfg(all(test, target_os = "linux"))]
     if crate::simulation::is_active() {
         return crate::simulation::connect(address).await;
@@ -117,7 +124,8 @@ pub(crate) async fn connect(address: String, tls: Option<Arc<NodeTlsContext>>, m
     Ok(NodeSocket::Encrypted(Box::new(encrypted)))
 }
 
-/// One after the other, each for its part of the time: one that is silent leaves enough for the next.
+/// Tries the addresses in turn, each with an equal share of `max_wait`, so that an unresponsive one leaves time for the
+/// next.
 async fn connect_to_first_reachable(addresses: &[SocketAddr], max_wait: Duration) -> io::Result<TcpStream> {
     let mut last_error = io::Error::other("its name has no address");
     for address in addresses {
@@ -130,7 +138,7 @@ async fn connect_to_first_reachable(addresses: &[SocketAddr], max_wait: Duration
     Err(last_error)
 }
 
-/// The connections of other nodes, each as far as it needs to be for gRPC.
+/// Spawns the task that accepts connections from other nodes, and returns those that have completed their handshakes.
 pub(crate) fn accept(
     listener: TcpListener,
     tls: Option<Arc<NodeTlsContext>>,
@@ -142,7 +150,7 @@ pub(crate) fn accept(
         let semaphore = Arc::new(Semaphore::new(MAX_CONCURRENT_HANDSHAKES));
         let limiter = HandshakeLimiter::default();
         let log_once = LogOnce::default();
-        // Never closed.
+        // The semaphore is never closed.
         while let Ok(permit) = semaphore.clone().acquire_owned().await {
             let (stream, from) = match listener.accept().await {
                 Ok(accepted) => accepted,
@@ -159,11 +167,13 @@ pub(crate) fn accept(
             tokio::spawn(async move {
                 let handshaken = match address_permit {
                     Some(_) => with_handshake_timeout(max_wait, handshake(stream, tls)).await,
-                    None => Err(HandshakeRejection::without_response("too many from its address have not finished their handshakes")),
+                    None => Err(HandshakeRejection::without_response(
+                        "too many from its address have not finished their handshakes",
+                    )),
                 };
                 match handshaken {
                     Ok(wire) => {
-                        // The server has ended with this node.
+                        // Sending fails only if the gRPC server has stopped with the node.
                         let _ = accepted.send(Ok(wire)).await;
                     }
                     Err(HandshakeRejection { reason, farewell }) => {
@@ -182,10 +192,10 @@ pub(crate) fn accept(
     ReceiverStream::new(sockets)
 }
 
-/// A caller that may not come in.
+/// A failed or rejected handshake.
 struct HandshakeRejection {
     reason: io::Error,
-    /// What it is still told.
+    /// The socket and the bytes to send on it before it is closed, if the peer should learn the reason.
     farewell: Option<(TcpStream, Vec<u8>)>,
 }
 
@@ -201,10 +211,16 @@ impl From<io::Error> for HandshakeRejection {
     }
 }
 
-async fn with_handshake_timeout<T>(max_wait: Duration, handshake: impl Future<Output = Result<T, HandshakeRejection>>) -> Result<T, HandshakeRejection> {
-    timeout(max_wait, handshake).await.unwrap_or_else(|_| Err(HandshakeRejection::without_response("its handshake takes too long")))
+async fn with_handshake_timeout<T>(
+    max_wait: Duration,
+    handshake: impl Future<Output = Result<T, HandshakeRejection>>,
+) -> Result<T, HandshakeRejection> {
+    timeout(max_wait, handshake)
+        .await
+        .unwrap_or_else(|_| Err(HandshakeRejection::without_response("its handshake takes too long")))
 }
 
+/// Completes the TLS handshake if TLS is configured, and rejects a peer that disagrees about using TLS.
 async fn handshake(stream: TcpStream, tls: Option<Arc<NodeTlsContext>>) -> Result<NodeSocket, HandshakeRejection> {
     stream.set_nodelay(true)?;
     let mut first = [0];
@@ -215,7 +231,7 @@ async fn handshake(stream: TcpStream, tls: Option<Arc<NodeTlsContext>>) -> Resul
     match tls {
         Some(tls) if encrypted => match tls.acceptor().accept(stream).into_fallible().await {
             Ok(stream) => Ok(NodeSocket::Encrypted(Box::new(stream))),
-            // The alert that says why is written already.
+            // rustls has already written the alert with the reason.
             Err((reason, stream)) => Err(HandshakeRejection { reason, farewell: Some((stream, Vec::new())) }),
         },
         Some(_) => {
@@ -229,7 +245,8 @@ async fn handshake(stream: TcpStream, tls: Option<Arc<NodeTlsContext>>) -> Resul
     }
 }
 
-/// The HTTP/2 frames that say it: SETTINGS, as every connection begins, then GOAWAY with INADEQUATE_SECURITY and why (RFC 9113, 6.5 and 6.8).
+/// Encodes the HTTP/2 frames that reject a peer: the mandatory SETTINGS, then GOAWAY with INADEQUATE_SECURITY and the
+/// reason (RFC 9113, 6.5 and 6.8).
 fn http2_goaway_frames(reason: &str) -> Vec<u8> {
     let mut frames = vec![0, 0, 0, 4, 0, 0, 0, 0, 0];
     frames.extend([0, 0, 8 + reason.len() as u8, 7, 0, 0, 0, 0, 0]);
@@ -238,14 +255,15 @@ fn http2_goaway_frames(reason: &str) -> Vec<u8> {
     frames
 }
 
-/// A socket that is closed with something unread resets the connection, and what was said last is lost.
+/// Sends the final bytes, and discards input until the peer closes. Closing a socket with unread input would reset the
+/// connection, and the peer could lose those bytes.
 async fn close_with_linger(mut stream: TcpStream, final_bytes: &[u8]) {
     let closing = async {
         stream.write_all(final_bytes).await?;
         stream.shutdown().await?;
         tokio::io::copy(&mut stream.take(MAX_LINGER_BYTES), &mut tokio::io::sink()).await
     };
-    // Who does not listen to the end has no claim to it.
+    // A peer that does not close in time may miss the reason.
     let _ = timeout(LINGER_TIMEOUT, closing).await;
 }
 
@@ -266,15 +284,17 @@ mod tests {
         let full = bind().listen(0).expect("a listener");
         let silent = full.local_addr().expect("an address");
         let mut waiting = Vec::new();
-        // Until its queue is full, and it answers nobody any more.
+        // Fill the listener's backlog, so that further connection attempts hang.
         while let Ok(stream) = timeout(Duration::from_millis(200), TcpStream::connect(silent)).await {
             waiting.push(stream.expect("a connection"));
         }
-        let error = connect_to_first_reachable(&[silent], Duration::from_millis(100)).await.expect_err("nobody answers");
+        let error =
+            connect_to_first_reachable(&[silent], Duration::from_millis(100)).await.expect_err("nobody answers");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         let listener = bind().listen(8).expect("a listener");
         let open = listener.local_addr().expect("an address");
-        let reached = connect_to_first_reachable(&[silent, open], Duration::from_secs(1)).await.expect("the other answers");
+        let reached =
+            connect_to_first_reachable(&[silent, open], Duration::from_secs(1)).await.expect("the other answers");
         assert_eq!(reached.peer_addr().expect("an address"), open);
     }
 

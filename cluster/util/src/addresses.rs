@@ -1,4 +1,4 @@
-//! Addresses in block rules and policies, and of trusted proxies: a single address, a network, or a pattern.
+//! Matches IP addresses, for block rules, policies and trusted proxies.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::glob;
 
-/// `10.1.2.3`, `10.0.0.0/8` or `10.0.*`.
+/// Matches IP addresses against a single address (`10.1.2.3`), a network (`10.0.0.0/8`) or a wildcard pattern
+/// (`10.0.*`). It serializes as its original text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub struct AddressMatcher {
@@ -18,9 +19,9 @@ pub struct AddressMatcher {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum MatcherKind {
     Network(IpNet),
-    /// May contain `*` and `?`, and is compared with the address as text.
+    /// Contains `*` or `?`, and is compared with the address as text.
     Pattern,
-    /// Not valid. Old rules in the registry may contain this, as they were not checked when they were entered.
+    /// Matches nothing. Old rules in the registry may be invalid, because they were not checked when they were entered.
     Invalid,
 }
 
@@ -42,8 +43,10 @@ impl From<AddressMatcher> for String {
 }
 
 impl AddressMatcher {
+    /// Checks that the text is an address, a network or a pattern.
+    ///
     /// # Errors
-    /// The text cannot match any address.
+    /// If it cannot match any address.
     pub fn validate(&self) -> Result<(), String> {
         let text = &self.text;
         match self.kind {
@@ -54,6 +57,7 @@ impl AddressMatcher {
         }
     }
 
+    /// Returns whether `address` matches. An IPv4 address that is mapped to IPv6 counts as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         match &self.kind {
@@ -72,7 +76,7 @@ fn parse_network(text: &str) -> Option<IpNet> {
     Some(four.and_then(|(address, length)| Ipv4Net::new(address, length).ok()).map_or(network, IpNet::V4))
 }
 
-/// Whether the pattern can match any address.
+/// Returns whether `text` is a wildcard pattern that can match some address.
 fn is_pattern(text: &str) -> bool {
     if !glob::has_wildcard(text) {
         return false;

@@ -1,10 +1,12 @@
-//! Patterns in which `*` stands for any characters, and `?` for exactly one.
+//! Matches glob patterns, in which `*` stands for any number of characters and `?` for exactly one.
 
+/// Returns whether `pattern` contains `*` or `?`.
 pub fn has_wildcard(pattern: &str) -> bool {
     pattern.contains(['*', '?'])
 }
 
-/// Takes at most as much time as the product of both lengths.
+/// Returns whether `pattern` matches all of `text`. It takes time proportional to the product of their lengths at
+/// worst.
 pub fn matches(pattern: &str, text: &str) -> bool {
     let mut pattern = pattern.chars();
     let mut text = text.chars();

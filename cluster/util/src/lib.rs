@@ -1,4 +1,4 @@
-//! Helpers that both the cluster and the broker need, and that know neither of them.
+//! Small helpers that both the cluster and the broker use, and that depend on neither.
 
 pub mod addresses;
 pub mod cache;

@@ -1,4 +1,4 @@
-//! Certificates and keys out of PEM files, and out of those that take their place.
+//! Loads certificates and keys from PEM files, and reloads them when the files change.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,6 +17,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use crate::clock::wall_ms;
 use crate::text::{TextEncodingError, decode};
 
+/// Why a certificate or a key could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum PemError {
     #[error("{path}: {source}", path = .path.display())]
@@ -44,7 +45,7 @@ pub enum PemError {
     UnusableKeyPair { cert: PathBuf, key: PathBuf, source: rustls::Error },
 }
 
-/// A file and what it held when it was read.
+/// The path and the contents of a certificate or key file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PemFile {
     path: PathBuf,
@@ -52,31 +53,37 @@ pub struct PemFile {
 }
 
 impl PemFile {
-    /// Contents that are no file; errors call them `path`.
+    /// Wraps contents that are already in memory. `path` is only used in error messages.
     pub fn new(path: impl Into<PathBuf>, bytes: impl Into<Vec<u8>>) -> Self {
         PemFile { path: path.into(), bytes: bytes.into() }
     }
 
+    /// Reads the file at `path`.
+    ///
     /// # Errors
-    /// [`PemError::File`]
+    /// [`PemError::File`] if it cannot be read.
     pub fn read(path: &Path) -> Result<Self, PemError> {
         let failed = |source| PemError::File { path: path.into(), source };
         Ok(PemFile { path: path.into(), bytes: std::fs::read(path).map_err(failed)? })
     }
 
-    /// As people and other programs put it together: certificates follow each other without a line break, with byte order marks
-    /// where files were joined, and lines have blanks around them.
+    /// Returns the contents as text that a PEM parser accepts.
+    ///
+    /// It repairs what joining and editing files leaves behind: certificates without a line break between them, byte
+    /// order marks, and spaces around lines.
     ///
     /// # Errors
-    /// [`PemError::NotText`]
+    /// [`PemError::NotText`] if the file is neither UTF-8 nor UTF-16.
     pub fn normalized_text(&self) -> Result<String, PemError> {
         let text = decode(&self.bytes).map_err(|source| PemError::NotText { path: self.path.clone(), source })?;
         let text = text.replace('\u{feff}', "").replace("-----BEGIN", "\n-----BEGIN");
         Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
     }
 
+    /// Parses all certificates in the file, which may also be a single one in DER.
+    ///
     /// # Errors
-    /// [`PemError`]
+    /// [`PemError`] if there are none, or one is corrupt.
     pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, PemError> {
         let path = || self.path.clone();
         if X509Certificate::from_der(&self.bytes).is_ok_and(|(rest, _)| rest.is_empty()) {
@@ -92,8 +99,10 @@ impl PemFile {
         }
     }
 
+    /// Parses the first private key in the file.
+    ///
     /// # Errors
-    /// [`PemError`]
+    /// [`PemError`] if there is none, or it is encrypted or corrupt.
     pub fn private_key(&self) -> Result<PrivateKeyDer<'static>, PemError> {
         let path = || self.path.clone();
         let text = self.normalized_text()?;
@@ -104,10 +113,10 @@ impl PemFile {
         })
     }
 
-    /// The authorities in it.
+    /// Returns the certificates in the file as trusted roots.
     ///
     /// # Errors
-    /// [`PemError`]
+    /// [`PemError`] if there are none, or one cannot be a trust anchor.
     pub fn root_store(&self) -> Result<RootCertStore, PemError> {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates()? {
@@ -117,17 +126,18 @@ impl PemFile {
         Ok(roots)
     }
 
-    /// The chain in it with its private key. The first certificate is to be the key's own; some authorities give the chain the other
-    /// way round.
+    /// Combines the certificate chain in this file with the private key in `key`. A chain in reverse order, as some
+    /// authorities issue it, is turned around.
     ///
     /// # Errors
-    /// [`PemError`]
+    /// [`PemError`] if a file is invalid, or the key does not belong to the leaf certificate.
     pub fn certified_key(&self, key: &PemFile) -> Result<CertifiedKey, PemError> {
         let secret = key.private_key()?;
         let mut chain = self.certificates()?;
         let unusable = |source| PemError::UnusableKeyPair { cert: self.path.clone(), key: key.path.clone(), source };
         let signing_key = ring::default_provider().key_provider.load_private_key(secret).map_err(unusable)?;
-        // rustls compares the keys with a parser that rejects X.509 version 1. Only the peer has to judge the certificate.
+        // Compare the keys here, because rustls does it with a parser that rejects X.509 version 1. Validating the
+        // certificate is up to the peer.
         let has_key = |certificate: &CertificateDer<'_>| {
             let parsed = X509Certificate::from_der(certificate).ok();
             parsed.zip(signing_key.public_key()).is_some_and(|((_, parsed), own)| parsed.public_key().raw == &*own)
@@ -158,13 +168,14 @@ pub fn append_issuers(chain: &mut Vec<CertificateDer<'static>>, candidates: &[Ce
         })
     };
     while let Some(last) = chain.last()
-        && let Some(issuer) = candidates.iter().find(|candidate| !chain.contains(candidate) && is_issuer(candidate, last))
+        && let Some(issuer) =
+            candidates.iter().find(|candidate| !chain.contains(candidate) && is_issuer(candidate, last))
     {
         chain.push(issuer.clone());
     }
 }
 
-/// When the first certificate of the chain that is shown ends, in seconds since 1970.
+/// Returns the earliest expiry of any certificate in the chain, in seconds since the Unix epoch.
 pub fn chain_expiry_secs(certified_key: &CertifiedKey) -> Option<i64> {
     let end = |certificate: &CertificateDer<'_>| {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
@@ -173,15 +184,18 @@ pub fn chain_expiry_secs(certified_key: &CertifiedKey) -> Option<i64> {
     certified_key.cert.iter().filter_map(end).min()
 }
 
-/// What came of a look at certificates' files.
+/// The result of checking certificate files for changes.
 pub struct ReloadStatus<E> {
-    /// Whether something else is in use now.
+    /// Whether new certificates were loaded, or why the files are invalid.
     pub reloaded: Result<bool, E>,
-    /// When what is in use ends, in seconds since 1970.
+    /// When the certificates in use expire, in seconds since the Unix epoch.
     pub expires_at_secs: Option<i64>,
 }
 
-/// Looks at files again and again, and tells `expiry` when what is in use ends. What is wrong is logged once, until it changes.
+/// Calls `reload` on a blocking thread once per `period`, for ever, and sets `expiry` to when the certificates in use
+/// expire.
+///
+/// `setting` names the configuration section in log messages. Each error is logged once, until it changes.
 pub async fn reload_periodically<E: std::error::Error + Send + 'static>(
     setting: &str,
     period: Duration,
@@ -197,7 +211,7 @@ pub async fn reload_periodically<E: std::error::Error + Send + 'static>(
         let ReloadStatus { reloaded, expires_at_secs } = match spawn_blocking(reload.clone()).await {
             Ok(status) => status,
             Err(error) => {
-                tracing::error!(setting, %error, "the certificates could not be looked at");
+                tracing::error!(setting, %error, "failed to read TLS certificate");
                 continue;
             }
         };
@@ -206,22 +220,19 @@ pub async fn reload_periodically<E: std::error::Error + Send + 'static>(
             Ok(is_new) => {
                 last_error = None;
                 if is_new {
-                    tracing::info!(setting, "other certificates are in use");
+                    tracing::info!(setting, "reloaded TLS certificates");
                 }
             }
             Err(error) => {
                 if last_error.as_ref() != Some(&error) {
-                    tracing::error!(setting, error, "the certificates are not good: the earlier ones stay in use");
+                    tracing::error!(setting, error, "failed to reload TLS certificates; keeping the previous ones");
                 }
                 last_error = Some(error);
             }
         }
         let ended = expires_at_secs.filter(|at| *at <= (wall_ms() / 1_000) as i64);
         if ended.is_some() && ended != expired {
-            tracing::error!(
-                setting,
-                "the certificate has expired: whoever checks it does not connect; put a new one in its place"
-            );
+            tracing::error!(setting, "the certificate has expired: peers that verify it cannot connect; replace it");
         }
         expired = ended;
     }

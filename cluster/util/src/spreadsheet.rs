@@ -1,40 +1,48 @@
-//! Reads CSV files as people and spreadsheets write them: separated by commas, semicolons or tabs, with or without a line
-//! that names the columns, and perhaps with a title above it. Spaces around a value are ignored, except in double quotes.
+//! Reads CSV files as people and spreadsheets write them.
+//!
+//! Cells may be separated by commas, semicolons or tabs. The header line is optional and may have a title above it.
+//! Spaces around a value are ignored, except inside double quotes.
 
 pub mod credentials;
 
-/// In the order in which they are tried.
+/// The supported separators, in the order in which they are tried.
 const CANDIDATE_SEPARATORS: [char; 3] = [',', ';', '\t'];
-/// The names of the columns must be in one of the first lines, this many at most.
+/// The header must be within this many non-empty lines from the start.
 const MAX_HEADER_SEARCH_LINES: usize = 5;
 
+/// A parsed CSV file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct CsvTable {
-    /// The names as [`normalize_column_name`] returns them; empty if the columns are not named.
+    /// The column names as [`normalize_column_name`] returns them. Empty if there is no header.
     pub columns: Vec<String>,
-    /// The number of the line that names them.
+    /// The line number of the header.
     pub header_line: Option<usize>,
-    /// The lines above that one.
+    /// The rows above the header.
     pub title_rows: Vec<CsvRow>,
     pub separator: char,
     pub rows: Vec<CsvRow>,
 }
 
+/// One non-empty line of a CSV file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct CsvRow {
-    /// The number of the line in the file, from 1.
+    /// The line number in the file, starting at 1.
     pub line: usize,
     pub cells: Vec<String>,
 }
 
 impl CsvTable {
-    /// `is_header` tells whether these cells are the names of columns.
+    /// Parses a CSV file, and detects its separator and header. `is_header` decides whether a line's normalized cells
+    /// are column names.
     pub fn parse(text: &str, is_header: impl Fn(&[String]) -> bool) -> Self {
         let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
         let lines: Vec<(usize, &str)> = lines.filter(|(_, line)| !is_separator_hint(line)).collect();
         let named = lines.iter().take(MAX_HEADER_SEARCH_LINES).enumerate().find_map(|(index, (_, line))| {
             let read = CANDIDATE_SEPARATORS.map(|separator| {
-                (separator, split_cells(line, separator).iter().map(|cell| normalize_column_name(cell)).collect::<Vec<_>>())
+                (
+                    separator,
+                    split_cells(line, separator).iter().map(|cell| normalize_column_name(cell)).collect::<Vec<_>>(),
+                )
             });
             let (separator, columns) = read.into_iter().find(|(_, columns)| is_header(columns))?;
             Some((index + 1, columns, separator))
@@ -50,22 +58,23 @@ impl CsvTable {
     }
 }
 
-/// A text as a cell of a CSV file. A spreadsheet shows it as text, also if it begins like a formula.
+/// Quotes `text` as a CSV cell that a spreadsheet shows as text, even if it starts like a formula.
 pub fn escape_cell(text: &str) -> String {
     let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']) || text.starts_with(['\t', '\r']);
     format!("\"{}{}\"", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))
 }
 
-/// Excel writes a first line such as `sep=;`.
+/// Returns whether this is a line such as `sep=;`, which Excel writes first.
 fn is_separator_hint(line: &str) -> bool {
     line.strip_prefix("sep=").is_some_and(|separator| separator.trim_end().chars().count() <= 1)
 }
 
-/// The name of a column in lowercase, with only its letters and digits, so that names can be compared.
+/// Lowercases a column name and keeps only its letters and digits, so that names can be compared.
 pub fn normalize_column_name(name: &str) -> String {
     name.to_lowercase().replace(|character: char| !character.is_alphanumeric(), "")
 }
 
+/// Returns the separator that occurs in the most lines, preferring the comma.
 fn guess_separator(lines: &[(usize, &str)]) -> char {
     let uses = |separator: char| lines.iter().filter(|(_, line)| line.contains(separator)).count();
     let [comma, others @ ..] = CANDIDATE_SEPARATORS;
@@ -76,7 +85,8 @@ fn split_cells(line: &str, separator: char) -> Vec<String> {
     let mut cells = Vec::new();
     let mut rest = line;
     loop {
-        let quoted = parse_quoted(rest.trim_start_matches(' ')).map(|(cell, after)| (cell, after.trim_start_matches(' ')));
+        let quoted =
+            parse_quoted(rest.trim_start_matches(' ')).map(|(cell, after)| (cell, after.trim_start_matches(' ')));
         let quoted = quoted.filter(|(_, after)| after.is_empty() || after.starts_with(separator));
         let (cell, after) = quoted.unwrap_or_else(|| {
             let end = rest.find(separator).unwrap_or(rest.len());
@@ -88,7 +98,7 @@ fn split_cells(line: &str, separator: char) -> Vec<String> {
     }
 }
 
-/// The text in double quotes, and what follows it. A double quote within the text is written twice.
+/// Parses a cell in double quotes, and returns it with the rest of the line. A double quote inside it is written twice.
 fn parse_quoted(text: &str) -> Option<(String, &str)> {
     let mut rest = text.strip_prefix('"')?;
     let mut inside = String::new();

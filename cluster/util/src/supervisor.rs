@@ -1,13 +1,14 @@
 //! Runs a node's long-lived tasks, and records the first failure from which the node cannot recover.
 //!
-//! A node without one of these tasks would look alive and not work. So it is not restarted piece by piece: the node stops serving,
-//! and its process exits. Tasks for one connection or one request do not belong here, as their failure affects nobody else.
+//! A node that has lost one of these tasks would seem alive but not work. So tasks are not restarted: the node stops
+//! serving, and its process exits. Tasks for one connection or one request do not belong here, because their failure
+//! affects nobody else.
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// Why a node cannot go on.
+/// A fatal failure, after which the node stops serving and exits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeFailure {
@@ -15,6 +16,7 @@ pub enum NodeFailure {
     TaskPanicked(&'static str),
     #[error("the disk failed: {0}")]
     Disk(String),
+    /// Another process with this node's id runs at the given address.
     #[error(
         "this node runs already at {0}: this data directory is a copy of its. Empty node.data_dir and choose another node.name, \
          or stop the other process"
@@ -22,23 +24,24 @@ pub enum NodeFailure {
     Duplicate(String),
 }
 
-/// Clones share their state.
+/// Spawns a node's long-lived tasks and holds its first fatal failure. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Supervisor(Arc<watch::Sender<Option<NodeFailure>>>);
 
 impl Supervisor {
-    /// Spawns a task whose panic fails the node. It may return, as tasks do when what they work on has stopped.
+    /// Spawns a task whose panic fails the node. The task may return normally, for example when its Raft group has
+    /// stopped.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let guard = PanicGuard { supervisor: self.clone(), name };
         let task = Box::pin(task);
         tokio::spawn(async move {
-            // A panic drops it while it unwinds.
+            // A panic drops the guard while it unwinds.
             let _guard = guard;
             task.await;
         });
     }
 
-    /// Only the first failure is kept and logged.
+    /// Fails the node. Only the first failure is kept and logged.
     pub fn fail(&self, failure: NodeFailure) {
         self.0.send_if_modified(|first| {
             let is_first = first.is_none();
@@ -50,23 +53,25 @@ impl Supervisor {
         });
     }
 
+    /// Returns the first failure, if there has been one.
     pub fn failure(&self) -> Option<NodeFailure> {
         self.0.borrow().clone()
     }
 
-    /// Waits for the first failure.
+    /// Waits until the node has failed, and returns the first failure.
     pub async fn wait_for_failure(&self) -> NodeFailure {
         let mut failures = self.0.subscribe();
         loop {
             if let Some(failure) = self.failure() {
                 return failure;
             }
-            // It is never closed, because `self` holds the sender.
+            // The channel never closes, because `self` holds the sender.
             let _ = failures.changed().await;
         }
     }
 }
 
+/// Fails the node if it is dropped during a panic.
 struct PanicGuard {
     supervisor: Supervisor,
     name: &'static str,

@@ -1,24 +1,24 @@
-//! Text files as editors and spreadsheets save them.
+//! Decodes text files as editors and spreadsheets save them, and escapes text for terminals.
 
 use std::borrow::Cow;
 use std::io;
 use std::path::Path;
 
-/// A file is not text.
+/// A file is neither UTF-8 nor UTF-16.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this is neither UTF-8 nor UTF-16 text: save it as UTF-8 (in Excel, \"CSV UTF-8\")")]
 pub struct TextEncodingError;
 
-/// What a file says: in UTF-8, or in UTF-16, which Windows calls Unicode; with a byte order mark or without; also where its lines end as
-/// on old Macs.
+/// Decodes UTF-8 or UTF-16 (which Windows calls Unicode), with or without a byte order mark. Classic Mac line endings
+/// are converted.
 ///
 /// # Errors
-/// [`TextEncodingError`]
+/// [`TextEncodingError`] if the bytes are in neither encoding.
 pub fn decode(bytes: &[u8]) -> Result<String, TextEncodingError> {
     let text = match bytes {
         [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
         [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
-        // No file that people write begins with NUL, nor has one right after its first letter.
+        // Text never starts with NUL or has one as its second byte, unless it is UTF-16.
         [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes),
         [0, second, ..] if *second != 0 => decode_utf16(bytes, u16::from_be_bytes),
         [0xEF, 0xBB, 0xBF, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
@@ -28,10 +28,10 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextEncodingError> {
     Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
 }
 
-/// What a file says, as [`decode`].
+/// Reads a text file, in any encoding that [`decode`] accepts.
 ///
 /// # Errors
-/// When it cannot be read, or is no text.
+/// If it cannot be read or is not text.
 pub fn read(path: &Path) -> io::Result<String> {
     decode(&std::fs::read(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
@@ -41,13 +41,13 @@ pub fn hex(bytes: &[u8]) -> String {
     hex::encode(bytes)
 }
 
-/// Whether a terminal would obey the character instead of showing it: a control character, a line separator, or a character that
-/// reorders the text around it.
+/// Returns whether a terminal would act on the character instead of showing it: a control character, a line separator,
+/// or a character that reorders the text around it.
 pub fn is_terminal_control(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// The text with escapes such as `\n` and `\u{1b}` in place of the characters that a terminal would obey.
+/// Replaces the characters that a terminal would act on with escapes such as `\n` and `\u{1b}`.
 pub fn escape_controls(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
@@ -60,7 +60,8 @@ pub fn escape_controls(text: &str) -> String {
     escaped
 }
 
-/// The same for JSON, which keeps its meaning. A serializer escapes only the characters below U+0020.
+/// Like [`escape_controls`], with JSON escapes, so that the document keeps its meaning. A serializer escapes only the
+/// characters below U+0020.
 pub fn escape_controls_in_json(json: &str) -> Cow<'_, str> {
     let is_escaped = |character: char| character > ' ' && is_terminal_control(character);
     if !json.contains(is_escaped) {

@@ -1,4 +1,4 @@
-//! What a backup asks of the groups, and what it holds.
+//! Tests of pausing groups for a backup, and of restoring one.
 
 use futures_util::{StreamExt as _, stream};
 use rollcall_proto::ids::{Epoch, GroupId};
@@ -19,7 +19,7 @@ async fn paused_group_blocks_writes_and_resumes_after_timeout() {
     responses.next().await.unwrap().unwrap();
     let seen = group.state.last_batch_index();
     let mut claiming = Box::pin(cluster.claim(claim("late")));
-    // Longer than a claim takes, and shorter than the group is held.
+    // This is longer than a claim takes, and shorter than the maximum pause.
     assert!(timeout(Duration::from_millis(300), &mut claiming).await.is_err());
     assert_eq!(group.state.last_batch_index(), seen);
     assert!(matches!(claiming.await, Ok(ClaimOutcome::Granted { .. })));
@@ -51,11 +51,11 @@ async fn backup_restores_sessions_and_events_on_new_node() {
     };
     restore(BackupRecords::open(&file[..]).unwrap(), &node).await.unwrap();
     let restored = start_ready_node(&other).await;
-    assert_ne!(restored.node_id(), cluster.node_id(), "the cluster must not take it for the node that it was");
+    assert_ne!(restored.node_id(), cluster.node_id(), "the restored node must have a new id");
     assert_eq!(restored.roster().cluster_id(), cluster.roster().cluster_id());
     let after = wait_for_events(&restored, 3).await;
     assert_eq!(after[..2], before[..]);
-    assert_eq!(count_disconnects(&after), 1, "the connection was the old node's");
+    assert_eq!(count_disconnects(&after), 1, "the old node's connection has ended");
     assert!(restored.roster().session("x").unwrap().subscriptions.contains_key("a/b"));
     restored.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! Shards over several nodes in one process, with real disks and ports.
+//! Tests of shards on several nodes in one process, with real disks and ports.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::shard::{Enqueue, SetRetained, shard_command as shard_command, shard_outcome as shard_outcome};
+use rollcall_proto::schema::shard::{Enqueue, SetRetained, shard_command, shard_outcome};
 use rollcall_state::message::to_body;
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +15,7 @@ use crate::shard::ShardResponse;
 
 const SHARD_COUNT: u32 = 4;
 
-/// Nodes that may not all run.
+/// The nodes of a cluster under test.
 struct InProcessCluster {
     dir: TempDir,
     peers: Vec<String>,
@@ -23,7 +23,7 @@ struct InProcessCluster {
     running: Vec<Cluster>,
 }
 
-/// A port that was free a moment ago.
+/// Returns a port that was free a moment ago.
 fn free_port() -> u16 {
     TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port()
 }
@@ -58,7 +58,7 @@ impl InProcessCluster {
         nodes
     }
 
-    /// A node that comes later, knowing only of one that is there.
+    /// Starts another node that knows only one of the existing members.
     async fn add_node(&mut self) {
         let own = address(free_port());
         let peers = vec![self.peers[1].clone(), own.clone()];
@@ -84,7 +84,7 @@ impl InProcessCluster {
         (1..=SHARD_COUNT).filter(|shard| self.running[node].shards().replica(GroupId(*shard)).is_some()).count()
     }
 
-    /// By their applied states; all replicas must agree at last.
+    /// Waits until all replicas of each shard have the same applied state.
     async fn wait_until_replicas_agree(&self) {
         let hash = |node: &Cluster, shard: GroupId| {
             let mut bytes = Vec::new();
@@ -110,7 +110,7 @@ impl InProcessCluster {
 async fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < TEST_TIMEOUT * 2, "{description}: not within the time");
+        assert!(started.elapsed() < TEST_TIMEOUT * 2, "{description}: timed out");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -231,7 +231,8 @@ async fn new_node_joins_as_learner_and_receives_shards() {
     nodes.add_node().await;
     let statuses = nodes.running[3].groups();
     assert_eq!((statuses[0].voters.len(), statuses[0].learners.len()), (3, 1), "a fourth does not vote");
-    wait_for("three replicas of four shards are on four nodes", || (0..4).all(|node| nodes.shard_count_on(node) == 3)).await;
+    wait_for("three replicas of four shards are on four nodes", || (0..4).all(|node| nodes.shard_count_on(node) == 3))
+        .await;
     for (node, shard) in nodes.running.iter().flat_map(|node| (1..=SHARD_COUNT).map(move |shard| (node, shard))) {
         assert_eq!(nodes.replica_count(GroupId(shard)), 3);
         submit_retain(node, GroupId(shard), "after").await;

@@ -1,8 +1,8 @@
-//! Whether a leader still leads: a majority has answered a heartbeat that was sent after the question.
+//! Confirms leadership for ReadIndex: a quorum must have acknowledged a heartbeat that was sent after the request.
 //!
-//! openraft takes the answer to one append for the answers to all later ones that bring nothing newer. Old answers that
-//! reach a leader when its network is whole again would so confirm what was asked long after they were given. Heartbeats are
-//! single requests, each with an answer of its own.
+//! openraft treats the response to one append as the response to all later ones without new entries. Old responses that
+//! arrive after a partition has healed could therefore confirm a read that began long after they were sent. Heartbeats
+//! are single requests, each with its own response, so they cannot be confused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,16 +16,18 @@ use crate::node::clock::boottime;
 /// A term and a time for each follower.
 type AcksByFollower = BTreeMap<NodeId, (u64, BootTime)>;
 
-/// The heartbeats that the followers of one group have answered.
+/// The heartbeat acknowledgements that the leader of one group has received.
 #[derive(Default)]
 pub(crate) struct HeartbeatAcks {
-    /// When the last one that was answered had been sent.
+    /// When each follower's last acknowledged heartbeat was sent.
     sent: watch::Sender<AcksByFollower>,
-    /// When the last answer arrived, also to a heartbeat for all groups. This proves nothing about the present.
+    /// When each follower's last response arrived, including those to node-level heartbeats. A response may be stale,
+    /// so this cannot confirm a read.
     arrived: Mutex<AcksByFollower>,
 }
 
 impl HeartbeatAcks {
+    /// Records that `node` has acknowledged a Raft heartbeat of `term` that was sent at `sent`.
     pub(crate) fn record_ack(&self, node: NodeId, term: u64, sent: BootTime) {
         self.sent.send_modify(|acks| {
             let last = acks.entry(node).or_default();
@@ -33,26 +35,34 @@ impl HeartbeatAcks {
         });
     }
 
+    /// Records that a response from `node` has arrived just now.
     pub(crate) fn record_arrival(&self, node: NodeId, term: u64) {
         self.arrived.lock().insert(node, (term, boottime()));
     }
 
-    /// Whether an answer for that term has arrived after `since`.
+    /// Returns whether a response of `node` for `term` has arrived at or after `since`.
     pub(crate) fn has_arrived_since(&self, node: NodeId, term: u64, since: BootTime) -> bool {
         self.arrived.lock().get(&node).is_some_and(|(ack_term, at)| *ack_term == term && *at >= since)
     }
 
-    /// Waits until, in that term, a majority of each of `voters` has answered what was sent at `asked` or later. The leader
-    /// itself needs no answer.
-    pub(crate) async fn wait_for_quorum(&self, leader: NodeId, term: u64, requested_at: BootTime, voters: &[BTreeSet<NodeId>]) {
+    /// Waits until a majority of each set in `voters` has acknowledged a heartbeat of `term` that was sent at or after
+    /// `requested_at`. The leader counts without an acknowledgement.
+    pub(crate) async fn wait_for_quorum(
+        &self,
+        leader: NodeId,
+        term: u64,
+        requested_at: BootTime,
+        voters: &[BTreeSet<NodeId>],
+    ) {
         let mut acks = self.sent.subscribe();
         let reached = acks.wait_for(|acks| {
             let follows = |node: &&NodeId| {
-                **node == leader || acks.get(*node).is_some_and(|(ack_term, sent)| *ack_term == term && *sent >= requested_at)
+                **node == leader
+                    || acks.get(*node).is_some_and(|(ack_term, sent)| *ack_term == term && *sent >= requested_at)
             };
             voters.iter().all(|voters| voters.iter().filter(follows).count() > voters.len() / 2)
         });
-        // Never closed: this very struct holds the sender.
+        // The channel never closes, because `self` holds the sender.
         let _ = reached.await;
     }
 }

@@ -1,8 +1,9 @@
-//! Sends Raft's heartbeats to one follower, also if the round trip is longer than the heartbeat interval.
+//! Sends Raft heartbeats to one follower, even if the round trip is longer than the heartbeat interval.
 //!
-//! openraft sends one heartbeat at a time, and discards an answer that takes longer than the interval. So a late answer is awaited in
-//! the background, and openraft is told in the meantime whether the follower has answered an earlier one lately. That only keeps the
-//! leader in office. Reads and leases need the answer to a heartbeat of their own: see [`HeartbeatAcks::heartbeat_acks`].
+//! openraft sends one heartbeat at a time, and discards a response that takes longer than the interval. So a late
+//! response is awaited in the background, and meanwhile openraft is told whether the follower has responded recently.
+//! That only keeps the leader from stepping down. Reads and leases need the response to a heartbeat of their own: see
+//! [`HeartbeatAcks::wait_for_quorum`].
 
 use std::io;
 use std::sync::Arc;
@@ -20,12 +21,13 @@ use super::{LogId, TypeConfig};
 use crate::node::clock::boottime;
 use crate::transport::multiplexed_stream::MultiplexedStream;
 
-/// An answer is awaited for this many election timeouts.
+/// A response is awaited for this many election timeouts.
 const MAX_ELECTION_TIMEOUTS: u32 = 4;
 
-/// A late answer that rejects a heartbeat, and the entry that this heartbeat had asked about.
+/// A rejection that arrived late, with the `prev_log_id` of the heartbeat that it rejects.
 type LateRejection = (Option<LogId>, StreamAppendError<TypeConfig>);
 
+/// Sends one group's Raft heartbeats to one follower, and records the acknowledgements.
 pub(super) struct HeartbeatClient {
     group: GroupId,
     follower: NodeId,
@@ -47,6 +49,8 @@ impl HeartbeatClient {
         }
     }
 
+    /// Sends a heartbeat. If there is no response within half an interval, the result is derived from earlier
+    /// responses.
     pub(super) async fn send(
         &self,
         stream: Arc<MultiplexedStream>,
@@ -80,7 +84,7 @@ impl HeartbeatClient {
         let rejection = self.late_rejection.lock().take();
         match rejection {
             Some((_, rejection @ StreamAppendError::HigherVote(_))) => Ok(Err(rejection)),
-            // openraft takes a conflict to be about the entry of this request.
+            // openraft assumes that a conflict refers to this request's `prev_log_id`.
             Some((rejected_log_id, conflict)) if rejected_log_id == prev_log_id => Ok(Err(conflict)),
             _ if self.acks.has_arrived_since(follower, term, boottime() - self.election_timeout) => Ok(Ok(None)),
             _ => Err(unreachable_error(&io::Error::from(io::ErrorKind::TimedOut))),

@@ -1,4 +1,4 @@
-//! openraft's log on the node's write-ahead log.
+//! Implements openraft's log storage on the node's shared write-ahead log.
 
 use std::fmt::Debug;
 use std::io;
@@ -14,17 +14,17 @@ use rollcall_proto::schema::node as wire;
 use rollcall_storage::RaftLog;
 use tokio::sync::oneshot;
 
-use super::wire::{encode_entry, encode_log_id, encode_vote, decode_entry, decode_log_id, decode_vote};
-use super::{RaftLogEntry, LogId, TypeConfig, Vote};
+use super::wire::{decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote};
+use super::{LogId, RaftLogEntry, TypeConfig, Vote};
 use crate::node::blocking::run_blocking;
 
-/// The most bytes of entries read at once.
+/// The maximum size of the entries in one read for replication.
 const MAX_READ_BYTES: u64 = 8 << 20;
 
-/// How often a group checks whether the disk has made room in the queue of the log.
+/// How often a blocked append checks whether the write queue has capacity again.
 const FULL_QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// One group's log.
+/// One group's view of the write-ahead log.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     log: RaftLog,
@@ -36,21 +36,21 @@ impl LogStore {
         LogStore { log, group }
     }
 
-    /// The last vote that Raft has saved, or is saving. It has told nobody of a later one.
+    /// Returns the last vote that Raft has saved or is saving. It cannot have announced a later one.
     pub(crate) fn vote(&self) -> io::Result<Option<Vote>> {
         let Some(bytes) = self.log.group_state(self.group.0).vote else { return Ok(None) };
         let vote = wire::Vote::decode(bytes).map_err(invalid_data)?;
         decode_vote(Some(vote)).map(Some).map_err(invalid_data)
     }
 
-    /// Waits until the disk has completed a write, and all earlier ones.
+    /// Waits until the disk has completed a test write, and thereby all earlier writes.
     pub(crate) async fn probe_disk(&self) -> io::Result<()> {
         let (done, written) = oneshot::channel();
         self.log.probe(self.group.0, move |result| drop(done.send(result)));
         written.await.map_err(io::Error::other)?
     }
 
-    /// Entries that are not in memory are read on a thread that may block.
+    /// Reads entries, on a blocking thread unless they are cached.
     async fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<RaftLogEntry>> {
         let group = self.group.0;
         let entries = if self.log.is_cached(group, range.start) {
@@ -62,7 +62,8 @@ impl LogStore {
         entries.into_iter().map(|(_, bytes)| Self::decode(bytes)).collect()
     }
 
-    /// Leases depend on the roster's Raft, so it may go on after the shards have filled the queue.
+    /// Waits until the write queue has capacity. The roster gets twice the limit, because leases depend on it and
+    /// shards must not block it.
     async fn wait_for_queue_capacity(&self) {
         let factor = if self.group == GroupId::ROSTER { 2 } else { 1 };
         while !self.log.has_queue_capacity(factor) {
@@ -132,7 +133,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let (tx, rx) = oneshot::channel();
         let bytes = encode_vote(vote).encode_to_vec().into();
         self.log.save_vote(self.group.0, bytes, move |result| {
-            // Nobody is left to tell only when Raft has been shut down.
+            // The receiver is gone only if Raft has been shut down.
             let _ = tx.send(result);
         });
         rx.await.map_err(io::Error::other)?

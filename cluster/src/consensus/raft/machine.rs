@@ -1,4 +1,5 @@
-//! openraft's state machine: it applies entries to what the group replicates, and makes and takes snapshots.
+//! Implements openraft's state machine on top of a [`ReplicatedState`]: applies entries, and builds and installs
+//! snapshots.
 
 use std::io::{self, BufReader, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,16 +11,16 @@ use openraft::{EntryPayload, OptionalSend};
 use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogIndex};
 use rollcall_proto::schema::node as wire;
-use rollcall_storage::{StoredSnapshot as StoredSnapshot, SnapshotStore};
+use rollcall_storage::{SnapshotStore, StoredSnapshot};
 
 use super::types::{LogId, SnapshotMeta, StampedBatch, StoredMembership, TypeConfig};
-use super::wire::{encode_snapshot_meta, decode_snapshot_meta};
+use super::wire::{decode_snapshot_meta, encode_snapshot_meta};
 use crate::node::blocking::run_blocking;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
 
 pub(crate) type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
-/// A finished snapshot on this node's disk.
+/// A complete snapshot on the local disk.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotFile {
     stored: StoredSnapshot,
@@ -30,7 +31,7 @@ impl SnapshotFile {
         SnapshotFile { stored }
     }
 
-    /// Bytes of the state.
+    /// Returns the size of the serialized state in bytes.
     pub(crate) fn len(&self) -> u64 {
         self.stored.len
     }
@@ -39,11 +40,12 @@ impl SnapshotFile {
         self.stored.open()
     }
 
-    /// What it says of itself.
+    /// Returns the snapshot's metadata in its wire format.
     pub(crate) fn description(&self) -> io::Result<wire::SnapshotMeta> {
         wire::SnapshotMeta::decode(self.stored.meta.clone()).map_err(io::Error::other)
     }
 
+    /// Returns the snapshot's metadata as openraft uses it.
     pub(crate) fn meta(&self) -> io::Result<SnapshotMeta> {
         decode_snapshot_meta(&self.description()?).map_err(io::Error::other)
     }
@@ -53,27 +55,30 @@ impl SnapshotFile {
     }
 }
 
+/// The openraft state machine of the roster or of one shard.
 pub(crate) struct GroupStateMachine {
     group: GroupId,
     state: Arc<dyn ReplicatedState>,
     snapshots: SnapshotStore,
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// Batches since the state was last checked.
+    /// The number of batches since the invariants were last checked.
     batches_since_check: u64,
 }
 
-/// Batches between two checks of the state: looking through an empty one takes as long as applying some.
+/// Debug builds check the invariants at most once per this many batches, because even checking an empty state costs as
+/// much as applying a few.
 const MIN_BATCHES_BETWEEN_CHECKS: u64 = if cfg!(test) { 4 } else { 64 };
-/// Bytes of state for each of these batches. A larger state is checked more rarely, so that checking never takes longer than
-/// applying.
+/// How many bytes of state may be checked per applied batch. A larger state is checked less often, so that checking
+/// never takes longer than applying.
 const CHECKED_BYTES_PER_BATCH: u64 = 4 << 10;
 
 impl GroupStateMachine {
-    /// From the latest snapshot, if there is one; Raft replays the log after it. It reads files.
+    /// Restores the state from the latest snapshot, if any. Raft then replays the log after it. It does blocking I/O.
     pub(crate) fn open(group: GroupId, state: Arc<dyn ReplicatedState>, snapshots: SnapshotStore) -> io::Result<Self> {
         let membership = StoredMembership::default();
-        let mut machine = GroupStateMachine { group, state, snapshots, applied: None, membership, batches_since_check: 0 };
+        let mut machine =
+            GroupStateMachine { group, state, snapshots, applied: None, membership, batches_since_check: 0 };
         if let Some(file) = machine.latest_snapshot() {
             let meta = file.meta()?;
             file.restore(&*machine.state, LogIndex(last_index_of(&meta)))?;
@@ -91,7 +96,7 @@ impl GroupStateMachine {
         self.membership = meta.last_membership.clone();
     }
 
-    /// A panic is an error like any other: the group stops on this node, and says so.
+    /// Applies one batch. A panic is converted to an error, which stops the group on this node.
     fn apply_batch(&mut self, index: LogIndex, stamped: &StampedBatch) -> io::Result<()> {
         self.batches_since_check += 1;
         let is_checked = cfg!(debug_assertions)
@@ -109,7 +114,7 @@ impl GroupStateMachine {
         });
         let applied = catch_unwind(applying).unwrap_or_else(|_| Err(io::Error::other("the state machine panicked")));
         applied.inspect_err(|error| {
-            tracing::error!(group = self.group.0, index = index.0, %error, "an entry could not be applied: the group stops here");
+            tracing::error!(group = self.group.0, index = index.0, %error, "failed to apply log entry; stopping Raft group");
         })
     }
 }
@@ -171,7 +176,7 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
     }
 }
 
-/// The state of one moment, to be written while entries go on being applied.
+/// Writes a frozen copy of the state as a snapshot, while further entries are applied.
 pub(crate) struct GroupSnapshotBuilder {
     group: GroupId,
     frozen: Arc<dyn FrozenState>,
@@ -195,9 +200,10 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
         };
         match run_blocking(write).await? {
             Ok(stored) => Ok(RaftSnapshot { meta, snapshot: SnapshotFile::new(stored) }),
-            // Nobody needs it now: the log still has everything. Raft ignores a snapshot that covers no entry.
+            // A full disk is not fatal here, because the log still has everything. Raft ignores a snapshot that covers
+            // no entry.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                tracing::warn!(group = self.group.0, "there is no room for a snapshot: it is taken later");
+                tracing::warn!(group = self.group.0, "not enough disk space for a snapshot; will retry later");
                 let meta = SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() };
                 Ok(RaftSnapshot { meta, snapshot: SnapshotFile::new(StoredSnapshot::default()) })
             }

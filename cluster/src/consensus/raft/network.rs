@@ -1,4 +1,4 @@
-//! openraft's calls to its peers over the node links.
+//! Implements openraft's network on the gRPC service between nodes.
 
 use std::future::Future;
 use std::io;
@@ -19,21 +19,21 @@ use rollcall_rpc::node_client::NodeClient;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
+use super::heartbeat_acks::HeartbeatAcks;
 use super::heartbeat_client::HeartbeatClient;
 use super::machine::SnapshotFile;
-use super::heartbeat_acks::HeartbeatAcks;
-use super::wire::{encode_entry, encode_log_id, encode_vote, decode_log_id, decode_vote};
+use super::wire::{decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote};
 use super::{MemberInfo, RaftSnapshot, TypeConfig, Vote};
 use crate::consensus::groups::GroupEnvironment;
 use crate::node::blocking::run_blocking;
 use crate::transport::multiplexed_stream::StreamClosed;
 
-/// Bytes of one piece of a snapshot.
+/// The size of one chunk of a snapshot transfer.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
-/// Pieces of a snapshot that may be on their way.
+/// How many snapshot chunks are read ahead of the network.
 const MAX_BUFFERED_SNAPSHOT_CHUNKS: usize = 8;
 
-/// Makes the connections of one group.
+/// Creates the [`RaftPeer`]s of one group.
 pub(crate) struct GroupNetwork {
     pub(crate) group: GroupId,
     pub(crate) env: Arc<GroupEnvironment>,
@@ -54,14 +54,14 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
     }
 }
 
-/// One peer as one group sees it.
+/// The client for one group's Raft RPCs to one other node.
 pub(crate) struct RaftPeer {
     group: GroupId,
     id: NodeId,
     env: Arc<GroupEnvironment>,
-    /// Its address in Raft's membership.
+    /// The address in Raft's membership, used if no newer one is known.
     membership_address: String,
-    /// Set if it sends single requests, which go before all others.
+    /// Set if this client sends heartbeats, which go as single requests ahead of the replication traffic.
     heartbeats: Option<HeartbeatClient>,
 }
 
@@ -107,7 +107,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut replies = self.stream_append(stream::iter([rpc]), option).await?;
-        let result = replies.next().await.ok_or_else(|| unreachable_error(&io::Error::other("no answer")))??;
+        let result = replies.next().await.ok_or_else(|| unreachable_error(&io::Error::other("no response")))??;
         Ok(match result {
             Ok(_) => AppendEntriesResponse::Success,
             Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
@@ -115,7 +115,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         })
     }
 
-    /// Requests go out as they come; answers come back in their order.
+    /// Pipelines the requests over the multiplexed stream, and returns the responses in the same order.
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
@@ -130,9 +130,11 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         Box::pin(async move {
             let group = self.group;
             let to = self.id;
-            let multiplexed = self.env.peers.append_stream(&self.address()).map_err(|error| unreachable_error(&error))?;
+            let multiplexed =
+                self.env.peers.append_stream(&self.address()).map_err(|error| unreachable_error(&error))?;
             let Some(heartbeats) = &self.heartbeats else {
-                let replies = multiplexed.open_lane(group, input.map(move |request| encode_append_request(group, to, &request)));
+                let replies =
+                    multiplexed.open_lane(group, input.map(move |request| encode_append_request(group, to, &request)));
                 return Ok(replies.map(decode_append_reply).boxed());
             };
             let Some(request) = input.next().await else { return Ok(stream::empty().boxed()) };
@@ -220,6 +222,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
     }
 }
 
+/// Reads a snapshot file and sends it in chunks. The first one carries `head`, and an empty one ends the stream.
 async fn send_chunks(
     file: SnapshotFile,
     head: wire::SnapshotTransferHeader,
@@ -238,13 +241,14 @@ async fn send_chunks(
         reader = rest;
         let last = data.is_empty();
         chunk.data = data.into();
-        // The receiver hung up: the answer to the whole says why.
+        // If the receiver has hung up, the response to the whole call reports why.
         if to.send(std::mem::take(&mut chunk)).await.is_err() || last {
             return Ok(());
         }
     }
 }
 
+/// Reads until `buffer` is full or the input ends, and returns the number of bytes read.
 fn read_up_to(reader: &mut impl io::Read, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {
@@ -267,7 +271,11 @@ async fn call_with_timeout<T>(
     }
 }
 
-pub(super) fn encode_append_request(group: GroupId, to: NodeId, request: &AppendEntriesRequest<TypeConfig>) -> wire::AppendRequest {
+pub(super) fn encode_append_request(
+    group: GroupId,
+    to: NodeId,
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> wire::AppendRequest {
     wire::AppendRequest {
         group: group.0,
         vote: Some(encode_vote(&request.vote)),
@@ -287,16 +295,18 @@ pub(super) fn decode_append_reply(
         Some(Reply::Success(matched)) => Ok(Ok(matched.log_id.as_ref().map(decode_log_id))),
         Some(Reply::Conflict(matched)) => match &matched.log_id {
             Some(id) => Ok(Err(StreamAppendError::Conflict(decode_log_id(id)))),
-            None => Err(network_error(&io::Error::other("a conflict without its position"))),
+            None => Err(network_error(&io::Error::other("conflict response without a log id"))),
         },
         Some(Reply::HigherVote(vote)) => {
             let vote = decode_vote(Some(vote)).map_err(|error| network_error(&error))?;
             Ok(Err(StreamAppendError::HigherVote(vote)))
         }
-        Some(Reply::Heartbeat(_)) => Err(network_error(&io::Error::other("an answer to another question"))),
-        // The group does not run there, or cannot keep up: it is left alone for a while.
+        Some(Reply::Heartbeat(_)) => {
+            Err(network_error(&io::Error::other("unexpected heartbeat response to an append")))
+        }
+        // The group does not run on the peer or is overloaded. `Unreachable` makes openraft back off.
         Some(Reply::Failed(reason)) => Err(unreachable_error(&io::Error::other(reason))),
-        None => Err(network_error(&io::Error::other("an empty answer"))),
+        None => Err(network_error(&io::Error::other("empty response"))),
     }
 }
 

@@ -1,4 +1,5 @@
-//! The other end of a trunk: takes its lanes apart and gives each group its own.
+//! The receiving end of a [multiplexed stream](crate::transport::multiplexed_stream): dispatches the appends of each
+//! lane to its Raft group.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -14,23 +15,23 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::wire::{WireError, encode_log_id, encode_vote, decode_entry, decode_log_id, decode_vote};
+use super::wire::{WireError, decode_entry, decode_log_id, decode_vote, encode_log_id, encode_vote};
 use super::{LogId, Raft, TypeConfig};
-use crate::consensus::groups::{RaftGroups, RaftGroup};
+use crate::consensus::groups::{RaftGroup, RaftGroups};
 use crate::consensus::heartbeat::handle_heartbeat;
 use crate::node::clock::boottime;
 use crate::transport::multiplexed_stream::MAX_IN_FLIGHT_REQUESTS;
 
-/// Single requests that may be with their groups at once.
+/// How many single requests, such as heartbeats, may be processed at the same time.
 const MAX_SINGLE_REQUESTS: usize = 1024;
 
-/// How long the answer to a heartbeat waits for the disk.
+/// How long the response to a heartbeat waits for the disk.
 const HEARTBEAT_DISK_WAIT: Duration = Duration::from_millis(20);
 
 type RaftAppendRequest = AppendEntriesRequest<TypeConfig>;
 type ResponseSender = mpsc::Sender<Result<AppendReply, Status>>;
 
-/// One stream of another node, until it ends. It never waits for a group.
+/// Reads one peer's stream of appends until it ends. It never waits for a group, so a slow one cannot block the others.
 pub(crate) struct AppendReceiver {
     groups: Arc<RaftGroups>,
     responses: ResponseSender,
@@ -40,7 +41,12 @@ pub(crate) struct AppendReceiver {
 
 impl AppendReceiver {
     pub(crate) fn new(groups: Arc<RaftGroups>, responses: ResponseSender) -> Self {
-        AppendReceiver { groups, responses, lanes: BTreeMap::new(), single_permits: Arc::new(Semaphore::new(MAX_SINGLE_REQUESTS)) }
+        AppendReceiver {
+            groups,
+            responses,
+            lanes: BTreeMap::new(),
+            single_permits: Arc::new(Semaphore::new(MAX_SINGLE_REQUESTS)),
+        }
     }
 
     pub(crate) async fn run(mut self, mut requests: Streaming<AppendRequest>) {
@@ -56,12 +62,15 @@ impl AppendReceiver {
         }
     }
 
+    /// Passes a request to its lane without waiting.
+    ///
     /// # Errors
-    /// Why the lane has to end.
+    /// The reason why the lane has to be closed.
     fn dispatch(&mut self, request: AppendRequest) -> Result<(), String> {
         let group_id = request.group;
         let lane = request.lane;
         let last = request.closes_lane;
+        // A request with neither a vote nor a heartbeat only closes its lane.
         if request.vote.is_none() && request.heartbeat.is_none() {
             self.lanes.remove(&lane);
             return Ok(());
@@ -70,26 +79,29 @@ impl AppendReceiver {
             return Err("this is another node".to_owned());
         }
         if let Some(heartbeat) = &request.heartbeat {
-            let result = Some(append_reply::Result::Heartbeat(HeartbeatReply { followed_groups: handle_heartbeat(&self.groups, heartbeat) }));
-            // Where there is no room for the answer, another heartbeat comes soon.
+            let result = Some(append_reply::Result::Heartbeat(HeartbeatReply {
+                followed_groups: handle_heartbeat(&self.groups, heartbeat),
+            }));
+            // If the response buffer is full, drop the response. Another heartbeat follows soon.
             drop(self.responses.try_send(Ok(AppendReply { lane, result })));
             return Ok(());
         }
         let append = decode_append_request(request).map_err(|error| error.to_string())?;
         let group = self.groups.get(GroupId(group_id)).ok_or_else(|| format!("group {group_id} does not run here"))?;
         if last && !self.lanes.contains_key(&lane) {
-            let permit = self.single_permits.clone().try_acquire_owned().map_err(|_| "too many requests at once".to_owned())?;
+            let permit =
+                self.single_permits.clone().try_acquire_owned().map_err(|_| "too many requests at once".to_owned())?;
             let responses = self.responses.clone();
             tokio::spawn(async move {
                 let reply = serve_single_request(&group, append).await;
-                // Nobody is left to hear it when the stream has broken.
+                // Sending fails only if the stream has closed.
                 let _ = responses.send(Ok(AppendReply { lane, ..reply })).await;
                 drop(permit);
             });
             return Ok(());
         }
         let queue = self.lanes.entry(lane).or_insert_with(|| {
-            // Room for all that may be without an answer: only a sender that does not keep to it meets the bound.
+            // The queue holds a whole window, so it only overflows if the sender ignores the limit.
             let (queue, requests) = mpsc::channel(MAX_IN_FLIGHT_REQUESTS);
             tokio::spawn(serve_lane(group.raft.clone(), lane, requests, self.responses.clone()));
             queue
@@ -102,6 +114,7 @@ impl AppendReceiver {
     }
 }
 
+/// Feeds one lane's appends to Raft, and sends back the results in order.
 async fn serve_lane(raft: Raft, lane: u64, requests: mpsc::Receiver<RaftAppendRequest>, responses: ResponseSender) {
     let mut results = Box::pin(raft.stream_append(ReceiverStream::new(requests)));
     while let Some(result) = results.next().await {
@@ -115,8 +128,9 @@ async fn serve_lane(raft: Raft, lane: u64, requests: mpsc::Receiver<RaftAppendRe
     }
 }
 
+/// Handles an append that is not part of a longer lane, usually a heartbeat.
 async fn serve_single_request(group: &RaftGroup, append: RaftAppendRequest) -> AppendReply {
-    // What a conflict is about: without a position there is none.
+    // A conflict refers to this log id. Without one there can be no conflict.
     let prev = append.prev_log_id;
     let vote = append.vote;
     let term = vote.leader_id.term;
@@ -124,8 +138,8 @@ async fn serve_single_request(group: &RaftGroup, append: RaftAppendRequest) -> A
     let mut appending = pin!(group.raft.append_entries(append));
     let response = match timeout(HEARTBEAT_DISK_WAIT, &mut appending).await {
         Ok(response) => response,
-        // Raft answers only when all earlier entries are durable. But a heartbeat acknowledges no entries. It asks whether this
-        // replica still follows that leader, and leases must not wait for the disk to learn that.
+        // Raft responds only when all earlier entries are durable. But a heartbeat acknowledges no entries. It only
+        // asks whether this replica still follows the leader, and leases must not wait for the disk to learn that.
         Err(_) if is_heartbeat && group.store.vote().is_ok_and(|own| own == Some(vote)) => {
             return AppendReply { lane: 0, result: Some(encode_append_result(Ok(None))) };
         }

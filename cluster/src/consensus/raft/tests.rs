@@ -1,4 +1,4 @@
-//! openraft's own suite for storage, on a real disk.
+//! Runs openraft's storage test suite against the log and the state machine, on a real disk.
 
 use std::io::{self, Read as _, Write as _};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
 use crate::testing::NoopObserver;
 
-/// The machine behind what the server does before Raft hears of a snapshot: the bytes are brought to this disk.
+/// Wraps the state machine and copies each snapshot to the local disk before it is installed, as the gRPC service does.
 struct SnapshotCopyingMachine {
     machine: GroupStateMachine,
     snapshots: SnapshotStore,
@@ -77,5 +77,9 @@ impl StoreBuilder<TypeConfig, LogStore, SnapshotCopyingMachine, TempDir> for Dis
 #[test]
 fn log_store_and_state_machine_pass_openraft_suite() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(Suite::<TypeConfig, LogStore, SnapshotCopyingMachine, DiskStoreBuilder, TempDir>::test_all(DiskStoreBuilder)).unwrap();
+    runtime
+        .block_on(Suite::<TypeConfig, LogStore, SnapshotCopyingMachine, DiskStoreBuilder, TempDir>::test_all(
+            DiskStoreBuilder,
+        ))
+        .unwrap();
 }

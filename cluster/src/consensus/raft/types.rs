@@ -1,14 +1,14 @@
-//! The types that openraft is used with.
+//! The type configuration for openraft, and aliases for the types that depend on it.
 
 use std::fmt;
 
 use bytes::Bytes;
 use rollcall_proto::ids::{LogTime, NodeId};
 
-/// One batch as the leader logged it.
+/// The payload of a Raft log entry: a batch of commands with the log time that the leader gave it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StampedBatch {
-    /// Milliseconds since 1970.
+    /// The log time at which the batch is applied.
     pub time: LogTime,
     /// An encoded `Batch` of the group's schema.
     pub batch: Bytes,
@@ -20,7 +20,7 @@ impl fmt::Display for StampedBatch {
     }
 }
 
-/// How a member is reached.
+/// The name and address of a node in Raft's membership.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemberInfo {
     pub rpc_address: String,

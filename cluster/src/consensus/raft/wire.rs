@@ -1,4 +1,4 @@
-//! Raft's values as the schema has them, and back. The same form goes over the wire and to disk.
+//! Converts between openraft's types and their protobuf messages, which are used both on the network and on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,15 +7,16 @@ use openraft::{EntryPayload, Membership};
 use rollcall_proto::ids::{LogTime, NodeId, Seq};
 use rollcall_proto::schema::node as wire;
 
-use super::types::{RaftLogEntry, LogId, MemberInfo, SnapshotMeta, StampedBatch, StoredMembership, TypeConfig, Vote};
+use super::types::{LogId, MemberInfo, RaftLogEntry, SnapshotMeta, StampedBatch, StoredMembership, TypeConfig, Vote};
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;
 
+/// Why a protobuf message could not be converted to its openraft type.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireError {
     #[error("a message between nodes lacks its {0}: the other side runs an incompatible version")]
     MissingField(&'static str),
-    #[error("a membership that cannot be: {0}")]
+    #[error("invalid membership: {0}")]
     InvalidMembership(String),
 }
 
@@ -39,10 +40,13 @@ pub(crate) fn decode_vote(vote: Option<wire::Vote>) -> Result<Vote, WireError> {
 pub(crate) fn encode_entry(entry: &RaftLogEntry) -> wire::RaftEntry {
     let payload = match &entry.payload {
         EntryPayload::Blank => None,
-        EntryPayload::Normal(stamped) => {
-            Some(wire::raft_entry::Payload::Command(wire::LoggedBatch { log_time_ms: stamped.time.0, batch: stamped.batch.clone() }))
+        EntryPayload::Normal(stamped) => Some(wire::raft_entry::Payload::Command(wire::LoggedBatch {
+            log_time_ms: stamped.time.0,
+            batch: stamped.batch.clone(),
+        })),
+        EntryPayload::Membership(membership) => {
+            Some(wire::raft_entry::Payload::Membership(encode_membership(membership)))
         }
-        EntryPayload::Membership(membership) => Some(wire::raft_entry::Payload::Membership(encode_membership(membership))),
     };
     wire::RaftEntry { log_id: Some(encode_log_id(&entry.log_id)), payload }
 }
@@ -54,7 +58,9 @@ pub(crate) fn decode_entry(entry: wire::RaftEntry) -> Result<RaftLogEntry, WireE
         Some(wire::raft_entry::Payload::Command(command)) => {
             EntryPayload::Normal(StampedBatch { time: LogTime(command.log_time_ms), batch: command.batch })
         }
-        Some(wire::raft_entry::Payload::Membership(membership)) => EntryPayload::Membership(decode_membership(&membership)?),
+        Some(wire::raft_entry::Payload::Membership(membership)) => {
+            EntryPayload::Membership(decode_membership(&membership)?)
+        }
     };
     Ok(RaftLogEntry { log_id, payload })
 }
@@ -77,7 +83,9 @@ pub(crate) fn encode_membership(membership: &Membership<NodeId, MemberInfo>) -> 
     }
 }
 
-pub(crate) fn decode_membership(membership: &wire::RaftMembership) -> Result<Membership<NodeId, MemberInfo>, WireError> {
+pub(crate) fn decode_membership(
+    membership: &wire::RaftMembership,
+) -> Result<Membership<NodeId, MemberInfo>, WireError> {
     let configs: Vec<BTreeSet<NodeId>> = membership.configs.iter().map(|voters| voters.ids().collect()).collect();
     let members: BTreeMap<NodeId, MemberInfo> = membership
         .members
@@ -87,6 +95,7 @@ pub(crate) fn decode_membership(membership: &wire::RaftMembership) -> Result<Mem
     Membership::new(configs, members).map_err(|error| WireError::InvalidMembership(error.to_string()))
 }
 
+/// Encodes a snapshot's metadata. `seq` is the number of the last event before the snapshot.
 pub(crate) fn encode_snapshot_meta(meta: &SnapshotMeta, seq: Seq) -> wire::SnapshotMeta {
     wire::SnapshotMeta {
         last_log_id: meta.last_log_id.as_ref().map(encode_log_id),

@@ -1,4 +1,5 @@
-//! What the roster's leader decides for all: which nodes hold which shards, and who votes in the roster.
+//! The roster leader's planning of which nodes hold which shards. It also drives the changes of the roster's own
+//! membership.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,18 +15,20 @@ use crate::consensus::groups::RaftGroup;
 use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::propose::RosterClient;
 
-/// Shards looked at in one go to see whether their members have settled.
+/// How many unsettled shards are asked for their membership per tick.
 const MAX_SHARDS_CHECKED_PER_TICK: usize = 8;
 
+/// Proposes shard placements that match the current nodes and zones, moving one replica at a time.
 pub(crate) struct PlacementController {
     context: Arc<NodeContext>,
     group: Arc<RaftGroup>,
     proposals: RosterClient,
     roster_membership: RosterMembership,
-    /// The term the rest belongs to, and since when this node leads in it.
+    /// The term that `leader_since` and `unsettled` belong to.
     term: u64,
     leader_since: Instant,
-    /// Shards whose members may not be yet what the roster says. While there are any, none is moved.
+    /// The shards whose Raft membership may not match their placement yet. While there are any, no other shard is
+    /// moved.
     unsettled: BTreeSet<GroupId>,
 }
 
@@ -44,7 +47,8 @@ impl PlacementController {
         }
     }
 
-    /// While this node leads the roster.
+    /// Takes the next step of placement and of roster membership. Call it only while this node leads the roster in
+    /// `term`.
     pub(crate) async fn tick(&mut self, term: u64) {
         if term != self.term {
             self.term = term;
@@ -62,10 +66,14 @@ impl PlacementController {
         if changes.is_empty() {
             return;
         }
-        // Leads may pass and new shards begin all at once; what moves data moves alone.
+        // New shards and changes of the preferred leader can all happen together. Changes that move data go one at a
+        // time.
         let (moving, without_data_move) = self.split_by_data_move(changes);
-        let step =
-            if without_data_move.is_empty() && self.unsettled.is_empty() { moving.into_iter().take(1).collect() } else { without_data_move };
+        let step = if without_data_move.is_empty() && self.unsettled.is_empty() {
+            moving.into_iter().take(1).collect()
+        } else {
+            without_data_move
+        };
         if step.is_empty() {
             return;
         }
@@ -73,17 +81,18 @@ impl PlacementController {
         let propose_placements = PlaceShards { placements: step };
         match self.proposals.propose(roster_command::Kind::PlaceShards(propose_placements)).await {
             Ok(_) => self.unsettled.extend(shards),
-            Err(error) => tracing::warn!(%error, "shards could not be placed"),
+            Err(error) => tracing::warn!(%error, "failed to propose shard placement"),
         }
     }
 
+    /// Returns the placements that differ from the roster's.
     fn plan_changes(&self) -> Vec<ShardPlacement> {
         let members = self.group.members();
         let voters = self.group.voters();
         let roster = self.context.replica.roster();
         let stays = |id: &NodeId| roster.node(*id).is_some_and(|node| !node.leaving);
         let nodes: Vec<NodeId> = members.into_keys().filter(stays).collect();
-        // The first placement is better made when all are there than mended afterwards.
+        // Wait for all voters and their zones, because a good first placement is cheaper than correcting it later.
         let is_waiting_for_zones =
             self.context.config.zone.is_some() && roster.placements().iter().all(|placement| !placement.formed);
         let is_known =
@@ -95,7 +104,7 @@ impl PlacementController {
         plan_placements_in_zones(&nodes, &roster.zones(), roster.shard_count(), roster.replicas(), roster.placements())
     }
 
-    /// Those that change who holds a shard that is held already, and the rest.
+    /// Splits the changes into those that alter the members of an existing shard, and the rest.
     fn split_by_data_move(&self, changes: Vec<ShardPlacement>) -> (Vec<ShardPlacement>, Vec<ShardPlacement>) {
         let roster = self.context.replica.roster();
         changes.into_iter().partition(|change| {
@@ -104,6 +113,7 @@ impl PlacementController {
         })
     }
 
+    /// Asks some unsettled shards for their voters, and removes those from the set that match their placement.
     async fn refresh_unsettled(&mut self) {
         let to_check: Vec<GroupId> = self.unsettled.iter().copied().take(MAX_SHARDS_CHECKED_PER_TICK).collect();
         for shard in to_check {

@@ -1,4 +1,5 @@
-//! Who votes in the roster, and seeing off a node that leaves the cluster. The roster's leader does it.
+//! Changes the Raft membership of the roster: promotes learners to voters, and removes nodes that leave. It runs on the
+//! roster leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,9 +16,10 @@ use crate::consensus::groups::RaftGroup;
 use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::RaftMetrics;
 
-/// Entries by which a learner may be behind when it becomes a voter.
+/// How far a learner may lag and still be promoted.
 const MAX_LAG_ENTRIES: u64 = 100;
 
+/// Moves the roster's Raft membership towards the desired voters, one change at a time.
 pub(super) struct RosterMembership {
     pub context: Arc<NodeContext>,
     pub group: Arc<RaftGroup>,
@@ -25,7 +27,7 @@ pub(super) struct RosterMembership {
 }
 
 impl RosterMembership {
-    /// One step. `settled`: every shard's members are what the roster says.
+    /// Makes at most one membership change. `settled` means that every shard's members match its placement.
     pub(super) async fn tick(&self, settled: bool) {
         let metrics = self.group.metrics();
         if metrics.membership_config != metrics.committed_membership_config {
@@ -38,8 +40,8 @@ impl RosterMembership {
         }
     }
 
-    /// Learners that have caught up become voters, as many as leave an odd number. After that, one takes the place of a voter if
-    /// that spreads the voters better over the zones.
+    /// Promotes learners that have caught up, keeping the number of voters odd. If none can be added, swaps one for a
+    /// voter if that spreads the voters better across zones.
     async fn promote_learners(&self, metrics: &RaftMetrics) {
         let mut voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
         let candidates = self.promotion_candidates(metrics);
@@ -60,7 +62,7 @@ impl RosterMembership {
         }
     }
 
-    /// Learners that are to stay, are in touch, and have nearly everything.
+    /// Returns the active learners that have nearly caught up.
     fn promotion_candidates(&self, metrics: &RaftMetrics) -> Vec<NodeId> {
         let last = metrics.last_log_index.unwrap_or(0);
         let matched = |id: &NodeId| metrics.replication.as_ref()?.get(id).copied().flatten();
@@ -68,6 +70,7 @@ impl RosterMembership {
         self.active_learners(metrics).into_iter().filter(has_caught_up).collect()
     }
 
+    /// Returns the learners that hold a lease and are not leaving.
     fn active_learners(&self, metrics: &RaftMetrics) -> Vec<NodeId> {
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
@@ -77,8 +80,8 @@ impl RosterMembership {
         learners.filter(|id| stays(id) && self.context.leader_service.has_route_lease(*id)).collect()
     }
 
-    /// First its vote goes to another, or nowhere; then its shards, which the plan sees to; then it is drained, and then
-    /// it is a stranger.
+    /// Takes the next step of removing a node: demote it, wait until its shards have moved, drain it, wait until its
+    /// sessions are reaped, and remove it from Raft and the roster.
     async fn advance_removal(&self, leaving: &NodeRecord, metrics: &RaftMetrics, settled: bool) {
         let id = leaving.id();
         let membership = metrics.membership_config.membership();
@@ -104,18 +107,19 @@ impl RosterMembership {
             return self.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await;
         }
         match self.proposals.propose(roster_command::Kind::NodeRemoved(NodeRemoved { node: id.0 })).await {
-            Ok(_) => tracing::info!(node = leaving.name, "a node is no member of the cluster any more"),
-            Err(error) => tracing::warn!(%error, node = leaving.name, "a node could not be removed yet"),
+            Ok(_) => tracing::info!(node = leaving.name, "removed node from the cluster"),
+            Err(error) => tracing::warn!(%error, node = leaving.name, "failed to remove node; will retry"),
         }
     }
 
+    /// Takes the vote from a leaving node, and gives it to a learner if there is one.
     async fn demote_voter(&self, id: NodeId, metrics: &RaftMetrics) {
         if id == self.context.replica.node_id() {
-            // Who leaves does not lead its own leaving.
+            // A leader does not remove itself. It transfers the leadership, and the next leader does it.
             if let Some(next) = self.context.leader_service.successor()
                 && let Err(error) = self.group.transfer_leader(next).await
             {
-                tracing::warn!(%error, "leadership could not be handed over");
+                tracing::warn!(%error, "failed to transfer leadership");
             }
             return;
         }
@@ -123,52 +127,61 @@ impl RosterMembership {
         let zones = self.context.replica.roster().zones();
         let candidate = best_new_voter(&zones, &staying, &self.promotion_candidates(metrics));
         if candidate.is_none() && !self.active_learners(metrics).is_empty() {
-            // It takes the vote as soon as it has caught up.
+            // Wait until a learner has caught up and can replace the voter.
             return;
         }
         let voters: BTreeSet<NodeId> = staying.into_iter().chain(candidate).collect();
         let reachable = voters.iter().filter(|voter| self.context.leader_service.has_route_lease(**voter)).count();
         if reachable * 2 <= voters.len() {
-            tracing::warn!(reachable, voters = voters.len(), "without the node that leaves there would be no majority");
+            tracing::warn!(
+                reachable,
+                voters = voters.len(),
+                "not demoting leaving node: the remaining voters would have no quorum"
+            );
             return;
         }
         self.change_membership(ChangeMembers::ReplaceAllVoters(voters)).await;
     }
 
-    /// Nothing but its clients holds it now.
+    /// Asks the leaving node to drain. Its clients are all that it has left.
     async fn request_drain(&self, leaving: &NodeRecord) {
         let Ok(mut client) = self.context.peers.client(&leaving.rpc_address) else { return };
         let call = client.drain(DrainRequest { node: leaving.id });
         match timeout(self.context.config.rpc_timeout, call).await {
             Ok(Ok(_)) => {}
-            Ok(Err(status)) => tracing::debug!(%status, node = leaving.name, "a node that leaves does not drain"),
-            Err(_) => tracing::debug!(node = leaving.name, "a node that leaves does not answer"),
+            Ok(Err(status)) => tracing::debug!(%status, node = leaving.name, "drain request to leaving node failed"),
+            Err(_) => tracing::debug!(node = leaving.name, "drain request to leaving node timed out"),
         }
     }
 
     async fn change_membership(&self, change_membership: ChangeMembers<NodeId, crate::consensus::raft::MemberInfo>) {
         match self.group.wake_raft().await.change_membership(change_membership, true).await {
-            Ok(_) => tracing::info!(voters = self.group.voters().len(), "the roster has other members"),
-            Err(error) => tracing::warn!(%error, "the roster's members could not be changed"),
+            Ok(_) => tracing::info!(voters = self.group.voters().len(), "changed roster membership"),
+            Err(error) => tracing::warn!(%error, "failed to change roster membership"),
         }
     }
 }
 
-/// A candidate in a zone with the fewest voters.
+/// Returns a candidate from the zone with the fewest voters.
 fn best_new_voter(zones: &NodeZones, voters: &[NodeId], candidates: &[NodeId]) -> Option<NodeId> {
     let free = candidates.iter().copied().filter(|candidate| !voters.contains(candidate));
     free.min_by_key(|candidate| zones.count_in_same_zone(*candidate, voters, None))
 }
 
-/// A voter other than the leader, and the candidate that should take its place.
-fn best_voter_swap(zones: &NodeZones, voters: &[NodeId], candidates: &[NodeId], leader: NodeId) -> Option<(NodeId, NodeId)> {
+/// Returns a voter other than the leader and a candidate to replace it, if that improves the spread across zones.
+fn best_voter_swap(
+    zones: &NodeZones,
+    voters: &[NodeId],
+    candidates: &[NodeId],
+    leader: NodeId,
+) -> Option<(NodeId, NodeId)> {
     let new = best_new_voter(zones, voters, candidates)?;
     let others = voters.iter().copied().filter(|voter| *voter != leader);
     let (cost, old) = others.map(|old| (zones.cost_of_swap(voters, old, new), old)).min()?;
     (cost < 0).then_some((old, new))
 }
 
-/// How many candidates become voters: the voters are then an odd number, and no more than may be.
+/// Returns how many candidates to promote, so that the number of voters is odd and at most `max_voters`.
 fn promotion_count(voters: usize, candidates: usize, max_voters: usize) -> usize {
     let reachable = (voters + candidates).min(max_voters);
     let odd = if reachable % 2 == 1 { reachable } else { reachable.saturating_sub(1) };
@@ -191,9 +204,13 @@ mod tests {
     fn promotion_keeps_voter_count_odd_and_within_limit() {
         let cases = [((1, 1, 5), 0), ((1, 2, 5), 2), ((3, 1, 5), 0), ((3, 2, 5), 2), ((3, 5, 5), 2), ((5, 4, 5), 0)];
         for ((voters, candidates, max_voters), expected) in cases {
-            assert_eq!(promotion_count(voters, candidates, max_voters), expected, "{voters} voters, {candidates} candidates");
+            assert_eq!(
+                promotion_count(voters, candidates, max_voters),
+                expected,
+                "{voters} voters, {candidates} candidates"
+            );
         }
-        assert_eq!(promotion_count(2, 1, 5), 1, "an even beginning is mended");
+        assert_eq!(promotion_count(2, 1, 5), 1, "an even number of voters becomes odd");
         assert_eq!(promotion_count(7, 2, 5), 0, "nobody is demoted");
     }
 }

@@ -1,4 +1,4 @@
-//! A backup's records, on their way into its file and out of it.
+//! Writes and reads the records of a backup file.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -10,10 +10,10 @@ use rollcall_storage::{BackupError, BackupReader, BackupWriter};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// Whoever takes nothing for so long is gone: the groups' states are not kept for it.
+/// How long the receiver may stall before the backup is aborted and the frozen states are released.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Where the records go.
+/// Frames the records of a backup and sends them to a channel.
 pub(super) struct BackupOutput {
     writer: BackupWriter,
     sender: mpsc::Sender<Bytes>,
@@ -25,7 +25,6 @@ impl BackupOutput {
         BackupOutput { writer: BackupWriter::default(), sender, bytes_sent: 0 }
     }
 
-    /// How many have been sent.
     pub(super) fn bytes_sent(&self) -> u64 {
         self.bytes_sent
     }
@@ -33,12 +32,15 @@ impl BackupOutput {
     pub(super) async fn write_record(&mut self, kind: Kind) -> io::Result<()> {
         let bytes = self.writer.encode_record(&BackupRecord { kind: Some(kind) }.encode_to_vec());
         self.bytes_sent += bytes.len() as u64;
-        let receiver_closed = || io::Error::other("whoever asked for it takes no more");
-        timeout(SEND_TIMEOUT, self.sender.send(bytes)).await.map_err(|_| receiver_closed())?.map_err(|_| receiver_closed())
+        let receiver_closed = || io::Error::other("the receiver has disconnected or stalled");
+        timeout(SEND_TIMEOUT, self.sender.send(bytes))
+            .await
+            .map_err(|_| receiver_closed())?
+            .map_err(|_| receiver_closed())
     }
 }
 
-/// Why a backup cannot be used.
+/// Why a backup file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupReadError {
     #[error(transparent)]
@@ -51,15 +53,17 @@ pub enum BackupReadError {
     UnknownRecord,
 }
 
-/// A backup as it is read: each record is checked before it is given out.
+/// Reads the records of a backup file. Each record is verified before it is returned.
 pub struct BackupRecords<R> {
     reader: BackupReader<R>,
     header: BackupHeader,
 }
 
 impl<R: Read> BackupRecords<R> {
+    /// Starts to read a backup, and reads its header.
+    ///
     /// # Errors
-    /// [`BackupReadError`]
+    /// [`BackupReadError`] if the input is not a backup that this version can read.
     pub fn open(input: R) -> Result<Self, BackupReadError> {
         let mut reader = BackupReader::new(input)?;
         match read_record(&mut reader)? {
@@ -72,10 +76,10 @@ impl<R: Read> BackupRecords<R> {
         &self.header
     }
 
-    /// The next one; `None` at the end of a complete file.
+    /// Returns the next record, or `None` at the end of a complete file.
     ///
     /// # Errors
-    /// [`BackupReadError`]
+    /// [`BackupReadError`] if the file is truncated, corrupt or was aborted.
     pub fn read(&mut self) -> Result<Option<Kind>, BackupReadError> {
         match read_record(&mut self.reader)? {
             Kind::End(_) => {

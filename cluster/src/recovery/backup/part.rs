@@ -1,4 +1,7 @@
-//! One group's part in a backup: what its leader does, and how it is asked to.
+//! The protocol between the node that takes a backup and the leader of each group.
+//!
+//! It has three steps: the leader pauses its group and freezes the state; it confirms that nothing has changed and
+//! resumes; it streams the state.
 
 use std::fmt::Display;
 use std::io::{self, BufWriter, Write};
@@ -23,34 +26,36 @@ use crate::consensus::leader_client::LeaderClient;
 use crate::node::blocking::run_blocking;
 use crate::replica::replicated::FrozenState;
 
-/// The longest that a group logs nothing.
+/// The longest time for which a group pauses its writes.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// Bytes of a state in one piece.
+/// The size of one chunk of a group's state.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Pieces that wait to be taken.
+/// How many chunks the leader buffers.
 const MAX_BUFFERED_CHUNKS: usize = 4;
 
 type ResponseStream = Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>>;
 
-/// The part of the node that asks.
+/// The requesting side of the backup of one group.
 pub(super) struct GroupCapture {
     pub group: GroupId,
+    /// The log index that the frozen state covers.
     pub index: LogIndex,
+    /// The number of the last event before the frozen state. It is 0 for a shard.
     pub seq: Seq,
     steps: mpsc::Sender<BackupStep>,
     responses: ResponseStream,
 }
 
-/// The way to a group's leader.
+/// An open connection to a group's leader.
 pub(super) struct LeaderConnection {
     group: GroupId,
-    /// None where it is this very node.
+    /// `None` if this node is the leader.
     client: Option<NodeClient<Channel>>,
 }
 
 impl LeaderConnection {
-    /// Looked for, and open, before any group is held: so none is held for one that has no leader, or while a connection is
-    /// made.
+    /// Finds a group's leader and connects to it. This happens before any group is paused, so that none waits for an
+    /// election or a handshake.
     pub(super) async fn connect(context: &Arc<NodeContext>, group: GroupId) -> Result<Self, String> {
         let failed = |reason: &dyn Display| format!("{}: {reason}", group_label(group));
         let leader = LeaderClient::new(context.clone(), group).find_leader().await;
@@ -73,8 +78,12 @@ fn group_label(group: GroupId) -> String {
 }
 
 impl GroupCapture {
-    /// From here on the group logs nothing, until [`Self::resume`] or for a second.
-    pub(super) async fn pause(context: &Arc<NodeContext>, LeaderConnection { group, client }: LeaderConnection) -> Result<Self, String> {
+    /// Has the leader pause its group and freeze the state. The pause lasts until [`Self::resume`], or for
+    /// [`MAX_PAUSE`].
+    pub(super) async fn pause(
+        context: &Arc<NodeContext>,
+        LeaderConnection { group, client }: LeaderConnection,
+    ) -> Result<Self, String> {
         let failed = |reason: &dyn Display| format!("{}: {reason}", group_label(group));
         let (steps, step_stream) = mpsc::channel(1);
         let step_stream = ReceiverStream::new(step_stream);
@@ -94,17 +103,18 @@ impl GroupCapture {
         Ok(part)
     }
 
-    /// Once all groups are held. An error says that it was not held all the time.
+    /// Ends the pause. Call it once all groups are paused. An error means that the group did not stay paused.
     pub(super) async fn resume(&mut self) -> Result<(), String> {
         self.send_step().await?;
         self.next_response().await.map(drop)
     }
 
-    /// For the state, which comes from now on.
+    /// Tells the leader to take the next step. After [`Self::resume`], that is streaming the state.
     pub(super) async fn send_step(&mut self) -> Result<(), String> {
         self.steps.send(BackupStep::default()).await.map_err(|_| self.leader_disconnected())
     }
 
+    /// Returns the next chunk of the state, or `None` after the last.
     pub(super) async fn next_chunk(&mut self) -> Result<Option<Bytes>, String> {
         let part = self.next_response().await?;
         Ok((!part.is_last).then_some(part.state))
@@ -120,7 +130,8 @@ impl GroupCapture {
     }
 }
 
-/// The part of the group's leader: its answers to the first step, which has been taken, and to those that follow.
+/// Runs the leader's side of a backup, and returns its responses. The first step is taken as received, and `steps` has
+/// the others.
 pub(crate) fn serve_backup(
     group: Arc<RaftGroup>,
     steps: impl Stream<Item = Result<BackupStep, Status>> + Send + Unpin + 'static,
@@ -144,18 +155,19 @@ async fn run_backup_steps(
         Err(status) => Err(status),
     };
     if let Err(status) = sent {
-        // Who has gone does not ask why.
+        // This fails only if the requester is gone, and then nobody needs the reason.
         let _ = responses.send(Err(status)).await;
     }
 }
 
-/// The state of a moment in which all groups stand still: from before they all do until after it, nothing may have come.
+/// Pauses the group, freezes its state, and waits for the next step, which means that all groups are paused. Fails if
+/// the state has changed by then.
 async fn freeze_while_paused(
     group: &RaftGroup,
     steps: &mut (impl Stream<Item = Result<BackupStep, Status>> + Unpin),
     responses: &mpsc::Sender<Result<BackupPart, Status>>,
 ) -> Result<Box<dyn FrozenState>, Status> {
-    let cancelled = || Status::cancelled("nobody asks any more");
+    let cancelled = || Status::cancelled("the backup was cancelled");
     let _pause_guard = group.log_writer.pause().await;
     let index = wait_until_committed_is_applied(group).await?;
     let seen = group.state.last_batch_index();
@@ -163,16 +175,16 @@ async fn freeze_while_paused(
     let first = BackupPart { index, seq: frozen.seq().0, ..BackupPart::default() };
     responses.send(Ok(first)).await.map_err(|_| cancelled())?;
     steps.next().await.ok_or_else(cancelled)??;
-    // Another leader may have been elected without this one knowing.
+    // Confirm the leadership again, because another leader may have been elected unnoticed.
     wait_until_committed_is_applied(group).await?;
     if group.state.last_batch_index() != seen {
-        return Err(Status::aborted("it has gone on meanwhile"));
+        return Err(Status::aborted("its state changed during the pause"));
     }
     responses.send(Ok(BackupPart::default())).await.map_err(|_| cancelled())?;
     Ok(frozen)
 }
 
-/// Until all that was committed is applied here; an index at or above all of that.
+/// Confirms the leadership, waits until everything committed is applied locally, and returns an index that covers it.
 async fn wait_until_committed_is_applied(group: &RaftGroup) -> Result<u64, Status> {
     let read = group.read_index().await;
     let (_, index) = read.map_err(|_| Status::failed_precondition("this node does not lead the group"))?;
@@ -181,7 +193,10 @@ async fn wait_until_committed_is_applied(group: &RaftGroup) -> Result<u64, Statu
     Ok(index.0)
 }
 
-async fn send_state(frozen: Box<dyn FrozenState>, responses: mpsc::Sender<Result<BackupPart, Status>>) -> Result<(), Status> {
+async fn send_state(
+    frozen: Box<dyn FrozenState>,
+    responses: mpsc::Sender<Result<BackupPart, Status>>,
+) -> Result<(), Status> {
     let writer = ChunkWriter(responses.clone());
     let write = move || {
         let mut writer = BufWriter::with_capacity(CHUNK_BYTES, writer);
@@ -191,10 +206,10 @@ async fn send_state(frozen: Box<dyn FrozenState>, responses: mpsc::Sender<Result
     let written = run_blocking(write).await.flatten();
     written.map_err(|error| Status::internal(format!("its state cannot be read: {error}")))?;
     let last = BackupPart { is_last: true, ..BackupPart::default() };
-    responses.send(Ok(last)).await.map_err(|_| Status::cancelled("nobody asks any more"))
+    responses.send(Ok(last)).await.map_err(|_| Status::cancelled("the backup was cancelled"))
 }
 
-/// Where a state is written to.
+/// Sends what is written to it as chunks of state. It blocks, so it must not run on the async runtime.
 struct ChunkWriter(mpsc::Sender<Result<BackupPart, Status>>);
 
 impl Write for ChunkWriter {

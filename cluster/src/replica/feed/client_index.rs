@@ -1,18 +1,19 @@
-//! Which events may be about a client: four bytes of a hash for each event that is kept.
+//! An in-memory index from client ids to events, which takes four bytes per retained event.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::ops::Range;
 
+/// The hash of each retained event's client id, in order. Hashes can collide, so a lookup returns only candidates.
 #[derive(Debug, Default)]
 pub(super) struct ClientEventIndex {
-    /// `seq` of the event that the first hash is of.
+    /// The sequence number of the event that the first hash belongs to.
     first: u64,
     hashes: VecDeque<u32>,
 }
 
 impl ClientEventIndex {
-    /// `seq` of the event that is to be added next.
+    /// Returns the sequence number of the next event to be added.
     pub fn next_seq(&self) -> u64 {
         self.first + self.hashes.len() as u64
     }
@@ -27,7 +28,7 @@ impl ClientEventIndex {
         self.hashes.push_back(hash(client_id));
     }
 
-    /// `seq`s of events that are about this client, and now and then of one that is not.
+    /// Returns the sequence numbers of this client's events in `range`, with occasional false positives.
     pub fn candidates(&self, client_id: &str, range: Range<u64>) -> Vec<u64> {
         let offset_of = |seq: u64| seq.saturating_sub(self.first).min(self.hashes.len() as u64) as usize;
         let from = offset_of(range.start);
@@ -38,15 +39,17 @@ impl ClientEventIndex {
         found.map(|(offset, _)| first + offset as u64).collect()
     }
 
-    /// The newest first: `seq`s of events that may be about one of these clients, each with that client's place in the list.
-    /// `take` says whether it has found what it looks for about that client.
+    /// Calls `visit` for each candidate event of these clients, newest first, with its sequence number and the client's
+    /// position in `client_ids`.
+    ///
+    /// When `visit` returns true, the search for that client ends.
     pub fn scan_backwards<E>(
         &self,
         client_ids: &[&str],
         mut visit: impl FnMut(u64, usize) -> Result<bool, E>,
     ) -> Result<(), E> {
         let mut wanted: Vec<(u32, usize)> = client_ids.iter().map(|id| hash(id)).zip(0..).collect();
-        // Most events are about others: one look tells.
+        // Most events belong to other clients, and one lookup in this table rules them out.
         let mut prefilter = vec![false; 1 << PREFILTER_BITS];
         let prefix_of = |hash: u32| (hash >> (u32::BITS - PREFILTER_BITS)) as usize;
         wanted.iter().for_each(|(hash, _)| prefilter[prefix_of(*hash)] = true);
@@ -70,7 +73,7 @@ impl ClientEventIndex {
     }
 }
 
-/// Bits of a hash that [`ClientEventIndex::scan_backwards`] looks at first.
+/// How many leading bits of a hash the prefilter of [`ClientEventIndex::scan_backwards`] uses.
 const PREFILTER_BITS: u32 = 16;
 
 fn hash(client_id: &str) -> u32 {

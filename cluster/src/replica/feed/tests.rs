@@ -1,3 +1,5 @@
+//! Tests of the event feed on a real disk.
+
 use rollcall_proto::ids::{Epoch, Seq};
 use rollcall_proto::schema::roster::DisconnectedEvent;
 use rollcall_storage::EventLogOptions;
@@ -10,7 +12,7 @@ fn open(dir: &TempDir, memory: usize, retention: u64) -> EventFeed {
     EventFeed::new(log, memory, retention)
 }
 
-/// Also does the work of the background task.
+/// Appends events, and also does the work of the background writer.
 fn append(feed: &EventFeed, events: Vec<LifecycleEvent>) {
     feed.append(events).unwrap();
     feed.write_backlog().unwrap();
@@ -30,7 +32,7 @@ fn raw(seqs: std::ops::RangeInclusive<u64>) -> Vec<(u64, Bytes)> {
 
 fn read(feed: &EventFeed, after: u64, limit: usize) -> Vec<u64> {
     let records = feed.read(Seq(after), limit).unwrap();
-    assert!(records.iter().all(|record| record.event == event(record.event.seq)), "each is what it was");
+    assert!(records.iter().all(|record| record.event == event(record.event.seq)), "events are unchanged");
     records.iter().map(|record| record.event.seq).collect()
 }
 
@@ -62,7 +64,7 @@ fn reader_behind_cache_continues_from_disk_without_gap() {
     let feed = open(&dir, 10, 1000);
     append(&feed, events(1..=100));
     assert_eq!(read(&feed, 0, 1000), seqs(1..=100));
-    assert_eq!(read(&feed, 89, 1000), seqs(90..=100), "one older than the memory goes");
+    assert_eq!(read(&feed, 89, 1000), seqs(90..=100), "the first event is not cached");
     assert_eq!(read(&feed, 90, 1000), seqs(91..=100));
 }
 
@@ -159,7 +161,7 @@ fn retention_drops_only_oldest_events() {
     assert_eq!(read(&feed, 4_800, 1_000), seqs(4_801..=5_000));
     let oldest = read(&feed, 0, 1)[0];
     assert!((4_500..=4_801).contains(&oldest), "whole files go, but from {oldest} on there are still some");
-    assert_eq!(read(&feed, 0, 1_000), seqs(oldest..=5_000), "whoever asks for more than there is meets no gap");
+    assert_eq!(read(&feed, 0, 1_000), seqs(oldest..=5_000), "reading from the start has no gap");
 }
 
 #[test]
@@ -204,7 +206,7 @@ fn disconnect_is_found_behind_later_events() {
     };
     append(&feed, vec![end(1, "a", 1), end(2, "a", 2), end(3, "b", 1)]);
     append(&feed, events(4..=100));
-    // Refused since: that is no end of the connection.
+    // A later rejected connection is not the disconnect that is searched for.
     append(&feed, vec![end(101, "b", 0)]);
     let connections = [("b", Epoch(1)), ("nobody", Epoch(1)), ("a", Epoch(2))];
     let ends = feed.find_disconnects(&connections).unwrap().expect("there is little to read");

@@ -1,6 +1,8 @@
+//! Tests of matching outcomes to callers, and of releasing abandoned claims.
+
 use futures_util::FutureExt as _;
 use rollcall_proto::ids::{Epoch, LogIndex, NodeEpoch};
-use rollcall_proto::schema::roster::{Claim, Done, ClaimGranted, KickSession};
+use rollcall_proto::schema::roster::{Claim, ClaimGranted, Done, KickSession};
 
 use super::*;
 
@@ -19,7 +21,11 @@ fn kick() -> (RosterProposal, oneshot::Receiver<RosterResponse>) {
 
 fn granted(epoch: Epoch) -> RosterOutcome {
     RosterOutcome {
-        kind: Some(roster_outcome::Kind::Granted(ClaimGranted { epoch: epoch.0, session_present: false, ..ClaimGranted::default() })),
+        kind: Some(roster_outcome::Kind::Granted(ClaimGranted {
+            epoch: epoch.0,
+            session_present: false,
+            ..ClaimGranted::default()
+        })),
     }
 }
 
@@ -27,7 +33,7 @@ fn done() -> RosterOutcome {
     RosterOutcome { kind: Some(roster_outcome::Kind::Done(Done {})) }
 }
 
-/// Client ids and epochs that are to be released.
+/// Takes the client ids and epochs that are to be released.
 fn pending_releases(pending: &PendingProposals) -> Vec<(String, u64)> {
     pending
         .take_abandoned()
@@ -79,7 +85,7 @@ fn claim_granted_after_cancellation_is_released() {
     pending.settle(NodeEpoch(1), 1, LogIndex(9), &[granted(Epoch(3)), granted(Epoch(4)), done()]);
     assert_eq!(pending_releases(&pending), [("x".into(), 3)]);
     drop(kept);
-    assert_eq!(pending_releases(&pending), [("y".into(), 4)], "an answer that nobody reads is no connection either");
+    assert_eq!(pending_releases(&pending), [("y".into(), 4)], "an unread response releases its claim too");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! The window of messages on their way to one other node, and who waits for it.
+//! The send window of a link: the messages that another node has not acknowledged, and the publishers that wait for
+//! them.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -18,46 +19,49 @@ use super::LinkMessage;
 use crate::node::clock::boottime;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::expiring_map::ExpiringMap;
-use crate::transport::peers::{MAX_RPC_MESSAGE_BYTES, MAX_BATCH_BYTES};
+use crate::transport::peers::{MAX_BATCH_BYTES, MAX_RPC_MESSAGE_BYTES};
 
-/// Messages in one frame at most.
+/// The maximum number of messages in one frame.
 pub(super) const MAX_FRAME_MESSAGES: usize = 256;
 /// The largest MQTT packet. In a frame, its user properties take at most 8 bytes for every 7 that they took in the packet.
 const MAX_PACKET_BYTES: usize = 256 << 20;
-// The largest frame: nearly a full part, and then the largest message with all its addressees.
-const _: () = assert!(MAX_BATCH_BYTES + MAX_PACKET_BYTES / 7 * 8 + (LinkMessage::MAX_RECIPIENTS + 4) * (65 << 10) < MAX_RPC_MESSAGE_BYTES);
-/// One message in so many is timed.
+// The largest frame must fit in a gRPC message: almost a full batch, plus the largest packet with all its recipients.
+const _: () = assert!(
+    MAX_BATCH_BYTES + MAX_PACKET_BYTES / 7 * 8 + (LinkMessage::MAX_RECIPIENTS + 4) * (65 << 10) < MAX_RPC_MESSAGE_BYTES
+);
+/// The latency of one in this many messages is measured.
 const LATENCY_SAMPLE_PERIOD: u64 = 64;
 
-/// How long a client that does not keep up counts as such: then it is tried again.
+/// How long a remote client counts as busy after it was reported. After that it gets messages again.
 const BUSY_TTL: Duration = Duration::from_millis(500);
 
-/// The way to one epoch of another node.
+/// An ordered, acknowledged channel for publishes to one epoch of another node.
 pub struct NodeLink {
     pub(super) epoch: NodeEpoch,
     window: Mutex<SendWindow>,
-    /// Something is to be sent.
+    /// Notified when there are messages to send.
     has_outgoing: Notify,
-    /// Something was acknowledged, or the other node's epoch has ended.
+    /// Notified when messages were acknowledged or the link has ended.
     freed: Notify,
-    /// Nobody is left to receive; set while the window is locked.
+    /// Set when the other node's epoch has ended. It is written while the window is locked.
     has_ended: AtomicBool,
-    /// Boot time in nanoseconds of the last sign of life.
+    /// The boot time of the last acknowledgement, or of the link's creation.
     last_ack_ns: AtomicU64,
+    /// The maximum number and the maximum total size of the unacknowledged messages.
     limits: (usize, usize),
+    /// After this long without an acknowledgement, the link is silent and publishers stop waiting for it.
     silence_timeout: Duration,
-    /// How long acknowledgements take.
     ack_latency: Histogram,
-    /// Connections there whose clients do not keep up, and when that was heard last.
+    /// The connections on the other node whose clients are not keeping up, and when that was last reported.
     busy: Mutex<ExpiringMap<u64, BootTime>>,
 }
 
 struct SendWindow {
-    /// Not yet acknowledged, in order; the first has the number `first`.
+    /// The unacknowledged messages in order. The first one has the number `first`.
     unacked: VecDeque<UnackedMessage>,
     first: u64,
     bytes: usize,
-    /// The message that is timed, and when it came.
+    /// The number of the message whose latency is being measured, and when it was queued.
     latency_sample: Option<(u64, BootTime)>,
     /// The oldest message at the last progress check, and since when it has been the oldest.
     oldest: Option<(u64, BootTime)>,
@@ -65,7 +69,7 @@ struct SendWindow {
 
 struct UnackedMessage {
     message: LinkMessage,
-    /// Who waits for its acknowledgement.
+    /// Wakes the publisher that waits for the acknowledgement.
     publisher: Option<Waker>,
 }
 
@@ -86,26 +90,26 @@ impl NodeLink {
         }
     }
 
-    /// Whether a publisher must wait for [`Self::wait_for_capacity`]. Those that ask at the same moment may go beyond the bound by
-    /// one message each.
+    /// Returns whether a publisher must call [`Self::wait_for_capacity`] first. Concurrent publishers may each exceed
+    /// the limit by one message.
     pub fn is_full(&self) -> bool {
         let window = self.window.lock();
         window.unacked.len() >= self.limits.0 || window.bytes >= self.limits.1
     }
 
-    /// Puts a message into the window and has it sent; its number.
+    /// Queues a message for immediate transmission, and returns its number.
     pub fn send(&self, message: LinkMessage) -> u64 {
         let number = self.push(message);
         self.flush();
         number
     }
 
-    /// Has everything in the window sent.
+    /// Wakes the task that transmits the queued messages.
     pub fn flush(&self) {
         self.has_outgoing.notify_one();
     }
 
-    /// As [`Self::send`], but the message may wait until [`Self::flush`], so that more of them share a frame.
+    /// Like [`Self::send`], but the message may wait for [`Self::flush`], so that several share a frame.
     pub fn push(&self, message: LinkMessage) -> u64 {
         let mut window = self.window.lock();
         let number = window.first + window.unacked.len() as u64;
@@ -120,8 +124,8 @@ impl NodeLink {
         number
     }
 
-    /// Waits until something was acknowledged, or the other node's epoch has ended; where the message `may_be_dropped`,
-    /// no longer than the link shows signs of life.
+    /// Waits until the window has capacity or the link has ended. If the message `may_be_dropped`, it also stops
+    /// waiting when the link is silent.
     pub async fn wait_for_capacity(&self, may_be_dropped: bool) {
         loop {
             let mut freed = pin!(self.freed.notified());
@@ -136,13 +140,13 @@ impl NodeLink {
         }
     }
 
-    /// Waits until the message of that number was received. A link that has been silent for longer than the route lease
-    /// is not waited for: the message stays in the window.
+    /// Waits until the message with this number is acknowledged, or the link is silent. The message then stays in the
+    /// window.
     pub async fn wait_for_ack(&self, number: u64) {
         poll_fn(|cx| self.poll_ack(number, cx)).await;
     }
 
-    /// As [`Self::wait_for_ack`]. Each message has one publisher: one task at a time may wait for it.
+    /// Polls like [`Self::wait_for_ack`]. Only one task at a time may wait for a given message.
     pub fn poll_ack(&self, number: u64, cx: &Context<'_>) -> Poll<()> {
         let mut window = self.window.lock();
         let offset = number.checked_sub(window.first).map(|offset| offset as usize);
@@ -157,7 +161,7 @@ impl NodeLink {
         Poll::Pending
     }
 
-    /// Publishers stop waiting each time the link has fallen silent.
+    /// Wakes all waiting publishers each time the link becomes silent. It never returns.
     pub(super) async fn wake_publishers_on_silence(&self) {
         loop {
             let remaining = self.silent_at().since(boottime());
@@ -166,7 +170,8 @@ impl NodeLink {
                     self.window.lock().unacked.iter_mut().filter_map(|unacked| unacked.publisher.take()).collect();
                 publishers.into_iter().for_each(Waker::wake);
             }
-            // From now on nobody begins to wait, until it is heard again.
+            // No publisher starts to wait on a silent link, so there is nobody to wake until after the next
+            // acknowledgement.
             sleep(if remaining.is_zero() { self.silence_timeout } else { remaining }).await;
         }
     }
@@ -175,10 +180,12 @@ impl NodeLink {
         BootTime::from_nanos(self.last_ack_ns.load(Ordering::Relaxed)) + self.silence_timeout
     }
 
+    /// Returns whether no acknowledgement has arrived for a whole route lease.
     pub fn is_silent(&self) -> bool {
         boottime() >= self.silent_at()
     }
 
+    /// Removes the messages up to the number `received` from the window, and wakes their publishers.
     pub(super) fn acknowledge(&self, received: u64) {
         let now = boottime();
         self.last_ack_ns.store(now.as_nanos(), Ordering::Relaxed);
@@ -210,12 +217,12 @@ impl NodeLink {
         }
     }
 
-    /// Whether the client of that connection there did not keep up a moment ago.
+    /// Returns whether the other node has recently reported that this connection's client is not keeping up.
     pub fn is_busy(&self, connection: u64) -> bool {
         self.busy.lock().get(&connection).is_some_and(|reported_at| boottime() < reported_at + BUSY_TTL)
     }
 
-    /// The other node's epoch has ended: what waits would find no session.
+    /// Drops all messages and wakes all waiters, because the other node's epoch has ended.
     pub(super) fn end(&self) {
         let unacked = {
             let mut window = self.window.lock();
@@ -231,28 +238,35 @@ impl NodeLink {
         self.has_ended.load(Ordering::Acquire)
     }
 
-    /// Up to a frame of messages from that number on, with their numbers.
+    /// Returns up to one frame of messages, with their numbers, starting at `next`.
     pub(super) fn frame_from(&self, next: u64) -> Vec<(u64, LinkMessage)> {
         let window = self.window.lock();
         let skip = next.saturating_sub(window.first) as usize;
         let numbers = window.first.max(next)..;
         let mut bytes = 0;
-        // At least one.
+        // The first message always fits.
         let fits = |unacked: &&UnackedMessage| {
             let has_room = bytes < MAX_BATCH_BYTES;
             bytes += unacked.message.size_bytes();
             has_room
         };
-        let messages = window.unacked.iter().skip(skip).take(MAX_FRAME_MESSAGES).take_while(fits).map(|unacked| unacked.message.clone());
+        let messages = window
+            .unacked
+            .iter()
+            .skip(skip)
+            .take(MAX_FRAME_MESSAGES)
+            .take_while(fits)
+            .map(|unacked| unacked.message.clone());
         numbers.zip(messages).collect()
     }
 
-    /// Waits until something was put into the window.
+    /// Waits until the link is flushed.
     pub(super) async fn wait_for_outgoing(&self) {
         self.has_outgoing.notified().await;
     }
 
-    /// Notes which message is the oldest now. Called periodically, so that sending a message needs no clock.
+    /// Records which message is the oldest now. It is called periodically, so that sending a message need not read the
+    /// clock.
     pub(super) fn check_progress(&self) {
         let mut window = self.window.lock();
         let first = window.first;
@@ -260,7 +274,7 @@ impl NodeLink {
         window.oldest = (!window.unacked.is_empty()).then(|| unchanged.unwrap_or((first, boottime())));
     }
 
-    /// For how long messages have waited without any of them being acknowledged.
+    /// Returns for how long messages have been pending without any of them being acknowledged.
     pub(super) fn stalled_for(&self) -> Duration {
         let window = self.window.lock();
         let oldest = window.oldest.filter(|(number, _)| *number == window.first && !window.unacked.is_empty());

@@ -1,10 +1,12 @@
+//! Tests of a link's send window and of the receiver's deduplication, without a network.
+
 use bytes::Bytes;
 use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::schema::node::ShareRecipient;
-use rollcall_proto::schema::roster::{RosterBatch, RosterCommand, NodeUp, roster_command};
+use rollcall_proto::schema::roster::{NodeUp, RosterBatch, RosterCommand, roster_command};
 use rollcall_proto::time::BootTime;
 use rollcall_state::roster::{LostConnection, Roster};
 use rollcall_storage::{EventLog, EventLogOptions};
@@ -62,7 +64,7 @@ fn messages_are_numbered_and_leave_window_on_ack() {
     assert_eq!((link.first_unacked(), numbers(&link.frame_from(1))), (3, vec![3]));
     assert_eq!(link.send(link_message("d")), 4);
     link.acknowledge(1);
-    assert_eq!(numbers(&link.frame_from(3)), [3, 4], "a late acknowledgement takes nothing back");
+    assert_eq!(numbers(&link.frame_from(3)), [3, 4], "a stale acknowledgement changes nothing");
     link.acknowledge(4);
     assert!(link.frame_from(5).is_empty());
     assert_eq!((link.unacked_count(), link.is_full()), (0, false));
@@ -101,13 +103,19 @@ async fn droppable_message_stops_waiting_after_silence_timeout() {
     }
     link.wait_for_capacity(true).await;
     assert!(link.is_full() && link.is_silent());
-    assert!(futures_util::poll!(std::pin::pin!(link.wait_for_capacity(false))).is_pending(), "any other waits on");
+    assert!(
+        futures_util::poll!(std::pin::pin!(link.wait_for_capacity(false))).is_pending(),
+        "a message that must not be dropped keeps waiting"
+    );
 }
 
 #[test]
 fn window_is_also_limited_by_bytes() {
     let link = link_without_timeout();
-    link.send(LinkMessage::for_matching(Arc::new(Message { payload: vec![0; 1 << 20].into(), ..(*message("a")).clone() })));
+    link.send(LinkMessage::for_matching(Arc::new(Message {
+        payload: vec![0; 1 << 20].into(),
+        ..(*message("a")).clone()
+    })));
     assert!(link.is_full());
     link.acknowledge(1);
     assert!(!link.is_full());
@@ -137,9 +145,9 @@ async fn silent_link_releases_publisher_and_keeps_message() {
     }
     assert!(boottime().since(began) >= Duration::from_millis(25), "not before it has been silent for that long");
     assert!(link.is_silent());
-    assert_eq!(numbers(&link.frame_from(1)), [1], "it is sent when the other side speaks again");
+    assert_eq!(numbers(&link.frame_from(1)), [1], "the message stays in the window");
     link.acknowledge(0);
-    assert!(!link.is_silent(), "any word counts");
+    assert!(!link.is_silent(), "any acknowledgement ends the silence");
 }
 
 #[tokio::test]
@@ -183,7 +191,9 @@ fn replica(dir: &TempDir) -> (Arc<RosterReplica>, Arc<ForwardRecorder>) {
 }
 
 fn frame(messages: std::ops::RangeInclusive<u64>) -> Vec<ForwardedMessage> {
-    messages.map(|number| encode_link_message(number, &link_message(&format!("t/{number}")), BootTime::from_millis(0))).collect()
+    messages
+        .map(|number| encode_link_message(number, &link_message(&format!("t/{number}")), BootTime::from_millis(0)))
+        .collect()
 }
 
 fn open(boot_id: u64, first_number: u64) -> ForwardOpen {
@@ -268,14 +278,24 @@ fn round_trip_keeps_message_and_remaining_lifetime() {
         expires_at: Some(BootTime::from_millis(5_000)),
         ..(*message("a/b")).clone()
     };
-    let addressee = ShareRecipient { connection: 9, shared_filter: "$share/g/a".into(), qos: 1, retain: true, subscription_id: 3 };
-    let link_message = LinkMessage { message: Arc::new(sent.clone()), recipients_only: true, recipients: vec![addressee] };
-    let arrived = decode_link_message(encode_link_message(1, &link_message, BootTime::from_millis(2_000)), BootTime::from_millis(100_000)).unwrap();
+    let addressee =
+        ShareRecipient { connection: 9, shared_filter: "$share/g/a".into(), qos: 1, retain: true, subscription_id: 3 };
+    let link_message =
+        LinkMessage { message: Arc::new(sent.clone()), recipients_only: true, recipients: vec![addressee] };
+    let arrived = decode_link_message(
+        encode_link_message(1, &link_message, BootTime::from_millis(2_000)),
+        BootTime::from_millis(100_000),
+    )
+    .unwrap();
     assert_eq!((arrived.recipients_only, &arrived.recipients), (true, &link_message.recipients));
     let message = (*arrived.message).clone();
     assert_eq!(message.expires_at, Some(BootTime::from_millis(103_000)), "each node has its own clock");
     assert_eq!(Message { expires_at: sent.expires_at, ..message }, sent);
-    let late = decode_link_message(encode_link_message(1, &link_message, BootTime::from_millis(9_000)), BootTime::from_millis(7)).unwrap();
+    let late = decode_link_message(
+        encode_link_message(1, &link_message, BootTime::from_millis(9_000)),
+        BootTime::from_millis(7),
+    )
+    .unwrap();
     assert_eq!(late.message.expires_at, Some(BootTime::from_millis(7)), "expired on the way");
 }
 
@@ -294,7 +314,7 @@ async fn new_node_epoch_gets_new_link() {
     bring_up(&replica, 1, 70);
     let peers = PeerConnections::new(Duration::from_millis(100), None);
     let links = OutboundLinks::new(Arc::new(test_config(Duration::from_secs(2))), replica.clone(), peers);
-    assert!(links.link_to(NodeId(9)).is_none(), "nobody of that name is up");
+    assert!(links.link_to(NodeId(9)).is_none(), "no such node is up");
     let old = links.link_to(OTHER).unwrap();
     assert!(Arc::ptr_eq(&old, &links.link_to(OTHER).unwrap()), "one link per epoch");
     bring_up(&replica, 2, 71);

@@ -1,4 +1,4 @@
-//! Both ends of one stream, without a network.
+//! Tests of the multiplexed stream against a fake peer, without a network.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::*;
 
-/// The other node: what has come, and the way back.
+/// The other end of the stream: its incoming requests, and the channel for its responses.
 struct FakePeer {
     requests: MessageStream<AppendRequest>,
     replies: mpsc::Sender<AppendReply>,
@@ -19,7 +19,7 @@ impl FakePeer {
         timeout(Duration::from_secs(10), self.requests.next()).await.unwrap().unwrap()
     }
 
-    /// Those that come without waiting for more than a moment.
+    /// Returns all requests that arrive without a pause.
     async fn drain(&mut self) -> Vec<AppendRequest> {
         let mut all = Vec::new();
         while let Ok(Some(request)) = timeout(Duration::from_millis(50), self.requests.next()).await {
@@ -98,7 +98,7 @@ async fn lane_is_limited_by_bytes_but_admits_one_request() {
 async fn heartbeat_overtakes_queued_requests() {
     let (multiplexed, mut peer) = connected().await;
     let _busy = Box::pin(multiplexed.open_lane(GroupId(1), endless()));
-    // The lane has filled the way to the other node by then.
+    // By now the lane has filled the send queue.
     assert_eq!(term(&peer.next().await), 1);
     let sending = tokio::spawn({
         let multiplexed = multiplexed.clone();
@@ -133,13 +133,14 @@ async fn closed_stream_fails_every_lane() {
 #[tokio::test(start_paused = true)]
 async fn dropped_lane_notifies_peer() {
     let (multiplexed, mut peer) = connected().await;
-    let mut lane = Box::pin(multiplexed.open_lane(GroupId(1), stream::iter([request(1)]).chain(stream::pending().boxed())));
+    let mut lane =
+        Box::pin(multiplexed.open_lane(GroupId(1), stream::iter([request(1)]).chain(stream::pending().boxed())));
     let first = peer.next().await;
     assert!(timeout(Duration::from_millis(10), lane.next()).await.is_err());
     drop(lane);
     let end = peer.next().await;
     assert_eq!((end.lane, end.closes_lane, end.vote), (first.lane, true, None));
-    // An answer that comes too late finds nobody.
+    // A late response is ignored.
     peer.respond(first.lane, "late").await;
     assert!(multiplexed.is_open());
 }

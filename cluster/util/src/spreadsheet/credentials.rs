@@ -1,11 +1,11 @@
-//! Tells the header of a table of names and passwords from its first entry.
+//! Distinguishes the header of a table of usernames and passwords from its first entry.
 //!
-//! A header that is taken for an entry becomes a login that anybody can guess. So many words count as column names, and where a
-//! line could be either, the caller has to ask.
+//! A header that is mistaken for an entry becomes a login that anybody can guess. So many words count as column names,
+//! and if a line could be either, the caller has to ask the user.
 
 use super::{CsvRow, CsvTable, normalize_column_name};
 
-/// For the column of names, as [`normalize_column_name`] returns them. If a table has several, the earliest in this list counts.
+/// The normalized names of the username column. If a table has several, the earliest in this list is used.
 const NAME_COLUMNS: &[&str] = &[
     "username",
     "userid",
@@ -55,7 +55,7 @@ const NAME_COLUMNS: &[&str] = &[
     "sn",
     "email",
 ];
-/// Words for a password. A column's name may have more around them, as `mqtt_password` and `Password (plain)` do.
+/// Words for "password". A column's name may have more around them, as `mqtt_password` and `Password (plain)` do.
 const PASSWORD_WORDS: &[&str] = &[
     "password",
     "passwd",
@@ -74,16 +74,16 @@ const PASSWORD_WORDS: &[&str] = &[
     "パスワード",
     "devicesecret",
 ];
-/// Names of the column of passwords that are too short or too common as passwords to mean anything alone.
+/// Names of the password column that are too short, or too common as passwords, to identify a header alone.
 const SECRET_COLUMNS: &[&str] =
     &["pwd", "pw", "pass", "psw", "secret", "key", "token", "hash", "pin", "senha", "clave", "mdp"];
 
-/// The index of the column with the names. `columns` are as [`normalize_column_name`] returns them.
+/// Returns the index of the username column. `columns` must be normalized with [`normalize_column_name`].
 pub fn name_column(columns: &[String]) -> Option<usize> {
     NAME_COLUMNS.iter().find_map(|name| columns.iter().position(|column| column == name))
 }
 
-/// The index of the column with the passwords, or with their hashes.
+/// Returns the index of the column with the passwords or their hashes.
 pub fn secret_column(columns: &[String]) -> Option<usize> {
     let exactly = |names: &[&str]| columns.iter().position(|column| names.contains(&column.as_str()));
     let containing = || columns.iter().position(|column| has_password_word(column));
@@ -93,22 +93,23 @@ pub fn secret_column(columns: &[String]) -> Option<usize> {
         .or_else(|| exactly(SECRET_COLUMNS))
 }
 
-/// Whether these cells certainly name the columns.
+/// Returns whether these cells are certainly a header: they name both a username and a password column.
 pub fn is_header(columns: &[String]) -> bool {
     name_column(columns).is_some() && secret_column(columns).is_some()
 }
 
-/// The same for a table of devices, which need not have secrets. The IoT platform's own names count alone.
+/// Like [`is_header`], for a table of devices, which need not have secrets. One of the IoT platform's own column names
+/// is enough.
 pub fn is_device_header(columns: &[String]) -> bool {
     let is_platforms = |column: &String| matches!(&**column, "devicename" | "devicesecret" | "productkey");
     is_header(columns) || columns.iter().any(is_platforms)
 }
 
-/// What to tell about a [`ambiguous_line`] in a table of devices.
+/// The error message for an [`ambiguous_line`] in a table of devices.
 pub const AMBIGUOUS_DEVICE_LINE_MESSAGE: &str =
     "this line could be a device, or not: begin the file with the line DeviceName,DeviceSecret";
 
-/// The first line of the table, if it could be either an entry or not.
+/// Returns the number of a line at the start of the table that may or may not be an entry.
 pub fn ambiguous_line(table: &CsvTable) -> Option<usize> {
     if table.header_line.is_some() {
         // A title has one cell, or is a sentence. Anything else above the header may be an entry.
@@ -125,22 +126,22 @@ fn has_password_word(column: &str) -> bool {
     !has_digit(column) && PASSWORD_WORDS.iter().any(|word| column.contains(word))
 }
 
-/// Whether one of two cells without digits is a known name of a column.
+/// Returns whether the row has a known column name, and no digits in any cell.
 fn has_column_names(row: &CsvRow) -> bool {
     let columns: Vec<String> = row.cells.iter().map(|cell| normalize_column_name(cell)).collect();
     let has_name = name_column(&columns).is_some() || columns.iter().any(|column| has_password_word(column));
     has_name && !columns.iter().any(|column| has_digit(column))
 }
 
-/// Whether the first row has only words, although all others have digits in their passwords and either digits in their names or
-/// hashes as passwords.
+/// Returns whether the first row has only words, although all others have digits in their passwords, and either digits
+/// in their names or hashes as passwords.
 fn differs_in_shape(first: &CsvRow, rest: &[CsvRow]) -> bool {
     let is_generated = |row: &CsvRow| match &row.cells[..] {
         [name, secret, ..] => has_digit(secret) && (has_digit(name) || secret.starts_with('$')),
         [name] => has_digit(name),
         [] => false,
     };
-    // No two columns have the same name.
+    // A header never repeats a name.
     let has_repeated_cell = first.cells.windows(2).any(|pair| pair[0] == pair[1]);
     !has_repeated_cell
         && !first.cells.iter().any(|cell| has_digit(cell))
@@ -156,7 +157,7 @@ fn has_digit(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// The line of the header, and the doubtful line.
+    /// Returns the line numbers of the header and of the ambiguous line.
     fn classify(text: &str) -> (Option<usize>, Option<usize>) {
         let table = CsvTable::parse(text, is_header);
         (table.header_line, ambiguous_line(&table))

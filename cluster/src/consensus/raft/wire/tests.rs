@@ -1,3 +1,5 @@
+//! Round-trip tests for the protobuf encoding of openraft's types.
+
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use rollcall_proto::ids::{LogTime, NodeId, Seq};
@@ -42,19 +44,19 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn an_entry_is_the_same_behind_the_wire(entry in entry()) {
+    fn entry_survives_round_trip(entry in entry()) {
         let arrived = decode_entry(round_trip(&encode_entry(&entry))).unwrap();
         prop_assert_eq!(arrived.log_id, entry.log_id);
         prop_assert_eq!(arrived.payload, entry.payload);
     }
 
     #[test]
-    fn a_vote_is_the_same_behind_the_wire(vote in vote()) {
+    fn vote_survives_round_trip(vote in vote()) {
         prop_assert_eq!(decode_vote(Some(round_trip(&encode_vote(&vote)))).unwrap(), vote);
     }
 
     #[test]
-    fn a_snapshots_description_is_the_same_behind_the_wire(
+    fn snapshot_meta_survives_round_trip(
         last_log_id in proptest::option::of(log_id()),
         at in proptest::option::of(log_id()),
         membership in membership(),
