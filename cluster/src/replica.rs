@@ -43,7 +43,7 @@ use crate::replica::ticker::AdaptiveTicker;
 /// they must not block.
 pub trait ClusterObserver: Send + Sync + 'static {
     /// Called when a local connection no longer owns its session.
-    fn on_session_lost(&self, on_session_lost: &LostConnection);
+    fn on_session_lost(&self, lost: &LostConnection);
     /// Called when this node has lost its lease. Every connection must be closed immediately.
     fn on_fenced(&self);
     /// Called when a snapshot has replaced the roster. Connections that are not in it have lost their sessions.
@@ -66,7 +66,7 @@ pub trait ClusterObserver: Send + Sync + 'static {
     /// Called with a will for the local live sessions. Every node is called at the same log entry.
     fn on_will(&self, message: Arc<Message>);
     /// Called when an entry of the registry has changed.
-    fn on_registry_change(&self, entered: &RegistryChange);
+    fn on_registry_change(&self, change: &RegistryChange);
     /// Returns this node's activity samples after a Unix time, oldest first and at most one step apart.
     fn activity(&self, _after_ms: u64, _step_ms: u64) -> Vec<ActivitySample> {
         Vec::new()
@@ -124,6 +124,11 @@ impl RosterReplica {
 
     pub fn node_id(&self) -> NodeId {
         self.me
+    }
+
+    /// Returns a node's name for logs, or its id if it is not in the roster. The caller must not hold the roster lock.
+    pub(crate) fn node_name(&self, node: NodeId) -> String {
+        self.roster().node(node).map_or_else(|| node.to_string(), |record| record.name.clone())
     }
 
     /// Read-locks the roster. Hold the guard briefly, because no log entry can be applied meanwhile.
@@ -205,16 +210,15 @@ impl RosterReplica {
         };
         self.apply_route_changes(index, &effects);
         let epoch = *self.epoch.borrow();
-        for lost in
-            effects.lost_connections.iter().filter(|lost| (lost.owner.node, lost.owner.node_epoch) == (self.me, epoch))
-        {
+        let is_local = |lost: &&LostConnection| (lost.owner.node, lost.owner.node_epoch) == (self.me, epoch);
+        for lost in effects.lost_connections.iter().filter(is_local) {
             self.observer.on_session_lost(lost);
         }
         self.end_epoch_if_fenced(&effects);
         for will in &effects.published_wills {
             self.deliver_will(will, will.matched_at);
         }
-        effects.registry_changes.iter().for_each(|entered| self.observer.on_registry_change(entered));
+        effects.registry_changes.iter().for_each(|change| self.observer.on_registry_change(change));
         if !effects.registry_changes.is_empty() || !effects.published_wills.is_empty() {
             self.route_index.store(index.0, Ordering::Release);
         }

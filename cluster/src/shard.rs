@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use rollcall_proto::schema::node::{OrderingPermitId as Place, OrderingPermitRequest};
+use rollcall_proto::schema::node::{OrderingPermitId, OrderingPermitRequest};
 use rollcall_proto::schema::shard::{SetRetained, ShardCommand, shard_command, shard_outcome};
 use rollcall_state::inbox::Inbox;
 use rollcall_state::roster::Roster;
@@ -85,21 +85,25 @@ impl ShardRouter {
     /// Commands are applied in the order of submission. The queue never rejects one, so a caller that can wait should
     /// check [`Self::has_capacity`] first.
     pub fn submit(&self, shard: GroupId, kind: shard_command::Kind) -> ShardResponseFuture {
-        ShardResponseFuture(
-            self.client_if_known(shard)
-                .ok()
-                .and_then(|client| client.submit(ShardCommand { kind: Some(kind) }, None, false)),
-        )
+        self.enqueue(shard, kind, None, false)
     }
 
     /// Like [`Self::submit`], for a client's publish. It is dropped if this node's lease has lapsed and the client has
     /// disconnected meanwhile.
     pub(crate) fn publish(&self, shard: GroupId, kind: shard_command::Kind) -> ShardResponseFuture {
-        ShardResponseFuture(
-            self.client_if_known(shard)
-                .ok()
-                .and_then(|client| client.submit(ShardCommand { kind: Some(kind) }, None, true)),
-        )
+        self.enqueue(shard, kind, None, true)
+    }
+
+    fn enqueue(
+        &self,
+        shard: GroupId,
+        kind: shard_command::Kind,
+        retained_by: Option<u64>,
+        is_publish: bool,
+    ) -> ShardResponseFuture {
+        let command = ShardCommand { kind: Some(kind) };
+        let client = self.client_if_known(shard).ok();
+        ShardResponseFuture(client.and_then(|client| client.submit(command, retained_by, is_publish)))
     }
 
     /// Like [`Self::submit`], for a retained message from the local `connection`, or 0 if there is none.
@@ -107,12 +111,8 @@ impl ShardRouter {
     /// The future completes when the previous retained message on the topic has been delivered everywhere, or after one
     /// route lease. Keep the response's ordering permit until this one has been delivered too.
     pub(crate) fn retain(self: &Arc<Self>, shard: GroupId, retain: SetRetained, connection: u64) -> RetainFuture {
-        let command = ShardCommand { kind: Some(shard_command::Kind::Retain(retain)) };
-        let response = ShardResponseFuture(
-            self.client_if_known(shard)
-                .ok()
-                .and_then(|client| client.submit(command, Some(connection), connection != 0)),
-        );
+        let is_publish = connection != 0;
+        let response = self.enqueue(shard, shard_command::Kind::Retain(retain), Some(connection), is_publish);
         let shards = self.clone();
         Box::pin(async move {
             let response = response.await?;
@@ -137,7 +137,12 @@ impl ShardRouter {
     }
 
     /// Waits until the node that wrote the retained message at `position` has delivered it everywhere.
-    pub(crate) async fn wait_for_permit_release(&self, shard: GroupId, position: &Place, connection: Option<u64>) {
+    pub(crate) async fn wait_for_permit_release(
+        &self,
+        shard: GroupId,
+        position: &OrderingPermitId,
+        connection: Option<u64>,
+    ) {
         let me = self.context.replica.node_id();
         if position.node() == me {
             return self.client(shard).ordering_permits().wait_for_release(position, connection).await;

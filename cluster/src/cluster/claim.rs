@@ -175,9 +175,8 @@ impl Cluster {
         if inbox.is_err() {
             Box::pin(self.release_without_will(client_id, granted.epoch())).await;
         }
-        let epoch = granted.epoch;
-        let session_present = granted.session_present;
-        Ok(ClaimOutcome::Granted { epoch: Epoch(epoch), session_present, inbox: inbox?.map(Box::new) })
+        let inbox = inbox?.map(Box::new);
+        Ok(ClaimOutcome::Granted { epoch: granted.epoch(), session_present: granted.session_present, inbox })
     }
 
     /// Does what must happen between a granted claim and the CONNACK, and returns the inbox of a persistent session.
@@ -234,14 +233,8 @@ impl Cluster {
     /// published [MQTT-3.1.2-7].
     pub async fn release_without_will(&self, client_id: &str, epoch: Epoch) {
         let reason = Reason::ServerInternalError.into();
-        let discard_will = true;
-        self.release(Release {
-            client_id: client_id.into(),
-            epoch: epoch.0,
-            reason,
-            discard_will,
-            ..Release::default()
-        })
-        .await;
+        let release =
+            Release { client_id: client_id.into(), epoch: epoch.0, reason, discard_will: true, ..Release::default() };
+        self.release(release).await;
     }
 }

@@ -62,13 +62,13 @@ impl Cluster {
         if !matches!(response.outcome, shard_outcome::Kind::Opened(_)) {
             return Err(ClusterError::Superseded);
         }
-        let address = InboxLocator { shard, client_id: client_id.into(), incarnation, index: response.index };
+        let locator = InboxLocator { shard, client_id: client_id.into(), incarnation, index: response.index };
         // A replica that was just placed here may lag behind the leader that responded.
         let reader = match self.shards().replica(shard) {
             Some(replica) if replica.wait_applied(response.index).await => {
-                InboxReader::local(replica, address, Some(self.shards().clone()))
+                InboxReader::local(replica, locator, Some(self.shards().clone()))
             }
-            Some(_) | None => InboxReader::remote(self.shards().clone(), address).await,
+            Some(_) | None => InboxReader::remote(self.shards().clone(), locator).await,
         };
         reader.ok_or(ClusterError::ShardMoving)
     }

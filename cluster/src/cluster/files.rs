@@ -22,7 +22,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub enum FileFetchError {
     #[error("there is no node called {0}")]
     UnknownNode(String),
-    #[error("the node does not give it: {0}")]
+    #[error("failed to download it from that node: {0}")]
     TransferFailed(String),
     #[error(transparent)]
     File(#[from] FileStoreError),
@@ -66,7 +66,7 @@ pub(crate) fn serve_file(
     files: &FileStore,
     request: &FileRequest,
 ) -> Result<impl Stream<Item = Result<FileChunk, Status>> + Send + use<>, Status> {
-    let path = files.path(&request.sha256).ok_or_else(|| Status::not_found("it has no such file"))?;
+    let path = files.path(&request.sha256).ok_or_else(|| Status::not_found("no such file"))?;
     let file = Arc::new(File::open(path)?);
     Ok(futures_util::stream::try_unfold((file, 0), |(file, offset)| async move {
         let reading = file.clone();

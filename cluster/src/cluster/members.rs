@@ -216,6 +216,6 @@ fn reason_to_refuse_removal(roster: &Roster, voters: &BTreeSet<NodeId>, node: No
     {
         return Some(reason);
     }
-    let mut held = roster.placements().iter().filter(|placement| placement.is_on(node));
-    held.find_map(|placement| check_quorum(format!("shard {}", placement.shard), &placement.members().collect()))
+    let mut placements = roster.placements().iter().filter(|placement| placement.is_on(node));
+    placements.find_map(|placement| check_quorum(format!("shard {}", placement.shard), &placement.members().collect()))
 }

@@ -4,8 +4,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rollcall_proto::ids::NodeEpoch;
+use rollcall_util::retry::wait_until;
 use rollcall_util::supervisor::NodeFailure;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::Cluster;
 
@@ -74,9 +75,8 @@ impl Cluster {
         let waiting = async {
             // A whole fleet of clients may be waiting, so only the first in line polls.
             let _first = self.inner.readiness_poll.lock().await;
-            while self.readiness().is_err_and(|reason| self.should_client_wait(&reason)) {
-                sleep(POLL_INTERVAL).await;
-            }
+            let should_wait = || self.readiness().is_err_and(|reason| self.should_client_wait(&reason));
+            wait_until(POLL_INTERVAL, || !should_wait()).await;
         };
         drop(timeout(self.inner.config.node_timeout, waiting).await);
     }

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster::files;
 use crate::consensus::context::NodeContext;
-use crate::consensus::groups::{RaftGroup, RaftGroups};
+use crate::consensus::groups::{RaftGroup, RaftGroups, group_name};
 use crate::consensus::leader_service::{CommittedBatch, LeaderService};
 use crate::consensus::lease::NodeLeases;
 use crate::consensus::log_writer::NotLeader;
@@ -50,6 +50,19 @@ const MAX_EVENTS_PER_CHUNK: usize = 1_000;
 
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send + 'static>>;
 
+/// Why a node that introduces itself cannot be a peer of this one.
+#[derive(Debug, thiserror::Error)]
+enum IncompatiblePeer {
+    #[error(
+        "this node belongs to cluster {local:?}, the caller ({caller}) to {remote:?}: correct cluster.name or cluster.peers"
+    )]
+    ClusterName { local: String, caller: String, remote: String },
+    #[error(
+        "this node speaks node protocol {PROTOCOL_VERSION}, the caller ({caller}) {remote}: run compatible versions"
+    )]
+    ProtocolVersion { caller: String, remote: u32 },
+}
+
 /// Handles the gRPC requests of other nodes.
 pub(crate) struct NodeService {
     pub config: Arc<ClusterNodeConfig>,
@@ -58,7 +71,7 @@ pub(crate) struct NodeService {
     pub groups: Arc<RaftGroups>,
     pub replica: Arc<RosterReplica>,
     pub leader_service: Arc<LeaderService>,
-    pub admission: JoinHandler,
+    pub join_handler: JoinHandler,
     pub inbound_links: Arc<InboundLinks>,
     pub leases: Arc<NodeLeases>,
     pub peers: PeerConnections,
@@ -73,10 +86,11 @@ pub(crate) struct NodeService {
 #[tonic::async_trait]
 impl Node for NodeService {
     async fn hello(&self, request: Request<wire::HelloRequest>) -> Result<Response<wire::HelloReply>, Status> {
-        let asked = request.into_inner();
-        if let Err(reason) = self.check_caller(&asked) {
-            if self.log_once.is_new(&asked.name, &reason) {
-                tracing::warn!(node = asked.name, reason, "rejected hello from incompatible node");
+        let request = request.into_inner();
+        if let Err(error) = self.check_caller(&request) {
+            let reason = error.to_string();
+            if self.log_once.is_new(&request.name, &reason) {
+                tracing::warn!(node = request.name, reason, "rejected hello from incompatible node");
             }
             return Err(Status::failed_precondition(reason));
         }
@@ -90,27 +104,27 @@ impl Node for NodeService {
             formed,
             peers_hash: self.peers_hash,
             rpc_address: self.config.rpc_advertise.clone(),
-            is_member: roster.member(asked.node()).is_some(),
-            was_removed: self.replica.roster().was_removed(asked.node()),
+            is_member: roster.member(request.node()).is_some(),
+            was_removed: self.replica.roster().was_removed(request.node()),
         }))
     }
 
     async fn survey(&self, request: Request<wire::SurveyRequest>) -> Result<Response<wire::SurveyReply>, Status> {
-        let asked = request.into_inner();
-        if asked.cluster != self.config.cluster_name || asked.node() == self.replica.node_id() {
+        let request = request.into_inner();
+        if request.cluster != self.config.cluster_name || request.node() == self.replica.node_id() {
             return Err(Status::failed_precondition("the caller is no other node of this cluster"));
         }
-        Ok(Response::new(survey::handle_survey(&self.context, asked).await))
+        Ok(Response::new(survey::handle_survey(&self.context, request).await))
     }
 
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {
-        self.admission.join(request.into_inner()).await.map(Response::new)
+        self.join_handler.join(request.into_inner()).await.map(Response::new)
     }
 
     async fn ping(&self, request: Request<wire::PingRequest>) -> Result<Response<wire::PingReply>, Status> {
-        let asked = request.into_inner();
-        self.check_recipient(asked.to())?;
-        if asked.probe_disk {
+        let request = request.into_inner();
+        self.check_recipient(request.to())?;
+        if request.probe_disk {
             self.groups.log_store(GroupId::ROSTER).probe_disk().await.map_err(internal_error)?;
         }
         Ok(Response::new(wire::PingReply {
@@ -145,9 +159,9 @@ impl Node for NodeService {
         &self,
         request: Request<wire::TakeOverRequest>,
     ) -> Result<Response<wire::TakeOverReply>, Status> {
-        let asked = request.into_inner();
-        self.check_recipient(asked.node())?;
-        let release = match self.replica.observer().take_over(asked.connection) {
+        let request = request.into_inner();
+        self.check_recipient(request.node())?;
+        let release = match self.replica.observer().take_over(request.connection) {
             Some(ending) => ending.await.ok(),
             None => None,
         };
@@ -169,26 +183,26 @@ impl Node for NodeService {
     }
 
     async fn vote(&self, request: Request<wire::VoteRequest>) -> Result<Response<wire::VoteReply>, Status> {
-        let asked = request.into_inner();
-        self.check_recipient(asked.to())?;
-        let group = self.group(asked.group())?;
+        let request = request.into_inner();
+        self.check_recipient(request.to())?;
+        let group = self.group(request.group())?;
         self.reject_vote_without_log(&group)?;
         self.groups.vote_guard().wait_for_first_survey().await;
-        if !group.may_vote_for(asked.last_log_id.as_ref().map(decode_log_id)) {
+        if !group.may_vote_for(request.last_log_id.as_ref().map(decode_log_id)) {
             return Err(Status::failed_precondition("the candidate may lack entries that this replica has lost"));
         }
         // Raft may not have heard from the leader of an idle group, but the node-level heartbeats show that it is
         // alive.
-        if asked.pre_vote && group.has_live_leader() {
+        if request.pre_vote && group.has_live_leader() {
             let vote = Some(encode_vote(&group.metrics().vote));
             return Ok(Response::new(wire::VoteReply { vote, granted: false, last_log_id: None }));
         }
         let mut rpc: VoteRequest<TypeConfig> = VoteRequest::new(
-            decode_vote(asked.vote).map_err(invalid_argument)?,
-            asked.last_log_id.as_ref().map(decode_log_id),
+            decode_vote(request.vote).map_err(invalid_argument)?,
+            request.last_log_id.as_ref().map(decode_log_id),
         );
-        rpc.leadership_transfer = asked.leadership_transfer;
-        let response = if asked.pre_vote { group.raft.pre_vote(rpc).await } else { group.raft.vote(rpc).await };
+        rpc.leadership_transfer = request.leadership_transfer;
+        let response = if request.pre_vote { group.raft.pre_vote(rpc).await } else { group.raft.vote(rpc).await };
         let response = response.map_err(internal_error)?;
         Ok(Response::new(wire::VoteReply {
             vote: Some(encode_vote(&response.vote)),
@@ -201,14 +215,14 @@ impl Node for NodeService {
         &self,
         request: Request<wire::TransferLeaderRequest>,
     ) -> Result<Response<wire::TransferLeaderReply>, Status> {
-        let asked = request.into_inner();
-        self.check_recipient(asked.to())?;
+        let request = request.into_inner();
+        self.check_recipient(request.to())?;
         if !self.may_lead() {
             return Ok(Response::new(wire::TransferLeaderReply { accepted: false }));
         }
-        let from = decode_vote(asked.from).map_err(invalid_argument)?;
-        let rpc = TransferLeaderRequest::new(from, asked.to(), asked.last_log_id.as_ref().map(decode_log_id));
-        let raft = &self.group(asked.group())?.raft;
+        let from = decode_vote(request.from).map_err(invalid_argument)?;
+        let rpc = TransferLeaderRequest::new(from, request.to(), request.last_log_id.as_ref().map(decode_log_id));
+        let raft = &self.group(request.group())?.raft;
         let accepted = raft.handle_transfer_leader(rpc).await.map_err(internal_error)?.is_ok();
         Ok(Response::new(wire::TransferLeaderReply { accepted }))
     }
@@ -220,21 +234,22 @@ impl Node for NodeService {
         let mut chunks = request.into_inner();
         let mut first =
             chunks.message().await?.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
-        let head = first.header.take().ok_or_else(|| Status::invalid_argument("the snapshot has no header"))?;
-        let description = head.meta.clone().ok_or_else(|| Status::invalid_argument("the snapshot has no metadata"))?;
-        self.check_recipient(head.to())?;
+        let header = first.header.take().ok_or_else(|| Status::invalid_argument("the snapshot has no header"))?;
+        let description =
+            header.meta.clone().ok_or_else(|| Status::invalid_argument("the snapshot has no metadata"))?;
+        self.check_recipient(header.to())?;
         self.groups.vote_guard().wait_for_first_survey().await;
-        let vote = decode_vote(head.vote).map_err(invalid_argument)?;
+        let vote = decode_vote(header.vote).map_err(invalid_argument)?;
         let meta = decode_snapshot_meta(&description).map_err(invalid_argument)?;
-        let group = self.group(head.group())?;
+        let group = self.group(header.group())?;
         reject_conflicting_snapshot(&group, meta.last_log_id.as_ref())?;
         if group.group_id == GroupId::ROSTER {
             // Fetch the events first, because a snapshot on this disk implies that all earlier events are here too.
-            self.fetch_events(&head.event_source_address, description.seq()).await?;
+            self.fetch_events(&header.event_source_address, description.seq()).await?;
         }
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let seq = description.seq;
-        let length = head.size_bytes;
+        let length = header.size_bytes;
         let file =
             receive_snapshot(&group.snapshots, first, chunks, LogIndex(index), length, description.encode_to_vec())
                 .await?;
@@ -243,13 +258,13 @@ impl Node for NodeService {
             return Ok(Response::new(wire::SnapshotReply { vote: Some(encode_vote(&group.metrics().vote)) }));
         };
         let installed = group.raft.install_full_snapshot(vote, RaftSnapshot { meta, snapshot: file }).await;
-        tracing::info!(group = group.group_id.0, index, seq, "installed snapshot from leader");
+        tracing::info!(group = group_name(group.group_id), index, seq, "installed snapshot from leader");
         Ok(Response::new(wire::SnapshotReply { vote: Some(encode_vote(&installed.map_err(internal_error)?.vote)) }))
     }
 
     async fn propose(&self, request: Request<wire::ProposeRequest>) -> Result<Response<wire::ProposeReply>, Status> {
-        let asked = request.into_inner();
-        let reply = match self.leader_service.commit_batch(asked.group(), asked.batch).await {
+        let request = request.into_inner();
+        let reply = match self.leader_service.commit_batch(request.group(), request.batch).await {
             Ok(CommittedBatch { index, outcomes, time, predecessors }) => wire::ProposeReply {
                 result: Some(propose_reply::Result::Applied(index.0)),
                 outcomes,
@@ -264,14 +279,15 @@ impl Node for NodeService {
         Ok(Response::new(reply))
     }
 
+    // Despite its historical name, this RPC waits until a retained message of this node has been delivered.
     async fn turn(
         &self,
         request: Request<wire::OrderingPermitRequest>,
     ) -> Result<Response<wire::OrderingPermitReply>, Status> {
-        let asked = request.into_inner();
-        let turn = asked.permit.ok_or_else(|| Status::invalid_argument("the request has no position"))?;
-        self.check_recipient(turn.node())?;
-        self.shards.wait_for_permit_release(asked.shard(), &turn, None).await;
+        let request = request.into_inner();
+        let position = request.permit.ok_or_else(|| Status::invalid_argument("the request has no position"))?;
+        self.check_recipient(position.node())?;
+        self.shards.wait_for_permit_release(request.shard(), &position, None).await;
         Ok(Response::new(wire::OrderingPermitReply {}))
     }
 
@@ -312,12 +328,12 @@ impl Node for NodeService {
         let first = requests.message().await?.ok_or_else(|| Status::invalid_argument("the inbox stream is empty"))?;
         let open = first.open.ok_or_else(|| Status::invalid_argument("the first request does not name an inbox"))?;
         let replica = self.shard(open.shard())?;
-        let outdated = self.wait_until_disk_unhealthy(open.shard());
+        let disk_unhealthy = self.wait_until_disk_unhealthy(open.shard());
         let (chunks, replies) = mpsc::channel(RESPONSE_BUFFER_SIZE);
         tokio::spawn(async move {
             tokio::select! {
                 biased;
-                () = outdated => {}
+                () = disk_unhealthy => {}
                 () = serve_inbox(replica, open, requests, first.credit, chunks) => {}
             }
         });
@@ -328,12 +344,12 @@ impl Node for NodeService {
         &self,
         request: Request<wire::ReadRetainedRequest>,
     ) -> Result<Response<wire::RetainedChunk>, Status> {
-        let asked = request.into_inner();
-        let replica = self.shard(asked.shard())?;
+        let request = request.into_inner();
+        let replica = self.shard(request.shard())?;
         tokio::select! {
             biased;
-            () = self.wait_until_disk_unhealthy(asked.shard()) => Err(Status::unavailable("the disk of this node is slow")),
-            page = serve_retained(replica, asked.clone()) => page.map(Response::new),
+            () = self.wait_until_disk_unhealthy(request.shard()) => Err(Status::unavailable("the disk of this node is slow")),
+            page = serve_retained(replica, request.clone()) => page.map(Response::new),
         }
     }
 
@@ -414,19 +430,14 @@ impl Node for NodeService {
 
 impl NodeService {
     /// Checks that the caller belongs to this cluster and speaks the same protocol version.
-    fn check_caller(&self, request: &wire::HelloRequest) -> Result<(), String> {
-        let cluster_name = &self.config.cluster_name;
-        if request.cluster != *cluster_name {
-            return Err(format!(
-                "this node belongs to cluster {cluster_name:?}, the caller ({}) to {:?}: correct cluster.name or cluster.peers",
-                request.name, request.cluster
-            ));
+    fn check_caller(&self, request: &wire::HelloRequest) -> Result<(), IncompatiblePeer> {
+        let caller = request.name.clone();
+        if request.cluster != self.config.cluster_name {
+            let local = self.config.cluster_name.clone();
+            return Err(IncompatiblePeer::ClusterName { local, caller, remote: request.cluster.clone() });
         }
         if request.protocol_version != PROTOCOL_VERSION {
-            return Err(format!(
-                "this node speaks node protocol {PROTOCOL_VERSION}, the caller ({}) {}: run compatible versions",
-                request.name, request.protocol_version
-            ));
+            return Err(IncompatiblePeer::ProtocolVersion { caller, remote: request.protocol_version });
         }
         Ok(())
     }
@@ -452,8 +463,10 @@ impl NodeService {
     /// A node that has lost its disk comes back at the same address with a new id, and must not respond for its former
     /// self.
     fn check_recipient(&self, node: NodeId) -> Result<(), Status> {
-        let other = "the request is addressed to a different node id";
-        if node == self.replica.node_id() { Ok(()) } else { Err(Status::failed_precondition(other)) }
+        if node != self.replica.node_id() {
+            return Err(Status::failed_precondition("the request is addressed to a different node id"));
+        }
+        Ok(())
     }
 
     fn group(&self, number: GroupId) -> Result<Arc<RaftGroup>, Status> {

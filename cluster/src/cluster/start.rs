@@ -13,17 +13,19 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
+use tracing::Instrument as _;
 
 use super::{Cluster, ClusterInner, ClusterStartError};
 use crate::cluster::server::NodeService;
 use crate::consensus::context::NodeContext;
-use crate::consensus::groups::{GroupEnvironment, RaftGroup, RaftGroups};
+use crate::consensus::groups::{GroupEnvironment, RaftGroup, RaftGroups, group_span};
 use crate::consensus::heartbeat::HeartbeatSender;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::NodeLeases;
 use crate::consensus::lease_renewer::LeaseRenewer;
 use crate::consensus::peer_monitor::PeerMonitor;
 use crate::consensus::propose::{BatchProposer, RosterClient, RosterQueue};
+use crate::consensus::raft::build_config;
 use crate::consensus::snapshotter::SnapshotScheduler;
 use crate::consensus::vote_guard::VoteGuard;
 use crate::membership::bootstrap::{ClusterBootstrap, peers_hash};
@@ -89,9 +91,8 @@ impl Cluster {
             }
         };
         if let Some(tls) = tls.clone() {
-            config
-                .supervisor
-                .spawn("node certificate", tls.reload_periodically(config.meters.certificate_expiry.clone()));
+            let reloader = tls.reload_periodically(config.meters.certificate_expiry.clone());
+            config.supervisor.spawn("node certificate", reloader);
         }
         let connections = accept(listener, tls.clone(), config.rpc_timeout, &config.supervisor);
         Self::start_on(config, disk, tls, connections, observer).await
@@ -116,12 +117,8 @@ impl Cluster {
         let feed = EventFeed::new(events, config.event_memory, config.event_retention);
         let replica = Arc::new(RosterReplica::new(NodeId(data_dir.node_id()), feed, observer));
         let peers = PeerConnections::new(config.rpc_timeout, tls);
-        let raft_config = crate::consensus::raft::build_config(
-            &config.cluster_name,
-            config.heartbeat_interval,
-            config.election_timeout,
-        )
-        .map_err(|error| ClusterStartError::InvalidTiming(error.to_string()))?;
+        let raft_config = build_config(&config.cluster_name, config.heartbeat_interval, config.election_timeout)
+            .map_err(|error| ClusterStartError::InvalidTiming(error.to_string()))?;
         let groups = RaftGroups::new(GroupEnvironment {
             me: replica.node_id(),
             log,
@@ -136,9 +133,8 @@ impl Cluster {
             supervisor: config.supervisor.clone(),
         });
         if data_dir.repair_marker().is_set() {
-            groups
-                .damage()
-                .record_damage(REPLICATED_DATA_LABEL, "it was discarded or rolled back, and is not complete yet");
+            let cause = "it was discarded or rolled back, and is not complete yet";
+            groups.damage().record_damage(REPLICATED_DATA_LABEL, cause);
             groups.vote_guard().begin_repair();
         }
         let downtime_clock = Arc::new(DowntimeClock::load(data_dir.path(), !groups.has_files(GroupId::ROSTER)));
@@ -160,10 +156,8 @@ impl Cluster {
             instance_id: rand::random::<u64>() | 1,
         });
         let (may_register, surveyed) = watch::channel(false);
-        context
-            .config
-            .supervisor
-            .spawn("survey", SurveyTask { context: context.clone(), snapshot_indexes, may_register }.run());
+        let survey = SurveyTask { context: context.clone(), snapshot_indexes, may_register };
+        context.config.supervisor.spawn("survey", survey.run());
         Ok(Self::assemble(context, &roster, data_dir, spill, connections, downtime_clock, surveyed))
     }
 
@@ -211,7 +205,7 @@ impl Cluster {
             groups: groups.clone(),
             replica: replica.clone(),
             leader_service: leader_service.clone(),
-            admission: JoinHandler { context: context.clone(), group: roster.clone(), proposals: proposals.clone() },
+            join_handler: JoinHandler { context: context.clone(), group: roster.clone(), proposals: proposals.clone() },
             drain_requested: drain_requested.clone(),
             context: context.clone(),
             log_once: LogOnce::default(),
@@ -224,12 +218,12 @@ impl Cluster {
         };
         let supervisor = config.supervisor.clone();
         supervisor.spawn("node server", serve(server, connections));
-        supervisor.spawn("clock note", downtime_clock.clone().write_checkpoints(replica.clock().clone()));
+        supervisor.spawn("clock checkpoints", downtime_clock.clone().write_checkpoints(replica.clock().clone()));
         spawn_join_tasks(&context, roster, proposer, drain_requested, may_register);
         spawn_liveness_tasks(&context, peer_monitor.clone(), barrier.clone());
         let maintenance = build_maintenance_task(&context, roster, &proposals, &peer_monitor, downtime_clock);
-        supervisor.spawn("housekeeper", maintenance.run());
-        let executor = WillPublisher {
+        supervisor.spawn("maintenance", maintenance.run());
+        let will_publisher = WillPublisher {
             config: config.clone(),
             replica: replica.clone(),
             leader_service: leader_service.clone(),
@@ -237,7 +231,7 @@ impl Cluster {
             shards: shards.clone(),
             barrier: barrier.subscribe(),
         };
-        supervisor.spawn("wills", executor.run());
+        supervisor.spawn("wills", will_publisher.run().instrument(group_span(GroupId::ROSTER)));
         supervisor.spawn("shard manager", ShardManager::new(context.clone(), shards, spill, proposals).run());
         Cluster { inner: Arc::new(inner) }
     }
@@ -251,8 +245,9 @@ fn spawn_liveness_tasks(context: &Arc<NodeContext>, peer_monitor: PeerMonitor, b
         HeartbeatSender::new(groups.clone(), peers.clone(), config.heartbeat_interval, config.election_timeout);
     supervisor.spawn("heartbeats", heartbeats.run());
     supervisor.spawn("pings", peer_monitor.clone().run(context.clone()));
-    let announcing = leader_service.clone();
-    supervisor.spawn("barrier", async move { announcing.run().await });
+    let barrier_service = leader_service.clone();
+    let announce_barrier = async move { barrier_service.run().await };
+    supervisor.spawn("barrier", announce_barrier.instrument(group_span(GroupId::ROSTER)));
     supervisor.spawn("fence", fence_on_lease_expiry(leases.clone(), replica.clone(), config.meters.fences.clone()));
     supervisor.spawn("stop on failure", stop_on_failure(context.clone()));
     let lease_renewer = LeaseRenewer {
@@ -265,7 +260,7 @@ fn spawn_liveness_tasks(context: &Arc<NodeContext>, peer_monitor: PeerMonitor, b
         disk_health: context.disk_health.subscribe(),
         barrier,
     };
-    supervisor.spawn("leases", lease_renewer.run());
+    supervisor.spawn("leases", lease_renewer.run().instrument(group_span(GroupId::ROSTER)));
 }
 
 fn build_maintenance_task(
@@ -323,7 +318,7 @@ fn spawn_join_tasks(
     drain_requested: watch::Sender<bool>,
     mut may_register: watch::Receiver<bool>,
 ) {
-    let formation = ClusterBootstrap {
+    let bootstrap = ClusterBootstrap {
         config: context.config.clone(),
         raft: roster.raft.clone(),
         replica: context.replica.clone(),
@@ -332,14 +327,15 @@ fn spawn_join_tasks(
         drain_requested,
     };
     let supervisor = &context.config.supervisor;
-    supervisor.spawn("removal", formation.clone().watch_removal());
-    supervisor.spawn("roster proposer", async move {
-        formation.run().await;
+    supervisor.spawn("removal", bootstrap.clone().watch_removal().instrument(group_span(GroupId::ROSTER)));
+    let join_and_propose = async move {
+        bootstrap.run().await;
         // A duplicate of a running node must not register, because that would end the epoch of the original.
         if may_register.wait_for(|may| *may).await.is_ok() {
             proposer.run().await;
         }
-    });
+    };
+    supervisor.spawn("roster proposer", join_and_propose.instrument(group_span(GroupId::ROSTER)));
 }
 
 async fn bind(config: &ClusterNodeConfig) -> Result<TcpListener, ClusterStartError> {

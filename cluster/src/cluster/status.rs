@@ -10,7 +10,7 @@ use rollcall_proto::schema::roster::NodeState;
 use rollcall_state::roster::Roster;
 
 use super::Cluster;
-use crate::consensus::groups::RaftGroup;
+use crate::consensus::groups::{RaftGroup, group_name};
 use crate::consensus::raft::LogId;
 use crate::node::clock::boottime;
 
@@ -73,7 +73,7 @@ pub struct ShardTotals {
 impl GroupStatus {
     /// Returns the group's display name: `roster` or `shard-N`.
     pub fn name(&self) -> String {
-        if self.group_id == GroupId::ROSTER { "roster".into() } else { format!("shard-{}", self.group_id) }
+        group_name(self.group_id)
     }
 
     fn from_group(group: &RaftGroup, max_ack_age: Duration) -> GroupStatus {
@@ -215,7 +215,7 @@ impl Cluster {
             if let Some(next) = next
                 && let Err(error) = group.transfer_leader(next).await
             {
-                tracing::warn!(group = group.group_id.0, %error, "failed to transfer leadership");
+                tracing::warn!(group = group_name(group.group_id), %error, "failed to transfer leadership");
             }
         }
     }

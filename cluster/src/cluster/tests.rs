@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use rollcall_proto::ids::{Epoch, Seq};
 use rollcall_proto::schema::roster::{Claim, LifecycleEvent, lifecycle_event};
+use rollcall_util::retry::retry_until_ok;
 use tempfile::TempDir;
 
 use super::*;
@@ -15,6 +16,8 @@ use crate::testing::{NoopObserver, test_config};
 
 /// A generous timeout that only catches hangs.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// The delay between attempts to restart a node whose data directory is still locked.
+const RESTART_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 async fn start_ready_node(dir: &TempDir) -> Cluster {
     let config = ClusterNodeConfig { data_dir: dir.path().into(), ..test_config(Duration::from_secs(2)) };
@@ -99,15 +102,8 @@ async fn acknowledged_state_survives_restart() {
     let config = cluster.config().clone();
     drop(cluster);
     // The old node's tasks end asynchronously, and hold the lock on the directory until then.
-    let restarted = timeout(TEST_TIMEOUT, async {
-        loop {
-            match Cluster::start(config.clone(), Arc::new(NoopObserver)).await {
-                Ok(cluster) => return cluster,
-                Err(_) => tokio::task::yield_now().await,
-            }
-        }
-    });
-    let restarted = restarted.await.unwrap();
+    let start = || Cluster::start(config.clone(), Arc::new(NoopObserver));
+    let restarted = timeout(TEST_TIMEOUT, retry_until_ok(RESTART_RETRY_INTERVAL, start)).await.unwrap();
     let mut lease = restarted.leases().watch();
     timeout(TEST_TIMEOUT, lease.wait_for(|_| restarted.readiness().is_ok())).await.unwrap().unwrap();
     assert_eq!(wait_for_events(&restarted, 2).await[..2], before[..]);

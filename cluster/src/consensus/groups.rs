@@ -18,6 +18,7 @@ use rollcall_storage::{GroupState, RaftLog, SnapshotStore, SnapshotStoreError};
 use rollcall_util::supervisor::Supervisor;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
+use tracing::{Instrument as _, Span};
 
 use crate::consensus::liveness::GroupLiveness;
 use crate::consensus::log_writer::{LogWriter, NotLeader};
@@ -34,6 +35,18 @@ use crate::replica::replicated::ReplicatedState;
 use crate::replica::shard::ShardReplica;
 use crate::transport::addresses::AddressBook;
 use crate::transport::peers::PeerConnections;
+
+/// Returns the name of a group in logs, metrics and the API: `roster` or `shard-N`.
+pub(crate) fn group_name(group_id: GroupId) -> String {
+    if group_id == GroupId::ROSTER { "roster".into() } else { format!("shard-{group_id}") }
+}
+
+/// Creates the span for a background task of one group. Call it once per task, not per command.
+pub(crate) fn group_span(group_id: GroupId) -> Span {
+    // It has no parent, because a shard's tasks may be started by the first connection that uses the shard, and
+    // outlive it. The level is the highest, so that warnings keep their group under any log filter.
+    tracing::error_span!(parent: None, "raft_group", group = group_name(group_id))
+}
 
 /// Why a Raft group could not be started or removed.
 #[derive(Debug, thiserror::Error)]
@@ -205,7 +218,7 @@ impl RaftGroup {
 
     async fn stop(&self) {
         if let Err(error) = self.raft.shutdown().await {
-            tracing::error!(group = self.group_id.0, %error, "failed to shut down Raft group");
+            tracing::error!(group = group_name(self.group_id), %error, "failed to shut down Raft group");
         }
     }
 }
@@ -351,11 +364,12 @@ impl RaftGroups {
         let (sender, leader_term) = watch::channel(0);
         let log = self.env.log.clone();
         let until_stopped = publish_leader_term(raft.clone(), sender);
-        self.env.supervisor.spawn("Raft group", async move {
+        let watcher = async move {
             if let Some(reason) = until_stopped.await {
                 log.mark_failed(&format!("running Raft group {group_id}"), &io::Error::other(reason));
             }
-        });
+        };
+        self.env.supervisor.spawn("Raft group", watcher.instrument(group_span(group_id)));
         let liveness = Arc::new(GroupLiveness::new(leader_timeout(&self.env.raft_config, self.env.me, group_id)));
         let log_writer = LogWriter::new(raft.clone(), state.clone(), self.env.clock.clone(), liveness.clone());
         let read_index_timeout = 2 * Duration::from_millis(self.env.raft_config.election_timeout_max);
@@ -392,9 +406,9 @@ impl RaftGroups {
         }
         // Delete the log first. After a crash, a snapshot without a log is still a valid state, but a log without its
         // snapshot is not.
-        let (done, forgotten) = oneshot::channel();
+        let (done, removed) = oneshot::channel();
         self.env.log.remove_group(group_id.0, move |result| drop(done.send(result)));
-        forgotten.await.map_err(io::Error::other).flatten().map_err(GroupError::RemoveFiles)?;
+        removed.await.map_err(io::Error::other).flatten().map_err(GroupError::RemoveFiles)?;
         let dir = self.env.snapshot_dir.clone();
         let removing = run_blocking(move || SnapshotStore::open(&dir, group_id.0)?.remove());
         removing.await.map_err(GroupError::RemoveFiles)??;

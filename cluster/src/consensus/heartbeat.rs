@@ -76,9 +76,9 @@ impl HeartbeatSender {
             for (node, (address, terms)) in round.led_by_peer {
                 tokio::spawn(self.clone().send(node, address, terms));
             }
-            let beats = round.active_groups.iter().map(async |group| group.raft.trigger().heartbeat().await);
+            let heartbeats = round.active_groups.iter().map(async |group| group.raft.trigger().heartbeat().await);
             // If Raft is too busy to take this trigger, the next one will do.
-            let _ = timeout(self.interval, join_all(beats)).await;
+            let _ = timeout(self.interval, join_all(heartbeats)).await;
             next_tick(if is_alone { SINGLE_NODE_TICK_INTERVAL } else { self.interval }).await;
         }
     }
@@ -155,11 +155,11 @@ pub(crate) fn handle_heartbeat(groups: &RaftGroups, heartbeat: &Heartbeat) -> Ve
             let metrics = metrics.borrow_watched();
             metrics.current_leader == Some(from) && metrics.current_term == led.term && metrics.running_state.is_ok()
         };
-        let relies = is_leader && group.liveness.record_node_heartbeat(led.term, now);
-        if relies {
+        let is_trusted = is_leader && group.liveness.record_node_heartbeat(led.term, now);
+        if is_trusted {
             group.raft.runtime_config().tick(false);
         }
-        relies
+        is_trusted
     };
     heartbeat.led_groups.iter().filter(follows).copied().collect()
 }

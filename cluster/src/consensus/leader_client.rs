@@ -19,7 +19,7 @@ use crate::transport::peers::timeout_for_size;
 /// The delay before a retry when there is no leader or it cannot be reached.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How often `on_committed` is called again for a batch that is committed but not yet applied locally.
-const LOGGED_REPEAT_INTERVAL: Duration = Duration::from_millis(100);
+const COMMITTED_REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// How many leader hints are followed in a row before the next member is tried instead.
 const MAX_CONSECUTIVE_HINTS: u32 = 2;
 /// How many requests a lookup without retries sends: enough to ask a member that does not lead, and follow its hint.
@@ -88,7 +88,7 @@ impl LeaderClient {
                     let deadline = Instant::now() + self.context.config.claim_timeout;
                     while Instant::now() < deadline {
                         on_committed(&response);
-                        if timeout(LOGGED_REPEAT_INTERVAL, settled.changed()).await.is_ok() {
+                        if timeout(COMMITTED_REPEAT_INTERVAL, settled.changed()).await.is_ok() {
                             break;
                         }
                     }

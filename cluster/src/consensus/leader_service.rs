@@ -170,7 +170,7 @@ impl LeaderService {
         let was_lagging = table.is_lagging(node);
         let keeps_up = table.keeps_up(node, LogIndex(request.applied_index), request.slow_disk, now);
         if !keeps_up && !was_lagging && table.has_route_lease(node, now) {
-            let name = self.replica.roster().node(node).map(|node| node.name.clone());
+            let name = self.replica.node_name(node);
             tracing::warn!(node = name, slow_disk = request.slow_disk, "node is lagging; not renewing its lease");
         }
         keeps_up
@@ -228,7 +228,7 @@ impl LeaderService {
         drop((table, partitions));
         for node in isolated {
             tracing::warn!(
-                node = node.to_string(),
+                node = self.replica.node_name(node),
                 "partial network partition: not renewing the node's lease until it heals"
             );
         }

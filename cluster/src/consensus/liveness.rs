@@ -51,11 +51,11 @@ impl GroupLiveness {
     /// Records a node-level heartbeat from the leader of `term`. Returns whether it counts, which requires an earlier
     /// Raft heartbeat in that term.
     pub(crate) fn record_node_heartbeat(&self, term: u64, now: BootTime) -> bool {
-        let relies = self.accepted_term.load(Ordering::Relaxed) == term;
-        if relies {
+        let is_trusted = self.accepted_term.load(Ordering::Relaxed) == term;
+        if is_trusted {
             *self.leader_alive_until.lock() = Some((term, now + self.leader_timeout));
         }
-        relies
+        is_trusted
     }
 
     /// Returns whether the leader of `term` has sent a heartbeat recently.

@@ -49,10 +49,10 @@ impl LogWriter {
     pub(crate) async fn commit(&self, term: u64, batch: Bytes) -> Result<u64, NotLeader> {
         let _pause_guard = self.pause_lock.read().await;
         // All groups follow the roster's time. But an older version may have left a shard's time ahead of it.
-        let present = self.state.clock().now().max(self.roster_clock.now()).max(self.state.time());
+        let estimate = self.state.clock().now().max(self.roster_clock.now()).max(self.state.time());
         // A new log starts at the wall-clock time, so that log time roughly reads as a date.
-        let present = if present == LogTime::NEVER { LogTime(wall_ms()) } else { present };
-        let time = self.stamper.lock().stamp(term, present, boottime());
+        let estimate = if estimate == LogTime::NEVER { LogTime(wall_ms()) } else { estimate };
+        let time = self.stamper.lock().stamp(term, estimate, boottime());
         let entry = StampedBatch { time, batch };
         self.liveness.mark_active();
         let mut written = self.raft.client_write(entry.clone()).await;
@@ -83,17 +83,17 @@ struct LogTimeStamper {
 }
 
 impl LogTimeStamper {
-    /// Returns the log time for a new entry. `present` is this node's estimate of the current log time, and a lower
+    /// Returns the log time for a new entry. `estimate` is this node's estimate of the current log time, and a lower
     /// bound.
-    fn stamp(&mut self, term: u64, present: LogTime, now: BootTime) -> LogTime {
-        let counted = self.last.after(now.since(self.at).as_millis() as u64);
-        if term != self.term || present > counted {
+    fn stamp(&mut self, term: u64, estimate: LogTime, now: BootTime) -> LogTime {
+        let continued = self.last.after(now.since(self.at).as_millis() as u64);
+        if term != self.term || estimate > continued {
             // Do not continue from an earlier term of this node, whose count may be ahead of what other leaders have
             // logged since.
-            *self = LogTimeStamper { term, last: present, at: now };
-            return present;
+            *self = LogTimeStamper { term, last: estimate, at: now };
+            return estimate;
         }
-        counted
+        continued
     }
 }
 

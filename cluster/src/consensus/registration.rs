@@ -53,7 +53,7 @@ impl RosterQueue {
                 tracing::info!(epoch = granted.epoch, "this node is up in the cluster");
             }
             Ok(roster_outcome::Kind::Conflict(conflict)) => {
-                tracing::error!(why = conflict.reason, "the cluster refuses this node; give it another node.name");
+                tracing::error!(reason = conflict.reason, "the cluster refuses this node; give it another node.name");
                 sleep(self.config.node_timeout).await;
             }
             Ok(other) => tracing::warn!(?other, "unexpected outcome for node registration"),

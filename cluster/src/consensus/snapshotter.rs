@@ -9,7 +9,7 @@ use rollcall_proto::ids::{GroupId, LogIndex};
 use rollcall_storage::SegmentPin;
 use tokio::time::Instant;
 
-use crate::consensus::groups::{RaftGroup, RaftGroups};
+use crate::consensus::groups::{RaftGroup, RaftGroups, group_name};
 use crate::consensus::raft::TypeConfig;
 use crate::node::disk_space::DiskSpaceMonitor;
 
@@ -117,7 +117,7 @@ impl SnapshotScheduler {
             return true;
         }
         if pending.requested_at.elapsed() > SNAPSHOT_TIMEOUT {
-            tracing::warn!(group = group.group_id.0, "timed out waiting for snapshot");
+            tracing::warn!(group = group_name(group.group_id), "timed out waiting for snapshot");
             return true;
         }
         self.pending = Some(pending);
@@ -156,8 +156,8 @@ impl SnapshotScheduler {
         // data that has been deleted.
         let state_bytes = group.state.estimated_snapshot_bytes();
         let is_log_oversized = uncovered_bytes > MAX_IDLE_LOG_BYTES.max(state_bytes / 16);
-        let is_snapshot_oversized = snapshot_bytes
-            > 4 * state_bytes + if is_low_on_disk { LOW_DISK_THRESHOLD_BYTES } else { MAX_SNAPSHOT_SLACK_BYTES };
+        let max_slack_bytes = if is_low_on_disk { LOW_DISK_THRESHOLD_BYTES } else { MAX_SNAPSHOT_SLACK_BYTES };
+        let is_snapshot_oversized = snapshot_bytes > 4 * state_bytes + max_slack_bytes;
         (is_log_oversized || is_snapshot_oversized).then_some(applied)
     }
 
@@ -211,6 +211,6 @@ async fn purge_log(group: &RaftGroup, up_to: u64) {
 /// Logs a fatal Raft error, unless the group was stopped on request.
 fn log_fatal(group: &RaftGroup, fatal: &Fatal<TypeConfig>, message: &str) {
     if !matches!(fatal, Fatal::Stopped) {
-        tracing::error!(group = group.group_id.0, %fatal, "{message}: Raft has stopped");
+        tracing::error!(group = group_name(group.group_id), %fatal, "{message}: Raft has stopped");
     }
 }

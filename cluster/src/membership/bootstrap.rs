@@ -74,7 +74,7 @@ impl ClusterBootstrap {
             match self.hello(address).await {
                 Ok(reply) => reply.was_removed.then(|| {
                     tracing::error!(
-                        told_by = address,
+                        peer = address,
                         "this node was removed from the cluster: empty its node.data_dir to let it join as a new one"
                     );
                 }),
@@ -183,7 +183,7 @@ impl ClusterBootstrap {
             forwarded: false,
             max_feature_level: MAX_SUPPORTED_LEVEL,
         };
-        let Ok(mut client) = self.peers.client(address) else { return format!("{address} is no address") };
+        let Ok(mut client) = self.peers.client(address) else { return format!("{address} is not a valid address") };
         match timeout(self.config.rpc_timeout * 2, client.join(request)).await {
             Ok(Ok(reply)) => match reply.into_inner().result {
                 Some(join_reply::Result::Joined(_)) => {

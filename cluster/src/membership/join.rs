@@ -9,10 +9,27 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::consensus::context::NodeContext;
+use crate::consensus::error::ClusterError;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::MemberInfo;
 use crate::transport::protocol::PROTOCOL_VERSION;
+
+/// Why a node cannot join yet, although an existing member has its name.
+#[derive(Debug, thiserror::Error)]
+enum NameConflictError {
+    #[error(
+        "the name {name} belongs to another node of this cluster ({id:x}), which is up: give this one another \
+         node.name; if it is the same that has lost its disk, wait for cluster.node_timeout"
+    )]
+    NameInUse { name: String, id: u64 },
+    #[error("{name} is leaving the cluster, and one node is replaced at a time: wait")]
+    OtherNodeLeaving { name: String },
+    #[error("{reason}")]
+    RemovalRejected { reason: String },
+    #[error(transparent)]
+    Unavailable(#[from] ClusterError),
+}
 
 /// Handles the join requests of new nodes.
 pub(crate) struct JoinHandler {
@@ -45,8 +62,8 @@ impl JoinHandler {
         if request.max_feature_level.max(INITIAL_LEVEL) < level {
             return rejection(&format!("its version is too old: the cluster is at feature level {level}"));
         }
-        if let Err(reason) = self.resolve_name_conflict(newcomer).await {
-            return rejection(&reason);
+        if let Err(error) = self.resolve_name_conflict(newcomer).await {
+            return rejection(&error.to_string());
         }
         if self.group.member(newcomer.id()).is_some() {
             return join_reply::Result::Joined(Joined {});
@@ -70,7 +87,7 @@ impl JoinHandler {
     ///
     /// A node that has lost its disk comes back with the same name and a new id. It may join only once its former self
     /// is down, so that two nodes with one name never serve together.
-    async fn resolve_name_conflict(&self, newcomer: &wire::RaftMember) -> Result<(), String> {
+    async fn resolve_name_conflict(&self, newcomer: &wire::RaftMember) -> Result<(), NameConflictError> {
         let (namesake, leaving) = {
             let roster = self.context.replica.roster();
             let namesake = roster.nodes().find(|node| node.name == newcomer.name && node.id != newcomer.id).cloned();
@@ -79,35 +96,31 @@ impl JoinHandler {
         let Some(namesake) = namesake else { return Ok(()) };
         let name = &namesake.name;
         if matches!(namesake.state(), NodeState::Up | NodeState::Draining) {
-            return Err(format!(
-                "the name {name} belongs to another node of this cluster ({:x}), which is up: give this one another \
-                 node.name; if it is the same that has lost its disk, wait for cluster.node_timeout",
-                namesake.id
-            ));
+            return Err(NameConflictError::NameInUse { name: name.clone(), id: namesake.id });
         }
         if namesake.leaving {
             return Ok(());
         }
         if let Some(leaving) = leaving {
-            return Err(format!("{} is leaving the cluster, and one node is replaced at a time: wait", leaving.name));
+            return Err(NameConflictError::OtherNodeLeaving { name: leaving.name });
         }
         tracing::info!(node = name, "node came back with an empty disk; replacing its old identity");
         let leaving = NodeLeaving { node: namesake.id };
-        match self.proposals.propose(roster_command::Kind::NodeLeaving(leaving)).await {
-            Ok(response) => match &response.outcome {
-                roster_outcome::Kind::Conflict(conflict) => Err(conflict.reason.clone()),
-                _ => Ok(()),
-            },
-            Err(error) => Err(error.to_string()),
+        let response = self.proposals.propose(roster_command::Kind::NodeLeaving(leaving)).await?;
+        if let roster_outcome::Kind::Conflict(conflict) = response.outcome {
+            return Err(NameConflictError::RemovalRejected { reason: conflict.reason });
         }
+        Ok(())
     }
 
     /// Forwards the request to the leader. A request is forwarded only once, so that it cannot loop.
     async fn forward_to_leader(&self, request: JoinRequest) -> join_reply::Result {
         let leader = self.group.leader();
         let unknown = join_reply::Result::NotLeader(NotLeader::with_leader(leader));
-        let address = leader.and_then(|leader| self.group.address_of(leader));
-        let (false, Some(address)) = (request.forwarded, address) else { return unknown };
+        if request.forwarded {
+            return unknown;
+        }
+        let Some(address) = leader.and_then(|leader| self.group.address_of(leader)) else { return unknown };
         let Ok(mut client) = self.context.peers.client(&address) else { return unknown };
         let call = client.join(JoinRequest { forwarded: true, ..request });
         match timeout(self.context.config.rpc_timeout, call).await {

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::Counter;
-use rollcall_proto::ids::{LogTime, NodeEpoch};
+use rollcall_proto::ids::{GroupId, LogTime, NodeEpoch};
 use rollcall_proto::schema::roster::{ExpireSessions, NodeDown, ReapOrphans, SetZone, roster_command};
 use rollcall_state::page_map::PAGE_COUNT;
 use rollcall_state::roster::level::ZONES;
 use tokio::time::sleep;
+use tracing::Instrument as _;
 
+use crate::consensus::groups::group_span;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::{NodeLeases, is_granted};
 use crate::consensus::propose::RosterClient;
@@ -48,21 +50,29 @@ pub(crate) struct MaintenanceTask {
 
 impl MaintenanceTask {
     pub(crate) async fn run(mut self) {
+        let roster_span = group_span(GroupId::ROSTER);
         let mut page = 0;
         loop {
             next_tick(MAINTENANCE_INTERVAL).await;
             self.snapshotter.tick().await;
             self.report_zone().await;
             let Some(term) = self.leader_service.leader_term() else { continue };
-            self.time_sync.tick().await;
-            self.leader_service.evaluate_partitions(self.config.node_timeout);
-            self.declare_overdue_nodes_down().await;
-            self.reap_orphans().await;
-            let now = self.replica.clock().now();
-            page = self.expire_sessions(page, now).await;
-            self.planner.tick(term).await;
-            self.upgrade.tick().await;
+            page = self.tick_as_leader(term, page).instrument(roster_span.clone()).await;
         }
+    }
+
+    /// Does one round of the roster leader's work. The scan for expired sessions starts at `page`, and the page for the
+    /// next round is returned.
+    async fn tick_as_leader(&mut self, term: u64, page: usize) -> usize {
+        self.time_sync.tick().await;
+        self.leader_service.evaluate_partitions(self.config.node_timeout);
+        self.declare_overdue_nodes_down().await;
+        self.reap_orphans().await;
+        let now = self.replica.clock().now();
+        let next_page = self.expire_sessions(page, now).await;
+        self.planner.tick(term).await;
+        self.upgrade.tick().await;
+        next_page
     }
 
     /// Records this node's zone in the roster if it has changed. It is not part of `NodeUp`, because a node registers
@@ -80,7 +90,7 @@ impl MaintenanceTask {
 
     async fn declare_overdue_nodes_down(&self) {
         for (node, epoch) in self.leader_service.block_overdue_nodes(self.config.node_timeout) {
-            tracing::warn!(node = node.to_string(), epoch = epoch.0, "node timed out; declaring it down");
+            tracing::warn!(node = self.replica.node_name(node), epoch = epoch.0, "node timed out; declaring it down");
             self.try_propose(roster_command::Kind::NodeDown(NodeDown { node: node.0, epoch: epoch.0 })).await;
         }
     }
@@ -89,7 +99,8 @@ impl MaintenanceTask {
     async fn reap_orphans(&self) {
         let orphans: Vec<_> = self.replica.roster().orphans().copied().collect();
         for orphans in orphans {
-            tracing::info!(remaining = orphans.remaining, "releasing sessions of dead node");
+            let node = self.replica.node_name(orphans.node());
+            tracing::info!(node, remaining = orphans.remaining, "releasing sessions of dead node");
             let reap = ReapOrphans { node: orphans.node, epoch: orphans.epoch, limit: self.config.reap_batch };
             while self.replica.roster().orphans().any(|left| (left.node, left.epoch) == (reap.node, reap.epoch)) {
                 if !self.try_propose(roster_command::Kind::Reap(reap)).await {

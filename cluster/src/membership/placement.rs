@@ -16,9 +16,10 @@ use openraft::errors::{Fatal, RaftError};
 use rollcall_proto::schema::roster::ShardPlacement;
 use rollcall_state::roster::Roster;
 use tokio::time::Instant;
+use tracing::Instrument as _;
 
 use crate::consensus::context::NodeContext;
-use crate::consensus::groups::{GroupError, RaftGroup};
+use crate::consensus::groups::{GroupError, RaftGroup, group_span};
 use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::MemberInfo;
@@ -112,7 +113,8 @@ impl ShardManager {
                 self.spawn_leader_tasks(&group, replica);
                 self.absent.remove(&shard);
                 let membership = ShardMembership::new(group, self.context.clone(), self.proposals.clone());
-                self.context.config.supervisor.spawn("shard membership", membership.run());
+                let task = membership.run().instrument(group_span(shard));
+                self.context.config.supervisor.spawn("shard membership", task);
             }
             Err(GroupError::Stopping) => self.retry_later(shard),
             Err(error) => {
@@ -129,10 +131,11 @@ impl ShardManager {
         let handoff =
             HandoffTask { shards: shards.clone(), replica: replica.clone(), leader_term: leader_term.clone() };
         let supervisor = &self.context.config.supervisor;
-        supervisor.spawn("shard hand-on", handoff.run());
+        supervisor.spawn("shard handoff", handoff.run().instrument(group_span(group.group_id)));
         let roster = self.context.replica.clone();
         let proposals = self.proposals.clone();
-        supervisor.spawn("shard janitor", ShardCleanupTask { shards, roster, proposals, replica, leader_term }.run());
+        let cleanup = ShardCleanupTask { shards, roster, proposals, replica, leader_term };
+        supervisor.spawn("shard cleanup", cleanup.run().instrument(group_span(group.group_id)));
     }
 
     /// Initializes the Raft group of a new shard if this node is its first member that is up.

@@ -37,13 +37,14 @@ impl TimeSync {
         let others: Vec<_> = voters.iter().filter_map(|voter| self.peer_monitor.clock_offsets(*voter)).collect();
         let wall_offsets = others.iter().map(|clocks| clocks.wall_clock_ms).chain([0]);
         self.cluster_clock.set_offset_ms(median_offset_ms(wall_offsets.collect()));
-        let own = voters.contains(&me).then(|| self.downtime_clock.now().max(clock.now()));
-        let counted = others.iter().map(|clocks| clocks.log_time()).chain(own);
-        let Some(time) = quorum_time(voters.len(), counted.collect()) else { return };
+        let local_estimate = voters.contains(&me).then(|| self.downtime_clock.now().max(clock.now()));
+        let estimates = others.iter().map(|clocks| clocks.log_time()).chain(local_estimate);
+        let Some(time) = quorum_time(voters.len(), estimates.collect()) else { return };
         if time <= clock.now().after(LOG_TIME_TOLERANCE_MS) {
             return;
         }
-        tracing::info!(seconds = time.since(clock.now()) / 1_000, "advancing log time after cluster downtime");
+        let downtime = Duration::from_secs(time.since(clock.now()) / 1_000);
+        tracing::info!(?downtime, "advancing log time after cluster downtime");
         clock.observe(time);
         // Any entry records the new time in the log, so propose an empty command.
         if let Err(error) = self.proposals.propose(roster_command::Kind::Expire(ExpireSessions::default())).await {
@@ -58,6 +59,6 @@ impl TimeSync {
 /// there, and the wait ends after `max_wait`.
 pub(crate) async fn wait_for_downtime(replica: &RosterReplica, started_at: LogTime, max_wait: Duration) {
     let mut applied = replica.applied();
-    let counted = applied.wait_for(|_| replica.roster().time().after(LOG_TIME_TOLERANCE_MS) >= started_at);
-    drop(timeout(max_wait, counted).await);
+    let includes_downtime = applied.wait_for(|_| replica.roster().time().after(LOG_TIME_TOLERANCE_MS) >= started_at);
+    drop(timeout(max_wait, includes_downtime).await);
 }

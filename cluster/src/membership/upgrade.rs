@@ -57,12 +57,8 @@ impl FeatureLevelUpgrader {
             self.last_logged_nodes = waits_for;
             return;
         }
-        let highest = supported_levels
-            .iter()
-            .map(|(_, supported)| *supported)
-            .min()
-            .unwrap_or(MAX_SUPPORTED_LEVEL)
-            .min(MAX_SUPPORTED_LEVEL);
+        let levels = supported_levels.iter().map(|(_, supported)| *supported);
+        let highest = levels.fold(MAX_SUPPORTED_LEVEL, u32::min);
         for next in level + 1..=highest {
             if let Err(error) =
                 self.proposals.propose(roster_command::Kind::RaiseLevel(RaiseLevel { level: next })).await

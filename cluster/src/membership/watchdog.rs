@@ -19,7 +19,7 @@ use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_util::supervisor::NodeFailure;
 
 use crate::consensus::context::NodeContext;
-use crate::consensus::groups::RaftGroup;
+use crate::consensus::groups::{RaftGroup, group_name};
 use crate::node::clock::next_tick;
 
 const SAMPLES_PER_ROUTE_LEASE: u32 = 8;
@@ -131,6 +131,6 @@ async fn transfer_to_fast_node(group: &RaftGroup, fast: &BTreeSet<NodeId>) {
     if let Some(successor) = successor
         && let Err(error) = group.transfer_leader(successor).await
     {
-        tracing::warn!(group = group.group_id.0, %error, "failed to transfer leadership");
+        tracing::warn!(group = group_name(group.group_id), %error, "failed to transfer leadership");
     }
 }

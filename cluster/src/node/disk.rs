@@ -92,7 +92,7 @@ pub(crate) fn open_data_dir(config: &ClusterNodeConfig) -> Result<DataDir, DiskE
 pub(crate) fn raft_log_options(data_dir: &DataDir) -> RaftLogOptions {
     let options = RaftLogOptions::default();
     match DiskSpace::query(data_dir.path()) {
-        Ok(room) => RaftLogOptions { segment_size_bytes: log_segment_bytes(room), ..options },
+        Ok(usage) => RaftLogOptions { segment_size_bytes: log_segment_bytes(usage), ..options },
         Err(_) => options,
     }
 }

@@ -103,11 +103,11 @@ impl DiskSpaceMonitor {
         self.set_low(self.me, is_low);
         match (was_low, is_low) {
             (false, true) => tracing::warn!(
-                free = usage.free_bytes,
-                kept_free = self.min_free_bytes,
+                free_bytes = usage.free_bytes,
+                min_free_bytes = self.min_free_bytes,
                 "the disk is almost full: publishes that would be stored are refused or held back until there is room"
             ),
-            (true, false) => tracing::info!(free = usage.free_bytes, "the disk has room again"),
+            (true, false) => tracing::info!(free_bytes = usage.free_bytes, "the disk has room again"),
             (true, true) | (false, false) => {}
         }
         let size = self.reserve.size_bytes();
@@ -291,7 +291,7 @@ mod tests {
         let reserve_path = dir.path().join(DataDir::RESERVE_FILE);
         std::fs::write(&reserve_path, b"small").unwrap();
         free_reserve_if_full(dir.path());
-        assert!(reserve_path.exists(), "there is room");
+        assert!(reserve_path.exists(), "the disk is not full");
         let size = DiskSpace::query(dir.path()).unwrap().total_bytes;
         std::fs::File::options().write(true).open(&reserve_path).unwrap().set_len(size * 2).unwrap();
         free_reserve_if_full(dir.path());

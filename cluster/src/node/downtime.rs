@@ -86,9 +86,8 @@ impl DowntimeClock {
             let last =
                 std::fs::read_to_string(&clock.checkpoint_path).ok().and_then(|text| ClockCheckpoint::parse(&text));
             // An older version wrote no checkpoint, but kept log time close to the wall clock.
-            clock.estimate.observe(
-                last.map_or(LogTime(now.wall_clock_ms), |last| LogTime(last.log_time_ms + now.elapsed_ms_since(&last))),
-            );
+            let log_time_ms = last.map_or(now.wall_clock_ms, |last| last.log_time_ms + now.elapsed_ms_since(&last));
+            clock.estimate.observe(LogTime(log_time_ms));
         }
         clock
     }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use rollcall_util::pem::{PemError, PemFile, ReloadStatus, chain_expiry_secs, reload_periodically};
 use rustls::client::Resumption;
 use rustls::crypto::ring;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
@@ -34,7 +34,9 @@ pub enum NodeTlsError {
     #[error(transparent)]
     Pem(#[from] PemError),
     #[error("TLS between nodes cannot be set up: {0}")]
-    Setup(String),
+    ClientVerifier(VerifierBuilderError),
+    #[error("TLS between nodes cannot be set up: {0}")]
+    ProtocolVersions(rustls::Error),
 }
 
 /// The client and server TLS configuration of this node, built from the last valid version of its files.
@@ -62,22 +64,21 @@ struct RustlsConfigs {
 
 impl RustlsConfigs {
     fn new([ca, cert, key]: &[PemFile; 3]) -> Result<Self, NodeTlsError> {
-        let setup = |error: &dyn fmt::Display| NodeTlsError::Setup(error.to_string());
         let provider = Arc::new(ring::default_provider());
         let roots = Arc::new(ca.root_store()?);
         let own = cert.certified_key(key)?;
         let expires_at = chain_expiry_secs(&own);
         let own = Arc::new(SingleCertAndKey::from(own));
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let verifier = verifier.build().map_err(|error| setup(&error))?;
+        let verifier = verifier.build().map_err(NodeTlsError::ClientVerifier)?;
         let server = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
-        let server = server.map_err(|error| setup(&error))?;
+        let server = server.map_err(NodeTlsError::ProtocolVersions)?;
         let mut server = server.with_client_cert_verifier(verifier).with_cert_resolver(own.clone());
         // Disable resumption, because a resumed session does not present its certificate again.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
-        let client = client.map_err(|error| setup(&error))?;
+        let client = client.map_err(NodeTlsError::ProtocolVersions)?;
         let mut client = client.with_root_certificates(roots).with_client_cert_resolver(own);
         client.resumption = Resumption::disabled();
         for alpn in [&mut server.alpn_protocols, &mut client.alpn_protocols] {

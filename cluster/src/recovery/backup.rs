@@ -25,7 +25,7 @@ use crate::consensus::context::NodeContext;
 use crate::node::blocking::run_blocking;
 use crate::node::clock::wall_ms;
 use file::BackupOutput;
-use part::{GroupCapture, LeaderConnection};
+use part::{GroupCapture, GroupCaptureError, LeaderConnection};
 use rollcall_proto::ids::{GroupId, Seq};
 
 /// How often pausing all groups is attempted. An election can make an attempt fail.
@@ -36,11 +36,11 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 const EVENTS_PER_READ: usize = 10_000;
 
 /// The groups could not all be paused at the same moment, so no backup was taken.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 #[error(
-    "the cluster cannot be held for a moment: {0}; see whether every group has a leader (/api/v1/cluster), and try again"
+    "failed to pause the cluster for a backup: {0}; see whether every group has a leader (/api/v1/cluster), and try again"
 )]
-pub struct BackupPauseError(String);
+pub struct BackupPauseError(GroupCaptureError);
 
 /// The frozen states of all groups, which stay on their leaders until [`Self::send`] streams them.
 pub struct ClusterBackup {
@@ -60,7 +60,7 @@ impl ClusterBackup {
             match capture_all_groups(context).await {
                 Ok(parts) => return Ok(ClusterBackup { context: context.clone(), parts }),
                 Err(error) if attempt == MAX_PAUSE_ATTEMPTS => return Err(BackupPauseError(error)),
-                Err(error) => tracing::debug!(error, attempt, "failed to pause all groups for a backup"),
+                Err(error) => tracing::debug!(%error, attempt, "failed to pause all groups for a backup"),
             }
             attempt += 1;
             sleep(MAX_RETRY_DELAY.mul_f64(rand::random())).await;
@@ -69,13 +69,13 @@ impl ClusterBackup {
 }
 
 /// Pauses all groups, and resumes them once every leader has frozen its state.
-async fn capture_all_groups(context: &Arc<NodeContext>) -> Result<Vec<GroupCapture>, String> {
+async fn capture_all_groups(context: &Arc<NodeContext>) -> Result<Vec<GroupCapture>, GroupCaptureError> {
     let groups = GroupId::ROSTER.0..=context.replica.roster().shard_count();
     let leaders = try_join_all(groups.map(|group| LeaderConnection::connect(context, GroupId(group)))).await?;
     let started_at = Instant::now();
     let mut parts = try_join_all(leaders.into_iter().map(|leader| GroupCapture::pause(context, leader))).await?;
     try_join_all(parts.iter_mut().map(GroupCapture::resume)).await?;
-    tracing::info!(held = ?started_at.elapsed(), "captured the state of all groups for a backup");
+    tracing::info!(paused_for = ?started_at.elapsed(), "captured the state of all groups for a backup");
     Ok(parts)
 }
 
@@ -115,9 +115,8 @@ impl ClusterBackup {
         output.write_record(Kind::Header(header)).await?;
         write_events(&context, seq, output).await?;
         for mut part in parts {
-            output
-                .write_record(Kind::Group(BackupGroup { number: part.group.0, index: part.index.0, seq: part.seq.0 }))
-                .await?;
+            let group = BackupGroup { number: part.group.0, index: part.index.0, seq: part.seq.0 };
+            output.write_record(Kind::Group(group)).await?;
             part.send_step().await.map_err(io::Error::other)?;
             while let Some(chunk) = part.next_chunk().await.map_err(io::Error::other)? {
                 output.write_record(Kind::State(chunk)).await?;

@@ -107,8 +107,9 @@ impl RepairTask {
         groups.vote_guard().mark_repaired(GroupId::ROSTER);
 
         let placements = replica.roster().placements().to_vec();
-        let held = placements.iter().filter(|placement| placement.is_on(replica.node_id()) && placement.formed);
-        let catching_up = held.map(async |placement| {
+        let local_placements =
+            placements.iter().filter(|placement| placement.is_on(replica.node_id()) && placement.formed);
+        let catching_up = local_placements.map(async |placement| {
             let shard = placement.shard();
             let index = LeaderClient::new(self.context.clone(), shard).read_index_with_retries().await;
             self.shards.wait_applied(shard, index).await;

@@ -33,7 +33,7 @@ pub enum RestoreError {
         "it is of a cluster at feature level {found}, this version knows {MAX_SUPPORTED_LEVEL}: use a newer version of the program"
     )]
     NewerLevel { found: u32 },
-    #[error("it contradicts itself ({0}): use another copy, or an older backup")]
+    #[error("it is inconsistent ({0}): use another copy, or an older backup")]
     Inconsistent(&'static str),
     #[error(transparent)]
     DataDir(#[from] DataDirError),
@@ -96,7 +96,9 @@ async fn write_data_dir<R: Read>(
             Kind::Events(next) => append_events(&events, next)?,
             Kind::Group(group) => snapshots.begin(group)?,
             Kind::State(chunk) => snapshots.write(&chunk)?,
-            Kind::Header(_) | Kind::End(_) | Kind::Failed(_) => return Err(RestoreError::Inconsistent("its order")),
+            Kind::Header(_) | Kind::End(_) | Kind::Failed(_) => {
+                return Err(RestoreError::Inconsistent("its records are out of order"));
+            }
         }
     }
     let groups = snapshots.finish()?;
@@ -147,7 +149,7 @@ impl SnapshotImporter {
     }
 
     fn write(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
-        let (_, writer) = self.open.as_mut().ok_or(RestoreError::Inconsistent("a state of no group"))?;
+        let (_, writer) = self.open.as_mut().ok_or(RestoreError::Inconsistent("a state record precedes its group"))?;
         Ok(writer.write_all(chunk)?)
     }
 

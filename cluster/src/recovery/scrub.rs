@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rollcall_proto::schema::node::EventsRequest;
 use rollcall_storage::EventSegmentId;
+use rollcall_util::retry::Backoff;
 use tokio::time::{sleep, timeout};
 
 use crate::consensus::context::NodeContext;
@@ -39,23 +40,24 @@ pub(crate) struct DiskScrubber {
 impl DiskScrubber {
     pub(crate) async fn run(context: Arc<NodeContext>) {
         let mut scrubber = DiskScrubber { context, is_urgent: false };
-        let mut recheck_interval = FIRST_RECHECK_INTERVAL;
+        let mut backoff = Backoff::new(FIRST_RECHECK_INTERVAL, PASS_INTERVAL);
         // The files were verified when they were opened.
         scrubber.pause(PASS_INTERVAL).await;
         loop {
-            let is_intact =
-                [scrubber.scrub_snapshots().await, scrubber.scrub_events().await, scrubber.scrub_log().await]
-                    == [true; 3];
+            let snapshots_intact = scrubber.scrub_snapshots().await;
+            let events_intact = scrubber.scrub_events().await;
+            let log_intact = scrubber.scrub_log().await;
             scrubber.is_urgent = false;
+            let delay = backoff.next_delay();
             // This sleep cannot be cut short, because reads of a file that is beyond repair may report it again and
             // again.
-            sleep(recheck_interval).await;
-            if is_intact {
-                recheck_interval = FIRST_RECHECK_INTERVAL;
+            sleep(delay).await;
+            if snapshots_intact && events_intact && log_intact {
+                backoff.reset();
                 scrubber.pause(PASS_INTERVAL).await;
             } else {
-                recheck_interval = PASS_INTERVAL.min(recheck_interval * 2);
-                scrubber.is_urgent = recheck_interval < PASS_INTERVAL;
+                // Once the delay reaches its maximum, the repair is not working, so return to the normal rate.
+                scrubber.is_urgent = delay * 2 < PASS_INTERVAL;
             }
         }
     }
@@ -75,8 +77,8 @@ impl DiskScrubber {
     {
         match run_blocking(verify).await {
             Ok(Ok(bytes)) => {
-                self.pause(Duration::from_secs_f64(bytes as f64 / self.context.config.scrub_bytes_per_second as f64))
-                    .await;
+                let bytes_per_second = self.context.config.scrub_bytes_per_second;
+                self.pause(Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64)).await;
                 true
             }
             Ok(Err(error)) => {

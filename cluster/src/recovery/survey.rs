@@ -89,9 +89,9 @@ impl PeerSurvey {
 
     /// Returns whether all other voters of this node's groups have responded.
     fn is_complete(&self, me: NodeId) -> bool {
-        let answered: BTreeSet<NodeId> = self.replies.iter().map(SurveyReply::node).chain([me]).collect();
+        let responders: BTreeSet<NodeId> = self.replies.iter().map(SurveyReply::node).chain([me]).collect();
         let mut voters = self.replies.iter().flat_map(|reply| &reply.shared_groups).flat_map(VoterSet::ids).peekable();
-        voters.peek().is_some() && voters.all(|voter| answered.contains(&voter))
+        voters.peek().is_some() && voters.all(|voter| responders.contains(&voter))
     }
 
     fn positions(&self) -> impl Iterator<Item = &LogPosition> {

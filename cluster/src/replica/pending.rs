@@ -58,7 +58,7 @@ struct AbandonedClaims {
 /// A queued roster command with its reply channel.
 #[derive(Debug)]
 pub(crate) struct RosterProposal {
-    /// Boxed, because very many are queued when all clients reconnect at once.
+    /// Boxed, because many are queued when all clients reconnect at once.
     pub command: Box<RosterCommand>,
     pub reply: oneshot::Sender<RosterResponse>,
     /// When the caller proposed it.

@@ -1,12 +1,12 @@
-//! Remembers the last write to each retained topic, so that the next one can be delivered after it: see
-//! [`crate::shard`].
+//! Remembers the last write to each retained topic, so that the next one can be delivered after it. The protocol is
+//! described in `shard/ordering.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_proto::ids::{NodeEpoch, NodeId};
-use rollcall_proto::schema::node::{OrderingPermitId as Place, RetainPredecessor};
+use rollcall_proto::schema::node::{OrderingPermitId, RetainPredecessor};
 
 use crate::replica::expiring_map::ExpiringMap;
 
@@ -17,7 +17,7 @@ const LAST_WRITER_TTL: Duration = Duration::from_secs(4);
 #[derive(Debug)]
 pub(crate) struct RetainedWriters {
     /// The node, batch and command that last wrote each topic.
-    last: ExpiringMap<Arc<str>, Place>,
+    last: ExpiringMap<Arc<str>, OrderingPermitId>,
     /// For each node's last batch: the recent earlier writes to the same topics.
     predecessors: BTreeMap<NodeId, (NodeEpoch, u64, Vec<RetainPredecessor>)>,
 }
@@ -37,9 +37,8 @@ impl RetainedWriters {
     ) {
         let predecessors = topics.iter().filter_map(|(at, topic)| {
             let command_index = *at;
-            let last = self
-                .last
-                .insert(topic.clone(), Place { node: node.0, node_epoch: node_epoch.0, batch_number, command_index })?;
+            let position = OrderingPermitId { node: node.0, node_epoch: node_epoch.0, batch_number, command_index };
+            let last = self.last.insert(topic.clone(), position)?;
             Some(RetainPredecessor { command_index, permit: Some(last) })
         });
         let predecessors: Vec<RetainPredecessor> = predecessors.collect();
@@ -63,8 +62,8 @@ impl RetainedWriters {
 mod tests {
     use super::*;
 
-    fn position(node: NodeId, batch_number: u64, command_index: u32) -> Place {
-        Place { node: node.0, node_epoch: 1, batch_number, command_index }
+    fn position(node: NodeId, batch_number: u64, command_index: u32) -> OrderingPermitId {
+        OrderingPermitId { node: node.0, node_epoch: 1, batch_number, command_index }
     }
 
     #[test]

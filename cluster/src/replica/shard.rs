@@ -191,8 +191,8 @@ impl ShardReplica {
 
     /// Returns a message body from memory or from the spill store. Fails with `NotFound` if it was removed after it was
     /// looked up.
-    pub(crate) fn load_body(&self, load_body: BodyRef) -> io::Result<Bytes> {
-        match load_body {
+    pub(crate) fn load_body(&self, body: BodyRef) -> io::Result<Bytes> {
+        match body {
             BodyRef::Memory(bytes) => Ok(bytes),
             BodyRef::Spilled(id) => self.spill.get(self.namespace(), id),
         }

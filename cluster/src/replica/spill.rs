@@ -9,7 +9,7 @@ use metrics::Counter;
 use parking_lot::Mutex;
 use rollcall_storage::{RaftLog, SpillStore};
 
-use crate::node::disk_space::DiskSpaceMonitor as DiskSpace;
+use crate::node::disk_space::DiskSpaceMonitor;
 
 /// The spilled message bodies of all local shards. They need not be durable, because the log or a snapshot has them
 /// too.
@@ -21,7 +21,7 @@ pub(crate) struct SpillManager {
     log: RaftLog,
     /// Counts the spilled messages.
     spilled: Counter,
-    disk: Arc<DiskSpace>,
+    disk: Arc<DiskSpaceMonitor>,
     next_namespace: AtomicU32,
     deferred: Arc<Mutex<DeferredRemovals>>,
 }
@@ -52,7 +52,7 @@ impl SpillManager {
         budget_bytes: u64,
         log: RaftLog,
         spilled: Counter,
-        disk: Arc<DiskSpace>,
+        disk: Arc<DiskSpaceMonitor>,
     ) -> Arc<Self> {
         let bodies = Arc::new(bodies);
         let next_namespace = AtomicU32::new(1);
@@ -189,9 +189,9 @@ mod tests {
         assert_eq!(spill.get(new, 1).unwrap(), all[0].1);
     }
 
-    fn disk(dir: &std::path::Path) -> Arc<DiskSpace> {
+    fn disk(dir: &std::path::Path) -> Arc<DiskSpaceMonitor> {
         let identity = DataDirIdentity { cluster: "c".into(), node: "n".into() };
-        Arc::new(DiskSpace::open(&DataDir::open(&dir.join("node"), &identity, 7).unwrap(), 0).unwrap())
+        Arc::new(DiskSpaceMonitor::open(&DataDir::open(&dir.join("node"), &identity, 7).unwrap(), 0).unwrap())
     }
 
     fn truncate_all_files(dir: &std::path::Path) {

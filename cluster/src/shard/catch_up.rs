@@ -15,12 +15,12 @@ impl ShardRouter {
     /// Waits until each local shard has applied everything that was committed before the call, so that a rolling
     /// restart can move on to the next node.
     ///
-    /// A shard whose leader does not respond is skipped, because it may need this very node for a quorum.
+    /// A shard whose leader does not respond is skipped, because it may need this node for a quorum.
     pub(crate) async fn catch_up(&self) {
         let me = self.context.replica.node_id();
         let placements = self.context.replica.roster().placements().to_vec();
-        let held = placements.iter().filter(|placement| placement.is_on(me)).map(|placement| placement.shard());
-        join_all(held.map(|shard| self.catch_up_with(shard))).await;
+        let local_shards = placements.iter().filter(|placement| placement.is_on(me)).map(|placement| placement.shard());
+        join_all(local_shards.map(|shard| self.catch_up_with(shard))).await;
     }
 
     async fn catch_up_with(&self, shard: GroupId) {

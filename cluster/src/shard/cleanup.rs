@@ -124,10 +124,8 @@ impl ShardCleanupTask {
             }
         }
         if !origins.is_empty() {
-            drop(
-                self.shards
-                    .submit(self.replica.shard_id(), shard_command::Kind::ForgetOrigins(ForgetOrigins { origins })),
-            );
+            let command = shard_command::Kind::ForgetOrigins(ForgetOrigins { origins });
+            drop(self.shards.submit(self.replica.shard_id(), command));
         }
         last
     }

@@ -16,12 +16,14 @@ use rollcall_state::message::from_body;
 use rollcall_state::roster::SessionOwner;
 use rollcall_state::roster::level::{ORDERED_TAKEOVER, RETAINED_ORDER};
 use tokio::sync::{Notify, oneshot};
+use tracing::Instrument as _;
 
 use super::ordering::OrderingPermits;
 use super::queue::{ReplySlot, ShardProposal, ShardQueue};
 use super::response::ShardResponse;
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
+use crate::consensus::groups::group_span;
 use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::leader_service::CommittedBatch;
 use crate::consensus::propose::{BatchProposer, BatchSequencer, ProposalSource};
@@ -68,8 +70,11 @@ impl ShardClient {
         });
         let leader_client = LeaderClient::new(context.clone(), shard_id);
         let source = ShardProposalSource { client: client.clone(), lapse_count: context.leases.lapse_count() };
-        context.config.supervisor.spawn("shard proposer", BatchProposer::new(&context, shard_id, source).run());
-        context.config.supervisor.spawn("shard reads", client.clone().serve_read_index_requests(leader_client));
+        let supervisor = &context.config.supervisor;
+        let proposer = BatchProposer::new(&context, shard_id, source);
+        supervisor.spawn("shard proposer", proposer.run().instrument(group_span(shard_id)));
+        let reads = client.clone().serve_read_index_requests(leader_client);
+        supervisor.spawn("shard reads", reads.instrument(group_span(shard_id)));
         client
     }
 
@@ -176,7 +181,7 @@ impl BatchListener for ShardClient {
             *last_warning = Some(now);
             tracing::warn!(
                 client_id = full_client_id,
-                "messages for a session were dropped, as for others maybe: its inbox is full. If it is to hold more, raise inbox.max_messages or inbox.max_bytes"
+                "dropped messages for a session, and possibly others: its inbox is full. To keep more, raise inbox.max_messages or inbox.max_bytes"
             );
         }
     }
@@ -201,8 +206,8 @@ impl ProposalSource for ShardProposalSource {
         self.client.queue.wait_for_commands(commands).await;
     }
 
-    fn take_batch(&mut self, commands: usize, bytes: usize) -> Option<Vec<ShardProposal>> {
-        Some(self.client.queue.take_batch(commands, bytes)).filter(|proposals| !proposals.is_empty())
+    fn take_batch(&mut self, max_commands: usize, max_bytes: usize) -> Option<Vec<ShardProposal>> {
+        Some(self.client.queue.take_batch(max_commands, max_bytes)).filter(|proposals| !proposals.is_empty())
     }
 
     fn clear(&mut self) {
@@ -322,7 +327,7 @@ impl ShardProposalSource {
             return Default::default();
         }
         let Ok(mut batch) = ShardBatch::decode(batch) else { return Default::default() };
-        tracing::debug!(shard = self.client.shard_id.0, messages = late.len(), "messages missed their batch deadline");
+        tracing::debug!(messages = late.len(), "messages missed their batch deadline");
         let retries =
             late.into_iter().filter_map(|(at, reply)| Some((std::mem::take(batch.commands.get_mut(at)?), reply)));
         self.drop_unwanted(retries)

@@ -44,7 +44,7 @@ impl HandoffTask {
             tokio::select! {
                 result = self.forward_handoffs() => {
                     if let Err(error) = result {
-                        tracing::debug!(%error, shard = self.replica.shard_id().0, "handoff failed; restarting");
+                        tracing::debug!(%error, "handoff failed; restarting");
                     }
                     sleep(RETRY_DELAY).await;
                 }
@@ -105,9 +105,8 @@ impl HandoffTask {
             }
             up_to = number;
         }
-        self.shards
-            .submit(self.replica.shard_id(), shard_command::Kind::ConfirmHandoffs(ConfirmHandoffs { up_to }))
-            .await?;
+        let command = shard_command::Kind::ConfirmHandoffs(ConfirmHandoffs { up_to });
+        self.shards.submit(self.replica.shard_id(), command).await?;
         Ok(())
     }
 }

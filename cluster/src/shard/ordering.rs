@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use rollcall_proto::ids::{LogIndex, NodeEpoch};
-use rollcall_proto::schema::node::OrderingPermitId as Place;
+use rollcall_proto::schema::node::OrderingPermitId;
 use tokio::sync::watch;
 
 /// The permits for this node's retained messages in one shard that are still being delivered.
@@ -73,7 +73,7 @@ impl OrderingPermits {
     /// Waits until the permit for the message at `position` has been released.
     ///
     /// A connection does not wait for its own earlier message, which takes the same path and so stays in order.
-    pub(super) async fn wait_for_release(&self, position: &Place, connection: Option<u64>) {
+    pub(super) async fn wait_for_release(&self, position: &OrderingPermitId, connection: Option<u64>) {
         let is_known = |last: &(NodeEpoch, u64)| *last >= (position.node_epoch(), position.batch_number);
         // The channel never closes, because `self` holds the sender. Permits of an earlier epoch no longer count.
         if self.last_committed.subscribe().wait_for(is_known).await.is_ok_and(|last| last.0 != position.node_epoch()) {
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn permit_blocks_other_connections_until_dropped() {
         let permits = Arc::new(OrderingPermits::default());
-        let position = Place { node: 1, node_epoch: 1, batch_number: 2, command_index: 0 };
+        let position = OrderingPermitId { node: 1, node_epoch: 1, batch_number: 2, command_index: 0 };
         let mut early = Box::pin(permits.wait_for_release(&position, Some(6)));
         assert!(early.as_mut().now_or_never().is_none(), "its batch is not committed yet");
         let permit = permits.issue((2, 0), LogIndex(9), 5);

@@ -177,16 +177,16 @@ mod tests {
     #[tokio::test]
     async fn proposer_is_woken_at_threshold() {
         let queue = Arc::new(ShardQueue::new(10, 1 << 20));
-        let gathering = tokio::spawn({
+        let waiter = tokio::spawn({
             let queue = queue.clone();
             async move { queue.wait_for_commands(3).await }
         });
         for gathered in 1..=3 {
             tokio::task::yield_now().await;
-            assert!(!gathering.is_finished(), "{gathered}");
+            assert!(!waiter.is_finished(), "{gathered}");
             queue.push(proposal(1));
         }
-        timeout(Duration::from_secs(10), gathering).await.expect("it is woken").expect("it does not panic");
+        timeout(Duration::from_secs(10), waiter).await.expect("the waiter was not woken").expect("the waiter panicked");
     }
 
     #[test]

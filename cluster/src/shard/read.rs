@@ -10,13 +10,14 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::time::BootTime;
 use rollcall_state::inbox::{BodyRef, QueuedMessage, RetainedItem};
 use rollcall_state::message::{self, QueueStamp};
+use rollcall_util::retry::{Backoff, retry_blocking};
 
 use crate::node::clock::boottime;
 use crate::replica::shard::ShardReplica;
 use crate::transport::peers::MAX_BATCH_BYTES;
 
-/// How often a read is repeated because a spilled body was removed during it.
-const MAX_READ_RETRIES: usize = 4;
+/// How often a read is attempted if spilled bodies keep being removed during it.
+const MAX_READ_ATTEMPTS: u32 = 5;
 
 /// A message from an inbox, ready to be sent to the client.
 #[derive(Debug, Clone)]
@@ -190,20 +191,16 @@ impl ShardReplica {
     /// Repeats `read` if it fails with `NotFound`. A spilled body can be removed between its lookup and its read, and a
     /// new lookup then gives a different result.
     fn retry_if_body_removed<T>(&self, read: impl Fn(&ClockReading) -> io::Result<T>) -> io::Result<T> {
-        let mut last = read(&ClockReading::take(self));
-        for _ in 0..MAX_READ_RETRIES {
-            match &last {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => last = read(&ClockReading::take(self)),
-                Ok(_) | Err(_) => break,
-            }
-        }
-        last
+        // There is no delay, so this does not block.
+        let no_delay = Backoff::new(Duration::ZERO, Duration::ZERO);
+        let is_removed = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+        retry_blocking(MAX_READ_ATTEMPTS, no_delay, is_removed, || read(&ClockReading::take(self)))
     }
 
     fn load_message(&self, body: BodyRef, expires_at: Option<BootTime>) -> io::Result<(Arc<Message>, QueueStamp)> {
         let bytes = self.load_body(body)?;
         let message = message::from_stamped_body(bytes, expires_at).map(|(message, stamp)| (Arc::new(message), stamp));
-        message.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a message does not decode"))
+        message.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "failed to decode stored message"))
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) struct InboxLocator {
 /// A connection's cursor in its session's inbox. It returns each message once, in order, and follows the shard when it
 /// moves.
 pub struct InboxReader {
-    address: InboxLocator,
+    locator: InboxLocator,
     state: InboxState,
     source: InboxSource,
     /// Used to switch to a remote replica when the shard moves off this node.
@@ -64,12 +64,12 @@ impl InboxSource {
     /// Spawns a task that streams the messages after the position `after` from other nodes.
     fn spawn_remote(
         shards: Arc<ShardRouter>,
-        address: InboxLocator,
+        locator: InboxLocator,
         after: u64,
         opened: oneshot::Sender<InboxState>,
     ) -> InboxSource {
         let stream = Arc::new(ReceiveBuffer::default());
-        let task = tokio::spawn(RemoteInboxTask { shards, address, buffer: stream.clone(), after }.run(opened));
+        let task = tokio::spawn(RemoteInboxTask { shards, locator, buffer: stream.clone(), after }.run(opened));
         InboxSource::Remote { stream, _task: AbortOnDrop(task.abort_handle()) }
     }
 }
@@ -95,14 +95,14 @@ impl InboxReader {
     /// since. Without `failover`, reads fail once the replica is closed.
     pub(crate) fn local(
         replica: Arc<ShardReplica>,
-        address: InboxLocator,
+        locator: InboxLocator,
         failover: Option<Arc<ShardRouter>>,
     ) -> Option<Self> {
         // Subscribe first, so that no later message is missed.
-        let filled = replica.watch_inbox(&address.client_id);
-        let state = replica.inbox_state(&address.client_id, address.incarnation)?;
+        let filled = replica.watch_inbox(&locator.client_id);
+        let state = replica.inbox_state(&locator.client_id, locator.incarnation)?;
         Some(InboxReader {
-            address,
+            locator,
             state,
             source: InboxSource::Local { replica, filled },
             failover,
@@ -112,11 +112,11 @@ impl InboxReader {
     }
 
     /// Creates a reader that streams from another node, and waits for the first response of any replica.
-    pub(crate) async fn remote(shards: Arc<ShardRouter>, address: InboxLocator) -> Option<Self> {
+    pub(crate) async fn remote(shards: Arc<ShardRouter>, locator: InboxLocator) -> Option<Self> {
         let (opened, state) = oneshot::channel();
-        let source = InboxSource::spawn_remote(shards, address.clone(), 0, opened);
+        let source = InboxSource::spawn_remote(shards, locator.clone(), 0, opened);
         let state = state.await.ok()?;
-        Some(InboxReader { address, state, source, failover: None, position: 0, is_truncated: false })
+        Some(InboxReader { locator, state, source, failover: None, position: 0, is_truncated: false })
     }
 
     /// Returns the delivery state from when the inbox was opened.
@@ -125,11 +125,11 @@ impl InboxReader {
     }
 
     pub fn shard(&self) -> GroupId {
-        self.address.shard
+        self.locator.shard
     }
 
     pub fn incarnation(&self) -> Epoch {
-        self.address.incarnation
+        self.locator.incarnation
     }
 
     /// Returns up to `limit` of the next messages, without waiting for any.
@@ -145,11 +145,11 @@ impl InboxReader {
             };
             // The delivery state is known already, so ignore the one that the stream sends.
             let (opened, _) = oneshot::channel();
-            self.source = InboxSource::spawn_remote(shards, self.address.clone(), self.position, opened);
+            self.source = InboxSource::spawn_remote(shards, self.locator.clone(), self.position, opened);
         }
         let messages = match &self.source {
             InboxSource::Local { replica, .. } => {
-                let InboxLocator { client_id, incarnation, .. } = &self.address;
+                let InboxLocator { client_id, incarnation, .. } = &self.locator;
                 let (messages, is_truncated) = replica.read_inbox(client_id, *incarnation, self.position, limit)?;
                 self.is_truncated = is_truncated;
                 messages
@@ -189,7 +189,7 @@ impl InboxReader {
 /// The task that streams an inbox from another node into a [`ReceiveBuffer`], and switches replicas on errors.
 struct RemoteInboxTask {
     shards: Arc<ShardRouter>,
-    address: InboxLocator,
+    locator: InboxLocator,
     buffer: Arc<ReceiveBuffer>,
     /// The position of the last message that was received.
     after: u64,
@@ -200,11 +200,11 @@ impl RemoteInboxTask {
         let mut opened = Some(opened);
         for attempt in 0.. {
             // Look up the replicas each time, because the shard may move again.
-            let (peers, replicas) = self.shards.replica_addresses(self.address.shard);
+            let (peers, replicas) = self.shards.replica_addresses(self.locator.shard);
             if let Some(replica) = replicas.get(attempt % replicas.len().max(1))
                 && let Err(error) = self.stream_from(&peers, replica, &mut opened).await
             {
-                tracing::debug!(%error, %replica, client_id = %self.address.client_id, "failed to stream inbox from replica");
+                tracing::debug!(%error, %replica, client_id = %self.locator.client_id, "failed to stream inbox from replica");
             }
             sleep(RECONNECT_DELAY).await;
         }
@@ -221,10 +221,10 @@ impl RemoteInboxTask {
         let (sender, requests) = mpsc::channel(4);
         let mut credit = STREAM_WINDOW_MESSAGES.saturating_sub(self.buffer.messages.lock().len() as u32);
         let open = wire::InboxStreamOpen {
-            shard: self.address.shard.0,
-            client_id: self.address.client_id.to_string(),
-            incarnation: self.address.incarnation.0,
-            index: self.address.index.0,
+            shard: self.locator.shard.0,
+            client_id: self.locator.client_id.to_string(),
+            incarnation: self.locator.incarnation.0,
+            index: self.locator.index.0,
             after_position: self.after,
         };
         let first = wire::ReadInboxRequest { open: Some(open), credit };

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use rollcall_proto::ids::LogIndex;
-use rollcall_proto::schema::node::OrderingPermitId as Place;
+use rollcall_proto::schema::node::OrderingPermitId;
 use rollcall_proto::schema::shard::shard_outcome;
 use tokio::sync::oneshot;
 
@@ -21,7 +21,7 @@ pub struct ShardResponse {
     /// Set for a retained message. While it is held, later retained messages on the topic wait.
     pub ordering_permit: Option<OrderingPermit>,
     /// The previous retained message on the topic, which must be delivered first.
-    pub(super) predecessor: Option<Place>,
+    pub(super) predecessor: Option<OrderingPermitId>,
 }
 
 /// The pending response to a shard command. Dropping it does not cancel the command.

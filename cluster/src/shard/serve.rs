@@ -28,13 +28,13 @@ pub(crate) async fn serve_inbox(
         let _ = chunks.send(Err(shard_moved())).await;
         return;
     }
-    let address = InboxLocator {
+    let locator = InboxLocator {
         shard: open.shard(),
         client_id: open.client_id.as_str().into(),
         incarnation: open.incarnation(),
         index: open.index(),
     };
-    let Some(mut reader) = InboxReader::local(replica, address, None) else {
+    let Some(mut reader) = InboxReader::local(replica, locator, None) else {
         // Sending fails only if the reader has disconnected.
         let _ = chunks.send(Err(Status::not_found("there is no such inbox (any more)"))).await;
         return;

@@ -55,7 +55,10 @@ impl WillPublisher {
             }
             match self.leader_service.leader_term() {
                 Some(leader_term) if leader_term == term => {}
-                Some(leader_term) => (term, delivered) = (leader_term, self.replica.roster().wills_delivered()),
+                Some(leader_term) => {
+                    term = leader_term;
+                    delivered = self.replica.roster().wills_delivered();
+                }
                 None => continue,
             }
             let now = self.replica.clock().now();
@@ -168,15 +171,15 @@ impl WillPublisher {
 
     /// Returns the persistent sessions that should receive a will, grouped by shard.
     fn inbox_targets(&self, message: &Message) -> Vec<ShardTargets> {
-        let mut gathering = TargetCollector::default();
+        let mut collector = TargetCollector::default();
         let mut shared = Vec::new();
         self.replica.routes().for_each_match(&message.topic, |route| {
-            gathering.add(route);
+            collector.add(route);
             let members = route.shared.values().filter_map(|group| group.member_for_will(message));
             shared.extend(members.filter_map(|(client_id, member)| member.target(client_id, message)));
         });
         let roster = self.replica.roster();
-        let mut targets = gathering.finish(|client_id| roster.shard_of(client_id)).for_message(message);
+        let mut targets = collector.finish(|client_id| roster.shard_of(client_id)).for_message(message);
         for target in shared {
             add_target(&mut targets, roster.shard_of(&target.client_id), target);
         }

@@ -15,6 +15,7 @@ use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::node::{ForwardAck, ForwardFrame, ForwardOpen, ForwardedMessage};
 use rollcall_proto::time::BootTime;
 use rollcall_state::message;
+use rollcall_util::retry::wait_until;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
@@ -132,9 +133,9 @@ impl LinkSender {
                 continue;
             }
             was_stalled = is_stalled;
-            let node = self.replica.roster().node(self.node).map(|node| node.name.clone());
+            let node = self.replica.node_name(self.node);
             if is_stalled {
-                tracing::warn!(node, waiting = self.link.unacked_count(), "link to another node makes no progress");
+                tracing::warn!(node, unacked = self.link.unacked_count(), "link to another node makes no progress");
             } else {
                 tracing::info!(node, "link to another node makes progress again");
             }
@@ -154,9 +155,7 @@ impl LinkSender {
     }
 
     async fn wait_for_epoch_end(&self) {
-        while self.replica.roster().is_current(self.node, self.link.epoch) {
-            sleep(EPOCH_POLL_INTERVAL).await;
-        }
+        wait_until(EPOCH_POLL_INTERVAL, || !self.replica.roster().is_current(self.node, self.link.epoch)).await;
     }
 
     /// Sends messages and processes acknowledgements over one gRPC stream, until it fails.
@@ -277,8 +276,8 @@ impl InboundLink {
     }
 }
 
-fn encode_link_message(number: u64, parcel: &LinkMessage, now: BootTime) -> ForwardedMessage {
-    let LinkMessage { message, recipients_only, recipients } = parcel;
+fn encode_link_message(number: u64, link_message: &LinkMessage, now: BootTime) -> ForwardedMessage {
+    let LinkMessage { message, recipients_only, recipients } = link_message;
     let expires_in_ms = message::expires_in_ms(message, now);
     let message = Some(message::to_wire(message));
     ForwardedMessage {

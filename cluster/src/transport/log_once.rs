@@ -1,26 +1,29 @@
 //! Suppresses repeated log messages about a peer that keeps retrying and failing for the same reason.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rollcall_util::cache::{LruCache, lru_cache};
 
 /// How many messages are remembered. Beyond that, the least recently seen is forgotten.
 const MAX_REMEMBERED_MESSAGES: usize = 1_024;
 
 /// Remembers which messages have been logged about which peers. Clones share their state.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct LogOnce(Arc<Mutex<BTreeSet<(String, String)>>>);
+#[derive(Clone)]
+pub(crate) struct LogOnce(Arc<Mutex<LruCache<(String, String), ()>>>);
+
+impl Default for LogOnce {
+    fn default() -> Self {
+        LogOnce(Arc::new(Mutex::new(lru_cache(MAX_REMEMBERED_MESSAGES))))
+    }
+}
 
 impl LogOnce {
     /// Records the message, and returns whether it is new for this peer. Digits are ignored, so that a changing
     /// timestamp does not make it new.
     pub(crate) fn is_new(&self, peer: &str, message: &str) -> bool {
-        let mut logged = self.0.lock();
-        if logged.len() >= MAX_REMEMBERED_MESSAGES {
-            logged.clear();
-        }
-        logged.insert((peer.to_owned(), message.replace(|c: char| c.is_ascii_digit(), "")))
+        let key = (peer.to_owned(), message.replace(|character: char| character.is_ascii_digit(), ""));
+        self.0.lock().put(key, ()).is_none()
     }
 }
 
@@ -35,5 +38,16 @@ mod tests {
         assert!(log_once.is_new("10.0.0.1", &expired(5)) && log_once.is_new("10.0.0.1", "it does not speak TLS"));
         assert!(!log_once.is_new("10.0.0.1", &expired(17)) && !log_once.is_new("10.0.0.1", "it does not speak TLS"));
         assert!(log_once.is_new("10.0.0.2", &expired(17)));
+    }
+
+    #[test]
+    fn repeated_message_stays_suppressed_while_others_fill_the_cache() {
+        let log_once = LogOnce::default();
+        assert!(log_once.is_new("persistent", "refused"));
+        for peer in 0..2 * MAX_REMEMBERED_MESSAGES {
+            assert!(log_once.is_new(&peer.to_string(), "refused"));
+            assert!(!log_once.is_new("persistent", "refused"));
+        }
+        assert!(log_once.is_new("0", "refused"), "the least recently seen message is forgotten");
     }
 }

@@ -29,7 +29,7 @@ const MAX_QUEUED_HEARTBEATS: usize = 1024;
 
 /// The multiplexed stream has failed, or cannot take the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the stream of appends to the other node has broken")]
+#[error("the stream of appends to the other node is closed")]
 pub(crate) struct StreamClosed;
 
 /// One direction of the stream. It is a newtype because the compiler loses track of a boxed stream's lifetime inside a

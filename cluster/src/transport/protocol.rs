@@ -33,7 +33,7 @@ mod tests {
 
     fn is_accepted(agent: &str) -> bool {
         let mut request = Request::new(());
-        request.metadata_mut().insert("user-agent", agent.parse().expect("a header"));
+        request.metadata_mut().insert("user-agent", agent.parse().expect("invalid header value"));
         check_protocol_version(request).is_ok()
     }
 

@@ -68,7 +68,7 @@ impl RelayService {
         let request = RelayRequest { node: node.0, path_and_query: path_and_query.to_owned() };
         let call = async {
             let mut chunks = client.relay(request).await?.into_inner();
-            let first = chunks.message().await?.ok_or_else(|| Status::data_loss("it has answered nothing"))?;
+            let first = chunks.message().await?.ok_or_else(|| Status::data_loss("the response is empty"))?;
             Ok::<_, Status>((first, chunks))
         };
         let (first, chunks) = match timeout(RESPONSE_TIMEOUT, call).await {
@@ -77,7 +77,7 @@ impl RelayService {
             Ok(Err(status)) => return Err(unreachable(&status.message())),
             Err(_) => return Err(unreachable(&"it does not answer")),
         };
-        let status = u16::try_from(first.status).map_err(|_| unreachable(&"its answer has no proper status"))?;
+        let status = u16::try_from(first.status).map_err(|_| unreachable(&"its response has an invalid status"))?;
         let body = chunks.map(|chunk| chunk.map(|chunk| chunk.data).map_err(io::Error::other));
         Ok(RelayResponse { status, content_type: first.content_type, body: Box::pin(body) })
     }

@@ -127,7 +127,7 @@ pub(crate) async fn connect(
 /// Tries the addresses in turn, each with an equal share of `max_wait`, so that an unresponsive one leaves time for the
 /// next.
 async fn connect_to_first_reachable(addresses: &[SocketAddr], max_wait: Duration) -> io::Result<TcpStream> {
-    let mut last_error = io::Error::other("its name has no address");
+    let mut last_error = io::Error::other("the host name resolves to no address");
     for address in addresses {
         match timeout(max_wait / addresses.len() as u32, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
@@ -155,7 +155,7 @@ pub(crate) fn accept(
             let (stream, from) = match listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept another node; a limit of the system may be reached");
+                    tracing::warn!(%error, "failed to accept connection from another node; a system limit may have been reached");
                     sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
@@ -172,13 +172,13 @@ pub(crate) fn accept(
                     )),
                 };
                 match handshaken {
-                    Ok(wire) => {
+                    Ok(socket) => {
                         // Sending fails only if the gRPC server has stopped with the node.
-                        let _ = accepted.send(Ok(wire)).await;
+                        let _ = accepted.send(Ok(socket)).await;
                     }
                     Err(HandshakeRejection { reason, farewell }) => {
                         if log_once.is_new(&from.ip().to_string(), &reason.to_string()) {
-                            tracing::warn!(%from, %reason, "a connection to the port for other nodes was refused");
+                            tracing::warn!(%from, %reason, "rejected connection to the node RPC port");
                         }
                         if let Some((stream, final_bytes)) = farewell {
                             close_with_linger(stream, &final_bytes).await;
@@ -277,43 +277,48 @@ mod tests {
     #[tokio::test]
     async fn connect_falls_back_when_first_address_times_out() {
         let bind = || {
-            let socket = TcpSocket::new_v4().expect("a socket");
-            socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+            let socket = TcpSocket::new_v4().expect("failed to create socket");
+            socket.bind(([127, 0, 0, 1], 0).into()).expect("failed to bind");
             socket
         };
-        let full = bind().listen(0).expect("a listener");
-        let silent = full.local_addr().expect("an address");
+        let full = bind().listen(0).expect("failed to listen");
+        let silent = full.local_addr().expect("failed to get socket address");
         let mut waiting = Vec::new();
         // Fill the listener's backlog, so that further connection attempts hang.
         while let Ok(stream) = timeout(Duration::from_millis(200), TcpStream::connect(silent)).await {
-            waiting.push(stream.expect("a connection"));
+            waiting.push(stream.expect("failed to connect"));
         }
-        let error =
-            connect_to_first_reachable(&[silent], Duration::from_millis(100)).await.expect_err("nobody answers");
+        let error = connect_to_first_reachable(&[silent], Duration::from_millis(100))
+            .await
+            .expect_err("connecting should time out");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        let listener = bind().listen(8).expect("a listener");
-        let open = listener.local_addr().expect("an address");
-        let reached =
-            connect_to_first_reachable(&[silent, open], Duration::from_secs(1)).await.expect("the other answers");
-        assert_eq!(reached.peer_addr().expect("an address"), open);
+        let listener = bind().listen(8).expect("failed to listen");
+        let open = listener.local_addr().expect("failed to get socket address");
+        let reached = connect_to_first_reachable(&[silent, open], Duration::from_secs(1))
+            .await
+            .expect("failed to connect to second address");
+        assert_eq!(reached.peer_addr().expect("failed to get socket address"), open);
     }
 
     #[tokio::test]
     async fn stalled_handshakes_do_not_block_other_addresses() {
         const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(600);
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("an address");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
+        let address = listener.local_addr().expect("failed to get socket address");
         let mut sockets = accept(listener, None, HANDSHAKE_TIMEOUT, &Supervisor::default());
         let mut silent = Vec::new();
         for _ in 0..MAX_CONCURRENT_HANDSHAKES + MAX_HANDSHAKES_PER_ADDRESS {
-            let socket = TcpSocket::new_v4().expect("a socket");
-            socket.bind(([127, 0, 0, 2], 0).into()).expect("another address of this machine");
-            silent.push(socket.connect(address).await.expect("a connection"));
+            let socket = TcpSocket::new_v4().expect("failed to create socket");
+            socket.bind(([127, 0, 0, 2], 0).into()).expect("failed to bind to second loopback address");
+            silent.push(socket.connect(address).await.expect("failed to connect"));
         }
-        let mut other = TcpStream::connect(address).await.expect("a connection");
-        other.write_all(b"P").await.expect("written");
-        let handshaken = timeout(Duration::from_secs(10), sockets.next()).await.expect("in time");
+        let mut other = TcpStream::connect(address).await.expect("failed to connect");
+        other.write_all(b"P").await.expect("failed to write");
+        let handshaken = timeout(Duration::from_secs(10), sockets.next()).await.expect("timed out waiting for accept");
         let Some(Ok(NodeSocket::Plain(handshaken))) = handshaken else { panic!("not accepted") };
-        assert_eq!(handshaken.peer_addr().expect("an address"), other.local_addr().expect("an address"));
+        assert_eq!(
+            handshaken.peer_addr().expect("failed to get socket address"),
+            other.local_addr().expect("failed to get socket address")
+        );
     }
 }

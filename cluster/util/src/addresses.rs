@@ -7,6 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use super::glob;
 
+/// The text of an [`AddressMatcher`] is not an address, a network or a pattern.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is no address, no network like 10.0.0.0/8 and no pattern like 10.0.*")]
+pub struct InvalidAddressMatcher {
+    /// The text as it was written.
+    pub text: String,
+}
+
 /// Matches IP addresses against a single address (`10.1.2.3`), a network (`10.0.0.0/8`) or a wildcard pattern
 /// (`10.0.*`). It serializes as its original text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,12 +55,9 @@ impl AddressMatcher {
     ///
     /// # Errors
     /// If it cannot match any address.
-    pub fn validate(&self) -> Result<(), String> {
-        let text = &self.text;
+    pub fn validate(&self) -> Result<(), InvalidAddressMatcher> {
         match self.kind {
-            MatcherKind::Invalid => {
-                Err(format!("{text:?} is no address, no network like 10.0.0.0/8 and no pattern like 10.0.*"))
-            }
+            MatcherKind::Invalid => Err(InvalidAddressMatcher { text: self.text.clone() }),
             MatcherKind::Network(_) | MatcherKind::Pattern => Ok(()),
         }
     }
@@ -115,7 +120,7 @@ mod tests {
         ] {
             let addresses = matcher(text);
             assert_eq!(addresses.validate(), Ok(()));
-            assert!(addresses.contains(inside.parse().expect("an address")), "{text} and {inside}");
+            assert!(addresses.contains(inside.parse().expect("invalid IP address")), "{text} and {inside}");
             assert!(!outside.parse().is_ok_and(|outside| addresses.contains(outside)), "{text} and {outside}");
             assert_eq!(String::from(addresses), text, "it stays as it was written");
         }

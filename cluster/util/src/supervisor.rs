@@ -18,7 +18,7 @@ pub enum NodeFailure {
     Disk(String),
     /// Another process with this node's id runs at the given address.
     #[error(
-        "this node runs already at {0}: this data directory is a copy of its. Empty node.data_dir and choose another node.name, \
+        "this node runs already at {0}: this data directory is a copy of that node's. Empty node.data_dir and choose another node.name, \
          or stop the other process"
     )]
     Duplicate(String),

@@ -8,7 +8,7 @@ use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::shard::{Enqueue, SetRetained, shard_command, shard_outcome};
 use rollcall_state::message::to_body;
-use tokio::time::{Instant, sleep};
+use rollcall_util::retry::wait_until;
 
 use super::*;
 use crate::shard::ShardResponse;
@@ -107,12 +107,9 @@ impl InProcessCluster {
     }
 }
 
-async fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(started.elapsed() < TEST_TIMEOUT * 2, "{description}: timed out");
-        sleep(Duration::from_millis(20)).await;
-    }
+async fn wait_for(description: &str, condition: impl FnMut() -> bool) {
+    let waited = timeout(TEST_TIMEOUT * 2, wait_until(Duration::from_millis(20), condition)).await;
+    assert!(waited.is_ok(), "{description}: timed out");
 }
 
 fn message(topic: &str) -> Message {
@@ -265,15 +262,7 @@ async fn shard_state_survives_restart() {
     let before = shard_bytes(&cluster);
     cluster.shutdown().await;
     drop(cluster);
-    let restarted = timeout(TEST_TIMEOUT, async {
-        loop {
-            match start().await {
-                Ok(cluster) => return cluster,
-                Err(_) => tokio::task::yield_now().await,
-            }
-        }
-    });
-    let restarted = restarted.await.unwrap();
+    let restarted = timeout(TEST_TIMEOUT, retry_until_ok(RESTART_RETRY_INTERVAL, start)).await.unwrap();
     wait_for("the shard is led again", || restarted.shards().is_leader(GroupId(1))).await;
     let index = restarted.shards().read_index(GroupId(1)).await.unwrap();
     timeout(TEST_TIMEOUT, restarted.shards().replica(GroupId(1)).unwrap().wait_applied(index)).await.unwrap();

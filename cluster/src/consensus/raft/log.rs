@@ -12,6 +12,7 @@ use prost::Message as _;
 use rollcall_proto::ids::GroupId;
 use rollcall_proto::schema::node as wire;
 use rollcall_storage::RaftLog;
+use rollcall_util::retry::wait_until;
 use tokio::sync::oneshot;
 
 use super::wire::{decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote};
@@ -66,9 +67,7 @@ impl LogStore {
     /// shards must not block it.
     async fn wait_for_queue_capacity(&self) {
         let factor = if self.group == GroupId::ROSTER { 2 } else { 1 };
-        while !self.log.has_queue_capacity(factor) {
-            tokio::time::sleep(FULL_QUEUE_POLL_INTERVAL).await;
-        }
+        wait_until(FULL_QUEUE_POLL_INTERVAL, || self.log.has_queue_capacity(factor)).await;
     }
 
     fn decode(bytes: Bytes) -> io::Result<RaftLogEntry> {

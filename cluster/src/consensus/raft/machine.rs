@@ -15,6 +15,7 @@ use rollcall_storage::{SnapshotStore, StoredSnapshot};
 
 use super::types::{LogId, SnapshotMeta, StampedBatch, StoredMembership, TypeConfig};
 use super::wire::{decode_snapshot_meta, encode_snapshot_meta};
+use crate::consensus::groups::group_name;
 use crate::node::blocking::run_blocking;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
 
@@ -114,7 +115,8 @@ impl GroupStateMachine {
         });
         let applied = catch_unwind(applying).unwrap_or_else(|_| Err(io::Error::other("the state machine panicked")));
         applied.inspect_err(|error| {
-            tracing::error!(group = self.group.0, index = index.0, %error, "failed to apply log entry; stopping Raft group");
+            let group = group_name(self.group);
+            tracing::error!(group, index = index.0, %error, "failed to apply log entry; stopping Raft group");
         })
     }
 }
@@ -203,7 +205,10 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
             // A full disk is not fatal here, because the log still has everything. Raft ignores a snapshot that covers
             // no entry.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                tracing::warn!(group = self.group.0, "not enough disk space for a snapshot; will retry later");
+                tracing::warn!(
+                    group = group_name(self.group),
+                    "not enough disk space for a snapshot; will retry later"
+                );
                 let meta = SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() };
                 Ok(RaftSnapshot { meta, snapshot: SnapshotFile::new(StoredSnapshot::default()) })
             }

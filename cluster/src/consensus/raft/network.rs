@@ -168,7 +168,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let description =
             snapshot.snapshot.description().map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
-        let head = wire::SnapshotTransferHeader {
+        let header = wire::SnapshotTransferHeader {
             group: self.group.0,
             vote: Some(encode_vote(&vote)),
             meta: Some(description),
@@ -184,7 +184,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         let (tx, rx) = tokio::sync::mpsc::channel(MAX_BUFFERED_SNAPSHOT_CHUNKS);
         let env = self.env.clone();
         let reading = tokio::spawn(async move {
-            send_chunks(snapshot.snapshot, head, tx).await.inspect_err(|_| env.damage.suspected.notify_one())
+            send_chunks(snapshot.snapshot, header, tx).await.inspect_err(|_| env.damage.suspected.notify_one())
         });
         let sending = client.snapshot(ReceiverStream::new(rx));
         let reply = tokio::select! {
@@ -222,13 +222,13 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
     }
 }
 
-/// Reads a snapshot file and sends it in chunks. The first one carries `head`, and an empty one ends the stream.
+/// Reads a snapshot file and sends it in chunks. The first one carries `header`, and an empty one ends the stream.
 async fn send_chunks(
     file: SnapshotFile,
-    head: wire::SnapshotTransferHeader,
+    header: wire::SnapshotTransferHeader,
     to: tokio::sync::mpsc::Sender<wire::SnapshotChunk>,
 ) -> io::Result<()> {
-    let mut chunk = wire::SnapshotChunk { header: Some(head), data: bytes::Bytes::new() };
+    let mut chunk = wire::SnapshotChunk { header: Some(header), data: bytes::Bytes::new() };
     let mut reader = run_blocking(move || file.open()).await??;
     loop {
         let reading = move || {

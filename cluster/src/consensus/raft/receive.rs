@@ -31,6 +31,21 @@ const HEARTBEAT_DISK_WAIT: Duration = Duration::from_millis(20);
 type RaftAppendRequest = AppendEntriesRequest<TypeConfig>;
 type ResponseSender = mpsc::Sender<Result<AppendReply, Status>>;
 
+/// Why a request cannot be passed to its Raft group. Its lane is closed, and the sender gets this as text.
+#[derive(Debug, thiserror::Error)]
+enum DispatchError {
+    #[error("the request is addressed to a different node id")]
+    WrongNode,
+    #[error(transparent)]
+    Malformed(#[from] WireError),
+    #[error("group {0} does not run here")]
+    UnknownGroup(GroupId),
+    #[error("too many concurrent requests")]
+    TooManyRequests,
+    #[error("the lane is closed, or the sender has exceeded its window")]
+    LaneUnavailable,
+}
+
 /// Reads one peer's stream of appends until it ends. It never waits for a group, so a slow one cannot block the others.
 pub(crate) struct AppendReceiver {
     groups: Arc<RaftGroups>,
@@ -52,9 +67,9 @@ impl AppendReceiver {
     pub(crate) async fn run(mut self, mut requests: Streaming<AppendRequest>) {
         while let Ok(Some(request)) = requests.message().await {
             let lane = request.lane;
-            if let Err(reason) = self.dispatch(request) {
+            if let Err(error) = self.dispatch(request) {
                 self.lanes.remove(&lane);
-                let failed = AppendReply { lane, result: Some(append_reply::Result::Failed(reason)) };
+                let failed = AppendReply { lane, result: Some(append_reply::Result::Failed(error.to_string())) };
                 if self.responses.send(Ok(failed)).await.is_err() {
                     return;
                 }
@@ -66,8 +81,8 @@ impl AppendReceiver {
     ///
     /// # Errors
     /// The reason why the lane has to be closed.
-    fn dispatch(&mut self, request: AppendRequest) -> Result<(), String> {
-        let group_id = request.group;
+    fn dispatch(&mut self, request: AppendRequest) -> Result<(), DispatchError> {
+        let group_id = GroupId(request.group);
         let lane = request.lane;
         let last = request.closes_lane;
         // A request with neither a vote nor a heartbeat only closes its lane.
@@ -76,7 +91,7 @@ impl AppendReceiver {
             return Ok(());
         }
         if request.to() != self.groups.node_id() {
-            return Err("this is another node".to_owned());
+            return Err(DispatchError::WrongNode);
         }
         if let Some(heartbeat) = &request.heartbeat {
             let result = Some(append_reply::Result::Heartbeat(HeartbeatReply {
@@ -86,11 +101,10 @@ impl AppendReceiver {
             drop(self.responses.try_send(Ok(AppendReply { lane, result })));
             return Ok(());
         }
-        let append = decode_append_request(request).map_err(|error| error.to_string())?;
-        let group = self.groups.get(GroupId(group_id)).ok_or_else(|| format!("group {group_id} does not run here"))?;
+        let append = decode_append_request(request)?;
+        let group = self.groups.get(group_id).ok_or(DispatchError::UnknownGroup(group_id))?;
         if last && !self.lanes.contains_key(&lane) {
-            let permit =
-                self.single_permits.clone().try_acquire_owned().map_err(|_| "too many requests at once".to_owned())?;
+            let permit = self.single_permits.clone().try_acquire_owned().map_err(|_| DispatchError::TooManyRequests)?;
             let responses = self.responses.clone();
             tokio::spawn(async move {
                 let reply = serve_single_request(&group, append).await;
@@ -106,7 +120,7 @@ impl AppendReceiver {
             tokio::spawn(serve_lane(group.raft.clone(), lane, requests, self.responses.clone()));
             queue
         });
-        queue.try_send(append).map_err(|_| "this lane has ended, or more came than may be on its way".to_owned())?;
+        queue.try_send(append).map_err(|_| DispatchError::LaneUnavailable)?;
         if last {
             self.lanes.remove(&lane);
         }

@@ -78,8 +78,8 @@ impl PlacementController {
             return;
         }
         let shards: Vec<GroupId> = step.iter().map(|placement: &ShardPlacement| placement.shard()).collect();
-        let propose_placements = PlaceShards { placements: step };
-        match self.proposals.propose(roster_command::Kind::PlaceShards(propose_placements)).await {
+        let command = roster_command::Kind::PlaceShards(PlaceShards { placements: step });
+        match self.proposals.propose(command).await {
             Ok(_) => self.unsettled.extend(shards),
             Err(error) => tracing::warn!(%error, "failed to propose shard placement"),
         }
@@ -108,8 +108,8 @@ impl PlacementController {
     fn split_by_data_move(&self, changes: Vec<ShardPlacement>) -> (Vec<ShardPlacement>, Vec<ShardPlacement>) {
         let roster = self.context.replica.roster();
         changes.into_iter().partition(|change| {
-            let held = roster.placement(change.shard());
-            held.is_some_and(|held| member_set(held) != member_set(change))
+            let current = roster.placement(change.shard());
+            current.is_some_and(|current| member_set(current) != member_set(change))
         })
     }
 
@@ -117,16 +117,13 @@ impl PlacementController {
     async fn refresh_unsettled(&mut self) {
         let to_check: Vec<GroupId> = self.unsettled.iter().copied().take(MAX_SHARDS_CHECKED_PER_TICK).collect();
         for shard in to_check {
-            let members = LeaderClient::new(self.context.clone(), shard).stable_voters().await;
+            let voters = LeaderClient::new(self.context.clone(), shard).stable_voters().await;
+            let voters: Option<BTreeSet<NodeId>> = voters.map(BTreeSet::from_iter);
             let roster = self.context.replica.roster();
             let placement = roster.placement(shard);
             let settled = placement.is_none_or(|placement| {
                 let placed = member_set(placement);
-                placed.is_empty()
-                    || placement.formed
-                        && members
-                            .as_deref()
-                            .is_some_and(|members| members.iter().copied().collect::<BTreeSet<_>>() == placed)
+                placed.is_empty() || (placement.formed && voters.as_ref() == Some(&placed))
             });
             if settled {
                 self.unsettled.remove(&shard);

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::propose::RosterClient;
-use crate::consensus::raft::RaftMetrics;
+use crate::consensus::raft::{MemberInfo, RaftMetrics};
 
 /// How far a learner may lag and still be promoted.
 const MAX_LAG_ENTRIES: u64 = 100;
@@ -154,8 +154,8 @@ impl RosterMembership {
         }
     }
 
-    async fn change_membership(&self, change_membership: ChangeMembers<NodeId, crate::consensus::raft::MemberInfo>) {
-        match self.group.wake_raft().await.change_membership(change_membership, true).await {
+    async fn change_membership(&self, change: ChangeMembers<NodeId, MemberInfo>) {
+        match self.group.wake_raft().await.change_membership(change, true).await {
             Ok(_) => tracing::info!(voters = self.group.voters().len(), "changed roster membership"),
             Err(error) => tracing::warn!(%error, "failed to change roster membership"),
         }

@@ -94,7 +94,7 @@ impl ShardMembership {
         }
         let place = PlaceShards { placements: vec![ShardPlacement { formed: true, ..placement }] };
         if let Err(error) = self.proposals.propose(roster_command::Kind::PlaceShards(place)).await {
-            tracing::debug!(shard = self.group.group_id.0, %error, "failed to report shard as formed");
+            tracing::debug!(%error, "failed to report shard as formed");
         }
     }
 
@@ -111,9 +111,9 @@ impl ShardMembership {
         let known: BTreeSet<NodeId> = membership.nodes().map(|(id, _)| *id).collect();
         if let Some(newcomer) = wanted.difference(&known).next() {
             let Some(member) = raft_member(&self.context.replica.roster(), *newcomer) else { return true };
-            tracing::info!(shard = self.group.group_id.0, node = member.name, "adding shard replica");
-            return self
-                .log_change_error(self.group.wake_raft().await.add_learner(*newcomer, member, false).await.err());
+            tracing::info!(node = member.name, "adding shard replica");
+            let adding = self.group.wake_raft().await.add_learner(*newcomer, member, false);
+            return log_change_error(adding.await.err());
         }
         if voters == wanted && membership.get_joint_config().len() == 1 {
             let stale_learners: BTreeSet<NodeId> = known.difference(&wanted).copied().collect();
@@ -122,7 +122,7 @@ impl ShardMembership {
             }
             let removing =
                 self.group.wake_raft().await.change_membership(ChangeMembers::RemoveNodes(stale_learners), false);
-            return self.log_change_error(removing.await.err());
+            return log_change_error(removing.await.err());
         }
         if !wanted.difference(&voters).all(|newcomer| is_caught_up(&metrics, *newcomer)) {
             return true;
@@ -136,16 +136,8 @@ impl ShardMembership {
             self.transfer_leadership(*next).await;
             return true;
         }
-        self.log_change_error(self.group.wake_raft().await.change_membership(wanted, false).await.err())
-    }
-
-    /// Logs a failed membership change. It always returns true, because the next tick has to check the result either
-    /// way.
-    fn log_change_error(&self, error: Option<impl std::fmt::Display>) -> bool {
-        if let Some(error) = error {
-            tracing::debug!(shard = self.group.group_id.0, %error, "failed to change shard membership; will retry");
-        }
-        true
+        let promoting = self.group.wake_raft().await.change_membership(wanted, false);
+        log_change_error(promoting.await.err())
     }
 
     fn may_transfer(&self) -> bool {
@@ -188,11 +180,19 @@ impl ShardMembership {
     }
 
     async fn transfer_leadership(&self, to: NodeId) {
-        tracing::debug!(shard = self.group.group_id.0, to = to.to_string(), "transferring shard leadership");
+        tracing::debug!(to = self.context.replica.node_name(to), "transferring shard leadership");
         if let Err(error) = self.group.transfer_leader(to).await {
-            tracing::warn!(shard = self.group.group_id.0, %error, "failed to transfer leadership");
+            tracing::warn!(%error, "failed to transfer leadership");
         }
     }
+}
+
+/// Logs a failed membership change. It always returns true, because the next tick has to check the result either way.
+fn log_change_error(error: Option<impl std::fmt::Display>) -> bool {
+    if let Some(error) = error {
+        tracing::debug!(%error, "failed to change shard membership; will retry");
+    }
+    true
 }
 
 /// Returns whether a member has caught up and has acknowledged a recent heartbeat.

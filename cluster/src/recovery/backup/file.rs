@@ -45,7 +45,7 @@ impl BackupOutput {
 pub enum BackupReadError {
     #[error(transparent)]
     File(#[from] BackupError),
-    #[error("the cluster broke it off: {0}")]
+    #[error("the cluster aborted it: {0}")]
     Aborted(String),
     #[error(
         "it has a record that this version does not know: use the program of the version that wrote it, or a newer one"

@@ -3,7 +3,6 @@
 //! It has three steps: the leader pauses its group and freezes the state; it confirms that nothing has changed and
 //! resumes; it streams the state.
 
-use std::fmt::Display;
 use std::io::{self, BufWriter, Write};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -35,6 +34,31 @@ const MAX_BUFFERED_CHUNKS: usize = 4;
 
 type ResponseStream = Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>>;
 
+/// The backup of one group has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {cause}", group_label(*.group))]
+pub(super) struct GroupCaptureError {
+    group: GroupId,
+    cause: CaptureFailure,
+}
+
+/// Why the backup of a group has failed.
+#[derive(Debug, thiserror::Error)]
+enum CaptureFailure {
+    #[error("it has no leader")]
+    NoLeader,
+    #[error(transparent)]
+    InvalidAddress(tonic::transport::Error),
+    #[error("its leader does not answer")]
+    Timeout,
+    #[error("{}", .0.message())]
+    Rpc(Status),
+    #[error("it has just moved")]
+    Moved,
+    #[error("its leader has disconnected")]
+    Disconnected,
+}
+
 /// The requesting side of the backup of one group.
 pub(super) struct GroupCapture {
     pub group: GroupId,
@@ -56,19 +80,18 @@ pub(super) struct LeaderConnection {
 impl LeaderConnection {
     /// Finds a group's leader and connects to it. This happens before any group is paused, so that none waits for an
     /// election or a handshake.
-    pub(super) async fn connect(context: &Arc<NodeContext>, group: GroupId) -> Result<Self, String> {
-        let failed = |reason: &dyn Display| format!("{}: {reason}", group_label(group));
+    pub(super) async fn connect(context: &Arc<NodeContext>, group: GroupId) -> Result<Self, GroupCaptureError> {
+        let failed = |cause| GroupCaptureError { group, cause };
         let leader = LeaderClient::new(context.clone(), group).find_leader().await;
-        let leader = leader.ok_or_else(|| failed(&"it has no leader"))?;
+        let leader = leader.ok_or_else(|| failed(CaptureFailure::NoLeader))?;
         if leader.node == context.replica.node_id() {
             return Ok(LeaderConnection { group, client: None });
         }
-        let mut client = context.peers.dedicated_client(&leader.address).map_err(|error| failed(&error))?;
-        let response =
-            timeout(context.config.rpc_timeout, client.ping(PingRequest { to: leader.node.0, probe_disk: false }))
-                .await;
-        let response = response.map_err(|_| failed(&"its leader does not answer"))?;
-        response.map_err(|status| failed(&status.message()))?;
+        let client = context.peers.dedicated_client(&leader.address);
+        let mut client = client.map_err(|error| failed(CaptureFailure::InvalidAddress(error)))?;
+        let ping = client.ping(PingRequest { to: leader.node.0, probe_disk: false });
+        let response = timeout(context.config.rpc_timeout, ping).await.map_err(|_| failed(CaptureFailure::Timeout))?;
+        response.map_err(|status| failed(CaptureFailure::Rpc(status)))?;
         Ok(LeaderConnection { group, client: Some(client) })
     }
 }
@@ -83,17 +106,17 @@ impl GroupCapture {
     pub(super) async fn pause(
         context: &Arc<NodeContext>,
         LeaderConnection { group, client }: LeaderConnection,
-    ) -> Result<Self, String> {
-        let failed = |reason: &dyn Display| format!("{}: {reason}", group_label(group));
+    ) -> Result<Self, GroupCaptureError> {
+        let failed = |cause| GroupCaptureError { group, cause };
         let (steps, step_stream) = mpsc::channel(1);
         let step_stream = ReceiverStream::new(step_stream);
         let responses: ResponseStream = if let Some(mut client) = client {
-            steps.send(BackupStep { group: group.0 }).await.map_err(|error| failed(&error))?;
+            steps.send(BackupStep { group: group.0 }).await.map_err(|_| failed(CaptureFailure::Disconnected))?;
             let response = timeout(context.config.rpc_timeout, client.backup(step_stream)).await;
-            let response = response.map_err(|_| failed(&"its leader does not answer"))?;
-            Box::pin(response.map_err(|status| failed(&status.message()))?.into_inner())
+            let response = response.map_err(|_| failed(CaptureFailure::Timeout))?;
+            Box::pin(response.map_err(|status| failed(CaptureFailure::Rpc(status)))?.into_inner())
         } else {
-            let local_group = context.groups.get(group).ok_or_else(|| failed(&"it has just moved"))?;
+            let local_group = context.groups.get(group).ok_or_else(|| failed(CaptureFailure::Moved))?;
             Box::pin(serve_backup(local_group, step_stream.map(Ok)))
         };
         let mut part = GroupCapture { group, index: LogIndex(0), seq: Seq(0), steps, responses };
@@ -104,29 +127,29 @@ impl GroupCapture {
     }
 
     /// Ends the pause. Call it once all groups are paused. An error means that the group did not stay paused.
-    pub(super) async fn resume(&mut self) -> Result<(), String> {
+    pub(super) async fn resume(&mut self) -> Result<(), GroupCaptureError> {
         self.send_step().await?;
         self.next_response().await.map(drop)
     }
 
     /// Tells the leader to take the next step. After [`Self::resume`], that is streaming the state.
-    pub(super) async fn send_step(&mut self) -> Result<(), String> {
-        self.steps.send(BackupStep::default()).await.map_err(|_| self.leader_disconnected())
+    pub(super) async fn send_step(&mut self) -> Result<(), GroupCaptureError> {
+        self.steps.send(BackupStep::default()).await.map_err(|_| self.error(CaptureFailure::Disconnected))
     }
 
     /// Returns the next chunk of the state, or `None` after the last.
-    pub(super) async fn next_chunk(&mut self) -> Result<Option<Bytes>, String> {
+    pub(super) async fn next_chunk(&mut self) -> Result<Option<Bytes>, GroupCaptureError> {
         let part = self.next_response().await?;
         Ok((!part.is_last).then_some(part.state))
     }
 
-    async fn next_response(&mut self) -> Result<BackupPart, String> {
-        let response = self.responses.next().await.ok_or_else(|| self.leader_disconnected())?;
-        response.map_err(|status| format!("{}: {}", group_label(self.group), status.message()))
+    async fn next_response(&mut self) -> Result<BackupPart, GroupCaptureError> {
+        let response = self.responses.next().await.ok_or_else(|| self.error(CaptureFailure::Disconnected))?;
+        response.map_err(|status| self.error(CaptureFailure::Rpc(status)))
     }
 
-    fn leader_disconnected(&self) -> String {
-        format!("{}: its leader has gone", group_label(self.group))
+    fn error(&self, cause: CaptureFailure) -> GroupCaptureError {
+        GroupCaptureError { group: self.group, cause }
     }
 }
 
@@ -147,7 +170,7 @@ async fn run_backup_steps(
     responses: mpsc::Sender<Result<BackupPart, Status>>,
 ) {
     let paused = timeout(MAX_PAUSE, freeze_while_paused(&group, &mut steps, &responses)).await;
-    let sent = match paused.unwrap_or_else(|_| Err(Status::deadline_exceeded("it was held for too long"))) {
+    let sent = match paused.unwrap_or_else(|_| Err(Status::deadline_exceeded("it was paused for too long"))) {
         Ok(frozen) => match steps.next().await {
             Some(Ok(_)) => send_state(frozen, responses.clone()).await,
             Some(Err(_)) | None => return,
@@ -170,14 +193,14 @@ async fn freeze_while_paused(
     let cancelled = || Status::cancelled("the backup was cancelled");
     let _pause_guard = group.log_writer.pause().await;
     let index = wait_until_committed_is_applied(group).await?;
-    let seen = group.state.last_batch_index();
+    let frozen_index = group.state.last_batch_index();
     let frozen = group.state.clone().freeze();
     let first = BackupPart { index, seq: frozen.seq().0, ..BackupPart::default() };
     responses.send(Ok(first)).await.map_err(|_| cancelled())?;
     steps.next().await.ok_or_else(cancelled)??;
     // Confirm the leadership again, because another leader may have been elected unnoticed.
     wait_until_committed_is_applied(group).await?;
-    if group.state.last_batch_index() != seen {
+    if group.state.last_batch_index() != frozen_index {
         return Err(Status::aborted("its state changed during the pause"));
     }
     responses.send(Ok(BackupPart::default())).await.map_err(|_| cancelled())?;

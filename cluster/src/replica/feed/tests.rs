@@ -190,7 +190,11 @@ fn client_events_are_found_in_both_orders_after_pruning() {
     assert_eq!(found("client-1", 13..25, false, 9), (vec![13, 16, 19, 22], None));
     assert_eq!(found("nobody", 0..u64::MAX, true, 3), (vec![], None));
     append(&feed, (31..=36).map(of_three).collect());
-    assert_eq!(found("client-1", 0..u64::MAX, false, 3), (vec![1, 4, 7], Some(7)), "asked before, and more has come");
+    assert_eq!(
+        found("client-1", 0..u64::MAX, false, 3),
+        (vec![1, 4, 7], Some(7)),
+        "the index is extended after the first query"
+    );
     (37..=5_000).for_each(|seq| feed.append(vec![of_three(seq)]).unwrap());
     assert_eq!(found("client-2", 0..u64::MAX, false, 2), (vec![4_802, 4_805], Some(4_805)));
     assert_eq!(found("client-2", 0..u64::MAX, true, 1), (vec![5_000], Some(5_000)));
@@ -209,7 +213,7 @@ fn disconnect_is_found_behind_later_events() {
     // A later rejected connection is not the disconnect that is searched for.
     append(&feed, vec![end(101, "b", 0)]);
     let connections = [("b", Epoch(1)), ("nobody", Epoch(1)), ("a", Epoch(2))];
-    let ends = feed.find_disconnects(&connections).unwrap().expect("there is little to read");
+    let ends = feed.find_disconnects(&connections).unwrap().expect("the index should be close enough to be updated");
     let seqs: Vec<_> = ends.iter().map(|end| end.as_ref().map(|end| end.event.seq)).collect();
     assert_eq!(seqs, [Some(3), None, Some(2)]);
 }

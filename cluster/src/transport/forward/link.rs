@@ -47,8 +47,10 @@ pub struct NodeLink {
     has_ended: AtomicBool,
     /// The boot time of the last acknowledgement, or of the link's creation.
     last_ack_ns: AtomicU64,
-    /// The maximum number and the maximum total size of the unacknowledged messages.
-    limits: (usize, usize),
+    /// The maximum number of unacknowledged messages.
+    max_messages: usize,
+    /// The maximum total size of the unacknowledged messages.
+    max_bytes: usize,
     /// After this long without an acknowledgement, the link is silent and publishers stop waiting for it.
     silence_timeout: Duration,
     ack_latency: Histogram,
@@ -83,7 +85,8 @@ impl NodeLink {
             freed: Notify::new(),
             has_ended: AtomicBool::new(false),
             last_ack_ns: AtomicU64::new(boottime().as_nanos()),
-            limits: (config.link_window, config.link_window_bytes),
+            max_messages: config.link_window,
+            max_bytes: config.link_window_bytes,
             silence_timeout: config.route_lease,
             ack_latency: config.meters.link_ack.clone(),
             busy: Mutex::new(ExpiringMap::new(BUSY_TTL)),
@@ -94,7 +97,7 @@ impl NodeLink {
     /// the limit by one message.
     pub fn is_full(&self) -> bool {
         let window = self.window.lock();
-        window.unacked.len() >= self.limits.0 || window.bytes >= self.limits.1
+        window.unacked.len() >= self.max_messages || window.bytes >= self.max_bytes
     }
 
     /// Queues a message for immediate transmission, and returns its number.
@@ -246,9 +249,9 @@ impl NodeLink {
         let mut bytes = 0;
         // The first message always fits.
         let fits = |unacked: &&UnackedMessage| {
-            let has_room = bytes < MAX_BATCH_BYTES;
+            let fits_in_frame = bytes < MAX_BATCH_BYTES;
             bytes += unacked.message.size_bytes();
-            has_room
+            fits_in_frame
         };
         let messages = window
             .unacked

@@ -88,11 +88,11 @@ async fn full_window_regains_capacity_after_ack() {
         link.send(link_message("a"));
     }
     assert!(link.is_full());
-    let room = async {
+    let waiter = async {
         link.wait_for_capacity(false).await;
         assert!(!link.is_full());
     };
-    tokio::join!(room, async { link.acknowledge(1) });
+    tokio::join!(waiter, async { link.acknowledge(1) });
 }
 
 #[tokio::test]

@@ -113,8 +113,8 @@ async fn heartbeat_overtakes_queued_requests() {
         before += 1;
     };
     assert!(before <= MAX_QUEUED_REQUESTS, "{before} requests went before it");
-    peer.respond(heartbeat.lane, "heard").await;
-    assert_eq!(tag_of(sending.await.unwrap()), "heard");
+    peer.respond(heartbeat.lane, "heartbeat").await;
+    assert_eq!(tag_of(sending.await.unwrap()), "heartbeat");
 }
 
 #[tokio::test(start_paused = true)]

@@ -173,7 +173,8 @@ mod tests {
             "E-Mail\tMQTT password",
             "SN,Key",
         ] {
-            let separator = header.chars().find(|character| ",;\t".contains(*character)).expect("a separator");
+            let separator =
+                header.chars().find(|character| ",;\t".contains(*character)).expect("the header has no separator");
             assert_eq!(classify(&format!("{header}\neve{separator}s3cret")), (Some(1), None), "{header}");
         }
         assert_eq!(classify("Our users, March 2026\nname,password\neve,s3cret"), (Some(2), None));
