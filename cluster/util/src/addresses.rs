@@ -1,4 +1,4 @@
-//! Addresses in block rules and policies, and of trusted proxies: a single address, a network, or a pattern.
+//! Matches IP addresses, for block rules, policies and trusted proxies.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use super::glob;
 
-/// `10.1.2.3`, `10.0.0.0/8` or `10.0.*`.
+/// The text of an [`AddressMatcher`] is not an address, a network or a pattern.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is no address, no network like 10.0.0.0/8 and no pattern like 10.0.*")]
+pub struct InvalidAddressMatcher {
+    /// The text as it was written.
+    pub text: String,
+}
+
+/// Matches IP addresses against a single address (`10.1.2.3`), a network (`10.0.0.0/8`) or a wildcard pattern
+/// (`10.0.*`). It serializes as its original text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub struct AddressMatcher {
@@ -18,9 +27,9 @@ pub struct AddressMatcher {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum MatcherKind {
     Network(IpNet),
-    /// May contain `*` and `?`, and is compared with the address as text.
+    /// Contains `*` or `?`, and is compared with the address as text.
     Pattern,
-    /// Not valid. Old rules in the registry may contain this, as they were not checked when they were entered.
+    /// Matches nothing. Old rules in the registry may be invalid, because they were not checked when they were entered.
     Invalid,
 }
 
@@ -42,18 +51,18 @@ impl From<AddressMatcher> for String {
 }
 
 impl AddressMatcher {
+    /// Checks that the text is an address, a network or a pattern.
+    ///
     /// # Errors
-    /// The text cannot match any address.
-    pub fn validate(&self) -> Result<(), String> {
-        let text = &self.text;
+    /// If it cannot match any address.
+    pub fn validate(&self) -> Result<(), InvalidAddressMatcher> {
         match self.kind {
-            MatcherKind::Invalid => {
-                Err(format!("{text:?} is no address, no network like 10.0.0.0/8 and no pattern like 10.0.*"))
-            }
+            MatcherKind::Invalid => Err(InvalidAddressMatcher { text: self.text.clone() }),
             MatcherKind::Network(_) | MatcherKind::Pattern => Ok(()),
         }
     }
 
+    /// Returns whether `address` matches. An IPv4 address that is mapped to IPv6 counts as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         match &self.kind {
@@ -72,7 +81,7 @@ fn parse_network(text: &str) -> Option<IpNet> {
     Some(four.and_then(|(address, length)| Ipv4Net::new(address, length).ok()).map_or(network, IpNet::V4))
 }
 
-/// Whether the pattern can match any address.
+/// Returns whether `text` is a wildcard pattern that can match some address.
 fn is_pattern(text: &str) -> bool {
     if !glob::has_wildcard(text) {
         return false;
@@ -111,7 +120,7 @@ mod tests {
         ] {
             let addresses = matcher(text);
             assert_eq!(addresses.validate(), Ok(()));
-            assert!(addresses.contains(inside.parse().expect("an address")), "{text} and {inside}");
+            assert!(addresses.contains(inside.parse().expect("invalid IP address")), "{text} and {inside}");
             assert!(!outside.parse().is_ok_and(|outside| addresses.contains(outside)), "{text} and {outside}");
             assert_eq!(String::from(addresses), text, "it stays as it was written");
         }
