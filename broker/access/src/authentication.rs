@@ -1,5 +1,7 @@
-//! How a client proves who it is: its listener's methods are tried in order, and the first that its credentials are
-//! meant for decides.
+//! Authentication of MQTT clients.
+//!
+//! Each listener has an ordered list of methods (password, JWT, SAS, HTTP). The first method that recognizes the
+//! client's credentials decides. This module also handles MQTT 5 enhanced authentication.
 
 pub mod password;
 mod rehash;
@@ -17,17 +19,18 @@ use rollcall_config::{self as config, AuthenticationMethod, UnknownUsernameActio
 use rollcall_proto::session::ConnectRequest;
 
 use super::{
-    AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, AccessDirectory, Login, Proof, Refusal, ClientPermissions, PeerCertificate, Principal,
+    AccessDirectory, AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, ClientPermissions, Login,
+    PeerCertificate, Principal, Proof, Refusal,
 };
 use password::PasswordVerifier;
 use rehash::PasswordRehasher;
 use remote::permissions::HttpAuthorizer;
-use remote::{HttpLoginRequest, HttpAuthenticator};
+use remote::{HttpAuthenticator, HttpLoginRequest};
 use scram::ScramExchange;
 use signature::SasVerifier;
 use token::{JwtKeyError, JwtVerifier};
 
-/// A method cannot be used as it is configured.
+/// An authentication method cannot be set up with the given configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthenticationSetupError {
     #[error("access.jwt: {0}")]
@@ -36,7 +39,7 @@ pub enum AuthenticationSetupError {
     Http(String),
 }
 
-/// All methods that are configured; the listeners share them.
+/// The state of all configured authentication methods, shared by all listeners of a node.
 pub struct AuthenticationBackends {
     passwords: Arc<PasswordVerifier>,
     rehasher: Option<PasswordRehasher>,
@@ -47,8 +50,10 @@ pub struct AuthenticationBackends {
 }
 
 impl AuthenticationBackends {
+    /// Sets up every method that `config` enables.
+    ///
     /// # Errors
-    /// [`AuthenticationSetupError`] if a file with keys or the template of a request cannot be used.
+    /// Fails if a JWT key file or an HTTP request template is invalid.
     pub fn new(config: &config::AccessSection) -> Result<Arc<Self>, AuthenticationSetupError> {
         let passwords = Arc::new(PasswordVerifier::new(config));
         Ok(Arc::new(AuthenticationBackends {
@@ -61,17 +66,17 @@ impl AuthenticationBackends {
         }))
     }
 
-    /// Checks the request templates of `access.http` alone.
+    /// Validates the request templates of `access.http` without setting up anything else.
     ///
     /// # Errors
-    /// [`AuthenticationSetupError::Http`]
+    /// Returns [`AuthenticationSetupError::Http`] if a template is invalid.
     pub fn check_http(config: &config::HttpAuthSection) -> Result<(), AuthenticationSetupError> {
         HttpAuthenticator::new(config).map_err(AuthenticationSetupError::Http)?;
         HttpAuthorizer::new(config).map_err(AuthenticationSetupError::Http)?;
         Ok(())
     }
 
-    /// Reads the keys for tokens again and again, as long as the node runs.
+    /// Reloads the JWT keys periodically for as long as the node runs. Returns at once if there is nothing to reload.
     pub async fn refresh_keys_periodically(self: Arc<Self>) {
         if let Some(tokens) = self.tokens.clone() {
             tokens.refresh_keys_periodically().await;
@@ -79,43 +84,45 @@ impl AuthenticationBackends {
     }
 }
 
-/// Who may connect on one listener.
+/// Authenticates the clients of one listener and computes their permissions.
 pub struct ListenerAccessControl {
     /// The name of the listener.
     pub listener: Arc<str>,
     pub directory: Arc<AccessDirectory>,
     backends: Arc<AuthenticationBackends>,
-    /// Tried before `methods`.
+    /// Authenticators from plugins, which are tried before `methods`.
     custom_methods: Vec<Arc<dyn Authenticator>>,
     methods: Vec<AuthenticationMethod>,
     authorizer: Option<Arc<dyn Authorizer>>,
     allows_anonymous: bool,
     unknown_username: UnknownUsernameAction,
-    /// A valid certificate is enough to connect.
+    /// Whether a valid client certificate is enough to authenticate.
     certificate_authenticates: bool,
     username_source: UsernameSource,
     pub client_id_from_username: bool,
-    /// Whether clients may do what no policy is about.
+    /// Whether requests that match no policy are allowed (`access.default`).
     pub allows_by_default: bool,
-    /// A will that is not allowed is left out; otherwise its client is refused.
+    /// Whether a forbidden will is silently dropped. Otherwise the client is refused.
     drops_forbidden_wills: bool,
-    /// For each client in the registry. 0: any number.
+    /// The maximum number of sessions for each client in the registry, or 0 for no limit.
     pub max_sessions_per_client: u32,
-    /// Clients connect over TLS.
+    /// Whether the listener uses TLS.
     is_encrypted: bool,
 }
 
-/// What follows from one step of an enhanced authentication [MQTT 5.0 §4.12].
+/// The result of one step of an enhanced authentication [MQTT 5.0 §4.12].
 pub enum EnhancedAuthStep {
+    /// The client must respond to this challenge. Pass the exchange to [`ListenerAccessControl::finish_enhanced_auth`].
     Challenge(Box<ScramExchange>, Bytes),
-    /// The client is known. The bytes are the last data that its method sends to it, if there are any.
+    /// The client is authenticated. The bytes, if any, are the method's final data for the client.
     Authenticated(Box<Proof>, Option<Bytes>),
 }
 
-/// Azure's names for methods whose data are a token.
+/// Azure's names for the enhanced authentication methods whose data is a JWT.
 const TOKEN_METHODS: [&str; 2] = ["OAUTH2-JWT", "CUSTOM-JWT"];
 
 impl ListenerAccessControl {
+    /// Creates the access control for the listener called `name`.
     pub fn new(
         config: &config::AccessSection,
         name: &str,
@@ -146,11 +153,13 @@ impl ListenerAccessControl {
         }
     }
 
-    /// Judges the credentials in a CONNECT. `certificate`: a good one that the client has shown. `host`: the name that it
-    /// asked for in its TLS handshake.
+    /// Verifies the credentials in a CONNECT and returns what the client has proved.
+    ///
+    /// `certificate` is the client's already verified certificate, and `host` the server name from its TLS handshake
+    /// (SNI).
     ///
     /// # Errors
-    /// [`Refusal`]
+    /// Returns the reason why the client is refused.
     pub async fn authenticate(
         &self,
         request: &ConnectRequest,
@@ -192,14 +201,17 @@ impl ListenerAccessControl {
             }
         }
         if let Some(password) = &request.password {
-            // Neither the time that this takes nor the answer shows whether there is such a user.
+            // Hash anyway, so that neither the timing nor the response reveals whether the user exists.
             self.backends.passwords.check_unknown_user(password.to_vec(), source).await?;
         }
         Err(Refusal::NotAuthenticated)
     }
 
-    /// The name in the client's certificate, if the listener uses it as the username.
-    fn username_from_certificate<'a>(&self, certificate: Option<&'a PeerCertificate>) -> Result<Option<&'a str>, Refusal> {
+    /// Returns the name in the client's certificate, if the listener is configured to use it as the username.
+    fn username_from_certificate<'a>(
+        &self,
+        certificate: Option<&'a PeerCertificate>,
+    ) -> Result<Option<&'a str>, Refusal> {
         let Some(certificate) = certificate else { return Ok(None) };
         let name = match self.username_source {
             UsernameSource::Connect => return Ok(None),
@@ -210,7 +222,7 @@ impl ListenerAccessControl {
         if is_usable { Ok(Some(name)) } else { Err(Refusal::NotAuthenticated) }
     }
 
-    /// The stored account of a user who can sign in with a password on this listener.
+    /// Returns the serialized account of a user, if the user can log in with a password on this listener.
     pub fn account(&self, username: &str) -> Option<Bytes> {
         if !self.methods.contains(&AuthenticationMethod::Password) {
             return None;
@@ -218,8 +230,12 @@ impl ListenerAccessControl {
         self.directory.account(&self.listener, username)
     }
 
-    /// Whoever gives the name of a user must also give that user's password.
-    async fn authenticate_by_password(&self, request: &ConnectRequest, source: IpAddr) -> Result<Option<Proof>, Refusal> {
+    /// Checks the password if the username belongs to a known user. Returns `Ok(None)` for other usernames.
+    async fn authenticate_by_password(
+        &self,
+        request: &ConnectRequest,
+        source: IpAddr,
+    ) -> Result<Option<Proof>, Refusal> {
         let Some(username) = request.username.as_deref() else { return Ok(None) };
         let Some(account) = self.account(username) else { return Ok(None) };
         let password = request.password.as_deref().ok_or(Refusal::NotAuthenticated)?;
@@ -259,24 +275,30 @@ impl ListenerAccessControl {
             common_name: certificate.map(|peer| peer.common_name.clone()),
             subject: certificate.map(|peer| peer.subject().to_owned()),
         };
-        // Boxed, so that it takes no memory where no server is asked.
+        // Boxed, so that this large future takes no memory on listeners without HTTP authentication.
         Box::pin(remote.authenticate(login)).await
     }
 
-    /// What the policies allow the client, and who is asked where none of them fits.
+    /// Checks that an authenticated client may connect. Returns its permissions, and the external authorizer that
+    /// decides requests which match no policy.
     ///
     /// # Errors
-    /// As [`AccessDirectory::admit`].
-    pub fn admit(&self, principal: Principal<'_>) -> Result<(ClientPermissions, Option<Arc<dyn ClientAuthorizer>>), Refusal> {
+    /// See [`AccessDirectory::admit`].
+    pub fn admit(
+        &self,
+        principal: Principal<'_>,
+    ) -> Result<(ClientPermissions, Option<Arc<dyn ClientAuthorizer>>), Refusal> {
         let rights = self.directory.admit(principal, self.allows_by_default)?;
-        let Some(authorizer) = self.authorizer.clone().filter(|_| !principal.is_superuser) else { return Ok((rights, None)) };
+        let Some(authorizer) = self.authorizer.clone().filter(|_| !principal.is_superuser) else {
+            return Ok((rights, None));
+        };
         Ok((rights.with_default_allow(), Some(authorizer.for_client(principal, self.allows_by_default))))
     }
 
-    /// The client may not publish its will.
+    /// Handles a will that the client may not publish: removes it from `request` if `access.forbidden` is `drop`.
     ///
     /// # Errors
-    /// [`Refusal::Will`], unless it may connect without one.
+    /// Returns [`Refusal::Will`] if the client must be refused instead.
     pub fn handle_forbidden_will(&self, request: &mut ConnectRequest) -> Result<(), Refusal> {
         if !self.drops_forbidden_wills {
             return Err(Refusal::Will);
@@ -286,16 +308,22 @@ impl ListenerAccessControl {
         Ok(())
     }
 
-    /// Whether the username of a CONNECT is a token, and so must not be shown to anybody.
+    /// Returns whether the username of a CONNECT is a token, which must not be logged or displayed.
     pub fn is_secret_username(&self, username: Option<&str>) -> bool {
         self.backends.tokens.as_ref().is_some_and(|tokens| tokens.is_in_username(username))
     }
 
-    /// Begins an enhanced authentication.
+    /// Starts an enhanced authentication with the client's initial data.
     ///
     /// # Errors
-    /// [`Refusal::Method`] if the listener does not have this method.
-    pub fn begin_enhanced_auth(&self, method: &str, data: &[u8], client_id: &str, source: IpAddr) -> Result<EnhancedAuthStep, Refusal> {
+    /// Returns [`Refusal::Method`] if the listener does not offer `method`, and other refusals for invalid credentials.
+    pub fn begin_enhanced_auth(
+        &self,
+        method: &str,
+        data: &[u8],
+        client_id: &str,
+        source: IpAddr,
+    ) -> Result<EnhancedAuthStep, Refusal> {
         if method == scram::METHOD_NAME && self.methods.contains(&AuthenticationMethod::Password) {
             if !self.backends.passwords.allows_attempt(source) {
                 return Err(Refusal::Unchecked);
@@ -313,12 +341,19 @@ impl ListenerAccessControl {
         Ok(EnhancedAuthStep::Authenticated(Box::new(tokens.verify(token, client_id)?), None))
     }
 
-    /// Judges the client's answer to a challenge.
+    /// Verifies the client's response to a SCRAM challenge.
     ///
     /// # Errors
-    /// [`Refusal::NotAuthenticated`]
-    pub fn finish_enhanced_auth(&self, exchange: ScramExchange, data: &[u8], source: IpAddr) -> Result<EnhancedAuthStep, Refusal> {
+    /// Returns [`Refusal::NotAuthenticated`] if the response is invalid.
+    pub fn finish_enhanced_auth(
+        &self,
+        exchange: ScramExchange,
+        data: &[u8],
+        source: IpAddr,
+    ) -> Result<EnhancedAuthStep, Refusal> {
         let verified = exchange.finish(data).inspect_err(|_| self.backends.passwords.record_failure(source));
-        verified.map(|(username, account, server_final)| EnhancedAuthStep::Authenticated(Box::new(Proof::of_password(&username, account)), Some(server_final)))
+        verified.map(|(username, account, server_final)| {
+            EnhancedAuthStep::Authenticated(Box::new(Proof::of_password(&username, account)), Some(server_final))
+        })
     }
 }

@@ -1,4 +1,4 @@
-//! Block rules: clients that may not connect, whatever policies say.
+//! Block rules, which ban clients by client id, username or address regardless of any policy.
 
 use rollcall_util::addresses::AddressMatcher;
 use rollcall_util::glob;
@@ -7,12 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::Principal;
 use super::principal::{RuleSubject, matches_name_pattern};
 
-/// Give one of client id, username and address. All may contain the wildcards `*` and `?`; the address may also be a
-/// network: `10.0.0.0/8`.
+/// A rule that bans clients. Set exactly one of `client_id`, `username` and `ip`. Each may contain the wildcards `*`
+/// and `?`, and `ip` may also be a network such as `10.0.0.0/8`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[schema(as = Block)] pub struct BlockRule {
+#[schema(as = Block)]
+pub struct BlockRule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     client_id: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -20,28 +21,31 @@ use super::principal::{RuleSubject, matches_name_pattern};
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     ip: Option<AddressMatcher>,
-    /// `*` and `?` in `username` and `client_id` are ordinary characters.
+    /// Treat `*` and `?` in `username` and `client_id` as ordinary characters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     literal: bool,
-    /// When the rule ends, in milliseconds since 1970. Left out: never.
+    /// When the rule expires, in milliseconds since 1970. By default it never does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expires_at: Option<u64>,
 }
 
 impl BlockRule {
-    /// For exactly this client. `None` if its id has wildcards in it, which would stand for others too.
+    /// Creates a rule for exactly this client id. Returns `None` if the id contains wildcards, which would match other
+    /// clients too.
     pub fn for_client(client_id: &str) -> Option<Self> {
         let client_id = (!glob::has_wildcard(client_id)).then(|| client_id.to_owned())?;
         Some(Self { client_id: Some(client_id), username: None, ip: None, literal: false, expires_at: None })
     }
 
-    /// Whether nodes below the feature level `MIGRATION` could not read it.
+    /// Returns whether the rule uses features that nodes below the feature level `MIGRATION` cannot read.
     pub fn needs_migration_level(&self) -> bool {
         self.literal
     }
 
+    /// Validates the rule.
+    ///
     /// # Errors
-    /// What is wrong with it, and what to do.
+    /// Fails unless exactly one criterion is set and it is valid.
     pub fn check(&self) -> Result<(), String> {
         let exact_subject = [self.client_id.is_some(), self.username.is_some(), self.ip.is_some()];
         if exact_subject.into_iter().filter(|is_named| *is_named).count() != 1 {
@@ -50,7 +54,7 @@ impl BlockRule {
         self.ip.as_ref().map_or(Ok(()), |ip| ip.validate().map_err(|error| format!("ip: {error}")))
     }
 
-    /// The one user or client that it is about, if it is about one alone.
+    /// Returns the single user or client that the rule names, if it uses no wildcards.
     pub(super) fn exact_subject(&self) -> Option<RuleSubject<'_>> {
         RuleSubject::from_patterns(&self.username, &self.client_id, self.literal)
     }
@@ -59,13 +63,16 @@ impl BlockRule {
         self.ip.is_some()
     }
 
-    /// `now` is in milliseconds since 1970.
+    /// Returns whether the rule bans this client at `now_ms`, in milliseconds since the Unix epoch.
     pub(super) fn matches(&self, principal: Principal<'_>, now_ms: u64) -> bool {
         if self.expires_at.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
             return false;
         }
         let matches_name = |pattern: &Option<String>, text: Option<&str>| {
-            pattern.as_deref().zip(text).is_some_and(|(pattern, text)| matches_name_pattern(pattern, self.literal, text))
+            pattern
+                .as_deref()
+                .zip(text)
+                .is_some_and(|(pattern, text)| matches_name_pattern(pattern, self.literal, text))
         };
         matches_name(&self.client_id, Some(principal.client_id))
             || matches_name(&self.username, principal.username)

@@ -1,5 +1,5 @@
-//! Token buckets: one for the node and one for each source address, so that a flood from one address does not use up
-//! everything.
+//! A rate limiter with one token bucket per source address and optionally one for the whole node, so that a flood from
+//! one address cannot use up the node's budget.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -8,22 +8,21 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rollcall_proto::time::BootTime;
 
-/// Addresses that are remembered. When there are more, those with a full bucket are forgotten, and if that is not
-/// enough, all.
+/// The maximum number of source addresses that have a bucket.
 const MAX_TRACKED_SOURCES: usize = 65_536;
 
-/// How many tokens a bucket holds, and how many it gets each second.
+/// The capacity and refill rate of a token bucket.
 #[derive(Debug, Clone, Copy)]
 pub struct BucketRate {
     pub burst: u64,
     pub per_second: u64,
 }
 
-/// Counts in thousandths of a token: at a rate of one per second, a millisecond adds one.
+/// A token bucket that counts thousandths of a token: at a rate of one token per second, each millisecond adds one.
 #[derive(Debug, Clone, Copy)]
 struct TokenBucket {
     millitokens: u64,
-    /// When it was filled last, to the millisecond.
+    /// The time of the last refill. It advances in whole milliseconds, so that no fraction is lost.
     refilled_at: BootTime,
 }
 
@@ -52,6 +51,7 @@ impl TokenBucket {
     }
 }
 
+/// Limits how often something may happen, for each source address and optionally for the node as a whole.
 #[derive(Debug)]
 pub struct SourceRateLimiter {
     rate: Mutex<BucketRate>,
@@ -61,21 +61,25 @@ pub struct SourceRateLimiter {
 }
 
 impl SourceRateLimiter {
+    /// Creates a limiter that applies `rate` both to each source and to all sources together.
     pub fn new(rate: BucketRate, now: BootTime) -> Self {
-        SourceRateLimiter { node: Some(Mutex::new(TokenBucket::full(rate, now))), ..SourceRateLimiter::per_source_only(rate) }
+        SourceRateLimiter {
+            node: Some(Mutex::new(TokenBucket::full(rate, now))),
+            ..SourceRateLimiter::per_source_only(rate)
+        }
     }
 
-    /// Without a bucket that all addresses share.
+    /// Creates a limiter that applies `rate` to each source, without a limit for the node.
     pub fn per_source_only(rate: BucketRate) -> Self {
         SourceRateLimiter { rate: Mutex::new(rate), node: None, sources: Mutex::default() }
     }
 
-    /// The buckets keep their tokens, up to the new maximum.
+    /// Changes the rate. Buckets keep their tokens, up to the new capacity.
     pub fn set_rate(&self, rate: BucketRate) {
         *self.rate.lock() = rate;
     }
 
-    /// Whether the address has a token left. Takes none.
+    /// Returns whether the source has a token left, without taking it.
     pub fn has_token(&self, source: IpAddr, now: BootTime) -> bool {
         let rate = *self.rate.lock();
         self.sources.lock().get_mut(&network_of(source)).is_none_or(|bucket| {
@@ -84,7 +88,8 @@ impl SourceRateLimiter {
         })
     }
 
-    /// Takes a token from the address's bucket and one from the node's, or none at all.
+    /// Takes one token from the source's bucket and one from the node's. Returns false and takes nothing if either is
+    /// empty.
     pub fn try_acquire(&self, source: IpAddr, now: BootTime) -> bool {
         let rate = *self.rate.lock();
         let mut sources = self.sources.lock();
@@ -119,7 +124,7 @@ fn make_room(sources: &mut HashMap<IpAddr, TokenBucket>, rate: BucketRate, now: 
     }
 }
 
-/// An IPv6 host can choose among all addresses of its /64 network, so the network counts as one address.
+/// Maps an IPv6 address to its /64 network, because one host can choose among all addresses in it.
 fn network_of(source: IpAddr) -> IpAddr {
     match source.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
@@ -148,10 +153,12 @@ mod tests {
             [true, true, true, false]
         );
         assert!(
-            !buckets.has_token(source, BootTime::from_millis(99)) && !buckets.try_acquire(source, BootTime::from_millis(99))
+            !buckets.has_token(source, BootTime::from_millis(99))
+                && !buckets.try_acquire(source, BootTime::from_millis(99))
         );
         assert!(
-            buckets.has_token(source, BootTime::from_millis(100)) && buckets.try_acquire(source, BootTime::from_millis(100))
+            buckets.has_token(source, BootTime::from_millis(100))
+                && buckets.try_acquire(source, BootTime::from_millis(100))
         );
         assert!(!buckets.try_acquire(source, BootTime::from_millis(150)));
         assert_eq!(

@@ -1,8 +1,8 @@
-//! Certificates: what the registry holds about those of devices and authorities, and what a client shows.
+//! X.509 client certificates: their entries in the registry, and the certificate that a client presents.
 //!
-//! - `trust`: the authorities whose certificates are accepted
-//! - `verification`: whether a certificate that a client shows is good
-//! - `ocsp`: whether its authority has revoked it
+//! - `trust`: the certificate authorities (CAs) that are trusted
+//! - `verification`: decides whether a client's certificate is accepted
+//! - `ocsp`: checks for revocation with the CA's OCSP responder
 
 pub mod ocsp;
 pub mod trust;
@@ -24,20 +24,22 @@ use x509_parser::prelude::{
 
 use super::policy::ClientAttributes;
 
-/// The attribute with the whole subject of a certificate.
+/// The name of the attribute that holds a certificate's full subject.
 pub const SUBJECT_ATTRIBUTE: &str = "Certificate.Subject.DN";
-/// The access method that stands for an OCSP responder [RFC 5280 §4.2.2.1].
+/// The OID of the access method that denotes an OCSP responder [RFC 5280 §4.2.2.1].
 const OCSP_ACCESS_METHOD_OID: &str = "1.3.6.1.5.5.7.48.1";
 
+/// The status of a registered certificate. Only active certificates are accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-#[schema(as = Status)] pub enum CertificateStatus {
+#[schema(as = Status)]
+pub enum CertificateStatus {
     Active,
     Inactive,
-    /// Final.
+    /// Revoked permanently.
     Revoked,
-    /// A device has shown it for the first time, and an operator has to activate it.
+    /// A device has presented the certificate for the first time, and an operator must activate it.
     PendingActivation,
 }
 
@@ -52,69 +54,74 @@ impl CertificateStatus {
     }
 }
 
-/// An authority that issues certificates to devices, as it is stored in the registry under its serial number.
+/// A certificate authority that issues device certificates. It is stored in the registry under its serial number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = Authority)] pub struct CaCertificateEntry {
-    /// PEM.
+#[schema(as = Authority)]
+pub struct CaCertificateEntry {
+    /// The authority's certificate, as PEM.
     pub certificate: String,
     pub common_name: String,
-    /// Milliseconds since 1970.
+    /// When the certificate expires, in milliseconds since 1970.
     pub expires_at: u64,
     pub status: CertificateStatus,
-    /// A certificate that is shown for the first time becomes active at once.
+    /// Whether a device certificate becomes active as soon as it is first presented.
     pub automatic_activation: bool,
-    /// PEM: the certificates that it has revoked.
+    /// The authority's certificate revocation list, as PEM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crl: Option<String>,
 }
 
-/// How a device's certificate came into the registry.
+/// How a device certificate was added to the registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Source)] pub enum RegistrationSource {
+#[schema(as = Source)]
+pub enum RegistrationSource {
     Api,
-    /// Just in time: a device has shown it.
+    /// Just-in-time provisioning: it was registered when a device first presented it.
     Jitp,
 }
 
-/// The certificate of a device, as it is stored in the registry under its serial number.
+/// A device certificate. It is stored in the registry under its serial number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = Device)] pub struct DeviceCertificateEntry {
+#[schema(as = Device)]
+pub struct DeviceCertificateEntry {
     /// SHA-256 of the certificate, in hexadecimal.
     pub fingerprint: String,
     pub ca_sn: String,
     pub common_name: String,
-    /// Milliseconds since 1970.
+    /// When the certificate expires, in milliseconds since 1970.
     pub expires_at: u64,
-    /// The only client id that may use it. Left out: any.
+    /// The only client id that may use the certificate. By default any may.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_id: Option<String>,
     pub status: CertificateStatus,
     pub source: RegistrationSource,
 }
 
-/// The certificate that a client has shown in its TLS handshake.
+/// The parsed certificate that a client presented in its TLS handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerCertificate {
+    /// The serial number, in lowercase hexadecimal.
     pub sn: String,
+    /// The serial number of the issuing CA's certificate.
     pub ca_sn: String,
     /// The serial numbers of the whole chain, beginning with this certificate's.
     pub chain: Vec<String>,
     pub common_name: String,
     pub fingerprint: String,
     pub expires_at: u64,
-    /// For `${Certificate.Subject.…}` in policies.
+    /// The subject's fields, for `${Certificate.Subject.…}` in policies.
     pub attributes: ClientAttributes,
-    /// Its alternative names, each with its kind: `dns`, `uri`, `ip` or `email`.
+    /// The subject alternative names, each with its type: `dns`, `uri`, `ip` or `email`.
     pub alternative_names: Vec<(&'static str, String)>,
-    /// Who can be asked whether it was revoked.
+    /// The OCSP responder that the certificate names.
     pub responder: Option<Box<OcspResponder>>,
-    /// It was verified by the authorities in the registry, and not by those in the listener's `client_ca`.
+    /// Whether it was verified against the CAs in the registry, rather than against the listener's `client_ca`.
     pub is_registered: bool,
-    /// It was accepted without a known issuer, because a client in the registry has its thumbprint.
+    /// Whether it was accepted without a known issuer, because a client in the registry lists its thumbprint.
     pub is_trusted_by_thumbprint: bool,
 }
 
@@ -122,10 +129,11 @@ pub struct PeerCertificate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OcspResponder {
     pub url: String,
-    /// The issuer's certificate, if the client has sent it too.
+    /// The issuer's certificate as DER, if the client sent it.
     pub issuer: Option<Vec<u8>>,
 }
 
+/// A certificate cannot be parsed.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
     #[error("it is no certificate in PEM")]
@@ -134,20 +142,24 @@ pub enum CertificateError {
     Unreadable(String),
 }
 
+/// Decodes the first certificate in a PEM text.
+///
 /// # Errors
-/// [`CertificateError::Pem`]
+/// Returns [`CertificateError::Pem`] if there is none.
 pub fn from_pem(text: &str) -> Result<CertificateDer<'static>, CertificateError> {
     CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| CertificateError::Pem)
 }
 
+/// Parses a DER-encoded certificate.
+///
 /// # Errors
-/// [`CertificateError::Unreadable`]
+/// Returns [`CertificateError::Unreadable`] if it is malformed.
 pub fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
     let parsed = X509Certificate::from_der(der);
     parsed.map(|(_, parsed)| parsed).map_err(|error| CertificateError::Unreadable(error.to_string()))
 }
 
-/// The serial number in lowercase hexadecimal, without the zero byte that keeps it positive.
+/// Returns the serial number in lowercase hexadecimal, without the leading zero byte that keeps it positive in DER.
 pub fn serial(certificate: &X509Certificate<'_>) -> String {
     hex_serial(certificate.raw_serial())
 }
@@ -157,22 +169,25 @@ fn hex_serial(raw: &[u8]) -> String {
     hex(bytes)
 }
 
+/// Returns the SHA-256 hash of `der` in lowercase hexadecimal.
 pub fn fingerprint(der: &[u8]) -> String {
     hex(&Sha256::digest(der))
 }
 
+/// Returns the first common name (CN) in `name`, or an empty string.
 pub fn common_name(name: &X509Name<'_>) -> String {
     name.iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned()
 }
 
+/// Returns the end of the certificate's validity, in milliseconds since the Unix epoch.
 pub fn expires_at_ms(certificate: &X509Certificate<'_>) -> u64 {
     u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0).saturating_mul(1000)
 }
 
-/// The serial numbers in a revocation list, whose signature by the authority is checked.
+/// Parses a PEM revocation list, verifies that `authority` signed it, and returns the revoked serial numbers.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Fails if the list is malformed or has another signer.
 pub fn parse_revoked_serials(crl: &str, authority: &X509Certificate<'_>) -> Result<HashSet<String>, String> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(crl.as_bytes()).map_err(|error| error.to_string())?;
     let (_, list) = CertificateRevocationList::from_der(&pem.contents).map_err(|error| error.to_string())?;
@@ -181,10 +196,10 @@ pub fn parse_revoked_serials(crl: &str, authority: &X509Certificate<'_>) -> Resu
 }
 
 impl PeerCertificate {
-    /// From the certificates that a client has sent: its own, and those of its issuers.
+    /// Parses the chain that a client sent: its own certificate as DER, and those of its issuers.
     ///
     /// # Errors
-    /// [`CertificateError`]
+    /// Fails if any of the certificates is malformed.
     pub fn from_chain(device: &[u8], issuers: &[CertificateDer<'_>]) -> Result<Self, CertificateError> {
         let parsed = parse(device)?;
         let mut chain = vec![serial(&parsed)];
@@ -206,12 +221,13 @@ impl PeerCertificate {
         })
     }
 
-    /// The whole subject, as in `CN=pump,O=Example`.
+    /// Returns the full subject, such as `CN=pump,O=Example`.
     pub fn subject(&self) -> &str {
         self.attributes.get(SUBJECT_ATTRIBUTE).map_or("", String::as_str)
     }
 
-    /// Adds the authority, whose certificate clients need not send.
+    /// Records the serial number of the issuing CA and adds it to the chain, because clients need not send the CA's
+    /// certificate.
     pub fn set_issuer(&mut self, sn: &str) {
         if !self.chain.iter().any(|known| known == sn) {
             self.chain.push(sn.to_owned());
@@ -220,13 +236,18 @@ impl PeerCertificate {
     }
 }
 
-fn find_ocsp_responder(certificate: &X509Certificate<'_>, issuers: &[CertificateDer<'_>]) -> Option<Box<OcspResponder>> {
+fn find_ocsp_responder(
+    certificate: &X509Certificate<'_>,
+    issuers: &[CertificateDer<'_>],
+) -> Option<Box<OcspResponder>> {
     let access = certificate.extensions().iter().find_map(|extension| match extension.parsed_extension() {
         ParsedExtension::AuthorityInfoAccess(access) => Some(access),
         _ => None,
     })?;
     let url = access.accessdescs.iter().find_map(|description| match &description.access_location {
-        GeneralName::URI(url) if description.access_method.to_id_string() == OCSP_ACCESS_METHOD_OID && web::is_url(url) => {
+        GeneralName::URI(url)
+            if description.access_method.to_id_string() == OCSP_ACCESS_METHOD_OID && web::is_url(url) =>
+        {
             Some((*url).to_owned())
         }
         _ => None,
@@ -254,7 +275,7 @@ fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<(&'static str, St
     names.value.general_names.iter().filter_map(named).collect()
 }
 
-/// The fields of the subject, under the short names that openssl prints.
+/// Returns the subject's fields as policy attributes, under the short names that OpenSSL prints.
 fn subject_attributes(name: &X509Name<'_>) -> ClientAttributes {
     const SHORT_NAMES: [(&str, &str); 8] = [
         ("2.5.4.3", "CN"),
@@ -269,7 +290,8 @@ fn subject_attributes(name: &X509Name<'_>) -> ClientAttributes {
     let mut found = ClientAttributes::from([(SUBJECT_ATTRIBUTE.to_owned(), distinguished_name(name))]);
     for attribute in name.iter_attributes() {
         let oid = attribute.attr_type().to_id_string();
-        if let (Some((_, short)), Ok(value)) = (SHORT_NAMES.iter().find(|(known, _)| *known == oid), attribute.as_str()) {
+        if let (Some((_, short)), Ok(value)) = (SHORT_NAMES.iter().find(|(known, _)| *known == oid), attribute.as_str())
+        {
             found.entry(format!("Certificate.Subject.{short}")).or_insert_with(|| value.to_owned());
         }
     }

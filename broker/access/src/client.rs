@@ -1,4 +1,4 @@
-//! Clients in the registry: whether they may connect, how they prove who they are, and their attributes.
+//! Registered clients: their state, the certificate that they must present, and their attributes.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -6,12 +6,13 @@ use serde_json::{Map, Value};
 use super::certificate::PeerCertificate;
 use super::policy::ClientAttributes;
 
+/// Whether a registered client may connect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum ClientState {
     #[default]
     Enabled,
-    /// It may not connect, and is disconnected if it is online.
+    /// The client may not connect, and is disconnected if it is online.
     Disabled,
 }
 
@@ -27,64 +28,72 @@ impl ClientState {
 /// Which part of a client's certificate must match its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = Scheme)] pub enum ValidationScheme {
+#[schema(as = Scheme)]
+pub enum ValidationScheme {
     SubjectMatchesAuthenticationName,
     DnsMatchesAuthenticationName,
     UriMatchesAuthenticationName,
     IpMatchesAuthenticationName,
     EmailMatchesAuthenticationName,
-    /// The certificate is one of `allowed_thumbprints`. It does not matter who has issued it.
+    /// The certificate must be listed in `allowed_thumbprints`. Its issuer does not matter.
     ThumbprintMatch,
 }
 
+/// The certificate that a registered client must present.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[schema(as = ClientCertificate)] pub struct CertificateRequirement {
+#[schema(as = ClientCertificate)]
+pub struct CertificateRequirement {
     pub validation_scheme: ValidationScheme,
-    /// SHA-256 of the certificates, in hexadecimal. Two are allowed, so that one can replace the other.
+    /// SHA-256 hashes of the allowed certificates, in hexadecimal. Up to two, so that a certificate can be rotated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allowed_thumbprints: Vec<String>,
 }
 
+/// The settings of a registered client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[schema(as = Client)] pub struct ClientDefinition {
+#[schema(as = Client)]
+pub struct ClientDefinition {
     #[serde(default)]
     pub state: ClientState,
-    /// For groups and topic spaces. Values are texts, whole numbers and lists of texts; 4 KiB in all.
+    /// Attributes for client groups and topic spaces. Values are strings, integers or lists of strings, up to 4 KiB in
+    /// total.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub attributes: Map<String, Value>,
-    /// The certificate that the client must show. Left out: it proves its name by a password or a token.
+    /// The certificate that the client must present. Without it, the client proves its name with a password or a token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<CertificateRequirement>,
 }
 
-/// A client as it is stored in the registry, under its name in lower case.
+/// A registered client as stored in the registry, under its lowercase name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientEntry {
-    /// As the operator has written it.
+    /// The name in its original case.
     pub name: String,
-    /// Milliseconds since 1970.
+    /// When the client was created, in milliseconds since the Unix epoch.
     pub created_at: u64,
     pub updated_at: u64,
     pub client: ClientDefinition,
 }
 
-/// All attributes together, in bytes of JSON.
+/// The maximum size of a client's attributes as JSON.
 const MAX_ATTRIBUTES_BYTES: usize = 4 << 10;
 const MAX_THUMBPRINTS: usize = 2;
 
-/// Under which name a client is stored: names that differ only in case are the same.
+/// Returns the registry key of a client. Client names are case-insensitive.
 pub fn client_key(name: &str) -> String {
     name.to_lowercase()
 }
 
 impl ClientDefinition {
+    /// Validates the attributes and thumbprints.
+    ///
     /// # Errors
-    /// What is wrong with it, and what to do.
+    /// Returns the first problem found.
     pub fn check(&self) -> Result<(), String> {
         let is_name =
             |name: &str| !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || c == '_' || c == '-');
@@ -107,7 +116,10 @@ impl ClientDefinition {
         let thumbprints = &certificate.allowed_thumbprints;
         let by_thumbprint = certificate.validation_scheme == ValidationScheme::ThumbprintMatch;
         let is_hash = |text: &String| text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit());
-        if by_thumbprint == thumbprints.is_empty() || thumbprints.len() > MAX_THUMBPRINTS || !thumbprints.iter().all(is_hash) {
+        if by_thumbprint == thumbprints.is_empty()
+            || thumbprints.len() > MAX_THUMBPRINTS
+            || !thumbprints.iter().all(is_hash)
+        {
             return Err(
                 "certificate: allowed_thumbprints go with ThumbprintMatch: one or two SHA-256 in hexadecimal".into()
             );
@@ -117,9 +129,11 @@ impl ClientDefinition {
 }
 
 impl CertificateRequirement {
-    /// Whether the certificate that was shown is the one that this client must have.
+    /// Returns whether `certificate` identifies the client called `name` under this validation scheme.
     pub(super) fn is_satisfied_by(&self, name: &str, certificate: &PeerCertificate) -> bool {
-        let has = |kind: &str| certificate.alternative_names.iter().any(|(of, found)| *of == kind && found.eq_ignore_ascii_case(name));
+        let has = |kind: &str| {
+            certificate.alternative_names.iter().any(|(of, found)| *of == kind && found.eq_ignore_ascii_case(name))
+        };
         match self.validation_scheme {
             ValidationScheme::SubjectMatchesAuthenticationName => certificate.common_name.eq_ignore_ascii_case(name),
             ValidationScheme::DnsMatchesAuthenticationName => has("dns"),
@@ -134,7 +148,7 @@ impl CertificateRequirement {
 }
 
 impl ClientEntry {
-    /// The client's values for the variables in policies and topic spaces.
+    /// Returns the values of the `${client.…}` variables in policies and topic spaces.
     pub fn variables(&self) -> ClientAttributes {
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let attributes = self.client.attributes.iter();
@@ -153,7 +167,8 @@ mod tests {
 
     #[test]
     fn attributes_and_thumbprints_are_validated() {
-        let check = |text: Value| serde_json::from_value::<ClientDefinition>(text).map_err(|error| error.to_string())?.check();
+        let check =
+            |text: Value| serde_json::from_value::<ClientDefinition>(text).map_err(|error| error.to_string())?.check();
         let hash = "0".repeat(64);
         assert_eq!(check(json!({ "attributes": { "type": "pump", "floor": 3, "tags": ["a"] } })), Ok(()));
         assert_eq!(

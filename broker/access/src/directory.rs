@@ -1,4 +1,8 @@
-//! This node's view of the registry: the entries in the roster, and what was compiled from them.
+//! This node's view of the access data in the registry: users, clients and certificates, and the rules compiled from
+//! policies.
+//!
+//! The directory is notified of registry changes, recompiles what they affect, and reports which connected clients must
+//! be checked again.
 
 pub mod changes;
 
@@ -21,39 +25,42 @@ use tokio::time::sleep;
 
 use super::certificate::ocsp::OcspClient;
 use super::certificate::trust::TrustStore;
-use super::client::{ClientState, ClientEntry, client_key};
+use super::client::{ClientEntry, ClientState, client_key};
 use super::files::current::ActiveFiles;
 use super::files::stored::FILES_SECTION;
 use super::space::resolve_bindings;
 use super::{
-    Account, BLOCK_RULES_SECTION, BlockRule, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, DEVICE_CERTIFICATES_SECTION, RuleDecision, NO_ATTRIBUTES,
-    PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy, Refusal, ClientPermissions, CompiledRules, PeerCertificate, TOPIC_SPACES_SECTION, USERS_SECTION, Principal, AccessRequest,
+    AccessRequest, Account, BLOCK_RULES_SECTION, BlockRule, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION,
+    CLIENTS_SECTION, ClientPermissions, CompiledRules, DEVICE_CERTIFICATES_SECTION, NO_ATTRIBUTES,
+    PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, PeerCertificate, Policy, Principal, Refusal, RuleDecision,
+    TOPIC_SPACES_SECTION, USERS_SECTION,
 };
 use crate::DeviceRegistry;
-use crate::registry::{parse_section, parse_entry, parse_value};
+use crate::registry::{parse_entry, parse_section, parse_value};
 use changes::AccessChanges;
 
-/// Changes are collected for this long before connections are looked at again.
+/// How long registry changes are collected before connected clients are checked again.
 const CHANGE_DEBOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Where there are many rules that change all the time, compiling them for clients that connect takes no more than one part in
-/// so many of the time.
+/// Limits on-demand rule compilation to one part in this many of the elapsed time. This matters when many rules change
+/// constantly.
 const COMPILE_BUDGET_DIVISOR: u32 = 10;
 
-/// Compiling may be so far ahead of its share. That is one second of compiling, so that a thread which was only kept
-/// waiting does not use it up.
+/// How far compilation may run ahead of its time budget. This equals one second of compiling, so that a thread that was
+/// merely descheduled does not exhaust the budget.
 const MAX_COMPILE_BUDGET_DEBT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy)]
 struct LastCompilation {
     version: u64,
-    /// Compiling has used up its share of the time until then.
+    /// The time until which past compilations have used up the budget.
     budget_used_until: Instant,
 }
 
+/// Looks up users, clients and certificates in the registry, and evaluates policies and block rules.
 #[derive(Default)]
 pub struct AccessDirectory {
-    /// `None` if OCSP responders are not asked.
+    /// `None` if OCSP is turned off.
     pub(super) ocsp_client: Option<OcspClient>,
     /// Set once, before the first connection.
     pub(super) cluster: OnceLock<Cluster>,
@@ -61,15 +68,14 @@ pub struct AccessDirectory {
     /// The names and ports of this node's listeners.
     listeners: Vec<(String, u16)>,
     rules: ArcSwap<CompiledRules>,
-    /// How often the rules have changed.
+    /// Incremented whenever the rules in the registry change.
     version: AtomicU64,
-    /// How often they were compiled: until then, everybody is judged by the old ones.
+    /// Incremented whenever the rules are compiled. Until then, the previous rules stay in effect.
     generation: AtomicU64,
     compiled: Mutex<Option<LastCompilation>>,
-    /// `None` until it is needed, and after authorities have changed.
+    /// Built on demand, and reset to `None` when the certificate authorities change.
     trust_store: Mutex<Option<Arc<TrustStore>>>,
-    /// Thumbprints that clients in the registry may use instead of a certificate from a known authority, with the names of
-    /// these clients; `None` until needed.
+    /// Maps each allowed thumbprint to the name of its registered client. Built on demand.
     thumbprints: Mutex<Option<HashMap<String, String>>>,
     pub(super) devices: Option<Arc<dyn DeviceRegistry>>,
     changes: Mutex<AccessChanges>,
@@ -83,8 +89,9 @@ impl AccessDirectory {
         AccessDirectory { ocsp_client, listeners, devices, ..AccessDirectory::default() }
     }
 
-    /// The listeners that a session with this local address may be on. Sessions only record the address, so if none of this
-    /// node's listeners has its port, it may be any of them.
+    /// Returns the names of the listeners that a session with the local address `sockname` may be on.
+    ///
+    /// Sessions only record the address, so if no listener of this node has its port, all listeners are returned.
     pub fn listeners_at(&self, sockname: &str) -> Vec<&str> {
         let port = sockname.parse::<SocketAddr>().ok().map(|address| address.port());
         let is_known = self.listeners.iter().any(|(_, own)| Some(*own) == port);
@@ -92,23 +99,24 @@ impl AccessDirectory {
         possible.map(|(name, _)| name.as_str()).collect()
     }
 
-    /// A random number from the cluster's formation, which only operators know.
+    /// Returns the cluster's random id, which only operators know.
     pub(super) fn cluster_id(&self) -> u64 {
         self.cluster.get().map_or(0, |cluster| cluster.roster().cluster_id())
     }
 
-    /// `None` until the node has joined its cluster.
+    /// Returns the cluster, or `None` until the node has joined it.
     pub fn cluster(&self) -> Option<&Cluster> {
         self.cluster.get()
     }
 
+    /// Connects the directory to the cluster that the node has joined.
     pub fn attach(&self, cluster: Cluster) {
         // Called once. A second cluster would be ignored.
         let _ = self.cluster.set(cluster);
         self.on_registry_replaced();
     }
 
-    /// An entry of the registry has been written or removed.
+    /// Records that a registry entry was written or removed.
     pub fn on_entry_changed(&self, on_entry_changed: &RegistryChange) {
         if &*on_entry_changed.section == FILES_SECTION {
             return self.on_files_changed();
@@ -129,11 +137,15 @@ impl AccessDirectory {
                 DEVICE_CERTIFICATES_SECTION => drop(changes.certificates.insert(on_entry_changed.name.clone())),
                 POLICIES_SECTION => {
                     self.mark_rules_outdated();
-                    values.for_each(|rule| changes.add_subject(parse_value(rule).as_ref().and_then(Policy::exact_subject)));
+                    values.for_each(|rule| {
+                        changes.add_subject(parse_value(rule).as_ref().and_then(Policy::exact_subject))
+                    });
                 }
                 BLOCK_RULES_SECTION => {
                     self.mark_rules_outdated();
-                    values.for_each(|rule| changes.add_subject(parse_value(rule).as_ref().and_then(BlockRule::exact_subject)));
+                    values.for_each(|rule| {
+                        changes.add_subject(parse_value(rule).as_ref().and_then(BlockRule::exact_subject))
+                    });
                 }
                 CA_CERTIFICATES_SECTION => {
                     *self.trust_store.lock() = None;
@@ -149,7 +161,7 @@ impl AccessDirectory {
         self.changed.notify_one();
     }
 
-    /// The whole roster was replaced, for example by a snapshot.
+    /// Discards all derived state after the whole roster was replaced, for example by a snapshot.
     pub fn on_registry_replaced(&self) {
         *self.trust_store.lock() = None;
         *self.thumbprints.lock() = None;
@@ -159,7 +171,7 @@ impl AccessDirectory {
         self.on_files_changed();
     }
 
-    /// Any user or policy may be another one now.
+    /// Records that a users file or an ACL file has changed, which may affect any client.
     pub(super) fn on_files_changed(&self) {
         self.files.invalidate();
         self.mark_rules_outdated();
@@ -171,7 +183,7 @@ impl AccessDirectory {
         self.version.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Waits for the next changes. They are in force when this returns.
+    /// Waits for registry changes that affect clients. The changes are already in effect when this returns.
     pub async fn next_changes(&self) -> AccessChanges {
         loop {
             self.changed.notified().await;
@@ -187,14 +199,16 @@ impl AccessDirectory {
         }
     }
 
-    /// The compiled rules. Who has just entered one expects it to count for the next client, so outdated ones are compiled
-    /// again first, as far as their share of the time allows.
+    /// Returns the compiled rules.
+    ///
+    /// An operator expects a new rule to apply to the very next client, so outdated rules are recompiled first, as far
+    /// as the time budget allows.
     fn rules(&self) -> Arc<CompiledRules> {
         self.compile(|last| last.budget_used_until <= Instant::now() + MAX_COMPILE_BUDGET_DEBT);
         self.rules.load_full()
     }
 
-    /// Compiles the rules, unless nothing has changed since the last time or `is_due` says no to that time.
+    /// Compiles the rules, unless they are unchanged or `is_due` returns false for the last compilation.
     fn compile(&self, is_due: impl Fn(LastCompilation) -> bool) {
         let Some(cluster) = self.cluster.get() else { return };
         let mut compiled = self.compiled.lock();
@@ -203,25 +217,29 @@ impl AccessDirectory {
         if compiled.is_some_and(|last| last.version == version || !is_due(last)) {
             return;
         }
-        // A copy is cheap, and does not hold the lock while the rules are compiled.
+        // Cloning the roster is cheap, and avoids holding its lock while compiling.
         let roster = cluster.roster().clone();
         self.rules.store(Arc::new(compile_rules(&roster, &self.files)));
         self.generation.fetch_add(1, Ordering::AcqRel);
         let budget_start = compiled.map_or(began, |last| last.budget_used_until.max(began));
-        *compiled = Some(LastCompilation { version, budget_used_until: budget_start + began.elapsed() * COMPILE_BUDGET_DIVISOR });
+        *compiled = Some(LastCompilation {
+            version,
+            budget_used_until: budget_start + began.elapsed() * COMPILE_BUDGET_DIVISOR,
+        });
     }
 
-    /// Whether a block rule or a policy explicitly denies the request. For [`AccessRequest::Connect`], only block rules count.
+    /// Returns whether a block rule or a policy explicitly denies the request. For [`AccessRequest::Connect`], only
+    /// block rules count.
     pub fn denies(&self, principal: Principal<'_>, request: AccessRequest<'_>) -> bool {
         self.rules().denies(principal, wall_ms(), request)
     }
 
-    /// Rises whenever [`Self::admit`] may answer differently for anybody.
+    /// Returns a counter that increases whenever the result of [`Self::admit`] may have changed for any client.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// The client in the registry that may show the certificate with this thumbprint.
+    /// Returns the name of the registered client that may present the certificate with this thumbprint.
     pub fn client_with_thumbprint(&self, thumbprint: &str) -> Option<String> {
         let cluster = self.cluster.get()?;
         let mut owners = self.thumbprints.lock();
@@ -238,57 +256,72 @@ impl AccessDirectory {
         owners.get(thumbprint).cloned()
     }
 
-    /// The authorities in the registry.
+    /// Returns the trust store, and builds it first if necessary.
     pub(super) fn trust_store(&self) -> Arc<TrustStore> {
         let mut trust = self.trust_store.lock();
         if let Some(trust) = &*trust {
             return trust.clone();
         }
         let Some(cluster) = self.cluster.get() else { return Arc::default() };
-        // A copy is cheap, and does not hold the lock while certificates are parsed.
+        // Cloning the roster is cheap, and avoids holding its lock while parsing certificates.
         let roster = cluster.roster().clone();
         trust.insert(Arc::new(TrustStore::new(&roster))).clone()
     }
 
-    /// An entry of the registry. One that cannot be parsed counts as missing.
+    /// Reads and parses a registry entry. An entry that cannot be parsed is treated as missing.
     pub fn entry<T: DeserializeOwned>(&self, section: &str, name: &str) -> Option<T> {
         let value = self.cluster.get()?.roster().registry_entry(section, name).cloned()?;
         parse_entry(section, name, &value)
     }
 
-    /// The entry of a user, as it is stored. A user of the listener's file comes first.
+    /// Returns a user's serialized account. The listener's users file takes precedence over the registry.
     pub fn account(&self, listener: &str, username: &str) -> Option<Bytes> {
         let cluster = self.cluster.get()?;
-        self.files.account(cluster, listener, username).or_else(|| cluster.roster().registry_entry(USERS_SECTION, username).cloned())
+        self.files
+            .account(cluster, listener, username)
+            .or_else(|| cluster.roster().registry_entry(USERS_SECTION, username).cloned())
     }
 
     pub(super) fn is_superuser(&self, listener: &str, username: Option<&str>) -> bool {
         username.and_then(|name| self.account(listener, name)).is_some_and(|account| Account::is_superuser(&account))
     }
 
-    /// The registry's entry of a client that has proved its name: by the certificate that the entry asks for, or
-    /// otherwise by what it showed in its CONNECT (`is_proven`).
+    /// Returns the entry of the registered client that a connection has authenticated as, if any.
+    ///
+    /// If the entry requires a certificate, that proves the name. Otherwise the credentials in the CONNECT must have
+    /// (`is_proven`).
     ///
     /// # Errors
-    /// [`Refusal::NotAuthenticated`]
-    pub fn authenticate_client(&self, name: Option<&str>, certificate: Option<&PeerCertificate>, is_proven: bool) -> Result<Option<ClientEntry>, Refusal> {
-        // Only the client's entry can vouch for a certificate without a known issuer.
+    /// Returns [`Refusal::Disabled`] for a disabled client, and [`Refusal::NotAuthenticated`] if the certificate does
+    /// not match.
+    pub fn authenticate_client(
+        &self,
+        name: Option<&str>,
+        certificate: Option<&PeerCertificate>,
+        is_proven: bool,
+    ) -> Result<Option<ClientEntry>, Refusal> {
+        // A certificate without a known issuer is only valid together with a client entry that lists it.
         let has_unknown_issuer = certificate.is_some_and(|certificate| certificate.is_trusted_by_thumbprint);
         let no_entry = if has_unknown_issuer { Err(Refusal::NotAuthenticated) } else { Ok(None) };
         let name = name.filter(|name| !name.is_empty()).or(certificate.map(|certificate| &*certificate.common_name));
-        let Some(entry) = name.and_then(|name| self.entry::<ClientEntry>(CLIENTS_SECTION, &client_key(name))) else { return no_entry };
+        let Some(entry) = name.and_then(|name| self.entry::<ClientEntry>(CLIENTS_SECTION, &client_key(name))) else {
+            return no_entry;
+        };
         if entry.client.state == ClientState::Disabled {
             return Err(Refusal::Disabled);
         }
         match (&entry.client.certificate, certificate) {
-            (Some(requirement), Some(certificate)) if requirement.is_satisfied_by(&entry.name, certificate) => Ok(Some(entry)),
+            (Some(requirement), Some(certificate)) if requirement.is_satisfied_by(&entry.name, certificate) => {
+                Ok(Some(entry))
+            }
             (Some(_), _) => Err(Refusal::NotAuthenticated),
             (None, _) if is_proven && !has_unknown_issuer => Ok(Some(entry)),
             (None, _) => no_entry,
         }
     }
 
-    /// As [`CompiledRules::decide`], for a client that has proved its username and has connected from `address`.
+    /// Evaluates one request for a hypothetical client with a proven username, and reports the deciding rule. See
+    /// [`CompiledRules::decide`].
     pub fn decide(
         &self,
         client_id: &str,
@@ -322,8 +355,11 @@ impl AccessDirectory {
         self.rules().decide(principal, allows_by_default, wall_ms(), request)
     }
 
+    /// Checks that a client may connect, and returns its permissions.
+    ///
     /// # Errors
-    /// As [`CompiledRules::admit`]; [`Refusal::Busy`] while a file of users or permissions is missing.
+    /// See [`CompiledRules::admit`]. Also returns [`Refusal::Busy`] while a configured users file or ACL file has never
+    /// been loaded.
     pub fn admit(&self, principal: Principal<'_>, allows_by_default: bool) -> Result<ClientPermissions, Refusal> {
         if self.cluster.get().is_some_and(|cluster| self.files.is_incomplete(cluster)) {
             return Err(Refusal::Busy);
@@ -332,6 +368,7 @@ impl AccessDirectory {
     }
 }
 
+/// Compiles the policies, block rules and permission bindings in `roster` and in the active ACL files.
 pub(super) fn compile_rules(roster: &Roster, files: &ActiveFiles) -> CompiledRules {
     let groups = parse_section(roster, CLIENT_GROUPS_SECTION);
     let spaces = parse_section(roster, TOPIC_SPACES_SECTION);

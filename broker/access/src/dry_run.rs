@@ -1,5 +1,6 @@
-//! Which clients a change of the registry would disconnect. The sessions are judged by the rules before and after it, and nothing is
-//! changed.
+//! Dry runs of registry changes: predicts which clients a change would disconnect, without applying it.
+//!
+//! Each online session is evaluated against the rules before and after the change.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -12,46 +13,52 @@ use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 
 use super::DeviceRegistry;
-use super::client::{ClientState, ClientEntry, client_key};
+use super::client::{ClientEntry, ClientState, client_key};
 use super::directory::compile_rules;
-use super::{BLOCK_RULES_SECTION, BlockRule, CLIENTS_SECTION, AccessDirectory, PolicyEffect, NO_ATTRIBUTES, POLICIES_SECTION, Policy, CompiledRules, USERS_SECTION, Principal};
+use super::{
+    AccessDirectory, BLOCK_RULES_SECTION, BlockRule, CLIENTS_SECTION, CompiledRules, NO_ATTRIBUTES, POLICIES_SECTION,
+    Policy, PolicyEffect, Principal, USERS_SECTION,
+};
 use crate::registry::{parse_entry, parse_value};
 
-/// An entry of the registry that would change.
+/// A change to one registry entry, to be evaluated in a dry run.
 pub struct ProposedChange {
     pub section: &'static str,
     pub name: String,
-    /// As it would be stored; `None` if it is removed.
+    /// The new serialized value, or `None` to remove the entry.
     pub value: Option<Bytes>,
 }
 
 /// The clients that a change would disconnect.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = Disconnects)] pub struct DisconnectEstimate {
-    /// How many clients there are.
+#[schema(as = Disconnects)]
+pub struct DisconnectEstimate {
+    /// The number of clients that would be disconnected.
     pub count: u64,
-    /// How many more may be disconnected. What they may do depends on their tokens or certificates, which are not known here.
+    /// The number of further clients that might be disconnected. Their permissions depend on tokens or certificates,
+    /// which a dry run cannot see.
     pub uncertain: u64,
     /// Some of their client ids.
     pub examples: Vec<String>,
-    /// There are too many sessions to look at all of them in time: the numbers were calculated from some of them.
+    /// Whether the numbers were extrapolated from a sample, because there were too many sessions to check in time.
     pub estimated: bool,
 }
 
-/// Client ids that are named.
+/// The maximum number of example client ids in the result.
 const MAX_EXAMPLES: usize = 10;
-/// How long sessions are looked at.
+/// How long sessions are scanned before the result is extrapolated.
 const MAX_SCAN_DURATION: Duration = Duration::from_secs(1);
-/// Sessions between two looks at the clock.
+/// The number of sessions scanned between two checks of the deadline.
 const SCAN_PAGE_SIZE: usize = 1_000;
 
 impl AccessDirectory {
-    /// `allows`: whether clients may do what no policy is about.
+    /// Predicts which clients `change` would disconnect. `allows_by_default` is the decision for requests that match no
+    /// policy.
     pub fn dry_run(&self, change: ProposedChange, allows_by_default: bool) -> DisconnectEstimate {
         let mut estimate = DisconnectEstimate::default();
         let Some(cluster) = self.cluster.get() else { return estimate };
-        // A copy is cheap, and does not hold the lock.
+        // Cloning the roster is cheap, and avoids holding its lock during the scan.
         let roster = cluster.roster().clone();
         let Some(evaluator) = ChangeEvaluator::new(&roster, self, change, allows_by_default) else { return estimate };
         let online = SessionFilter { online: Some(true), ..SessionFilter::default() };
@@ -87,13 +94,15 @@ impl DisconnectEstimate {
         }
     }
 
-    /// The order of sessions has nothing to do with what they are, so the first ones stand for all.
+    /// Scales the counts from the scanned sessions up to all connections. The order of sessions is unrelated to their
+    /// properties, so the first ones are a fair sample.
     fn extrapolate(self, scanned: u64, connections: u64) -> Self {
         let scale = |number: u64| (u128::from(number) * u128::from(connections) / u128::from(scanned.max(1))) as u64;
         DisconnectEstimate { count: scale(self.count), uncertain: scale(self.uncertain), estimated: true, ..self }
     }
 }
 
+/// What a change would do to one session.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SessionImpact {
     Unaffected,
@@ -101,22 +110,23 @@ enum SessionImpact {
     Disconnected,
 }
 
-/// Who may lose something by the change.
+/// The clients that may lose permissions through a change.
 enum AffectedClients {
-    /// All of this user's clients: they would have to show their password again.
+    /// All clients of this user, because they would have to authenticate again.
     User(String),
-    /// Those that a new block rule hits at this time, in milliseconds since 1970.
+    /// The clients that a new block rule matches at this time, in milliseconds since the Unix epoch.
     Blocked(BlockRule, u64),
-    /// Those that one of these is about: a policy that no longer allows something, or that denies something.
+    /// The clients that one of these policies applies to: an allow policy that is removed or changed, or a new deny
+    /// policy.
     ByPolicy(Vec<Policy>),
-    /// A client of the registry, under this key.
+    /// The registered client with this key.
     Client(String),
-    /// All clients of the registry.
+    /// All registered clients.
     Registered,
 }
 
 impl AffectedClients {
-    /// `None` if the change takes nothing from anybody.
+    /// Returns `None` if the change cannot take a permission from any client.
     fn new(before: Option<&Bytes>, change: &ProposedChange) -> Option<Self> {
         let after = change.value.as_ref();
         match change.section {
@@ -124,8 +134,9 @@ impl AffectedClients {
             _ if before == after => None,
             BLOCK_RULES_SECTION => Some(AffectedClients::Blocked(parse_value(after?)?, wall_ms())),
             POLICIES_SECTION => {
-                let policy_with =
-                    |value: Option<&Bytes>, effect| value.and_then(parse_value::<Policy>).filter(|policy| policy.effect == effect);
+                let policy_with = |value: Option<&Bytes>, effect| {
+                    value.and_then(parse_value::<Policy>).filter(|policy| policy.effect == effect)
+                };
                 let restricting = [policy_with(before, PolicyEffect::Allow), policy_with(after, PolicyEffect::Deny)];
                 let restricting: Vec<_> = restricting.into_iter().flatten().collect();
                 (!restricting.is_empty()).then_some(AffectedClients::ByPolicy(restricting))
@@ -146,16 +157,22 @@ impl AffectedClients {
     }
 }
 
+/// Evaluates sessions against the registry before and after a change.
 struct ChangeEvaluator {
     affected: AffectedClients,
     before: RegistrySnapshot,
     after: RegistrySnapshot,
-    /// Whether clients may do what no policy is about.
+    /// Whether requests that match no policy are allowed.
     allows_by_default: bool,
 }
 
 impl ChangeEvaluator {
-    fn new(roster: &Roster, directory: &AccessDirectory, change: ProposedChange, allows_by_default: bool) -> Option<Self> {
+    fn new(
+        roster: &Roster,
+        directory: &AccessDirectory,
+        change: ProposedChange,
+        allows_by_default: bool,
+    ) -> Option<Self> {
         let affected = AffectedClients::new(roster.registry_entry(change.section, &change.name), &change)?;
         let after = roster.clone().with_registry_entry(change.section, &change.name, change.value);
         Some(ChangeEvaluator {
@@ -168,11 +185,20 @@ impl ChangeEvaluator {
 
     fn evaluate(&self, directory: &AccessDirectory, client_id: &str, session: &RosterSession) -> SessionImpact {
         let listeners = directory.listeners_at(session.peer.sockname());
-        let impacts = listeners.into_iter().map(|listener| self.evaluate_on_listener(listener, directory, client_id, session));
-        impacts.reduce(|one, other| if one == other { one } else { SessionImpact::Uncertain }).unwrap_or(SessionImpact::Unaffected)
+        let impacts =
+            listeners.into_iter().map(|listener| self.evaluate_on_listener(listener, directory, client_id, session));
+        impacts
+            .reduce(|one, other| if one == other { one } else { SessionImpact::Uncertain })
+            .unwrap_or(SessionImpact::Unaffected)
     }
 
-    fn evaluate_on_listener(&self, listener: &str, directory: &AccessDirectory, client_id: &str, session: &RosterSession) -> SessionImpact {
+    fn evaluate_on_listener(
+        &self,
+        listener: &str,
+        directory: &AccessDirectory,
+        client_id: &str,
+        session: &RosterSession,
+    ) -> SessionImpact {
         let peer = session.peer.peername().parse::<SocketAddr>();
         let address = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.ip());
         let username = session.peer.username();
@@ -201,13 +227,13 @@ impl ChangeEvaluator {
         } else if self.before.allows_session(principal, session, allows_by_default) {
             SessionImpact::Disconnected
         } else {
-            // It is connected for a reason that is not known here.
+            // The known rules do not explain why it is connected, so a token or a certificate must allow it.
             SessionImpact::Uncertain
         }
     }
 }
 
-/// All entries and rules, without or with the change.
+/// The registry and its compiled rules, either before or after the change.
 struct RegistrySnapshot {
     roster: Roster,
     rules: CompiledRules,
@@ -220,11 +246,14 @@ impl RegistrySnapshot {
         RegistrySnapshot { roster, rules, devices: directory.devices.clone() }
     }
 
-    /// Whether the client may be connected, and have all its subscriptions.
+    /// Returns whether the client may stay connected and keep all of its subscriptions.
     fn allows_session(&self, principal: Principal<'_>, session: &RosterSession, allows_by_default: bool) -> bool {
         let name = principal.username.unwrap_or_default();
         let key = client_key(name);
-        let client = self.roster.registry_entry(CLIENTS_SECTION, &key).and_then(|value| parse_entry::<ClientEntry>(CLIENTS_SECTION, &key, value));
+        let client = self
+            .roster
+            .registry_entry(CLIENTS_SECTION, &key)
+            .and_then(|value| parse_entry::<ClientEntry>(CLIENTS_SECTION, &key, value));
         let is_disabled = client.as_ref().is_some_and(|entry| entry.client.state == ClientState::Disabled);
         if is_disabled || session.registered && client.is_none() {
             return false;
@@ -232,11 +261,15 @@ impl RegistrySnapshot {
         let client = client.filter(|_| session.registered);
         let variables = client.as_ref().map(ClientEntry::variables).unwrap_or_default();
         let device = self.devices.as_ref().filter(|_| session.device).and_then(|devices| devices.grants(name));
-        let (device_attributes, policies) = device.as_ref().map_or((&NO_ATTRIBUTES, &[][..]), |(device_attributes, policies)| (device_attributes, &**policies));
+        let (device_attributes, policies) = device
+            .as_ref()
+            .map_or((&NO_ATTRIBUTES, &[][..]), |(device_attributes, policies)| (device_attributes, &**policies));
         let attributes = [&variables, device_attributes, &NO_ATTRIBUTES];
         let principal = Principal { attributes, client: client.as_ref(), policies, ..principal };
         let Ok(rights) = self.rules.admit(principal, allows_by_default, wall_ms()) else { return false };
-        let may_subscribe = |qos: u32, filter| rights.may_subscribe(filter, QoS::from_bits(qos as u8).unwrap_or_default());
-        rights.is_unrestricted() || session.subscriptions.iter().all(|(filter, options)| may_subscribe(options.qos, filter))
+        let may_subscribe =
+            |qos: u32, filter| rights.may_subscribe(filter, QoS::from_bits(qos as u8).unwrap_or_default());
+        rights.is_unrestricted()
+            || session.subscriptions.iter().all(|(filter, options)| may_subscribe(options.qos, filter))
     }
 }

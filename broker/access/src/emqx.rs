@@ -1,19 +1,20 @@
-//! Translates the topics of EMQX's authorization rules, both for the importer and for the rules in login answers.
+//! Translates the topics of EMQX's authorization rules into policy resources, for the importer and for ACLs in login
+//! responses.
 //!
-//! Where a policy cannot say the same as the rule, it allows less.
+//! Where a policy cannot express a rule exactly, the translation allows less.
 
 use crate::mosquitto::literal_resource;
 use crate::policy::{PolicyEffect, ResourceMatch};
 
-/// EMQX's variables, and ours.
+/// EMQX's variable names, each with Rollcall's equivalent.
 const VARIABLE_TRANSLATIONS: [(&str, &str); 4] =
     [("username", "Username"), ("clientid", "ClientId"), ("cert_common_name", "Certificate.Subject.CN"), ("$", "$")];
 
-/// The topics of one rule, as the resources of policies.
+/// Collects the topics of one EMQX rule and converts them into policy resources.
 #[derive(Debug)]
 pub struct RuleTopics {
     effect: PolicyEffect,
-    /// Whether `${client_attrs.NAME}` has values. Only a login answer supplies them.
+    /// Whether `${client_attrs.NAME}` can be translated. Only a login response supplies such attributes.
     has_attributes: bool,
     matches_all_topics: bool,
     is_lossless: bool,
@@ -37,7 +38,7 @@ impl RuleTopics {
         RuleTopics { has_attributes: true, ..self }
     }
 
-    /// Adds a topic as it is written in a rule: a filter with variables, or `eq` and a literal filter.
+    /// Adds a topic in EMQX's syntax: a filter with variables, or `eq` followed by a literal filter.
     pub fn add(&mut self, topic: &str) {
         if let Some(filter) = topic.strip_prefix("eq ") {
             return self.exact.push(literal_resource(filter));
@@ -45,18 +46,18 @@ impl RuleTopics {
         // In EMQX's rules, `#` also matches topics that begin with `$`.
         self.matches_all_topics |= topic == "#";
         let Some(resource) = self.translate_topic(topic) else { return };
-        // There, `+` also matches the `#` of a subscription.
+        // In EMQX, `+` also matches the `#` of a subscription.
         let above_plus = resource.strip_suffix('+').filter(|_| self.effect == PolicyEffect::Deny);
         self.exact.extend(above_plus.map(|above| format!("{above}#")));
         self.within.push(resource);
     }
 
-    /// Whether the policies say exactly what the rule says.
+    /// Returns whether the resulting policies mean exactly the same as the rule.
     pub fn is_lossless(&self) -> bool {
         self.is_lossless || self.matches_all_topics
     }
 
-    /// The `match` and the `resources` of each policy. A policy about all topics has neither.
+    /// Returns the `match` and `resources` fields of each resulting policy. A policy for all topics has neither.
     pub fn into_policies(self) -> Vec<(Option<ResourceMatch>, Vec<String>)> {
         if self.matches_all_topics {
             return vec![(None, Vec::new())];
@@ -65,7 +66,8 @@ impl RuleTopics {
         groups.into_iter().filter(|(_, resources)| !resources.is_empty()).collect()
     }
 
-    /// The topic with our variables. From an unknown variable on, a rule denies everything or allows nothing.
+    /// Translates the variables in a topic. From the level with an unknown variable on, a deny rule denies everything,
+    /// and an allow rule allows nothing.
     fn translate_topic(&mut self, topic: &str) -> Option<String> {
         let mut parts = topic.split("${");
         let mut resource = parts.next()?.to_owned();

@@ -1,11 +1,14 @@
-//! Users and permissions from files (`users_file` and `acl_file`, of `access` or of one listener).
+//! Users and policies from files (`users_file` and `acl_file`, under `access` or under one listener).
 //!
-//! Each node watches its own copy, but clients are judged by what the registry holds: the node that sees a change first
-//! puts the whole content there, as one entry. So all nodes change together, and never to half a file.
+//! Each node watches its own copy of a file, but clients are checked against the copy in the registry. The node that
+//! first sees a change stores the whole content there as one entry. So all nodes switch together, and never to a partly
+//! written file.
 //!
-//! - `id`: which file it is; `source`: one file on the disk; `content`: what it says
-//! - `stored`: what the registry holds, and which file may replace that
-//! - `watch`: brings the one to the other; `current`: what is in force on this node
+//! - `id`: identifies a file by its configuration key
+//! - `source`: polls one file on disk; `content`: parses it
+//! - `stored`: the copy in the registry, and which file may replace it
+//! - `watch`: copies changes from disk to the registry
+//! - `current`: the users and policies that are in effect on this node
 
 mod content;
 pub(super) mod current;

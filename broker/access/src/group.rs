@@ -1,9 +1,9 @@
-//! The query that says which clients belong to a group, by their attributes in the registry.
+//! The query language that selects the members of a client group by their attributes.
 
 use serde_json::{Map, Value};
 
-/// `attributes.NAME` compared by `=`, `<>`, `!=`, `<`, `>`, `<=`, `>=` or `IN [...]`, joined by `and`, `or` and
-/// parentheses.
+/// A parsed client group query: comparisons of `attributes.NAME` with `=`, `<>`, `!=`, `<`, `>`, `<=`, `>=` or `IN
+/// [...]`, combined with `and`, `or` and parentheses.
 #[derive(Clone, Debug, PartialEq)]
 pub enum GroupQuery {
     Compare(String, ComparisonOperator, Vec<Value>),
@@ -32,7 +32,7 @@ const OPERATOR_SYMBOLS: [(&str, ComparisonOperator); 7] = [
     (">", ComparisonOperator::Greater),
 ];
 const ATTRIBUTE_PREFIX: &str = "attributes.";
-/// How deep parentheses may be nested.
+/// The maximum nesting depth of parentheses.
 const MAX_NESTING_DEPTH: usize = 32;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -40,13 +40,15 @@ enum QueryToken {
     Word(String),
     Literal(Value),
     Operator(ComparisonOperator),
-    /// `( ) [ ] ,`
+    /// One of `( ) [ ] ,`.
     Sign(char),
 }
 
 impl GroupQuery {
+    /// Parses a query.
+    ///
     /// # Errors
-    /// What is wrong with the text.
+    /// Returns the first syntax error.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut parser = QueryParser { tokens: tokenize(text)?, position: 0 };
         let query = parser.parse_or(0)?;
@@ -56,6 +58,7 @@ impl GroupQuery {
         }
     }
 
+    /// Returns whether a client with these attributes belongs to the group.
     pub fn matches(&self, attributes: &Map<String, Value>) -> bool {
         match self {
             GroupQuery::All(all) => all.iter().all(|query| query.matches(attributes)),
@@ -109,7 +112,7 @@ impl QueryParser {
         is_next
     }
 
-    /// `and` binds closer than `or`.
+    /// Parses terms joined by `or`, which binds less tightly than `and`.
     fn parse_or(&mut self, depth: usize) -> Result<GroupQuery, String> {
         let mut queries = vec![self.parse_and(depth)?];
         while self.consume_if(&QueryToken::Word("or".into())) {
@@ -135,7 +138,9 @@ impl QueryParser {
             return if self.consume_if(&QueryToken::Sign(')')) { Ok(inner) } else { Err("a ) is missing".into()) };
         }
         let name = match self.next() {
-            Some(QueryToken::Word(word)) if word.len() > ATTRIBUTE_PREFIX.len() && word.starts_with(ATTRIBUTE_PREFIX) => {
+            Some(QueryToken::Word(word))
+                if word.len() > ATTRIBUTE_PREFIX.len() && word.starts_with(ATTRIBUTE_PREFIX) =>
+            {
                 word[ATTRIBUTE_PREFIX.len()..].to_owned()
             }
             other => return Err(format!("a comparison begins with {ATTRIBUTE_PREFIX}NAME, not with {other:?}")),
@@ -147,9 +152,9 @@ impl QueryParser {
             (Some(QueryToken::Operator(operator)), Some(QueryToken::Literal(value))) => {
                 Ok(GroupQuery::Compare(name, operator, vec![value]))
             }
-            other => {
-                Err(format!("{ATTRIBUTE_PREFIX}{name} is compared by {other:?}: give an operator, and a number or \"text\""))
-            }
+            other => Err(format!(
+                "{ATTRIBUTE_PREFIX}{name} is compared by {other:?}: give an operator, and a number or \"text\""
+            )),
         }
     }
 

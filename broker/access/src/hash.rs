@@ -1,4 +1,4 @@
-//! Hashes of passwords as text: our own (argon2id), and those that Mosquitto and EMQX have made.
+//! Parses and verifies password hashes: Rollcall's own argon2id, and the formats of Mosquitto and EMQX.
 
 use std::ops::RangeInclusive;
 
@@ -10,17 +10,16 @@ use pbkdf2::pbkdf2_hmac;
 use sha2::Digest as _;
 use subtle::ConstantTimeEq as _;
 
-// Anybody who knows a username can make a node compute its hash, so what a hash may cost is limited.
+// Anyone who knows a username can make a node compute its hash, so the cost of a hash is limited.
 const MAX_ARGON2_MEMORY_KIB: u32 = 256 << 10;
 const MAX_ARGON2_PASSES: u32 = 16;
 const BCRYPT_COSTS: RangeInclusive<u32> = 4..=14;
-/// For all blocks of the output together.
+/// The limit for the iterations of all output blocks together.
 const MAX_PBKDF2_ITERATIONS: u32 = 1_000_000;
-/// A shorter hash would fit wrong passwords too.
+/// The allowed output lengths. A shorter hash would also match wrong passwords.
 const PBKDF2_BYTES: RangeInclusive<usize> = 16..=128;
-/// Bytes of the whole text.
 const MAX_HASH_TEXT_BYTES: usize = 1_024;
-/// A salt of so many bytes cannot be guessed.
+/// The length from which a salt cannot be guessed.
 const MIN_STRONG_SALT_BYTES: usize = 12;
 
 const ARGON2ID_PREFIX: &str = "$argon2id$";
@@ -67,17 +66,18 @@ enum ParsedHash {
     Salted { function: &'static HashFunction, mixing: SaltScheme, salt: Vec<u8>, hash: Vec<u8> },
 }
 
-/// Whether passwords can be checked against this hash, at a cost that a node can bear at each login.
+/// Checks that `text` is a supported hash whose cost is acceptable for every login.
 ///
 /// # Errors
-/// What is wrong with it. The hash itself is never quoted.
+/// Returns why it is not. The error never quotes the hash.
 pub fn check(text: &str) -> Result<(), String> {
     parse(text).map(drop)
 }
 
-/// Whether a text that may also be a password is meant as a hash, even a damaged one.
+/// Returns whether `text` starts like a hash, even a damaged one, as opposed to a plain password.
 pub fn has_hash_prefix(text: &str) -> bool {
-    is_argon2id(text) || HASH_PREFIXES.iter().any(|prefix| text.strip_prefix(prefix).is_some_and(|rest| rest.contains('$')))
+    is_argon2id(text)
+        || HASH_PREFIXES.iter().any(|prefix| text.strip_prefix(prefix).is_some_and(|rest| rest.contains('$')))
 }
 
 pub(super) fn is_argon2id(text: &str) -> bool {
@@ -88,7 +88,7 @@ pub(super) fn has_strong_salt(text: &str) -> bool {
     !matches!(parse(text), Ok(ParsedHash::Salted { salt, .. }) if salt.len() < MIN_STRONG_SALT_BYTES)
 }
 
-/// The name of the algorithm, such as `pbkdf2-sha512`.
+/// Returns the name of the hash's algorithm, such as `pbkdf2-sha512`.
 pub fn algorithm(text: &str) -> &str {
     match text.split('$').nth(1).unwrap_or_default() {
         "6" => "salted-sha512",
@@ -98,7 +98,7 @@ pub fn algorithm(text: &str) -> &str {
     }
 }
 
-/// Whether this is the hash of the password. It takes a while.
+/// Returns whether `text` is a hash of `password`. This is slow.
 pub(super) fn verify(text: &str, password: &[u8]) -> bool {
     match parse(text) {
         Ok(ParsedHash::Argon2(hash)) => Argon2::default().verify_password(password, &*hash).is_ok(),
@@ -160,8 +160,15 @@ fn parse_argon2(text: &str) -> Result<ParsedHash, String> {
     Ok(ParsedHash::Argon2(Box::new(hash)))
 }
 
-/// `is_one_block`: the hash must be exactly as long as the function's output.
-fn parse_salted(name: &str, mixing: SaltScheme, salt: &str, hash: &str, is_one_block: bool) -> Result<ParsedHash, String> {
+/// Parses the parts of a salted or PBKDF2 hash. With `is_one_block`, the hash must be exactly as long as the function's
+/// output.
+fn parse_salted(
+    name: &str,
+    mixing: SaltScheme,
+    salt: &str,
+    hash: &str,
+    is_one_block: bool,
+) -> Result<ParsedHash, String> {
     let function = HASH_FUNCTIONS.iter().find(|function| function.name == name);
     let function = function.ok_or("the hash function is none of md5, sha1, sha224, sha256, sha384 and sha512")?;
     let decoded = |text: &str| {

@@ -1,19 +1,18 @@
-//! Who may connect, and what they may do then.
+//! Authentication, authorization and rate limits for MQTT clients.
 //!
-//! - `authentication`: how a client proves who it is: by password, token or signature, or by the operator's own HTTP
-//!   server
-//! - `plugin`: the traits by which other crates add an [`Authenticator`], an [`Authorizer`] or a [`DeviceRegistry`]
-//! - `certificate`: the certificates of clients and of the authorities that issue them
-//! - `client`: clients in the registry, with `group` and `space` for what they may do by their attributes
-//! - `policy` and `block`: one rule each; `rules`: all of them, applied to one client
-//! - `directory`: this node's view of the registry's `sections`, and what has changed there
-//! - `hash`: hashes of passwords, also those of other brokers; `mosquitto`: its password file and ACL file
+//! - `authentication`: verifies passwords, tokens and signatures, or delegates to the operator's HTTP server
+//! - `plugin`: the traits through which other crates add an [`Authenticator`], an [`Authorizer`] or a
+//!   [`DeviceRegistry`]
+//! - `certificate`: client certificates and the authorities that issue them
+//! - `client`: registered clients; `group` and `space` grant them permissions by their attributes
+//! - `policy` and `block`: single rules; `rules`: evaluates all of them for one client
+//! - `directory`: this node's view of the registry's `sections`, and of changes to them
+//! - `hash`: password hashes, including those of other brokers; `mosquitto`: Mosquitto's password and ACL files
 //! - `files`: users and policies from files
-//! - `dry_run`: whom a change there would disconnect
-//! - `quota` and `buckets`: how fast clients may connect and publish; `refusal_events`: events of those that were
-//!   refused
+//! - `dry_run`: predicts which clients a registry change would disconnect
+//! - `quota` and `buckets`: rate limits; `refusal_events`: events about refused connections
 //!
-//! A client is judged when it connects, and again when something that concerns it has changed.
+//! A client is checked when it connects, and again whenever a registry change affects it.
 
 mod authentication;
 mod block;
@@ -30,6 +29,7 @@ pub mod keys;
 pub mod mosquitto;
 mod plugin;
 mod policy;
+mod principal;
 mod proof;
 pub mod quota;
 mod refusal;
@@ -38,25 +38,26 @@ pub mod registry;
 mod rules;
 mod sections;
 pub mod space;
-mod principal;
 
 pub use authentication::password::Account;
 pub use authentication::scram::ScramExchange;
-pub use authentication::{ListenerAccessControl, AuthenticationBackends, AuthenticationSetupError, EnhancedAuthStep};
+pub use authentication::{AuthenticationBackends, AuthenticationSetupError, EnhancedAuthStep, ListenerAccessControl};
 pub use block::BlockRule;
 pub use certificate::PeerCertificate;
-pub use certificate::verification::{CertificateVerdict, RejectedCertificate, verdict_from_listener_ca, registration_command};
+pub use certificate::verification::{
+    CertificateVerdict, RejectedCertificate, registration_command, verdict_from_listener_ca,
+};
 pub use directory::AccessDirectory;
 pub use directory::changes::AccessChanges;
-pub use dry_run::{ProposedChange, DisconnectEstimate};
+pub use dry_run::{DisconnectEstimate, ProposedChange};
 pub use mosquitto::LineError;
 pub use plugin::{AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, DeviceIdentity, DeviceRegistry, Login};
-pub use policy::{PolicyAction, ClientAttributes, PolicyEffect, NO_ATTRIBUTES, Policy};
+pub use policy::{ClientAttributes, NO_ATTRIBUTES, Policy, PolicyAction, PolicyEffect};
+pub use principal::Principal;
 pub use proof::Proof;
 pub use refusal::Refusal;
-pub use rules::{RuleDecision, ClientPermissions, CompiledRules, AccessRequest};
+pub use rules::{AccessRequest, ClientPermissions, CompiledRules, RuleDecision};
 pub use sections::{
-    BLOCK_RULES_SECTION, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, DEVICE_CERTIFICATES_SECTION, MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION,
-    POLICIES_SECTION, TOPIC_SPACES_SECTION, USERS_SECTION,
+    BLOCK_RULES_SECTION, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, DEVICE_CERTIFICATES_SECTION,
+    MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, TOPIC_SPACES_SECTION, USERS_SECTION,
 };
-pub use principal::Principal;

@@ -1,4 +1,4 @@
-//! Mosquitto's password file and ACL file, as users and policies.
+//! Converts Mosquitto's password file into accounts, and its ACL file into policies.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -6,9 +6,9 @@ use rollcall_proto::topic;
 use rollcall_util::glob;
 
 use super::certificate::fingerprint;
-use super::{Account, PolicyAction, PolicyEffect, Policy};
+use super::{Account, Policy, PolicyAction, PolicyEffect};
 
-/// What is wrong in a file.
+/// An error in one line of a users file or an ACL file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {reason}")]
 pub struct LineError {
@@ -16,33 +16,33 @@ pub struct LineError {
     pub reason: String,
 }
 
-// Priorities, in the order in which Mosquitto decides. Among topics and among patterns, `deny` comes first wherever it
-// stands in the file; what allows has the next number.
+// Policy priorities that reproduce Mosquitto's order of evaluation. Among topics and among patterns, `deny` comes first
+// wherever it is in the file, so allow rules use the next number.
 const TOPIC_PRIORITY: u32 = 1_000;
 const WILDCARD_NAME_PRIORITY: u32 = 1_002;
 const PATTERN_PRIORITY: u32 = 1_003;
 const FALLBACK_PRIORITY: u32 = 1_005;
 
 const READ_WRITE_ACTIONS: &[PolicyAction] = &[PolicyAction::Publish, PolicyAction::Receive];
-/// The words that may stand before a topic.
+/// The access keywords that may precede a topic, with their meaning.
 const ACCESS_KEYWORDS: [(&str, PolicyEffect, &[PolicyAction]); 4] = [
     ("deny", PolicyEffect::Deny, READ_WRITE_ACTIONS),
     ("read", PolicyEffect::Allow, &[PolicyAction::Receive]),
     ("write", PolicyEffect::Allow, &[PolicyAction::Publish]),
     ("readwrite", PolicyEffect::Allow, READ_WRITE_ACTIONS),
 ];
-/// Bytes of a username that fit into the name of a policy.
+/// Longer usernames are replaced by their hash in the name of a generated policy.
 const MAX_USERNAME_BYTES_IN_POLICY_NAME: usize = 200;
 
-/// The lines that are neither empty nor comments, with their numbers.
+/// Returns the lines that are neither empty nor comments, trimmed and with their line numbers.
 pub fn content_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(text.lines().map(str::trim_ascii)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// The users of a password file, in its order.
+/// Parses a Mosquitto password file into usernames and accounts, in file order.
 ///
 /// # Errors
-/// The first line that is wrong. It is not quoted, as it may hold a password.
+/// Reports the first invalid line. The line is not quoted, because it may contain a password.
 pub fn parse_password_file(text: &str) -> Result<Vec<(String, Account)>, LineError> {
     let mut known = HashSet::new();
     let mut user = |text: &str| {
@@ -63,21 +63,23 @@ pub fn parse_password_file(text: &str) -> Result<Vec<(String, Account)>, LineErr
     content_lines(text).map(|(line, text)| user(text).map_err(|reason| LineError { line, reason })).collect()
 }
 
-/// A topic filter as a resource in which nothing is a variable.
+/// Converts a topic filter into a policy resource, escaping anything that looks like a variable.
 pub fn literal_resource(filter: &str) -> String {
     filter.replace("${", "${$}{")
 }
 
-/// A topic filter with `%c` and `%u` as a resource.
+/// Converts a Mosquitto pattern into a policy resource, translating `%c` and `%u` into variables.
 pub fn pattern_resource(filter: &str) -> String {
     literal_resource(filter).replace("%c", "${ClientId}").replace("%u", "${Username}")
 }
 
-/// Policies that decide as Mosquitto does with this ACL file: every subscription is granted, and a message is only
-/// published or received if a line allows it. They say nothing about connecting.
+/// Converts a Mosquitto ACL file into named policies with the same effect.
+///
+/// Every subscription is granted, and a message is only published or received if a line allows it. The policies do not
+/// cover connecting.
 ///
 /// # Errors
-/// The first line that is wrong.
+/// Reports the first invalid line.
 pub fn parse_acl_file(text: &str) -> Result<Vec<(String, Policy)>, LineError> {
     let mut policies = BTreeMap::new();
     let mut user = None;
@@ -99,15 +101,22 @@ pub fn parse_acl_file(text: &str) -> Result<Vec<(String, Policy)>, LineError> {
         add_acl_line(&mut policies, scope, rest).map_err(line_error)?;
     }
     if has_patterns {
-        // No pattern counts for a client with a wildcard in its names, not even one without variables.
+        // Mosquitto applies no pattern to a client with a wildcard in its username or client id, not even a pattern
+        // without variables.
         for (word, names) in [("plus", "*+*"), ("hash", "*#*")] {
             let deny = || policy_for_all_topics(WILDCARD_NAME_PRIORITY, PolicyEffect::Deny, READ_WRITE_ACTIONS);
             policies.insert(format!("acl-{word}-in-username"), Policy { username: Some(names.into()), ..deny() });
             policies.insert(format!("acl-{word}-in-client-id"), Policy { client_id: Some(names.into()), ..deny() });
         }
     }
-    policies.insert("acl-subscribe".into(), policy_for_all_topics(FALLBACK_PRIORITY, PolicyEffect::Allow, &[PolicyAction::Subscribe]));
-    policies.insert("acl-otherwise".into(), policy_for_all_topics(FALLBACK_PRIORITY, PolicyEffect::Deny, READ_WRITE_ACTIONS));
+    policies.insert(
+        "acl-subscribe".into(),
+        policy_for_all_topics(FALLBACK_PRIORITY, PolicyEffect::Allow, &[PolicyAction::Subscribe]),
+    );
+    policies.insert(
+        "acl-otherwise".into(),
+        policy_for_all_topics(FALLBACK_PRIORITY, PolicyEffect::Deny, READ_WRITE_ACTIONS),
+    );
     Ok(policies.into_iter().collect())
 }
 
@@ -119,25 +128,33 @@ enum AclScope<'a> {
     Pattern,
 }
 
-/// Adds `[ACCESS] TOPIC` to the policy for these clients and this access.
+/// Adds an `[ACCESS] TOPIC` rule to the policy for this scope and access keyword.
 fn add_acl_line(policies: &mut BTreeMap<String, Policy>, scope: AclScope<'_>, text: &str) -> Result<(), String> {
     let (word, filter) = split_first_word(text).unwrap_or(("readwrite", text));
     let right = ACCESS_KEYWORDS.into_iter().find(|(known, ..)| *known == word);
     let (_, effect, actions) = right.ok_or_else(|| format!("{word:?} is none of read, write, readwrite and deny"))?;
     topic::validate_filter(filter).map_err(|error| format!("{filter:?}: {error}"))?;
-    let policy_at = |priority: u32| policy_for_all_topics(priority + u32::from(effect == PolicyEffect::Allow), effect, actions);
+    let policy_at =
+        |priority: u32| policy_for_all_topics(priority + u32::from(effect == PolicyEffect::Allow), effect, actions);
     let (clients, policy, resource) = match scope {
-        AclScope::Anonymous => ("anonymous".to_owned(), Policy { anonymous: Some(true), ..policy_at(TOPIC_PRIORITY) }, literal_resource(filter)),
+        AclScope::Anonymous => (
+            "anonymous".to_owned(),
+            Policy { anonymous: Some(true), ..policy_at(TOPIC_PRIORITY) },
+            literal_resource(filter),
+        ),
         AclScope::User(name) => {
             let is_plain = name.len() <= MAX_USERNAME_BYTES_IN_POLICY_NAME && !name.contains(char::is_control);
             let label = if is_plain { name.to_owned() } else { fingerprint(name.as_bytes()) };
-            let policy = Policy { username: Some(name.into()), literal: glob::has_wildcard(name), ..policy_at(TOPIC_PRIORITY) };
+            let policy =
+                Policy { username: Some(name.into()), literal: glob::has_wildcard(name), ..policy_at(TOPIC_PRIORITY) };
             (format!("user-{label}"), policy, literal_resource(filter))
         }
-        // Mosquitto skips it for clients without a username, also where it denies.
-        AclScope::Pattern if filter.contains("%u") => {
-            ("pattern-users".to_owned(), Policy { anonymous: Some(false), ..policy_at(PATTERN_PRIORITY) }, pattern_resource(filter))
-        }
+        // Mosquitto skips such a pattern for clients without a username, even if it denies.
+        AclScope::Pattern if filter.contains("%u") => (
+            "pattern-users".to_owned(),
+            Policy { anonymous: Some(false), ..policy_at(PATTERN_PRIORITY) },
+            pattern_resource(filter),
+        ),
         AclScope::Pattern => ("pattern".to_owned(), policy_at(PATTERN_PRIORITY), pattern_resource(filter)),
     };
     policies.entry(format!("acl-{clients}-{word}")).or_insert(policy).resources.push(resource);
@@ -148,7 +165,7 @@ fn policy_for_all_topics(priority: u32, effect: PolicyEffect, actions: &[PolicyA
     Policy { priority, actions: actions.to_vec(), ..Policy::new(effect, PolicyAction::Publish, Vec::new()) }
 }
 
-/// `None` if there is only one.
+/// Splits off the first word. Returns `None` if there is only one.
 fn split_first_word(text: &str) -> Option<(&str, &str)> {
     text.split_once([' ', '\t']).map(|(word, rest)| (word, rest.trim_ascii()))
 }

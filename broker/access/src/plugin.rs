@@ -9,16 +9,16 @@ use futures_util::future::BoxFuture;
 use rollcall_proto::session::ConnectRequest;
 use rollcall_state::roster::RegistryChange;
 
-use crate::{ClientAttributes, Policy, Proof, Refusal, PeerCertificate, Principal, AccessRequest};
+use crate::{AccessRequest, ClientAttributes, PeerCertificate, Policy, Principal, Proof, Refusal};
 
-/// What is added to the configured methods and policies of one listener.
+/// Custom authenticators and an authorizer that extend the configured methods and policies of one listener.
 #[derive(Clone, Default)]
 pub struct AccessPlugins {
     /// Tried in this order, before the listener's configured methods.
     pub authenticators: Vec<Arc<dyn Authenticator>>,
     /// Used instead of the HTTP server in `access.http.acl_url`.
     pub authorizer: Option<Arc<dyn Authorizer>>,
-    /// Only what a policy allows is allowed: `access.default` and all authorizers are ignored.
+    /// If set, only what a policy allows is allowed: `access.default` and all authorizers are ignored.
     pub policies_only: bool,
 }
 
@@ -52,9 +52,7 @@ pub trait Authenticator: Send + Sync + 'static {
     fn authenticate<'a>(&'a self, login: Login<'a>) -> BoxFuture<'a, Result<Option<Proof>, Refusal>>;
 }
 
-/// Decides about the publishes, subscriptions and deliveries that no policy allows or denies.
-///
-/// It is not asked about superusers.
+/// It is not consulted for superusers.
 pub trait Authorizer: Send + Sync + 'static {
     /// Called when a client has authenticated, and again when a change in the registry concerns it. It must not block.
     /// `allows_by_default` is `access.default`, for requests on which the authorizer has no opinion.
@@ -63,7 +61,7 @@ pub trait Authorizer: Send + Sync + 'static {
 
 /// An [`Authorizer`]'s decisions for one connection.
 pub trait ClientAuthorizer: Any + Send + Sync {
-    /// The decision, if it is known without waiting. This runs for every message, so it must be cheap.
+    /// Returns the decision if it is known without waiting. This runs for every message, so it must be cheap.
     fn cached(&self, request: AccessRequest<'_>) -> Option<bool>;
 
     /// Makes a decision that is not [`cached`](Self::cached). The connection's later messages wait for it, in order.
@@ -72,7 +70,7 @@ pub trait ClientAuthorizer: Any + Send + Sync {
     /// [`Refusal::Busy`] if no decision is possible now. The request is not carried out.
     fn authorize<'a>(&'a self, request: AccessRequest<'a>) -> BoxFuture<'a, Result<bool, Refusal>>;
 
-    /// Whether `newer` would decide the same. If so, the connection keeps `self` and its cache.
+    /// Returns whether `newer` would make the same decisions. If so, the connection keeps `self` and its cache.
     fn is_equivalent(&self, _newer: &dyn ClientAuthorizer) -> bool {
         false
     }
@@ -93,8 +91,11 @@ pub trait DeviceIdentity: Any + Debug + Send + Sync {
     /// filter. Unless a policy decides about the request itself, it is allowed if that equivalent is.
     fn delegate(&self, request: AccessRequest<'_>) -> Option<String>;
 
-    /// Whether a message belongs to another device, although this one has a subscription or a permission that covers its topic.
-    /// The device then does not receive it, unless it is addressed to the device's session, and cannot leave it as a will.
+    /// Returns whether a message belongs to another device, even though this one has a subscription or a permission
+    /// that covers its topic.
+    ///
+    /// The device then does not receive the message unless it is addressed to the device's session, and cannot use it
+    /// as its will.
     fn is_foreign(&self, request: AccessRequest<'_>) -> bool;
 }
 
@@ -102,15 +103,16 @@ pub trait DeviceIdentity: Any + Debug + Send + Sync {
 ///
 /// The two notifications are called while the roster applies its log. They must be quick, and must not lock the roster.
 pub trait DeviceRegistry: Send + Sync + 'static {
-    /// An entry of such a section was written or removed. Returns the username of a device that must be revalidated.
+    /// Called when an entry in such a section is written or removed. Returns the username of a device that must be
+    /// revalidated.
     fn on_entry_changed(&self, change: &RegistryChange) -> Option<String>;
 
-    /// Any entry may have changed, for example because a snapshot was installed.
+    /// Called when any entry may have changed, for example because a snapshot was installed.
     fn on_registry_replaced(&self);
 
-    /// The usernames of this node's gateways that act for a device. They are revalidated together with it.
+    /// Returns the usernames of this node's gateways that act for a device. They are revalidated together with it.
     fn gateways_of(&self, username: &str) -> Vec<String>;
 
-    /// The attributes and policies that the device with this username gets when it connects. Dry runs use them.
+    /// Returns the attributes and policies that the device with this username gets when it connects. Dry runs use them.
     fn grants(&self, username: &str) -> Option<(ClientAttributes, Arc<[Policy]>)>;
 }

@@ -1,4 +1,4 @@
-//! Policies: who may connect, publish and subscribe, and to which topics.
+//! Policies, which allow or deny clients to connect, publish, subscribe and receive.
 
 pub(super) mod resolved;
 
@@ -12,29 +12,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::files::PolicyFile;
 
-/// What else is known about a client, for variables in policies: `Claim.site` → `berlin`.
+/// A client's values for the variables in policies, such as `Claim.site` → `berlin`.
 pub type ClientAttributes = BTreeMap<String, String>;
 
 pub static NO_ATTRIBUTES: ClientAttributes = ClientAttributes::new();
 
+/// Whether a policy allows or denies the requests that it matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Effect)] pub enum PolicyEffect {
+#[schema(as = Effect)]
+pub enum PolicyEffect {
     Allow,
     Deny,
 }
 
+/// An operation that a policy allows or denies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = Action)] pub enum PolicyAction {
+#[schema(as = Action)]
+pub enum PolicyAction {
     #[serde(rename = "connect")]
     Connect,
     #[serde(rename = "pub")]
     Publish,
     #[serde(rename = "sub")]
     Subscribe,
-    /// Checked for each message that goes to a subscriber. It is allowed where no policy fits.
+    /// Checked for each message that is delivered to a subscriber. It is allowed if no policy matches.
     #[serde(rename = "receive")]
     Receive,
 }
@@ -43,15 +47,16 @@ pub static NO_ATTRIBUTES: ClientAttributes = ClientAttributes::new();
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Match)] pub enum ResourceMatch {
-    /// It is the same text as a resource: wildcards stand only for themselves.
+#[schema(as = Match)]
+pub enum ResourceMatch {
+    /// It must equal a resource. Wildcards match only themselves.
     Exact,
-    /// A resource covers all topics of the filter.
+    /// A resource must cover all topics that the filter matches.
     Within,
 }
 
-/// A rule about what some clients may do. A field that is left out restricts nothing. Policies are tried by priority,
-/// then by name, and the first that fits decides.
+/// A rule that allows or denies actions for some clients. Omitted fields match everything. Policies are evaluated by
+/// priority, then by name, and the first match decides.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -67,36 +72,37 @@ pub struct Policy {
     /// with a wildcard do not match `$events/…`. `${$}` is a plain `$`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) resources: Vec<String>,
-    /// May contain the wildcards `*` and `?`. A policy that allows something only fits clients that have proved that
-    /// they are this user.
+    /// May contain the wildcards `*` and `?`. An allow policy only matches clients that have authenticated as this
+    /// user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) username: Option<String>,
     /// May contain the wildcards `*` and `?`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) client_id: Option<String>,
-    /// `*` and `?` in `username` and `client_id` are ordinary characters.
+    /// Treat `*` and `?` in `username` and `client_id` as ordinary characters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) literal: bool,
-    /// True: only clients that have not proved a username. False: only those that have.
+    /// If true, matches only clients without an authenticated username. If false, only clients with one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) anonymous: Option<bool>,
-    /// Left out: a policy that allows must cover the whole filter, and one that denies any part of it.
+    /// How topics and filters are compared with `resources`. By default, an allow policy must cover the whole filter,
+    /// and a deny policy any part of it.
     #[serde(default, rename = "match", skip_serializing_if = "Option::is_none")]
     pub(super) matching: Option<ResourceMatch>,
     /// An address, a network or a pattern: `10.0.0.0/8`, `10.0.*`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub(super) ip: Option<AddressMatcher>,
-    /// Only clients of the listeners with these names.
+    /// Matches only clients of the listeners with these names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) listeners: Vec<String>,
-    /// Only these QoS, of publishes and subscriptions.
+    /// Matches only publishes and subscriptions with one of these QoS levels.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) qos: Vec<u8>,
-    /// Only publishes with this RETAIN flag.
+    /// Matches only publishes with this RETAIN flag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) retain: Option<bool>,
-    /// The file that it comes from. Such a policy has no entry of its own in the registry.
+    /// The ACL file that the policy comes from. Such a policy has no registry entry of its own.
     #[serde(skip)]
     pub(super) file: Option<Arc<PolicyFile>>,
 }
@@ -104,15 +110,16 @@ pub struct Policy {
 const ESCAPED_DOLLAR: &str = "${$}";
 const USERNAME_VARIABLE: &str = "Username";
 const CLIENT_ID_VARIABLE: &str = "ClientId";
-/// All other variables begin with one of these.
+/// The prefixes of all variables other than `Username` and `ClientId`.
 const ATTRIBUTE_PREFIXES: [&str; 4] = ["Certificate.Subject.", "Claim.", "client.", "Device."];
 
 impl Policy {
-    /// A policy that allows these actions on these topics, without further conditions.
+    /// Creates a policy that allows `actions` on `resources`, without further conditions.
     pub fn allowing(actions: &[PolicyAction], resources: Vec<String>) -> Self {
         Policy { actions: actions.to_vec(), ..Policy::new(PolicyEffect::Allow, PolicyAction::Connect, resources) }
     }
 
+    /// Creates a policy for one action on `resources`, with priority 0 and no further conditions.
     pub fn new(effect: PolicyEffect, action: PolicyAction, resources: Vec<String>) -> Self {
         Policy {
             priority: 0,
@@ -132,13 +139,13 @@ impl Policy {
         }
     }
 
-    /// The same policy, only for clients of these listeners. No names stand for all.
+    /// Restricts the policy to clients of these listeners. An empty list means all listeners.
     #[must_use]
     pub fn on_listeners(self, listeners: Vec<String>) -> Self {
         Policy { listeners, ..self }
     }
 
-    /// The feature level from which all nodes can read it; `None` if all versions can.
+    /// Returns the feature level that nodes need to read this policy, or `None` if all versions can.
     pub fn required_level(&self) -> Option<u32> {
         if !self.listeners.is_empty() {
             return Some(LISTENER_POLICIES);
@@ -154,8 +161,10 @@ impl Policy {
             || self.resources.iter().any(|resource| resource.contains(ESCAPED_DOLLAR))
     }
 
+    /// Validates the policy.
+    ///
     /// # Errors
-    /// What is wrong with it, and what to do.
+    /// Returns the first invalid field.
     pub fn check(&self) -> Result<(), String> {
         if self.actions.is_empty() {
             return Err("actions: give at least one of connect, pub, sub and receive".into());
@@ -171,7 +180,8 @@ impl Policy {
         }
         for resource in &self.resources {
             let is_known = |name: &str| {
-                [USERNAME_VARIABLE, CLIENT_ID_VARIABLE].contains(&name) || ATTRIBUTE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+                [USERNAME_VARIABLE, CLIENT_ID_VARIABLE].contains(&name)
+                    || ATTRIBUTE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
             };
             let plain = expand_variables(resource, |name| is_known(name).then_some("x")).ok_or_else(|| {
                 format!(
@@ -185,7 +195,8 @@ impl Policy {
     }
 }
 
-/// The resource with its variables replaced; `None` if one of them has no value.
+/// Replaces each `${name}` in `resource` with `value(name)`, and `${$}` with `$`. Returns `None` if a variable has no
+/// value or is not closed.
 pub(super) fn expand_variables<T: AsRef<str>>(resource: &str, value: impl Fn(&str) -> Option<T>) -> Option<String> {
     let mut text = String::with_capacity(resource.len());
     let mut rest = resource;

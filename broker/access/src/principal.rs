@@ -1,4 +1,4 @@
-//! The client that policies and block rules are applied to.
+//! The principal: the identity of a client, as policies and block rules see it.
 
 use std::net::IpAddr;
 
@@ -7,32 +7,32 @@ use rollcall_util::glob;
 use super::client::ClientEntry;
 use super::{ClientAttributes, Policy};
 
-/// What is known about one client.
+/// The identity and attributes of a client that is being authorized.
 #[derive(Clone, Copy, Debug)]
 pub struct Principal<'a> {
     pub client_id: &'a str,
     pub username: Option<&'a str>,
-    /// The client has proved that it is this user. Without proof, the username can only take rights away.
+    /// Whether the client has authenticated as this user. An unproven username only matches rules that deny.
     pub is_proven: bool,
-    /// No policy about topics applies to it.
+    /// Whether the client is exempt from all policies about topics.
     pub is_superuser: bool,
     pub address: IpAddr,
-    /// The name of the listener that it has connected to; empty if that is not known.
+    /// The name of the client's listener, or empty if it is unknown.
     pub listener: &'a str,
-    /// They are searched in this order; the first that has a name gives its value.
+    /// The values for policy variables. The maps are searched in order, and the first match wins.
     pub attributes: [&'a ClientAttributes; 3],
-    /// Its entry in the registry, if it has proved that it is this client.
+    /// The client's registry entry, if it has authenticated as a registered client.
     pub client: Option<&'a ClientEntry>,
-    /// From its token. The registry's policies come first.
+    /// Policies from the client's token or authenticator. They are evaluated after those in the registry.
     pub policies: &'a [Policy],
 }
 
-/// Whether a rule's `pattern` stands for this name. `literal`: it has no wildcards.
+/// Returns whether `name` matches a rule's `pattern`. With `literal`, `*` and `?` are ordinary characters.
 pub fn matches_name_pattern(pattern: &str, literal: bool, name: &str) -> bool {
     if literal { pattern == name } else { glob::matches(pattern, name) }
 }
 
-/// The one user or client that a rule is about. Rules with wildcards, or for an address, have none.
+/// The single user or client that a rule names. Rules with wildcards or for addresses have no such subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleSubject<'a> {
     User(&'a str),

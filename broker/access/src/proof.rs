@@ -1,4 +1,4 @@
-//! What a client has proved about itself.
+//! The result of a successful authentication.
 
 use std::sync::Arc;
 
@@ -6,33 +6,36 @@ use bytes::Bytes;
 
 use super::{ClientAttributes, DeviceIdentity, Policy};
 
+/// The identity, attributes and policies that authentication has established for a client. The default value is an
+/// anonymous client.
 #[derive(Clone, Debug, Default)]
 pub struct Proof {
-    /// The user's entry in the registry at the moment when the client showed the password.
+    /// The user's serialized account at the time when its password was verified.
     pub account: Option<Bytes>,
-    /// Somebody else vouches for the client, for example the issuer of its token. No user in the registry is involved.
+    /// Whether a third party, such as a token issuer, vouches for the client. No user in the registry is involved.
     pub is_bearer: bool,
-    /// Whoever vouches for the client says that it is a superuser.
+    /// Whether that third party declares the client a superuser.
     pub is_superuser: bool,
     pub username: Option<String>,
     pub attributes: ClientAttributes,
     pub policies: Arc<[Policy]>,
     pub device: Option<Arc<dyn DeviceIdentity>>,
-    /// For a client that does not know its own yet.
+    /// The client id to assign to a client that does not know its own yet.
     pub client_id: Option<String>,
-    /// Topic and payload of a message that this client gets before any other.
+    /// The topic and payload of a message that the client receives before any other.
     pub first_word: Option<(&'static str, Bytes)>,
-    /// Milliseconds since 1970.
+    /// When the authentication expires, in milliseconds since the Unix epoch.
     pub expires_at: Option<u64>,
 }
 
 impl Proof {
-    /// A client that an authenticator vouches for, without a username.
+    /// Creates a proof for a client that an authenticator vouches for, without a username.
     pub fn of_bearer() -> Self {
         Proof { is_bearer: true, ..Proof::default() }
     }
 
-    /// A client that an authenticator vouches for as this user. The registry needs no entry for the user.
+    /// Creates a proof for a client that an authenticator vouches for as this user. The user need not exist in the
+    /// registry.
     pub fn of_user(username: impl Into<String>) -> Self {
         Proof { username: Some(username.into()), ..Proof::of_bearer() }
     }

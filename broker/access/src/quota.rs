@@ -1,5 +1,7 @@
-//! How fast clients may connect and publish: each client, all clients of a listener, all clients of the node. New
-//! connections beyond that are refused. From a client that publishes too fast, the node reads nothing for a while.
+//! Rate limits on connecting and publishing, for one client, one listener or the whole node.
+//!
+//! Connections above the limit are refused. A client that publishes too fast is throttled: the node stops reading from
+//! it for a while.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,19 +11,21 @@ use rollcall_config::RateLimits;
 use rollcall_proto::message::Message;
 use rollcall_proto::time::BootTime;
 
-/// A token bucket that may go below zero. Then the next taker has to wait until the debt is paid.
+/// A token bucket that may go into debt. The caller then has to wait until the debt is repaid.
 #[derive(Debug)]
 struct DebtBucket {
     per_second: i64,
-    /// In thousandths: at a rate of one per second, a millisecond adds one.
+    /// The balance in thousandths of a token: at a rate of one token per second, each millisecond adds one.
     millitokens: i64,
-    /// When `left` was computed, to the millisecond.
+    /// The time of the last refill. It advances in whole milliseconds, so that no fraction is lost.
     refilled_at: BootTime,
 }
 
 impl DebtBucket {
     fn new(per_second: u64, now: BootTime) -> Self {
-        let per_second = i64::try_from(per_second).unwrap_or(i64::MAX / MILLITOKENS_PER_TOKEN).clamp(1, i64::MAX / MILLITOKENS_PER_TOKEN);
+        let per_second = i64::try_from(per_second)
+            .unwrap_or(i64::MAX / MILLITOKENS_PER_TOKEN)
+            .clamp(1, i64::MAX / MILLITOKENS_PER_TOKEN);
         DebtBucket { per_second, millitokens: per_second * MILLITOKENS_PER_TOKEN, refilled_at: now }
     }
 
@@ -33,14 +37,14 @@ impl DebtBucket {
         self.refilled_at = self.refilled_at + Duration::from_millis(elapsed_ms);
     }
 
-    /// How long the caller has to wait before it takes more, in milliseconds.
+    /// Takes `amount` tokens, and returns how many milliseconds the caller must wait before taking more.
     fn take(&mut self, amount: usize, now: BootTime) -> u64 {
         self.refill(now);
         self.millitokens = self.millitokens.saturating_sub((amount as i64).saturating_mul(MILLITOKENS_PER_TOKEN));
         u64::try_from(-self.millitokens).map_or(0, |debt| debt.div_ceil(self.per_second.unsigned_abs()))
     }
 
-    /// Takes one if it is there.
+    /// Takes one token if it is available without going into debt.
     fn try_take_one(&mut self, now: BootTime) -> bool {
         self.refill(now);
         let has_token = self.millitokens >= MILLITOKENS_PER_TOKEN;
@@ -53,7 +57,7 @@ impl DebtBucket {
 
 const MILLITOKENS_PER_TOKEN: i64 = 1000;
 
-/// The rates of one client, or of many clients together.
+/// The rate limits of one client, or of a group of clients together.
 #[derive(Debug)]
 pub struct RateQuota {
     connects: Option<DebtBucket>,
@@ -62,7 +66,7 @@ pub struct RateQuota {
 }
 
 impl RateQuota {
-    /// `None` if nothing is limited.
+    /// Creates the quota, or returns `None` if `rates` sets no limit.
     pub fn new(rates: &RateLimits, now: BootTime) -> Option<Self> {
         let allowance = |per_second: Option<u64>| per_second.map(|per_second| DebtBucket::new(per_second, now));
         let RateLimits { connect_rate, publish_rate, publish_byte_rate } = *rates;
@@ -71,7 +75,7 @@ impl RateQuota {
         is_limited.then_some(RateQuota { connects, messages, bytes })
     }
 
-    /// How long the client is not read after this message, in milliseconds.
+    /// Charges a published message to the quota. Returns for how many milliseconds to stop reading from the client.
     pub fn charge_publish(&mut self, message: &Message, now: BootTime) -> u64 {
         let messages = self.messages.as_mut().map_or(0, |allowance| allowance.take(1, now));
         let bytes = self.bytes.as_mut().map_or(0, |allowance| allowance.take(message.weight(), now));
@@ -79,23 +83,23 @@ impl RateQuota {
     }
 }
 
-/// The quotas that a client shares with others: that of the node, and that of its listener.
+/// The quotas that a client shares with others: the node's and its listener's.
 #[derive(Debug, Clone, Default)]
 pub struct SharedQuotas(Vec<Arc<Mutex<RateQuota>>>);
 
 impl SharedQuotas {
-    /// Adds another one.
+    /// Returns these quotas plus a new one for `rates`.
     pub fn with_quota(&self, rates: &RateLimits, now: BootTime) -> Self {
         let own = RateQuota::new(rates, now).map(|quota| Arc::new(Mutex::new(quota)));
         SharedQuotas(self.0.iter().cloned().chain(own).collect())
     }
 
-    /// Whether one more client may connect now.
+    /// Charges one connection to the quotas, and returns whether all of them allow it.
     pub fn try_admit_connection(&self, now: BootTime) -> bool {
         self.0.iter().all(|quota| quota.lock().connects.as_mut().is_none_or(|allowance| allowance.try_take_one(now)))
     }
 
-    /// As [`RateQuota::charge_publish`].
+    /// Charges a published message to every quota, and returns the longest delay. See [`RateQuota::charge_publish`].
     pub fn charge_publish(&self, message: &Message, now: BootTime) -> u64 {
         self.0.iter().map(|quota| quota.lock().charge_publish(message, now)).max().unwrap_or_default()
     }
@@ -127,7 +131,11 @@ mod tests {
         let other = node.with_quota(&rates(None), BootTime::from_millis(0));
         assert_eq!([0, 0, 1000].map(|now| one.try_admit_connection(BootTime::from_millis(now))), [true, false, true]);
         assert_eq!(
-            [1000; 4].map(|now| other.try_admit_connection(BootTime::from_millis(now))).iter().filter(|admitted| **admitted).count(),
+            [1000; 4]
+                .map(|now| other.try_admit_connection(BootTime::from_millis(now)))
+                .iter()
+                .filter(|admitted| **admitted)
+                .count(),
             2
         );
         assert!(SharedQuotas::default().with_quota(&rates(None), BootTime::from_millis(0)).is_unlimited());

@@ -1,5 +1,7 @@
-//! Events about connections that were refused before they claimed a session. Their number is limited by token buckets,
-//! so that a flood of wrong logins does not load the roster; events beyond the limit are only counted.
+//! Emits events about connections that were refused before they claimed a session.
+//!
+//! The events are rate-limited, so that a flood of failed logins does not overload the roster. Refusals above the limit
+//! are only counted.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,20 +13,20 @@ use rollcall_util::clock::boottime;
 use tokio::sync::Semaphore;
 
 use super::RejectedCertificate;
-use super::buckets::{SourceRateLimiter, BucketRate};
+use super::buckets::{BucketRate, SourceRateLimiter};
 
-/// Events that are sent to the roster at the same time.
+/// The maximum number of events that are being proposed to the roster at once.
 const MAX_CONCURRENT_EVENTS: usize = 4;
-/// Bytes of a client id or a username in an event. A refused client may have sent 65,535.
+/// The length to which client ids and usernames are truncated in an event. A refused client may have sent 65,535 bytes.
 const MAX_NAME_BYTES: usize = 256;
 
+/// Reports refused connections and rejected certificates as events, within a rate limit.
 #[derive(Debug)]
 pub struct RefusalReporter {
-    /// Limits the events on their way to the roster, so that clients that connect do not have to wait for a thousand of
-    /// them.
+    /// Limits the events in flight, so that connecting clients do not queue behind thousands of them.
     permits: Semaphore,
     rate_limiter: SourceRateLimiter,
-    /// Refused connections without an event.
+    /// Counts the refusals for which no event was emitted.
     dropped: Counter,
 }
 
@@ -34,14 +36,18 @@ fn rate_of(events: &config::EventsSection) -> BucketRate {
 
 impl RefusalReporter {
     pub fn new(events: &config::EventsSection, dropped: Counter) -> Self {
-        RefusalReporter { permits: Semaphore::new(MAX_CONCURRENT_EVENTS), rate_limiter: SourceRateLimiter::new(rate_of(events), boottime()), dropped }
+        RefusalReporter {
+            permits: Semaphore::new(MAX_CONCURRENT_EVENTS),
+            rate_limiter: SourceRateLimiter::new(rate_of(events), boottime()),
+            dropped,
+        }
     }
 
     pub fn set_rate(&self, events: &config::EventsSection) {
         self.rate_limiter.set_rate(rate_of(events));
     }
 
-    /// Makes the event about a connection, unless there were too many.
+    /// Emits the event about a refused connection, unless the rate limit is exceeded.
     pub async fn report(&self, cluster: &Cluster, source: IpAddr, event: ConnectionRefused) {
         if !self.rate_limiter.try_acquire(source, boottime()) {
             self.dropped.increment(1);
@@ -49,7 +55,7 @@ impl RefusalReporter {
         }
         let username = event.username.map(|name| truncate_name(&name));
         let event = ConnectionRefused { client_id: truncate_name(&event.client_id), username, ..event };
-        // Never closed.
+        // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
         if let Err(error) = cluster.record_rejected_connection(event).await {
             tracing::debug!(%error, "a refused connection has no event");
@@ -57,7 +63,7 @@ impl RefusalReporter {
         }
     }
 
-    /// The same about a certificate that was not accepted.
+    /// Emits the event about a rejected certificate, unless the rate limit is exceeded.
     pub async fn report_certificate(&self, cluster: &Cluster, source: SocketAddr, rejected: &RejectedCertificate) {
         if !self.rate_limiter.try_acquire(source.ip(), boottime()) {
             self.dropped.increment(1);

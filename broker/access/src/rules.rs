@@ -1,4 +1,4 @@
-//! All policies and block rules, compiled, and what one client may do by them.
+//! Evaluates policies, block rules and permission bindings for a client.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -11,27 +11,33 @@ use rollcall_proto::topic::TopicFilter;
 use super::files::PolicyFile;
 use super::policy::PolicyAction;
 use super::policy::resolved::ResolvedPolicy;
-use super::space::ResolvedBinding;
 use super::principal::RuleSubject;
-use super::{BLOCK_RULES_SECTION, BlockRule, PolicyEffect, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy, Refusal, Principal};
+use super::space::ResolvedBinding;
+use super::{
+    BLOCK_RULES_SECTION, BlockRule, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy, PolicyEffect, Principal,
+    Refusal,
+};
 
-/// Policies about one user or client are found by its name: where there are many policies, most are of this kind.
+/// All policies, block rules and permission bindings, prepared for evaluation.
+///
+/// Policies for a single user or client are indexed by name, because in large installations most are of this kind.
 #[derive(Default)]
 pub struct CompiledRules {
-    /// With their names, in the order in which they are tried.
+    /// All policies with their names, in evaluation order.
     policies: Vec<(String, Policy)>,
-    /// Places in `policies`.
+    /// Indexes into `policies` for the policies that name one user.
     by_username: HashMap<String, Vec<usize>>,
     by_client_id: HashMap<String, Vec<usize>>,
+    /// Indexes of the policies that name no single user or client.
     general: Vec<usize>,
     blocks: Vec<(String, BlockRule)>,
-    /// What clients in the registry may do in topic spaces.
+    /// The permission bindings, which give registered clients access to topic spaces.
     grants: Vec<ResolvedBinding>,
-    /// Whether it was logged that a variable has no value.
+    /// Whether the warning about an unresolved variable has been logged.
     has_logged_unresolved: AtomicBool,
 }
 
-/// A policy about a client, and where it comes from.
+/// A policy that applies to a client, with its origin.
 struct ApplicablePolicy<'a> {
     origin: PolicyOrigin<'a>,
     policy: &'a Policy,
@@ -40,7 +46,7 @@ struct ApplicablePolicy<'a> {
 #[derive(Clone, Copy)]
 enum PolicyOrigin<'a> {
     Policy(&'a str),
-    /// A policy of an ACL file.
+    /// A policy from an ACL file.
     File(&'a str, &'a PolicyFile),
     /// A permission binding.
     Binding(&'a str),
@@ -68,7 +74,7 @@ impl fmt::Display for PolicyOrigin<'_> {
     }
 }
 
-/// What a client wants to do.
+/// An operation that a client requests and that needs authorization.
 #[derive(Clone, Copy, Debug)]
 pub enum AccessRequest<'a> {
     Connect,
@@ -82,7 +88,7 @@ pub enum AccessRequest<'a> {
         qos: QoS,
         retain: bool,
     },
-    /// `filter` may be that of a shared subscription.
+    /// A subscription. `filter` may have a `$share/GROUP/` prefix.
     Subscribe {
         filter: &'a str,
         qos: QoS,
@@ -98,22 +104,23 @@ impl<'a> AccessRequest<'a> {
         AccessRequest::Receive { topic: &message.topic, qos: message.qos, retain: message.retain }
     }
 
-    /// A subscription to exactly the topic of this message.
+    /// Returns the request to subscribe to exactly the topic of this delivery.
     pub fn to_subscribe_for(delivery: &'a Delivery) -> Self {
         AccessRequest::Subscribe { filter: &delivery.message.topic, qos: delivery.qos }
     }
 
+    /// Returns the request to publish this will.
     pub fn to_leave(will: &'a Will) -> Self {
         AccessRequest::Publish { topic: &will.topic, qos: will.qos, retain: will.retain }
     }
 
-    /// The topic or the filter.
+    /// Returns the topic or filter of the request, or `None` for a connect.
     pub fn topic(self) -> Option<&'a str> {
         match self {
             AccessRequest::Connect => None,
-            AccessRequest::Publish { topic, .. } | AccessRequest::Receive { topic, .. } | AccessRequest::Subscribe { filter: topic, .. } => {
-                Some(topic)
-            }
+            AccessRequest::Publish { topic, .. }
+            | AccessRequest::Receive { topic, .. }
+            | AccessRequest::Subscribe { filter: topic, .. } => Some(topic),
         }
     }
 
@@ -127,19 +134,23 @@ impl<'a> AccessRequest<'a> {
     }
 }
 
-/// Whether a client may do what it wants to.
+/// Whether a request is allowed, and which rule decided.
 #[derive(Debug, PartialEq, Eq)]
 pub struct RuleDecision {
     pub is_allowed: bool,
-    /// The rule that decides; `None` if none fits.
+    /// A description of the deciding rule, or `None` if no rule matches.
     pub deciding_rule: Option<String>,
-    /// The section and the name of that rule, if it is in the registry.
+    /// The section and name of the deciding rule, if it is in the registry.
     pub entry: Option<(&'static str, String)>,
 }
 
 impl CompiledRules {
-    /// Policies and block rules with their names.
-    pub fn new(mut policies: Vec<(String, Policy)>, blocks: Vec<(String, BlockRule)>, grants: Vec<ResolvedBinding>) -> Self {
+    /// Compiles named policies, named block rules and resolved permission bindings.
+    pub fn new(
+        mut policies: Vec<(String, Policy)>,
+        blocks: Vec<(String, BlockRule)>,
+        grants: Vec<ResolvedBinding>,
+    ) -> Self {
         policies.sort_by(|(a, one), (b, other)| (one.priority, a).cmp(&(other.priority, b)));
         let mut rules = CompiledRules { blocks, grants, ..CompiledRules::default() };
         for (index, (name, policy)) in policies.into_iter().enumerate() {
@@ -153,12 +164,12 @@ impl CompiledRules {
         rules
     }
 
-    /// Without a word in the log about variables that have no value.
+    /// Suppresses the warning about unresolved variables.
     pub fn without_warnings(self) -> Self {
         CompiledRules { has_logged_unresolved: true.into(), ..self }
     }
 
-    /// The policies about a client, in their order.
+    /// Returns the policies that apply to a client, in evaluation order.
     fn applicable_policies<'a>(&'a self, principal: Principal<'a>) -> Vec<ApplicablePolicy<'a>> {
         let named = principal.username.and_then(|name| self.by_username.get(name));
         let named = named.into_iter().chain(self.by_client_id.get(principal.client_id)).flatten();
@@ -172,7 +183,8 @@ impl CompiledRules {
         });
         let granted = principal.client.map(|client| self.grants.iter().filter(|grant| grant.applies_to(client)));
         let granted = granted.into_iter().flatten();
-        let granted = granted.map(|grant| ApplicablePolicy { origin: PolicyOrigin::Binding(&grant.name), policy: &grant.policy });
+        let granted =
+            granted.map(|grant| ApplicablePolicy { origin: PolicyOrigin::Binding(&grant.name), policy: &grant.policy });
         let token_policies = principal.policies.iter().filter(|policy| policy.applies_to(principal));
         let token_policies = token_policies.map(|policy| ApplicablePolicy { origin: PolicyOrigin::Token, policy });
         registered.chain(granted).chain(token_policies).collect()
@@ -182,12 +194,18 @@ impl CompiledRules {
         self.blocks.iter().find(|(_, block)| block.matches(principal, now_ms))
     }
 
-    /// Whether the client may connect, and what it may do then. `allows` decides where no policy fits. `now` is in
-    /// milliseconds since 1970.
+    /// Checks that the client may connect, and returns its permissions. `allows_by_default` decides requests that match
+    /// no policy.
     ///
     /// # Errors
-    /// [`Refusal::Blocked`], [`Refusal::NotAuthorized`]
-    pub fn admit(&self, principal: Principal<'_>, allows_by_default: bool, now_ms: u64) -> Result<ClientPermissions, Refusal> {
+    /// Returns [`Refusal::Blocked`] or [`Refusal::AddressBlocked`] if a block rule matches, and
+    /// [`Refusal::NotAuthorized`] if connecting is not allowed.
+    pub fn admit(
+        &self,
+        principal: Principal<'_>,
+        allows_by_default: bool,
+        now_ms: u64,
+    ) -> Result<ClientPermissions, Refusal> {
         if let Some((_, block)) = self.matching_block_rule(principal, now_ms) {
             return Err(if block.is_address_rule() { Refusal::AddressBlocked } else { Refusal::Blocked });
         }
@@ -198,8 +216,11 @@ impl CompiledRules {
         if principal.is_superuser {
             return Ok(ClientPermissions { policies: Vec::new(), allows_by_default: true, receives_all: true });
         }
-        let policies: Vec<ResolvedPolicy> =
-            applicable.iter().map(|candidate| candidate.policy.resolve_for(principal)).filter(ResolvedPolicy::has_topic_actions).collect();
+        let policies: Vec<ResolvedPolicy> = applicable
+            .iter()
+            .map(|candidate| candidate.policy.resolve_for(principal))
+            .filter(ResolvedPolicy::has_topic_actions)
+            .collect();
         if let Some(resource) = policies.iter().find_map(|policy| policy.unresolved_resource.as_ref())
             && !self.has_logged_unresolved.swap(true, Ordering::Relaxed)
         {
@@ -214,14 +235,24 @@ impl CompiledRules {
         Ok(ClientPermissions { policies, allows_by_default, receives_all })
     }
 
-    /// Whether a block rule names the client, or a policy explicitly denies it this request.
+    /// Returns whether a block rule matches the client, or a policy explicitly denies the request.
     pub fn denies(&self, principal: Principal<'_>, now_ms: u64, request: AccessRequest<'_>) -> bool {
-        let first = self.applicable_policies(principal).into_iter().find(|candidate| request.matches(&candidate.policy.resolve_for(principal)));
-        self.matching_block_rule(principal, now_ms).is_some() || first.is_some_and(|candidate| candidate.policy.effect == PolicyEffect::Deny)
+        let first = self
+            .applicable_policies(principal)
+            .into_iter()
+            .find(|candidate| request.matches(&candidate.policy.resolve_for(principal)));
+        self.matching_block_rule(principal, now_ms).is_some()
+            || first.is_some_and(|candidate| candidate.policy.effect == PolicyEffect::Deny)
     }
 
-    /// What [`Self::admit`] and the [`ClientPermissions`] that it gives say to one wish, and which rule it is.
-    pub fn decide(&self, principal: Principal<'_>, allows_by_default: bool, now_ms: u64, request: AccessRequest<'_>) -> RuleDecision {
+    /// Evaluates one request like [`Self::admit`] and [`ClientPermissions`] would, and also reports the deciding rule.
+    pub fn decide(
+        &self,
+        principal: Principal<'_>,
+        allows_by_default: bool,
+        now_ms: u64,
+        request: AccessRequest<'_>,
+    ) -> RuleDecision {
         if let Some((name, _)) = self.matching_block_rule(principal, now_ms) {
             let deciding_rule = Some(format!("the block rule {name}"));
             let entry = Some((BLOCK_RULES_SECTION, name.clone()));
@@ -245,7 +276,7 @@ impl CompiledRules {
 }
 
 impl RuleDecision {
-    /// The first policy that fits decides, or `otherwise`.
+    /// Builds the decision from the first matching policy, or from `default_decision` if there is none.
     fn from_first_match(first: Option<&ApplicablePolicy<'_>>, default_decision: bool) -> Self {
         let is_allowed = first.map_or(default_decision, |candidate| candidate.policy.effect == PolicyEffect::Allow);
         let entry = first.and_then(|candidate| candidate.origin.registry_entry());
@@ -253,37 +284,42 @@ impl RuleDecision {
     }
 }
 
-/// Superusers and clients in the registry may connect unless a policy denies it.
-fn decide_connect(applicable: &[ApplicablePolicy<'_>], principal: Principal<'_>, allows_by_default: bool) -> RuleDecision {
+/// Decides whether the client may connect. Superusers and registered clients may unless a policy denies it.
+fn decide_connect(
+    applicable: &[ApplicablePolicy<'_>],
+    principal: Principal<'_>,
+    allows_by_default: bool,
+) -> RuleDecision {
     let first = applicable.iter().find(|candidate| candidate.policy.actions.contains(&PolicyAction::Connect));
     RuleDecision::from_first_match(first, principal.is_superuser || allows_by_default || principal.client.is_some())
 }
 
+/// Removes the `$share/GROUP/` prefix of a shared subscription.
 pub(super) fn strip_share_prefix(filter: &str) -> &str {
     TopicFilter::parse(filter).map_or(filter, |parsed| parsed.filter)
 }
 
-/// What one client may do.
+/// The permissions of one connected client: its resolved policies and the default decision.
 #[derive(Clone, Debug)]
 pub struct ClientPermissions {
     policies: Vec<ResolvedPolicy>,
     allows_by_default: bool,
-    /// No policy denies receiving, so that deliveries need no check.
+    /// True if no policy denies receiving, so that deliveries need no check.
     receives_all: bool,
 }
 
 impl ClientPermissions {
-    /// Nothing is denied, so that publishes and subscriptions need no check.
+    /// Returns whether nothing is denied, so that publishes and subscriptions need no check.
     pub fn is_unrestricted(&self) -> bool {
         self.allows_by_default && self.policies.iter().all(|policy| policy.effect == PolicyEffect::Allow)
     }
 
-    /// What the first policy that fits says; `None` if there is none.
+    /// Returns whether the first matching policy allows the request, or `None` if no policy matches.
     pub fn policy_decision(&self, request: AccessRequest<'_>) -> Option<bool> {
         self.policies.iter().find(|policy| request.matches(policy)).map(|policy| policy.effect == PolicyEffect::Allow)
     }
 
-    /// The decision where no policy fits.
+    /// Returns whether the request is allowed if no policy matches it.
     pub fn default_decision(&self, request: AccessRequest<'_>) -> bool {
         self.allows_by_default || matches!(request, AccessRequest::Receive { .. })
     }
@@ -292,7 +328,7 @@ impl ClientPermissions {
         self.receives_all
     }
 
-    /// The same rights where somebody else decides what no policy is about.
+    /// Allows whatever matches no policy, for clients whose external authorizer decides those requests.
     pub(super) fn with_default_allow(self) -> Self {
         ClientPermissions { allows_by_default: true, ..self }
     }
@@ -302,7 +338,7 @@ impl ClientPermissions {
         first.map_or(self.allows_by_default, |policy| policy.effect == PolicyEffect::Allow)
     }
 
-    /// `filter` may be that of a shared subscription.
+    /// Returns whether the client may subscribe to `filter`, which may have a `$share/GROUP/` prefix.
     pub fn may_subscribe(&self, filter: &str, qos: QoS) -> bool {
         let filter = strip_share_prefix(filter);
         let first = self.policies.iter().find(|policy| policy.matches_subscribe(filter, qos));

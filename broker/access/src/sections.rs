@@ -1,4 +1,4 @@
-//! The sections of the cluster's registry that say who may connect, and what they may do.
+//! The names of the registry sections that hold access data.
 
 pub const USERS_SECTION: &str = "users";
 pub const POLICIES_SECTION: &str = "policies";
@@ -10,5 +10,5 @@ pub const CLIENT_GROUPS_SECTION: &str = "client-groups";
 pub const TOPIC_SPACES_SECTION: &str = "topic-spaces";
 pub const PERMISSION_BINDINGS_SECTION: &str = "permission-bindings";
 
-/// The most characters that the name of a user or a rule may have.
+/// The maximum length of the name of a user or a rule.
 pub const MAX_NAME_CHARS: usize = 256;

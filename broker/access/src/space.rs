@@ -1,4 +1,4 @@
-//! Topic spaces, and which groups of clients may publish or subscribe in them.
+//! Client groups, topic spaces and the permission bindings between them, as in Azure Event Grid.
 
 use std::collections::HashMap;
 
@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 use super::client::ClientEntry;
 use super::group::GroupQuery;
 use super::policy::PolicyAction;
-use super::{PolicyEffect, Policy};
+use super::{Policy, PolicyEffect};
 
-/// The group of all clients in the registry.
+/// The built-in group that contains all registered clients.
 pub const ALL_CLIENTS_GROUP: &str = "$all";
-/// Templates that a topic space may have.
+/// The maximum number of topic templates in a topic space.
 const MAX_TEMPLATES: usize = 10;
 
-/// Clients in the registry, chosen by their attributes.
+/// A group of registered clients, selected by their attributes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -23,6 +23,7 @@ pub struct ClientGroup {
     pub query: String,
 }
 
+/// A set of topics that permission bindings grant access to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -32,40 +33,48 @@ pub struct TopicSpace {
     pub templates: Vec<String>,
 }
 
+/// What a permission binding allows in its topic space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = Permission)] pub enum TopicSpacePermission {
+#[schema(as = Permission)]
+pub enum TopicSpacePermission {
     Publisher,
     Subscriber,
 }
 
-/// Lets a group publish or subscribe in a topic space. Policies come first, and may deny it.
+/// Allows a client group to publish or subscribe in a topic space. Policies take precedence, and may deny it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PermissionBinding {
-    /// `$all` stands for all clients in the registry.
+    /// The name of the group. `$all` stands for all registered clients.
     pub client_group: String,
     pub topic_space: String,
     pub permission: TopicSpacePermission,
 }
 
 impl ClientGroup {
+    /// Validates the query.
+    ///
     /// # Errors
-    /// What is wrong with it, and what to do.
+    /// Returns its first syntax error.
     pub fn check(&self) -> Result<(), String> {
         GroupQuery::parse(&self.query).map(drop).map_err(|error| format!("query: {error}"))
     }
 }
 
 impl TopicSpace {
+    /// Validates the templates.
+    ///
     /// # Errors
-    /// What is wrong with it, and what to do.
+    /// Fails if there are none or too many, or one is not a valid topic filter.
     pub fn check(&self) -> Result<(), String> {
         if self.templates.is_empty() || self.templates.len() > MAX_TEMPLATES {
             return Err(format!("templates: give 1 to {MAX_TEMPLATES}"));
         }
-        self.to_policy(TopicSpacePermission::Publisher).check().map_err(|error| error.replacen("resources", "templates", 1))
+        self.to_policy(TopicSpacePermission::Publisher)
+            .check()
+            .map_err(|error| error.replacen("resources", "templates", 1))
     }
 
     fn to_policy(&self, permission: TopicSpacePermission) -> Policy {
@@ -77,12 +86,12 @@ impl TopicSpace {
     }
 }
 
-/// A permission binding with its group and topic space looked up.
+/// A permission binding with its group's query and its topic space's policy.
 #[derive(Clone, Debug)]
 pub struct ResolvedBinding {
-    /// The binding's.
+    /// The name of the binding.
     pub name: String,
-    /// `None`: all clients in the registry.
+    /// The group's query, or `None` for all registered clients.
     group: Option<GroupQuery>,
     pub policy: Policy,
 }
@@ -93,7 +102,7 @@ impl ResolvedBinding {
     }
 }
 
-/// Bindings whose group or topic space does not exist are left out.
+/// Looks up the group and the topic space of each binding. Bindings for which either is missing are skipped.
 pub fn resolve_bindings(
     groups: Vec<(String, ClientGroup)>,
     spaces: Vec<(String, TopicSpace)>,

@@ -1,7 +1,7 @@
-//! AWS credentials, from the environment variables that Amazon's SDKs read.
+//! Loads AWS credentials from the same environment variables as Amazon's SDKs.
 //!
-//! The sources are tried in this order: fixed keys, a web identity (IRSA on Kubernetes), and the endpoint of a container (EKS Pod
-//! Identity, ECS). Everything here blocks.
+//! The sources are tried in this order: static keys, a web identity (IRSA on Kubernetes), and a container endpoint (EKS
+//! Pod Identity, ECS). All functions here block.
 
 use std::time::Duration;
 
@@ -17,16 +17,18 @@ const ECS_HOST: &str = "169.254.170.2";
 /// Besides loopback, the only hosts that may hand out credentials without TLS: the agents of ECS and EKS.
 const AGENT_HOSTS: [&str; 3] = [ECS_HOST, "169.254.170.23", "[fd00:ec2::23]"];
 
+/// An AWS access key, which may be temporary.
 #[derive(Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct AwsCredentials {
     pub access_key_id: String,
     pub secret_access_key: String,
-    /// Only temporary credentials have one.
+    /// Only temporary credentials have a session token.
     #[serde(rename = "Token")]
     pub session_token: Option<String>,
 }
 
+/// AWS credentials cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum AwsCredentialsError {
     #[error(
@@ -55,28 +57,35 @@ fn required_env_variable(name: &'static str) -> Result<String, AwsCredentialsErr
     env_variable(name).ok_or(AwsCredentialsError::MissingVariable(name))
 }
 
+/// Returns the AWS region from `AWS_REGION` or `AWS_DEFAULT_REGION`.
 pub fn region() -> Option<String> {
     env_variable("AWS_REGION").or_else(|| env_variable("AWS_DEFAULT_REGION"))
 }
 
-/// Temporary credentials expire, so call this again every few minutes.
+/// Loads credentials from the first source that is configured. Temporary credentials expire, so call this again every
+/// few minutes.
 ///
 /// # Errors
-/// [`AwsCredentialsError`]
+/// Fails if no source is configured, or the configured one does not provide credentials.
 pub fn load_credentials() -> Result<AwsCredentials, AwsCredentialsError> {
     if let Some(access_key_id) = env_variable("AWS_ACCESS_KEY_ID") {
         let secret_access_key = required_env_variable("AWS_SECRET_ACCESS_KEY")?;
-        return Ok(AwsCredentials { access_key_id, secret_access_key, session_token: env_variable("AWS_SESSION_TOKEN") });
+        return Ok(AwsCredentials {
+            access_key_id,
+            secret_access_key,
+            session_token: env_variable("AWS_SESSION_TOKEN"),
+        });
     }
     if let Some(token) = read_token("AWS_WEB_IDENTITY_TOKEN_FILE")? {
         return assume_role(&token);
     }
-    let relative = env_variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI").map(|path| format!("http://{ECS_HOST}{path}"));
+    let relative =
+        env_variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI").map(|path| format!("http://{ECS_HOST}{path}"));
     let url = relative.or_else(|| env_variable("AWS_CONTAINER_CREDENTIALS_FULL_URI"));
     fetch_from_container_agent(&url.ok_or(AwsCredentialsError::NotFound)?.into())
 }
 
-/// Kubernetes rotates these files, so they are read each time.
+/// Reads the token file named by an environment variable. Kubernetes rotates these files, so they are not cached.
 fn read_token(name: &'static str) -> Result<Option<String>, AwsCredentialsError> {
     let Some(path) = env_variable(name) else { return Ok(None) };
     match std::fs::read_to_string(&path) {
@@ -85,6 +94,7 @@ fn read_token(name: &'static str) -> Result<Option<String>, AwsCredentialsError>
     }
 }
 
+/// Exchanges a web identity token for temporary credentials at STS.
 fn assume_role(token: &str) -> Result<AwsCredentials, AwsCredentialsError> {
     let default_url = || match region() {
         Some(region) if region.starts_with("cn-") => format!("https://sts.{region}.amazonaws.com.cn"),
@@ -118,18 +128,20 @@ fn fetch_from_container_agent(url: &SecretUrl) -> Result<AwsCredentials, AwsCred
     if !is_agent && !web::is_confidential(url.expose()) {
         return Err(AwsCredentialsError::InsecureUrl);
     }
-    // The agent is on this machine, so no proxy may see its answer.
+    // The agent runs on this machine, and no proxy may see the credentials.
     let config = Agent::config_builder().proxy(None).timeout_global(Some(REQUEST_TIMEOUT));
-    let agent = config.http_status_as_error(false).max_redirects(0).tls_config(web::tls_config(None)).build().new_agent();
+    let agent =
+        config.http_status_as_error(false).max_redirects(0).tls_config(web::tls_config(None)).build().new_agent();
     let mut request = agent.get(url.expose());
     let token = read_token("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
     if let Some(token) = token.or_else(|| env_variable("AWS_CONTAINER_AUTHORIZATION_TOKEN")) {
         request = request.header("authorization", token);
     }
-    serde_json::from_slice(&web::read_ok_body(url, request.call())?).map_err(|_| AwsCredentialsError::Malformed(url.clone()))
+    serde_json::from_slice(&web::read_ok_body(url, request.call())?)
+        .map_err(|_| AwsCredentialsError::Malformed(url.clone()))
 }
 
-/// The text of the first element with this name in an answer of AWS.
+/// Returns the text of the first element called `name` in an XML response from AWS.
 pub fn xml_field<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = xml.split_once(&format!("<{name}>"))?;
     Some(rest.split_once('<')?.0.trim())

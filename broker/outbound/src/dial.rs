@@ -1,4 +1,4 @@
-//! Connections to other MQTT brokers.
+//! Opens TCP and TLS connections to other MQTT brokers.
 
 use std::io;
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// TCP, or TLS over it.
+/// A connection to another server, either plain TCP or TLS.
 pub trait OutboundStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> OutboundStream for S {}
 
-/// `address` is `host:port`.
+/// Connects to `address`, which is `host:port`, and performs a TLS handshake if `tls` is given.
 pub async fn dial(address: &str, tls: Option<&Arc<ClientConfig>>) -> io::Result<Box<dyn OutboundStream>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;

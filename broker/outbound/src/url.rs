@@ -20,18 +20,18 @@ impl SecretUrl {
         &self.0
     }
 
-    /// Whether anything is left out when it is shown.
+    /// Returns whether any part of the URL is redacted when it is displayed.
     pub fn has_secrets(&self) -> bool {
         self.to_string() != self.0
     }
 
-    /// For a link that people follow: it keeps its query, but has no name and password.
+    /// Returns the URL without username and password but with its query, for links that people follow.
     pub fn without_credentials(&self) -> String {
         let (scheme, rest) = self.0.split_at(scheme_len(&self.0));
         format!("{scheme}{}", end_of_credentials(rest).map_or(rest, |at| &rest[at + 1..]))
     }
 
-    /// The URL as it is shown.
+    /// Returns a copy that contains only the displayed, redacted text.
     pub fn redacted(&self) -> Self {
         SecretUrl(self.to_string())
     }
@@ -42,7 +42,7 @@ impl fmt::Display for SecretUrl {
         let (scheme, mut rest) = self.0.split_at(scheme_len(&self.0));
         f.write_str(scheme)?;
         if let Some(at) = end_of_credentials(rest) {
-            // For HTTP, a name without a password is often a token. For a database it is only a name.
+            // In an HTTP URL, a username without a password is often a token. In a database URL it is just a name.
             let is_secret = !scheme.starts_with("postgres") || rest[..at].contains(':');
             write!(f, "{}@", if is_secret { REDACTED_PLACEHOLDER } else { &rest[..at] })?;
             rest = &rest[at + 1..];
@@ -72,16 +72,16 @@ impl From<String> for SecretUrl {
     }
 }
 
-/// The length of `SCHEME://`; 0 if the text does not begin with that.
+/// Returns the length of `SCHEME://`, or 0 if the URL does not start with a scheme.
 fn scheme_len(url: &str) -> usize {
     let scheme = url.split_once("://").map(|(scheme, _)| scheme);
     scheme.filter(|scheme| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric())).map_or(0, |scheme| scheme.len() + 3)
 }
 
-/// The index of the `@` after the name and the password. `rest` follows the scheme.
+/// Returns the index of the `@` that ends the username and password. `rest` is the URL without its scheme.
 fn end_of_credentials(rest: &str) -> Option<usize> {
     let authority = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len())];
-    // What follows a colon is no port if it is a password in which `/`, `?` or `#` was not percent-encoded.
+    // If what follows the colon is not a port, it is a password with an unencoded `/`, `?` or `#`.
     let after_colon = authority.rsplit_once(':').map(|(_, after)| after).filter(|after| !after.ends_with(']'));
     let is_cut = after_colon.is_some_and(|after| after.parse::<u16>().is_err());
     authority.rfind('@').or_else(|| rest.rfind('@').filter(|_| is_cut))

@@ -1,4 +1,4 @@
-//! HTTP requests to other servers. They block, so call them on threads that may block.
+//! Blocking HTTP requests to other servers. From async code, call these functions through `spawn_blocking`.
 
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
@@ -13,6 +13,7 @@ use ureq::{Agent, Body};
 
 use crate::SecretUrl;
 
+/// An HTTP request has failed. URLs are displayed with their secrets redacted.
 #[derive(Debug, thiserror::Error)]
 pub enum WebError {
     #[error("{url} does not answer: {source}")]
@@ -25,15 +26,15 @@ pub enum WebError {
     InvalidJson { url: SecretUrl, source: serde_json::Error },
 }
 
-/// How long [`get`] may take.
+/// The timeout of [`get`].
 const GET_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_REDIRECTS: u32 = 5;
-/// Idle connections to one server that are kept for further requests.
+/// The number of idle connections to one server that are kept for reuse.
 const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 16;
-/// The most bytes that a response may have.
+/// The size limit of a response body.
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
-/// The authorities that the system trusts.
+/// The root certificates in the system's trust store.
 pub static SYSTEM_AUTHORITIES: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
     let found = rustls_native_certs::load_native_certs();
     for error in &found.errors {
@@ -44,11 +45,12 @@ pub static SYSTEM_AUTHORITIES: LazyLock<Vec<CertificateDer<'static>>> = LazyLock
 
 type RequestResult = Result<Response<Body>, ureq::Error>;
 
+/// Returns whether `text` starts with `http://` or `https://`.
 pub fn is_url(text: &str) -> bool {
     text.starts_with("http://") || text.starts_with("https://")
 }
 
-/// Whether nobody can read on the way what is sent to this URL.
+/// Returns whether requests to `url` are safe from eavesdropping, because it uses HTTPS or a loopback address.
 pub fn is_confidential(url: &str) -> bool {
     let Ok(url) = url.parse::<Uri>() else { return false };
     let host = url.host().unwrap_or_default();
@@ -56,18 +58,19 @@ pub fn is_confidential(url: &str) -> bool {
     url.scheme_str() == Some("https") || host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
-/// A client that trusts the certificates that the system trusts.
+/// Creates an HTTP client that trusts the system's root certificates and follows redirects.
 pub fn agent(timeout: Duration) -> Agent {
     custom_agent(timeout, None, MAX_REDIRECTS)
 }
 
-/// `issuer`: in PEM, the only authorities that are trusted. Without it, those that the system trusts.
+/// Creates a TLS configuration that trusts only the PEM certificates in `issuer`, or the system's root certificates if
+/// it is `None`.
 pub fn tls_config(issuer: Option<&str>) -> TlsConfig {
     static SYSTEM_ROOTS: LazyLock<RootCerts> =
         LazyLock::new(|| SYSTEM_AUTHORITIES.iter().map(|der| Certificate::from_der(der).to_owned()).into());
     let certificate = |item| if let Ok(PemItem::Certificate(found)) = item { Some(found) } else { None };
     let trusted = match issuer {
-        // It was checked when it was entered. What cannot be read all the same is not trusted.
+        // The PEM was validated when it was stored. Anything that is unreadable nevertheless is not trusted.
         Some(pem) => parse_pem(pem.as_bytes()).filter_map(certificate).collect::<Vec<_>>().into(),
         None => SYSTEM_ROOTS.clone(),
     };
@@ -75,7 +78,8 @@ pub fn tls_config(issuer: Option<&str>) -> TlsConfig {
     TlsConfig::builder().root_certs(trusted).unversioned_rustls_crypto_provider(provider).build()
 }
 
-/// `issuer`: as for [`tls`]. After more than `redirects` redirects, the last one is the response.
+/// Creates an HTTP client with its own trust and redirect settings. For `issuer`, see [`tls_config`]. A redirect beyond
+/// `max_redirects` is returned as the response.
 pub fn custom_agent(timeout: Duration, issuer: Option<&str>, max_redirects: u32) -> Agent {
     let config = Agent::config_builder()
         .timeout_global(Some(timeout))
@@ -87,13 +91,16 @@ pub fn custom_agent(timeout: Duration, issuer: Option<&str>, max_redirects: u32)
     config.build().into()
 }
 
+/// Fetches `url` and returns the response body.
+///
 /// # Errors
-/// [`WebError`], which names the URL.
+/// Fails unless the server responds with status 200.
 pub fn get(url: &SecretUrl) -> Result<Vec<u8>, WebError> {
     let response = agent(GET_TIMEOUT).get(url.expose()).call();
     read_ok_body(url, response)
 }
 
+/// Reads the body of a response, and fails unless its status is 200.
 pub fn read_ok_body(url: &SecretUrl, response: RequestResult) -> Result<Vec<u8>, WebError> {
     let response = require_response(url, response)?;
     match response.status().as_u16() {
@@ -102,7 +109,7 @@ pub fn read_ok_body(url: &SecretUrl, response: RequestResult) -> Result<Vec<u8>,
     }
 }
 
-/// The status and the body, also of a refusal.
+/// Reads the status and the body of a response, whatever the status is.
 pub fn read_status_and_body(url: &SecretUrl, response: RequestResult) -> Result<(u16, Vec<u8>), WebError> {
     let response = require_response(url, response)?;
     Ok((response.status().as_u16(), read_body(url, response)?))
@@ -118,7 +125,7 @@ fn require_response(url: &SecretUrl, response: RequestResult) -> Result<Response
     response.map_err(|source| WebError::NoResponse { url: url.clone(), source: Box::new(redact_url(source)) })
 }
 
-/// Some errors quote the URL, with its secrets.
+/// Removes the URL from errors that would quote it with its secrets.
 pub fn redact_url(error: ureq::Error) -> ureq::Error {
     match error {
         ureq::Error::BadUri(_) => ureq::Error::BadUri("the URL is not valid".into()),

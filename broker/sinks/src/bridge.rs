@@ -1,12 +1,12 @@
-//! A bridge: the cluster is a client of another broker, with a persistent session at both ends.
+//! MQTT bridges: the cluster connects to another broker as a client, with a persistent session at both ends.
 //!
-//! - `configured`: a bridge from the configuration
-//! - `mapping`: which topics go which way, and their names on each side
-//! - `remote`: how to connect; `connector`: keeps it connected; `link`: one connection while it lasts
-//! - `retained`: makes retained messages agree after an outage; `notification`: announces the state of the connection
-//! - `outgoing`: sends what the sink's worker hands over; `incoming`: publishes what the other broker sends
-//! - `receipts`: the state of QoS 2 in both directions
-//! - `trail`: the brokers that a message has passed, which breaks loops
+//! - `configured`: converts a bridge in the configuration into a sink
+//! - `mapping`: which topics are forwarded in which direction, and how they are renamed
+//! - `remote`: how to connect; `connector`: reconnects; `link`: one connection
+//! - `retained`: synchronizes retained messages after an outage; `notification`: publishes the connection state
+//! - `outgoing`: sends the worker's records; `incoming`: publishes the remote broker's messages
+//! - `receipts`: the QoS 2 state in both directions
+//! - `path`: the brokers that a message has passed through, for loop detection
 
 mod configured;
 mod connector;
@@ -15,10 +15,10 @@ mod link;
 pub mod mapping;
 mod notification;
 mod outgoing;
+pub mod path;
 mod receipts;
 mod remote;
 mod retained;
-pub mod path;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -37,7 +37,7 @@ use tracing::Instrument as _;
 
 use super::outcome::{SendOutcome, SharedIngressStatus};
 use super::record::SinkRecord;
-use crate::destination::{SendAttempt, BatchLimits, Destination, send_async};
+use crate::destination::{BatchLimits, Destination, SendAttempt, send_async};
 use crate::journal::SinkPosition;
 use crate::messages::InboxAddress;
 pub use configured::sink_from_config;
@@ -51,7 +51,7 @@ use retained::RetainedSync;
 /// How long a batch waits for a connection before it counts as failed.
 const CONNECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The end of a bridge in this cluster.
+/// The parts of this cluster that a bridge needs: its session, its inbox and the router.
 pub struct LocalEndpoint<'a> {
     pub cluster: &'a Cluster,
     pub router: &'a Arc<Router>,
@@ -59,20 +59,22 @@ pub struct LocalEndpoint<'a> {
     pub session: &'a InternalSession,
     pub reader: &'a InboxReader,
     pub position: &'a SinkPosition,
-    /// Bytes that an incoming payload may have.
+    /// The size limit for the payload of an incoming message.
     pub max_payload_bytes: usize,
 }
 
+/// Sends a sink's records to another MQTT broker, and owns the task that keeps the connection open.
 pub struct BridgeDestination {
     outgoing: OutboundForwarder,
     slot: Arc<LinkSlot>,
     retained: Arc<RetainedSync>,
     ingress: SharedIngressStatus,
-    /// Connects again and again, until this is dropped.
+    /// The connector task, which is aborted when this is dropped.
     _task: JoinSet<()>,
 }
 
 impl BridgeDestination {
+    /// Spawns the task that connects to `remote` and forwards its messages into this cluster.
     pub fn start(remote: RemoteBroker, local: &LocalEndpoint<'_>, ingress: SharedIngressStatus) -> Self {
         let remote = Arc::new(remote);
         let slot = Arc::<LinkSlot>::default();
@@ -100,12 +102,20 @@ impl BridgeDestination {
             has_connected_before: local.position.delivered + local.position.received > 0,
         };
         let task = JoinSet::from_iter([connector.run(incoming).in_current_span()]);
-        BridgeDestination { outgoing: OutboundForwarder::new(remote, Some(receipts)), slot, retained, ingress, _task: task }
+        BridgeDestination {
+            outgoing: OutboundForwarder::new(remote, Some(receipts)),
+            slot,
+            retained,
+            ingress,
+            _task: task,
+        }
     }
 
     async fn send_batch(&self, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
         let Ok(mut link) = timeout(CONNECTION_WAIT_TIMEOUT, self.slot.take()).await else {
-            return Err(SendOutcome::unavailable(self.ingress.lock().error.as_deref().unwrap_or("it is not connected yet")));
+            return Err(SendOutcome::unavailable(
+                self.ingress.lock().error.as_deref().unwrap_or("it is not connected yet"),
+            ));
         };
         self.slot.is_sending.store(true, Ordering::Relaxed);
         let sent = self.outgoing.send(&mut link, records).await;
@@ -116,7 +126,7 @@ impl BridgeDestination {
         sent
     }
 
-    /// Connects with a clean session of its own, and sends the record if its topic goes out.
+    /// Tests a bridge: connects with a separate clean session, and sends `record` if its topic is mapped outwards.
     pub async fn test(remote: RemoteBroker, record: Arc<SinkRecord>) -> Result<(), SendOutcome> {
         let remote = Arc::new(remote.for_test());
         let (mut link, running) = link::open(remote.connect().await.map_err(SendOutcome::Unavailable)?, None);

@@ -9,16 +9,17 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::digest::{SHA256, digest};
 use rollcall_config as config;
 use rollcall_outbound::SecretUrl;
-use rollcall_state::roster::level::{ORDERED_TAKEOVER, MAX_SUPPORTED_LEVEL, SEALED_TOKEN_URL};
+use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, ORDERED_TAKEOVER, SEALED_TOKEN_URL};
 use rollcall_util::text;
 
 use super::definition::{REDACTED_PLACEHOLDER, Sink};
 
-/// What an encrypted text begins with.
+/// The prefix that marks an encrypted value.
 const CIPHERTEXT_PREFIX: &str = "sealed:";
-/// The fewest characters that a key may have.
+/// The minimum length of `node.secrets_key`.
 const MIN_KEY_CHARS: usize = 32;
 
+/// The key for encrypting secrets cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretsKeyError {
     #[error("node.secrets_key_file: {path}: {source}", path = .path.display())]
@@ -27,18 +28,21 @@ pub enum SecretsKeyError {
     TooShort,
 }
 
+/// A sink's secrets cannot be decrypted with this node's key.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "its secrets are encrypted by another key than this node has (node.secrets_key): give all nodes the same, or enter the sink anew"
 )]
 pub struct DecryptionError;
 
-/// Holds the key, if there is one.
+/// Encrypts and decrypts the secrets of sinks with AES-256-GCM. Without a key, it leaves them in plaintext.
 pub struct SecretCipher(Option<LessSafeKey>);
 
 impl SecretCipher {
+    /// Loads the key from `node.secrets_key` or `node.secrets_key_file`, if either is set.
+    ///
     /// # Errors
-    /// [`SecretsKeyError`]
+    /// Fails if the file is unreadable or the key is too short.
     pub fn new(config: &config::NodeSection) -> Result<Self, SecretsKeyError> {
         let from_file =
             |path: &PathBuf| text::read(path).map_err(|source| SecretsKeyError::File { path: path.clone(), source });
@@ -64,8 +68,8 @@ impl SecretCipher {
         SecretCipher(None)
     }
 
-    /// Whether the sink has secrets that are not encrypted but could be. `level` is the cluster's feature level: below
-    /// [`ORDERED_TAKEOVER`], some node's version cannot read encrypted secrets.
+    /// Returns whether the sink has plaintext secrets that could be encrypted. `level` is the cluster's feature level:
+    /// below [`LAST_WORD`], some node cannot read encrypted secrets.
     pub fn needs_encryption(&self, sink: &Sink, level: u32) -> bool {
         let mut has_plaintext = false;
         let _ = for_each_secret(&mut sink.clone(), level, |text| {
@@ -75,7 +79,7 @@ impl SecretCipher {
         self.0.is_some() && level >= ORDERED_TAKEOVER && has_plaintext
     }
 
-    /// Encrypts the secrets, if there is a key and every node can read them.
+    /// Encrypts the sink's secrets, if there is a key and all nodes at feature level `level` can read them.
     pub fn encrypt(&self, mut sink: Sink, level: u32) -> Sink {
         let Some(key) = self.0.as_ref().filter(|_| level >= ORDERED_TAKEOVER) else { return sink };
         let _ = for_each_secret(&mut sink, level, |text| {
@@ -94,10 +98,10 @@ impl SecretCipher {
         sink
     }
 
-    /// Decrypts the secrets.
+    /// Decrypts the sink's secrets.
     ///
     /// # Errors
-    /// [`DecryptionError`] if they were encrypted by another key.
+    /// Fails if they were encrypted with another key.
     pub fn decrypt(&self, mut sink: Sink) -> Result<Sink, DecryptionError> {
         for_each_secret(&mut sink, MAX_SUPPORTED_LEVEL, |text| {
             if let Some(sealed) = text.strip_prefix(CIPHERTEXT_PREFIX) {
@@ -108,7 +112,7 @@ impl SecretCipher {
         Ok(sink)
     }
 
-    /// The sink as operators see it, without its secrets.
+    /// Returns the sink as it is shown to operators, with its secrets redacted.
     pub fn redact(&self, sink: Sink) -> Sink {
         match self.decrypt(sink.clone()) {
             Ok(decrypted) => decrypted.redacted(),
@@ -129,14 +133,20 @@ impl SecretCipher {
     }
 }
 
-/// Headers, the secret, the key of a certificate, and URLs with secrets, as far as all nodes of that feature level can decrypt them.
+/// Calls `change` for each secret that nodes at feature level `level` can decrypt: header values, the secret, the
+/// certificate key, and URLs that contain secrets.
 fn for_each_secret(
     sink: &mut Sink,
     level: u32,
     mut change: impl FnMut(&mut String) -> Result<(), DecryptionError>,
 ) -> Result<(), DecryptionError> {
     let token_url = sink.token_url.as_mut().filter(|_| level >= SEALED_TOKEN_URL);
-    for url in sink.url.iter_mut().chain(token_url).filter(|url| url.has_secrets() || url.expose().starts_with(CIPHERTEXT_PREFIX)) {
+    for url in sink
+        .url
+        .iter_mut()
+        .chain(token_url)
+        .filter(|url| url.has_secrets() || url.expose().starts_with(CIPHERTEXT_PREFIX))
+    {
         let mut text = url.expose().to_owned();
         change(&mut text)?;
         *url = text.into();
@@ -157,11 +167,19 @@ mod tests {
         let stored = serde_json::to_string(&encrypted).expect("JSON");
         assert!(!["code=1", "hush", "Bearer"].iter().any(|secret| stored.contains(secret)), "{stored}");
         assert_eq!(SecretCipher::with_key("one").decrypt(encrypted.clone()).expect("it has the key"), sink);
-        assert!(SecretCipher::with_key("other").decrypt(encrypted.clone()).is_err() && SecretCipher(None).decrypt(encrypted.clone()).is_err());
         assert!(
-            SecretCipher::with_key("one").needs_encryption(&sink, ORDERED_TAKEOVER) && !SecretCipher::with_key("one").needs_encryption(&encrypted, ORDERED_TAKEOVER)
+            SecretCipher::with_key("other").decrypt(encrypted.clone()).is_err()
+                && SecretCipher(None).decrypt(encrypted.clone()).is_err()
         );
-        assert_eq!(SecretCipher::with_key("one").encrypt(sink.clone(), ORDERED_TAKEOVER - 1), sink, "some node cannot read it yet");
+        assert!(
+            SecretCipher::with_key("one").needs_encryption(&sink, ORDERED_TAKEOVER)
+                && !SecretCipher::with_key("one").needs_encryption(&encrypted, ORDERED_TAKEOVER)
+        );
+        assert_eq!(
+            SecretCipher::with_key("one").encrypt(sink.clone(), ORDERED_TAKEOVER - 1),
+            sink,
+            "some node cannot read it yet"
+        );
         assert_eq!(SecretCipher(None).encrypt(sink.clone(), ORDERED_TAKEOVER), sink);
     }
 }

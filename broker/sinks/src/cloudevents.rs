@@ -1,18 +1,21 @@
-//! Lifecycle events as CloudEvents 1.0. Events that an Azure Event Grid namespace also has are exactly as they are
-//! there, so that its consumers work unchanged. All others have types of their own, and the same `data` as on
-//! `$events/…`.
+//! Formats lifecycle events as CloudEvents 1.0.
+//!
+//! Events that also exist in an Azure Event Grid namespace have exactly Azure's format, so that existing consumers work
+//! unchanged. All others have Rollcall's own types, with the same `data` as on `$events/…`.
 
 use bytes::Bytes;
 use chrono::DateTime;
 use rollcall_config::EventNodeFormat;
 use rollcall_core::events::{self, ADDRESS_BLOCKED, EventJson, attributes};
-use rollcall_proto::schema::roster::{CertificateStep, ClientChange, DisconnectedEvent, LifecycleEvent, Reason, lifecycle_event};
+use rollcall_proto::schema::roster::{
+    CertificateStep, ClientChange, DisconnectedEvent, LifecycleEvent, Reason, lifecycle_event,
+};
 use rollcall_state::roster::SESSION_OVERFLOW;
 use serde::Serialize;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-/// All types of events.
+/// The CloudEvents `type` of every kind of event. [`type_of`] relies on their order.
 pub const EVENT_TYPES: [&str; 10] = [
     "Microsoft.EventGrid.MQTTClientSessionConnected",
     "Microsoft.EventGrid.MQTTClientSessionDisconnected",
@@ -26,7 +29,7 @@ pub const EVENT_TYPES: [&str; 10] = [
     "Rollcall.CertificateRejected",
 ];
 
-/// `None` for an event that only a newer version of the program knows.
+/// Returns the CloudEvents `type` of an event, or `None` if only a newer version knows this kind of event.
 pub fn type_of(event: &LifecycleEvent) -> Option<&'static str> {
     let index = match event.body.as_ref()? {
         lifecycle_event::Body::Connected(_) => 0,
@@ -46,6 +49,7 @@ pub fn type_of(event: &LifecycleEvent) -> Option<&'static str> {
     Some(EVENT_TYPES[index])
 }
 
+/// Returns the CloudEvents `subject` of an event: the path of its client, session or certificate.
 pub fn subject_of(event: &LifecycleEvent) -> String {
     match &event.body {
         Some(lifecycle_event::Body::Client(client)) => format!("clients/{}", client.name),
@@ -54,22 +58,23 @@ pub fn subject_of(event: &LifecycleEvent) -> String {
     }
 }
 
-/// The name of a client: its username, or its client id if it has none.
+/// Returns the client's username, or its client id if it has none.
 fn client_name(event: &LifecycleEvent) -> &str {
     event.username.as_deref().filter(|name| !name.is_empty()).unwrap_or(&event.client_id)
 }
 
-/// Where events come from.
+/// Converts this cluster's events into CloudEvents, and holds the `source` that they name.
 #[derive(Debug, Clone)]
 pub struct CloudEventSource {
-    /// `events.source`.
+    /// The value of `events.source`.
     path: String,
-    /// The last part of `path`.
+    /// The last segment of `path`.
     namespace: String,
     cluster_id: u64,
     pub node: EventNodeFormat,
 }
 
+/// A lifecycle event in the JSON format of CloudEvents.
 #[derive(Debug, Serialize)]
 pub struct CloudEvent<'a> {
     specversion: &'static str,
@@ -78,11 +83,12 @@ pub struct CloudEvent<'a> {
     pub r#type: &'static str,
     pub source: &'a str,
     pub subject: String,
-    /// The CloudEvents extension `sequence`: as texts, the values sort in the order of the events.
+    /// The CloudEvents extension `sequence`. It is zero-padded, so that the strings sort in event order.
     sequence: String,
     pub data: CloudEventData<'a>,
 }
 
+/// The `data` of a CloudEvent, in one of Azure's schemas or in Rollcall's own.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub enum CloudEventData<'a> {
@@ -125,7 +131,7 @@ pub struct DeletedData<'a> {
 }
 
 impl CloudEvent<'_> {
-    /// All attributes but the data.
+    /// Returns all attributes except `data`.
     pub fn attributes(&self) -> [(&'static str, &str); 7] {
         [
             ("specversion", self.specversion),
@@ -140,7 +146,7 @@ impl CloudEvent<'_> {
 }
 
 impl CloudEventSource {
-    /// The default `path` contains the name of the cluster.
+    /// Creates the source. If `path` is `None`, it is `/namespaces/` followed by the cluster's name.
     pub fn new(path: Option<&str>, cluster_name: &str, cluster_id: u64, node: EventNodeFormat) -> Self {
         let path = path.map_or_else(|| format!("/namespaces/{cluster_name}"), str::to_owned);
         let namespace = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default().to_owned();
@@ -160,9 +166,9 @@ impl CloudEventSource {
         }
     }
 
-    /// Only `data`.
+    /// Serializes only the `data` of an event.
     pub fn data_json(&self, event: &LifecycleEvent) -> Vec<u8> {
-        // Plain strings and numbers: it cannot fail.
+        // Serializing plain strings and numbers cannot fail.
         serde_json::to_vec(&self.data(event)).unwrap_or_default()
     }
 
@@ -170,7 +176,7 @@ impl CloudEventSource {
         &self.path
     }
 
-    /// The event as it is on `$events/…`.
+    /// Returns the event's payload as it is published on `$events/…`.
     pub fn native_payload(&self, event: &LifecycleEvent) -> Bytes {
         events::render(event, self.node)
     }
@@ -200,7 +206,11 @@ impl CloudEventSource {
         let namespace_name = &*self.namespace;
         let name = &*client.name;
         if client.deleted {
-            return CloudEventData::Deleted(DeletedData { namespace_name, client_name: name, client_authentication_name: name });
+            return CloudEventData::Deleted(DeletedData {
+                namespace_name,
+                client_name: name,
+                client_authentication_name: name,
+            });
         }
         CloudEventData::Client(ClientData {
             created_on: format_rfc3339(client.created_at_ms),
@@ -213,7 +223,7 @@ impl CloudEventSource {
         })
     }
 
-    /// Always the same for one event. It is a UUID (version 8), because some consumers expect one.
+    /// Returns the event's stable id. It is a version 8 UUID, because some consumers expect a UUID.
     fn id(&self, event: &LifecycleEvent) -> String {
         let prefix = if event.has_unique_id { self.fingerprint(event) } else { self.cluster_id };
         let seq = event.seq & ((1 << 62) - 1);
@@ -227,7 +237,8 @@ impl CloudEventSource {
         )
     }
 
-    /// Tells apart events with the same `seq`: those of different clusters, and those before and after a restore.
+    /// Returns a hash that distinguishes events with the same `seq`: those of different clusters, and those before and
+    /// after a restore.
     fn fingerprint(&self, event: &LifecycleEvent) -> u64 {
         let mut hash = Sha256::new();
         for number in [self.cluster_id, event.time_ms, event.epoch] {
@@ -241,7 +252,7 @@ impl CloudEventSource {
     }
 }
 
-/// One of the eleven reasons that Azure's consumers know.
+/// Maps a disconnect to one of the eleven reasons that Azure defines.
 fn disconnection_reason(end: &DisconnectedEvent) -> &'static str {
     match (end.reason(), &*end.detail) {
         (Reason::Normal, _) => "ClientInitiatedDisconnect",
@@ -253,7 +264,7 @@ fn disconnection_reason(end: &DisconnectedEvent) -> &'static str {
         (Reason::NotAuthorized, _) => "ClientAuthorizationError",
         (Reason::TooManyConnection, SESSION_OVERFLOW) => "SessionOverflow",
         (Reason::TooManyConnection, _) => "QuotaExceeded",
-        // A detail says which rule of the protocol the client has broken.
+        // With a detail, the client has violated the protocol rule that it names.
         (Reason::TcpClosed, _) => "ClientError",
         (
             Reason::PingWithoutConnect
@@ -267,7 +278,7 @@ fn disconnection_reason(end: &DisconnectedEvent) -> &'static str {
     }
 }
 
-/// Formats milliseconds since 1970 in UTC, without trailing zeros in the fraction.
+/// Formats milliseconds since the Unix epoch as an RFC 3339 time in UTC, without trailing zeros in the fraction.
 pub fn format_rfc3339(time: u64) -> String {
     let Some(time) = i64::try_from(time).ok().and_then(DateTime::from_timestamp_millis) else { return String::new() };
     let text = time.format("%Y-%m-%dT%H:%M:%S%.3f").to_string();
@@ -284,15 +295,27 @@ mod tests {
     use super::*;
 
     fn to_json(event: &LifecycleEvent) -> Value {
-        let source =
-            CloudEventSource::new(Some("/subscriptions/s/namespaces/myns"), "unused", 0x0123_4567_89ab_cdef, EventNodeFormat::Name);
+        let source = CloudEventSource::new(
+            Some("/subscriptions/s/namespaces/myns"),
+            "unused",
+            0x0123_4567_89ab_cdef,
+            EventNodeFormat::Name,
+        );
         serde_json::to_value(source.to_cloud_event(event)).expect("JSON")
     }
 
     fn session_event(body: lifecycle_event::Body) -> LifecycleEvent {
         let client_id = "session1".into();
         let username = Some("client1".into());
-        LifecycleEvent { seq: 7, time_ms: 1_690_593_829_645, client_id, username, epoch: 3, body: Some(body), ..LifecycleEvent::default() }
+        LifecycleEvent {
+            seq: 7,
+            time_ms: 1_690_593_829_645,
+            client_id,
+            username,
+            epoch: 3,
+            body: Some(body),
+            ..LifecycleEvent::default()
+        }
     }
 
     #[test]
@@ -333,12 +356,18 @@ mod tests {
     fn events_without_an_azure_type_carry_the_native_payload() {
         let end = DisconnectedEvent { reason: Reason::NotAuthenticated.into(), ..DisconnectedEvent::default() };
         let refused = to_json(&LifecycleEvent { epoch: 0, ..session_event(lifecycle_event::Body::Disconnected(end)) });
-        assert_eq!((&refused["type"], &refused["data"]["event"]), (&json!(EVENT_TYPES[4]), &json!("client.disconnected")));
+        assert_eq!(
+            (&refused["type"], &refused["data"]["event"]),
+            (&json!(EVENT_TYPES[4]), &json!("client.disconnected"))
+        );
     }
 
     #[test]
     fn an_event_that_reuses_a_seq_gets_another_id() {
-        let lost = LifecycleEvent { has_unique_id: true, ..session_event(lifecycle_event::Body::Connected(ConnectedEvent::default())) };
+        let lost = LifecycleEvent {
+            has_unique_id: true,
+            ..session_event(lifecycle_event::Body::Connected(ConnectedEvent::default()))
+        };
         let after_restore = LifecycleEvent { time_ms: lost.time_ms + 1, ..lost.clone() };
         assert_ne!(to_json(&lost)["id"], to_json(&after_restore)["id"]);
         assert_eq!(to_json(&lost)["id"], to_json(&lost.clone())["id"]);
@@ -347,7 +376,11 @@ mod tests {
     #[test]
     fn all_eleven_azure_disconnection_reasons_are_used() {
         let detailed = ["", "QoS 3", SESSION_OVERFLOW, ADDRESS_BLOCKED].into_iter().flat_map(|detail| {
-            (1..=16).map(move |reason| DisconnectedEvent { reason, detail: detail.into(), ..DisconnectedEvent::default() })
+            (1..=16).map(move |reason| DisconnectedEvent {
+                reason,
+                detail: detail.into(),
+                ..DisconnectedEvent::default()
+            })
         });
         let reasons: BTreeSet<&str> = detailed.map(|end| disconnection_reason(&end)).collect();
         assert_eq!(reasons.len(), 11, "{reasons:?}");

@@ -1,5 +1,5 @@
-//! Sinks that are listed in `sinks.file`, and bridges in the configuration: they are entered in the registry as if by an
-//! operator.
+//! Copies the sinks in `sinks.file` and the bridges in the configuration into the registry, as if an operator had
+//! created them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,17 +14,20 @@ use super::bridge::sink_from_config;
 use super::definition::Sink;
 use super::manager::{PutSinkError, SinkManager};
 
-/// Between two looks at the files.
+/// How often the files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 type LoadResult = Result<BTreeMap<String, Sink>, String>;
 
+/// Validates all bridges in the configuration.
+///
 /// # Errors
-/// What is wrong with a bridge.
+/// Returns the error of the first invalid bridge.
 pub fn check_bridges(config: &Config) -> Result<(), String> {
     config.bridges.iter().try_for_each(|(name, bridge)| sink_from_config(name, bridge).map(drop))
 }
 
+/// Spawns one sync task for `sinks.file`, if it is set, and one for each configured bridge.
 pub fn start(config: &Config, sinks: &Arc<SinkManager>) {
     if let Some(file) = config.sinks.file.clone() {
         let read = move || {
@@ -39,7 +42,7 @@ pub fn start(config: &Config, sinks: &Arc<SinkManager>) {
     }
 }
 
-/// Enters the sinks whenever their files have changed. Only the node that leads does this.
+/// Polls `read`, and stores its sinks whenever the result changes. Only the roster leader does this.
 async fn sync_to_registry(sinks: Arc<SinkManager>, read: impl Fn() -> LoadResult + Clone + Send + 'static) {
     let mut last_applied = None;
     loop {
@@ -55,7 +58,7 @@ async fn sync_to_registry(sinks: Arc<SinkManager>, read: impl Fn() -> LoadResult
     }
 }
 
-/// False if the cluster could not take one of them now, so that it has to be tried again.
+/// Stores all loaded sinks. Returns false if the cluster could not accept one right now, so that the caller must retry.
 async fn put_all(sinks: &SinkManager, loaded: LoadResult) -> bool {
     let loaded = loaded.inspect_err(|error| tracing::error!(error, "the sinks of a file are not entered"));
     let mut is_done = true;
@@ -72,7 +75,7 @@ async fn put_all(sinks: &SinkManager, loaded: LoadResult) -> bool {
 }
 
 fn parse_sinks_file(text: &str) -> LoadResult {
-    // The whole error would quote the line, which may hold a secret.
+    // The parser's full error would quote the line, which may contain a secret.
     let without_text = |error: toml::de::Error| {
         let line =
             text.bytes().take(error.span().map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count() + 1;

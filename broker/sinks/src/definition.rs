@@ -1,4 +1,4 @@
-//! A sink as operators define it.
+//! The definition of a sink, as operators write it in the API or in a file.
 
 mod check;
 
@@ -13,46 +13,49 @@ use utoipa::ToSchema;
 
 use super::cloudevents::{subject_of, type_of};
 
+/// The type of a sink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-#[schema(as = Kind)] pub enum SinkKind {
-    /// A server of yours, to which events are posted.
+#[schema(as = Kind)]
+pub enum SinkKind {
+    /// An HTTP server to which events or messages are posted.
     #[default]
     Webhook,
     /// An MQTT topic.
     Topic,
-    /// A file on the node that serves the sink, with one event on each line.
+    /// A file on the node that serves the sink, with one event per line.
     File,
-    /// Consumers ask for the events, as in a namespace of Azure Event Grid.
+    /// Consumers pull the events, as from an Azure Event Grid namespace.
     Pull,
-    /// A topic of Kafka.
+    /// A Kafka topic.
     Kafka,
-    /// A table of PostgreSQL or TimescaleDB.
+    /// A PostgreSQL or TimescaleDB table.
     Postgres,
     /// Another MQTT broker, in both directions.
     Bridge,
-    /// The other way round: records of Kafka topics are published here.
+    /// A source rather than a sink: records from Kafka topics are published as MQTT messages.
     KafkaSource,
 }
 
 impl SinkKind {
-    /// Whether everything stays in order, and not only what comes from one client.
+    /// Returns whether all records are delivered in order, rather than only those of each client.
     pub fn keeps_total_order(self) -> bool {
         matches!(self, SinkKind::Kafka | SinkKind::Postgres | SinkKind::Bridge | SinkKind::KafkaSource)
     }
 }
 
-/// How to sign in to Kafka.
+/// The SASL mechanism for authenticating to Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Sasl)] pub enum SaslMechanism {
+#[schema(as = Sasl)]
+pub enum SaslMechanism {
     Plain,
     #[serde(rename = "scram-sha-256")]
     ScramSha256,
     #[serde(rename = "scram-sha-512")]
     ScramSha512,
     OAuthBearer,
-    /// IAM access control of Amazon MSK, with the AWS credentials of the nodes.
+    /// Amazon MSK's IAM access control, with the nodes' AWS credentials.
     #[serde(rename = "aws-msk-iam")]
     AwsMskIam,
 }
@@ -60,7 +63,8 @@ impl SinkKind {
 /// How batches for Kafka are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Compression)] pub enum KafkaCompression {
+#[schema(as = Compression)]
+pub enum KafkaCompression {
     None,
     Gzip,
     Snappy,
@@ -68,7 +72,7 @@ impl SinkKind {
     Zstd,
 }
 
-/// Where a new Kafka source begins.
+/// The offset at which a new Kafka source starts reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = KafkaStart)]
@@ -77,7 +81,7 @@ pub enum KafkaStartOffset {
     Latest,
 }
 
-/// The version of MQTT that a bridge speaks.
+/// The MQTT version that a bridge uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = BridgeVersion)]
 pub enum BridgeProtocolVersion {
@@ -90,7 +94,8 @@ pub enum BridgeProtocolVersion {
 /// The format of events and messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Mode)] pub enum SinkOutputMode {
+#[schema(as = Mode)]
+pub enum SinkOutputMode {
     /// CloudEvents, each a JSON object.
     #[default]
     Structured,
@@ -100,39 +105,43 @@ pub enum BridgeProtocolVersion {
     Batch,
     /// The same as on `$events/…`.
     Native,
-    /// Only whether devices of products are online, the same as on `/as/mqtt/status/…`.
+    /// Only the online status of Alibaba devices, in the same format as on `/as/mqtt/status/…`.
     Status,
     /// The schema of Azure Event Grid, in a JSON array. Only for webhooks, and not for messages.
     EventGrid,
-    /// The payload of a message as it is. For events, the same as `native`.
+    /// The unchanged payload of a message. For events, the same as `native`.
     Raw,
     /// A message with its topic, client and time, as a JSON object. For events, the same as `native`.
     Json,
 }
 
-/// Whether a webhook has to give its permission first. It is asked by the handshake of CloudEvents (`OPTIONS` with
-/// `WebHook-Request-Origin`), or in the mode `eventgrid` by a `SubscriptionValidationEvent`.
+/// Whether a webhook must grant permission before it receives events. Permission is requested with the CloudEvents
+/// handshake (`OPTIONS` with `WebHook-Request-Origin`), or in the mode `eventgrid` with a
+/// `SubscriptionValidationEvent`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Validation)] pub enum WebhookValidation {
-    /// It is asked. If it does not know the handshake, it gets events all the same.
+#[schema(as = Validation)]
+pub enum WebhookValidation {
+    /// Permission is requested, but a webhook that does not support the handshake still receives events.
     #[default]
     Offered,
+    /// The webhook receives nothing until it has granted permission.
     Required,
 }
 
-/// Which payloads of messages become `data`. All others become `data_base64`.
+/// Which message payloads are sent as `data`. All others are sent as `data_base64`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Payload)] pub enum PayloadDetection {
-    /// Those that are JSON or text, if the publisher does not say what they are.
+#[schema(as = Payload)]
+pub enum PayloadDetection {
+    /// Payloads that the publisher declares as JSON or text, and undeclared payloads that are valid JSON.
     #[default]
     Detected,
-    /// Only those of which the publisher says that they are JSON or text, as in Azure Event Grid.
+    /// Only payloads that the publisher declares as JSON or text, as in Azure Event Grid.
     Declared,
 }
 
-/// Fields that are left out restrict nothing.
+/// The definition of a sink. Filters that are omitted match everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Sink {
@@ -146,7 +155,7 @@ pub struct Sink {
     /// are percent-encoded. For `kafka`: a template for the Kafka topic. For `kafka_source`: one for the MQTT topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
-    /// For the types `topic` and `kafka_source`: the last one on each topic is kept as a retained message.
+    /// For the types `topic` and `kafka_source`: publish with the RETAIN flag.
     #[serde(default, skip_serializing_if = "is_false")]
     pub retain: bool,
     #[serde(default)]
@@ -171,8 +180,8 @@ pub struct Sink {
     /// The issuer of the server's certificate, as PEM, if the system does not trust it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
-    /// Instead of events it gets the messages that are published to these topic filters. While it does not accept them,
-    /// they wait on disk (`sinks.max_messages`).
+    /// Topic filters. If set, the sink receives the messages published to them instead of events. While it is
+    /// unavailable, they are queued on disk (`sinks.max_messages`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub messages: Vec<String>,
     /// Additional attributes of these CloudEvents. Names have the characters `a-z 0-9`. In values,
@@ -182,20 +191,20 @@ pub struct Sink {
     pub enrichments: BTreeMap<String, String>,
     #[serde(default)]
     pub validation: WebhookValidation,
-    /// Only for webhooks: the name of the sender in `WebHook-Request-Origin`. Left out: `cluster.name`. Functions that
-    /// were written for Azure Event Grid may only allow `eventgrid.azure.net`.
+    /// Only for webhooks: the sender's name in `WebHook-Request-Origin`. Default: `cluster.name`. Functions written for
+    /// Azure Event Grid may only allow `eventgrid.azure.net`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
-    /// Only for messages of clients.
+    /// Only for sinks of messages.
     #[serde(default, skip_serializing_if = "is_default")]
     pub payload: PayloadDetection,
-    /// While it is false, events wait in the log.
+    /// While this is false, nothing is delivered, and events stay in the log.
     #[serde(default = "default_true")]
     pub enabled: bool,
-    /// Where a new sink begins: with the first event after this `seq`. Left out: with the next event that happens.
+    /// A new sink starts with the first event after this `seq`. By default it starts with the next new event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
-    /// How many messages are kept after they have arrived, so that they can be replayed. At most 100,000.
+    /// How many delivered messages are kept so that they can be replayed. At most 100,000.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keep: usize,
     /// For Kafka, PostgreSQL and bridges. The password is `secret`.
@@ -210,71 +219,72 @@ pub struct Sink {
     /// Only for Kafka.
     #[serde(default, skip_serializing_if = "is_default")]
     pub sasl: Option<SaslMechanism>,
-    /// For `oauthbearer`: where to get tokens, with `username` and `secret` as client credentials. Left out: `secret` is
-    /// the token.
+    /// For `oauthbearer`: the token endpoint, for which `username` and `secret` are the client credentials. Without it,
+    /// `secret` is the token.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schema(value_type = Option<String>)]
     pub token_url: Option<SecretUrl>,
-    /// The scope to ask for there.
+    /// The scope to request from `token_url`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scope: Option<String>,
     /// For `oauthbearer`: SASL extensions, such as `logicalCluster` and `identityPoolId` for Confluent Cloud.
     #[serde(default, skip_serializing_if = "is_default")]
     pub sasl_extensions: BTreeMap<String, String>,
-    /// For type `kafka`: a template for the key of each record. Left out: `${ClientId}`.
+    /// For type `kafka`: a template for the key of each record. Default: `${ClientId}`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub key: Option<String>,
-    /// For type `kafka`. Left out: `lz4`.
+    /// For type `kafka`. Default: `lz4`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub compression: Option<KafkaCompression>,
-    /// For type `postgres`, written as in SQL.
+    /// For type `postgres`: the name of the table, written as in SQL.
     #[serde(default, skip_serializing_if = "is_default")]
     pub table: Option<String>,
-    /// A template for each column of that table. Left out: the columns with the usual names are filled.
+    /// A template for each column of that table. By default, the columns with the standard names are filled.
     #[serde(default, skip_serializing_if = "is_default")]
     pub columns: BTreeMap<String, String>,
     /// For a bridge: lines of `PATTERN in|out|both QOS LOCAL_PREFIX REMOTE_PREFIX`. For a Kafka source: the topics to read.
     #[serde(default, skip_serializing_if = "is_default")]
     pub topics: Vec<String>,
-    /// For a Kafka source. Left out: `latest`.
+    /// For a Kafka source. Default: `latest`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub start: Option<KafkaStartOffset>,
-    /// For a Kafka source: the consumer group in which it shows its offsets. Left out: `rollcall-CLUSTER-SINK`.
+    /// For a Kafka source: the consumer group to which it commits its offsets, for monitoring. Default:
+    /// `rollcall-CLUSTER-SINK`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub group: Option<String>,
-    /// For a bridge. Left out: `5.0`.
+    /// For a bridge. Default: `5.0`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub version: Option<BridgeProtocolVersion>,
-    /// For a bridge: its client id at the other broker. Left out: one that no other cluster has.
+    /// For a bridge: its client id at the other broker. The default is unique to this cluster.
     #[serde(default, skip_serializing_if = "is_default")]
     pub client_id: Option<String>,
-    /// For a bridge: what the other broker is called, to find loops. Left out: its `HOST:RPC_PORT`.
+    /// For a bridge: the name of the other broker, for loop detection. Default: its `HOST:PORT`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub remote_name: Option<String>,
-    /// For a bridge: the other broker's certificate may be of X.509 version 1, be that of an authority, or have its host
-    /// name only in the common name.
+    /// For a bridge: accept a server certificate that is X.509 version 1, is a CA certificate, or has its host name
+    /// only in the common name.
     #[serde(default, skip_serializing_if = "is_false")]
     pub legacy_certificates: bool,
-    /// For a bridge: false accepts any certificate from `ca`, whichever host it names. Left out: true.
+    /// For a bridge: false accepts any certificate from `ca`, whichever host it names. Default: true.
     #[serde(default, skip_serializing_if = "is_default")]
     pub verify_hostname: Option<bool>,
-    /// For a bridge: the ALPN protocol to ask for.
+    /// For a bridge: the ALPN protocol to request.
     #[serde(default, skip_serializing_if = "is_default")]
     pub alpn: Option<String>,
-    /// For a bridge: false sends all messages without the RETAIN flag. Left out: true.
+    /// For a bridge: false sends all messages without the RETAIN flag. Default: true.
     #[serde(default, skip_serializing_if = "is_default")]
     pub outgoing_retain: Option<bool>,
     /// For a bridge: publishes a retained `1` or `0` at both brokers when it connects or disconnects.
     #[serde(default, skip_serializing_if = "is_false")]
     pub notifications: bool,
-    /// The topic for that. It turns `notifications` on. Left out: `$SYS/broker/connection/CLIENT_ID/state`.
+    /// The topic for these notifications. Setting it turns `notifications` on. Default:
+    /// `$SYS/broker/connection/CLIENT_ID/state`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub notification_topic: Option<String>,
     /// Publishes notifications only in this cluster.
     #[serde(default, skip_serializing_if = "is_false")]
     pub notifications_local_only: bool,
-    /// The API shows a sink's node beside its fields. It is accepted and dropped here, because programs that were written
-    /// before that send it back.
+    /// Accepted and ignored. The API returns a sink's node next to its fields, and older programs send it back.
     #[serde(default, rename = "node", skip_serializing, deserialize_with = "discard")]
     pub shown_node: (),
 }
@@ -299,11 +309,12 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// Shown in place of secrets.
 pub(super) const REDACTED_PLACEHOLDER: &str = "…";
 impl Sink {
+    /// Returns whether the sink receives lifecycle events rather than messages.
     pub fn receives_events(&self) -> bool {
         self.messages.is_empty() && !matches!(self.r#type, SinkKind::Bridge | SinkKind::KafkaSource)
     }
 
-    /// The feature level from which all nodes can read and serve it; `None` if all versions can.
+    /// Returns the feature level that nodes need to read and serve this sink, or `None` if all versions can.
     pub fn required_level(&self) -> Option<u32> {
         let has_newer_kafka_fields =
             self.sasl == Some(SaslMechanism::AwsMskIam) || !self.sasl_extensions.is_empty() || self.group.is_some();
@@ -328,16 +339,21 @@ impl Sink {
         self.legacy_certificates || self.verify_hostname.is_some() || self.alpn.is_some()
     }
 
-    /// The same sink without its secrets.
+    /// Returns a copy with all secrets replaced by a placeholder.
     pub fn redacted(&self) -> Self {
         let mut redacted = self.clone();
         redacted.secret = self.secret.as_ref().map(|_| REDACTED_PLACEHOLDER.to_owned());
-        redacted.headers.values_mut().chain(&mut redacted.cert_key).for_each(|value| REDACTED_PLACEHOLDER.clone_into(value));
+        redacted
+            .headers
+            .values_mut()
+            .chain(&mut redacted.cert_key)
+            .for_each(|value| REDACTED_PLACEHOLDER.clone_into(value));
         redacted.url.iter_mut().chain(&mut redacted.token_url).for_each(|url| *url = url.redacted());
         redacted
     }
 
-    /// Puts the secrets of `before` back where this has what is shown in their place.
+    /// Restores the secrets of `before` wherever this sink has their redacted form, so that a displayed definition can
+    /// be submitted again.
     pub fn with_secrets_from(mut self, before: &Sink) -> Self {
         let placeholder = Some(REDACTED_PLACEHOLDER.to_owned());
         let redacted = before.redacted();
@@ -361,7 +377,7 @@ impl Sink {
         self
     }
 
-    /// Whether the event passes the sink's filters.
+    /// Returns whether the event passes the sink's filters.
     pub fn matches_filters(&self, event: &LifecycleEvent) -> bool {
         let Some(kind) = type_of(event) else { return false };
         let passes = |wanted: &Option<String>, passes: &dyn Fn(&str) -> bool| wanted.as_deref().is_none_or(passes);
@@ -378,8 +394,8 @@ impl Sink {
 
 const CLIENT_ID_VARIABLE: &str = "${ClientId}";
 
-/// The topic for one client. The client id is always one level: characters with a meaning in topics are
-/// percent-encoded.
+/// Replaces `${ClientId}` in a topic template. The client id always forms one level, because characters with a meaning
+/// in topics are percent-encoded.
 pub fn topic_for_client(template: &str, client_id: &str) -> String {
     let plain = |c: char| !c.is_control() && !"/+#%".contains(c);
     let encode = |c: char| c.to_string().bytes().map(|b| format!("%{b:02X}")).collect::<String>();

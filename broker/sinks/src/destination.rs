@@ -1,4 +1,4 @@
-//! The trait for the places to which a sink sends its records.
+//! The trait that each type of sink implements to send its records.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,38 +11,39 @@ use tokio::time::timeout;
 use super::outcome::SendOutcome;
 use super::record::SinkRecord;
 
-/// The most records in one batch of a sink that keeps them all in order. After a crash, about so many are sent again.
+/// The maximum batch size of a sink with total order. After a crash, about this many records are sent again.
 const MAX_ORDERED_BATCH: usize = 1_000;
 
-/// Where the records of a sink go.
+/// Sends batches of a sink's records to an external system.
 ///
-/// The sink's worker owns order, retries, dead letters and the stored position. A destination only makes one attempt at a
-/// time for a batch, and reports how it ended.
+/// The sink's worker is responsible for ordering, retries, dead letters and the stored position. A destination only
+/// makes single attempts and reports how each one ended.
 pub trait Destination: Send + Sync + 'static {
-    /// How the worker must group records for this destination.
+    /// Returns the limits within which the worker must batch records for this destination.
     fn batch_limits(&self, config: &rollcall_config::SinksSection) -> BatchLimits;
 
-    /// Sends a batch, in order. [`SendOutcome::Delivered`] means that the other side has accepted all of it for good: the worker
-    /// then forgets the records. After any other outcome, or when the future is dropped, they may be sent again.
+    /// Sends a batch, in order. [`SendOutcome::Delivered`] means that the receiver has durably accepted all of it, and
+    /// the worker then forgets the records. After any other outcome, or if the future is dropped, they may be sent
+    /// again.
     ///
-    /// The future must end even if the other side never answers.
+    /// The future must complete even if the receiver never responds.
     fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome>;
 
-    /// For a destination that connects by itself: notified when it has connected, which ends the worker's backoff.
+    /// For a destination that reconnects by itself: notified on each new connection, which ends the worker's backoff.
     fn connected(&self) -> Option<&Notify> {
         None
     }
 
-    /// Called whenever the worker has refilled its queue, with the publish time of each record that has not arrived.
+    /// Called whenever the worker has refilled its queue, with the publish time of each undelivered record.
     fn observe_queue(&self, _times: &mut dyn Iterator<Item = u64>) {}
 }
 
 /// One attempt to send a batch.
 pub struct SendAttempt {
     pub records: Vec<Arc<SinkRecord>>,
-    /// How often the first record was sent before.
+    /// How many times the first record has been sent before.
     pub earlier_attempts: u32,
-    /// `sinks.timeout`
+    /// The time limit for this attempt (`sinks.timeout`).
     #[cfg_attr(
         not(any(feature = "kafka", feature = "postgres")),
         expect(dead_code, reason = "the others have their own")
@@ -53,10 +54,11 @@ pub struct SendAttempt {
 /// The limits on a destination's batches.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchLimits {
-    /// Batches that may be under way at once. Records with the same key are never in two of them.
+    /// The number of batches that may be in flight at once. Records with the same ordering key are never in two of
+    /// them.
     pub max_concurrent: usize,
     pub max_records: usize,
-    /// The shortest time between two batches, in which the next one fills.
+    /// The minimum time between two batches, during which the next one fills.
     pub linger: Duration,
 }
 
@@ -65,21 +67,29 @@ impl BatchLimits {
     pub const ORDERED: BatchLimits =
         BatchLimits { max_concurrent: 1, max_records: MAX_ORDERED_BATCH, linger: Duration::ZERO };
 
-    /// As [`Self::ORDERED`], for stores where each request has a high fixed cost.
+    /// Like [`Self::ORDERED`] with a short linger, for stores where each request has a high fixed cost.
     #[cfg(any(feature = "kafka", feature = "postgres"))]
     pub const ORDERED_WITH_LINGER: BatchLimits = BatchLimits { linger: Duration::from_millis(5), ..Self::ORDERED };
 }
 
-/// Runs an attempt that blocks on a thread of its own.
+/// Runs a blocking attempt on the blocking thread pool.
 pub fn send_blocking(send: impl FnOnce() -> SendOutcome + Send + 'static) -> BoxFuture<'static, SendOutcome> {
     Box::pin(async move { spawn_blocking(send).await.unwrap_or_else(SendOutcome::retry_later) })
 }
 
 /// Turns an attempt whose error is its outcome into the future that [`Destination::send`] returns.
-pub fn send_async(sending: impl Future<Output = Result<(), SendOutcome>> + Send + 'static) -> BoxFuture<'static, SendOutcome> {
+pub fn send_async(
+    sending: impl Future<Output = Result<(), SendOutcome>> + Send + 'static,
+) -> BoxFuture<'static, SendOutcome> {
     Box::pin(async move { sending.await.err().unwrap_or(SendOutcome::Delivered) })
 }
 
-pub async fn with_timeout(limit: Duration, sending: impl Future<Output = Result<(), SendOutcome>>) -> Result<(), SendOutcome> {
-    timeout(limit, sending).await.unwrap_or_else(|_| Err(SendOutcome::unavailable("it does not answer in time (sinks.timeout)")))
+/// Runs an attempt, and treats the destination as unavailable if it takes longer than `limit`.
+pub async fn with_timeout(
+    limit: Duration,
+    sending: impl Future<Output = Result<(), SendOutcome>>,
+) -> Result<(), SendOutcome> {
+    timeout(limit, sending)
+        .await
+        .unwrap_or_else(|_| Err(SendOutcome::unavailable("it does not answer in time (sinks.timeout)")))
 }

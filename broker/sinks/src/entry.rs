@@ -1,27 +1,28 @@
-//! Sinks in the registry.
+//! How a sink is stored in the registry.
 
 use bytes::Bytes;
 use rollcall_access::registry::parse_value;
 use serde::{Deserialize, Serialize};
 
-use super::definition::{SinkKind, Sink};
 use super::cipher::SecretCipher;
+use super::definition::{Sink, SinkKind};
 
-/// The section with all sinks, by their names.
+/// The registry section with all sinks, by name.
 pub const SINKS_SECTION: &str = "sinks";
 
-/// A sink in the registry.
+/// A sink's definition and operational state, as stored in the registry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "StoredSinkEntry", into = "StoredSinkEntry")]
 pub struct SinkEntry {
     pub sink: Sink,
-    /// Rises when events that were given up are to be sent again.
+    /// Incremented when dead letters are to be retried, which restarts the sink.
     pub revision: u64,
-    /// By an operator. Unlike `enabled`, this stays when the sink is entered again, as those from files are.
+    /// Whether an operator has paused the sink. Unlike `enabled`, this survives an update of the definition, such as a
+    /// reload from a file.
     pub paused: bool,
 }
 
-/// How it is stored.
+/// The serialized form of a [`SinkEntry`].
 #[derive(Serialize, Deserialize)]
 struct StoredSinkEntry {
     sink: Sink,
@@ -29,8 +30,8 @@ struct StoredSinkEntry {
     revision: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     paused: bool,
-    /// Only for the type `pull`: whether it is enabled. Earlier versions do not know this type. They ignore this field, and
-    /// find a file that is switched off.
+    /// Only for the type `pull`: whether the sink is enabled. Older versions do not know this type. They ignore this
+    /// field and see a disabled file sink.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pull: Option<bool>,
 }
@@ -57,18 +58,22 @@ impl From<StoredSinkEntry> for SinkEntry {
 }
 
 impl SinkEntry {
-    /// Whether a node has to serve it. Consumers ask for what is in a pull sink.
+    /// Returns whether a node must run a worker for this sink. Pull sinks need none, because consumers fetch their
+    /// events.
     pub fn has_worker(&self) -> bool {
         self.sink.enabled && !self.paused && self.sink.r#type != SinkKind::Pull
     }
 
-    /// Some types store what no other type knows: which events consumers have received, the state of QoS 2, offsets.
+    /// Checks that `sink` may replace the stored entry `before`.
+    ///
+    /// Some types store state that no other type understands: unacknowledged events, QoS 2 state or Kafka offsets.
     ///
     /// # Errors
-    /// Why `sink` cannot replace the entry `before`.
+    /// Fails if the type would change from or to one of those.
     pub fn check_type_change(before: Option<&Bytes>, sink: &Sink) -> Result<(), String> {
-        let fixed =
-            |sink: &Sink| Some(sink.r#type).filter(|kind| [SinkKind::Pull, SinkKind::Bridge, SinkKind::KafkaSource].contains(kind));
+        let fixed = |sink: &Sink| {
+            Some(sink.r#type).filter(|kind| [SinkKind::Pull, SinkKind::Bridge, SinkKind::KafkaSource].contains(kind))
+        };
         match before.and_then(parse_value::<SinkEntry>) {
             Some(before) if fixed(&before.sink) != fixed(sink) => Err(
                 "type: no sink can become one of the type pull, bridge or kafka_source, or stop being one: remove it \
@@ -79,11 +84,18 @@ impl SinkEntry {
         }
     }
 
-    /// The entry that replaces `before`; `None` if nothing changes. `last` is the last event in the log: a new sink
-    /// begins after it.
-    pub fn for_update(before: Option<&Bytes>, mut sink: Sink, last_seq: u64, cipher: &SecretCipher) -> Option<SinkEntry> {
+    /// Builds the entry that replaces `before`, or returns `None` if nothing changes. A new sink starts after the event
+    /// `last_seq`.
+    pub fn for_update(
+        before: Option<&Bytes>,
+        mut sink: Sink,
+        last_seq: u64,
+        cipher: &SecretCipher,
+    ) -> Option<SinkEntry> {
         let before = before.and_then(parse_value::<SinkEntry>);
-        let decrypt = |SinkEntry { sink, revision, paused }| Some(SinkEntry { sink: cipher.decrypt(sink).ok()?, revision, paused });
+        let decrypt = |SinkEntry { sink, revision, paused }| {
+            Some(SinkEntry { sink: cipher.decrypt(sink).ok()?, revision, paused })
+        };
         let before = before.and_then(decrypt);
         if sink.after.is_none() {
             sink.after = Some(before.as_ref().and_then(|before| before.sink.after).unwrap_or(last_seq));
@@ -95,10 +107,10 @@ impl SinkEntry {
         Some(SinkEntry { sink, revision, paused })
     }
 
-    /// The entry with its secrets encrypted. `level` is the cluster's feature level.
+    /// Serializes the entry with its secrets encrypted. `level` is the cluster's feature level.
     pub fn to_value(&self, cipher: &SecretCipher, level: u32) -> Option<Bytes> {
         let encrypted = SinkEntry { sink: cipher.encrypt(self.sink.clone(), level), ..*self };
-        // Plain strings and numbers: it cannot fail.
+        // Serializing plain strings and numbers cannot fail.
         serde_json::to_vec(&encrypted).ok().map(Into::into)
     }
 }
@@ -110,14 +122,22 @@ mod tests {
     #[test]
     fn pull_sink_is_stored_as_a_disabled_file_sink_for_older_versions() {
         let sink: Sink = toml::from_str("type = \"pull\"\nsecret = \"k\"").expect("a sink");
-        let stored = SinkEntry { sink: sink.clone(), revision: 2, paused: false }.to_value(&SecretCipher::without_key(), 1).expect("JSON");
+        let stored = SinkEntry { sink: sink.clone(), revision: 2, paused: false }
+            .to_value(&SecretCipher::without_key(), 1)
+            .expect("JSON");
         let json: serde_json::Value = serde_json::from_slice(&stored).expect("JSON");
         assert_eq!((&json["sink"]["type"], &json["sink"]["enabled"]), (&"file".into(), &false.into()));
         let entry: SinkEntry = parse_value(&stored).expect("an entry");
         assert_eq!((&entry.sink, entry.revision), (&sink, 2));
         let file = Sink { r#type: SinkKind::File, secret: None, ..sink.clone() };
-        assert!(SinkEntry::check_type_change(Some(&stored), &sink).is_ok() && SinkEntry::check_type_change(None, &sink).is_ok());
-        assert!(SinkEntry::check_type_change(Some(&stored), &file).is_err(), "what consumers have received would be lost");
+        assert!(
+            SinkEntry::check_type_change(Some(&stored), &sink).is_ok()
+                && SinkEntry::check_type_change(None, &sink).is_ok()
+        );
+        assert!(
+            SinkEntry::check_type_change(Some(&stored), &file).is_err(),
+            "what consumers have received would be lost"
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Lifecycle events in the schema that Azure Event Grid had before it knew CloudEvents, and its handshake.
+//! Azure Event Grid's own event schema, which predates CloudEvents, and its webhook validation handshake.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -10,6 +10,7 @@ pub const DATA_VERSION: &str = "1";
 /// The version of the schema itself.
 pub const METADATA_VERSION: &str = "1";
 
+/// A lifecycle event in the Event Grid schema.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EventGridEvent<'a> {
@@ -38,7 +39,8 @@ impl<'a> From<&'a CloudEvent<'a>> for EventGridEvent<'a> {
     }
 }
 
-/// The event that asks a webhook for permission. `link`: what can be opened instead of sending `code` back.
+/// Builds the event that requests a webhook's permission. The webhook either echoes `code`, or an operator opens
+/// `link`.
 pub fn validation_event(topic: &str, time: &str, code: &str, link: &str) -> Value {
     json!([{
         "id": code,
@@ -52,11 +54,11 @@ pub fn validation_event(topic: &str, time: &str, code: &str, link: &str) -> Valu
     }])
 }
 
-/// Whether the answer to [`validation_event`] has the code.
+/// Returns whether the response to a [`validation_event`] echoes the code.
 pub fn echoes_validation_code(response: &[u8], code: &str) -> bool {
     #[derive(Deserialize)]
     struct ValidationResponse {
-        /// Some of Azure's own examples write it in the second way.
+        /// Some of Azure's own examples use the capitalized spelling.
         #[serde(rename = "validationResponse", alias = "ValidationResponse")]
         code: String,
     }
@@ -76,8 +78,21 @@ mod tests {
         let client_id = "session1".into();
         let username = Some("client1".into());
         let body = Some(lifecycle_event::Body::Connected(ConnectedEvent::default()));
-        let event = LifecycleEvent { seq: 7, time_ms: 1_690_593_829_645, client_id, username, epoch: 1, body, ..LifecycleEvent::default() };
-        let source = CloudEventSource::new(Some("/subscriptions/s/namespaces/myns"), "", 0x0123_4567_89ab_cdef, EventNodeFormat::Name);
+        let event = LifecycleEvent {
+            seq: 7,
+            time_ms: 1_690_593_829_645,
+            client_id,
+            username,
+            epoch: 1,
+            body,
+            ..LifecycleEvent::default()
+        };
+        let source = CloudEventSource::new(
+            Some("/subscriptions/s/namespaces/myns"),
+            "",
+            0x0123_4567_89ab_cdef,
+            EventNodeFormat::Name,
+        );
         let expected = json!({
             "id": "01234567-89ab-8cde-8000-000000000007",
             "eventTime": "2023-07-29T01:23:49.645Z",
@@ -98,7 +113,10 @@ mod tests {
 
     #[test]
     fn validation_code_is_accepted_in_both_spellings() {
-        assert!(echoes_validation_code(br#"{"validationResponse":"c"}"#, "c") && echoes_validation_code(br#"{"ValidationResponse":"c"}"#, "c"));
+        assert!(
+            echoes_validation_code(br#"{"validationResponse":"c"}"#, "c")
+                && echoes_validation_code(br#"{"ValidationResponse":"c"}"#, "c")
+        );
         assert!(!echoes_validation_code(br#"{"validationResponse":"d"}"#, "c") && !echoes_validation_code(b"", "c"));
     }
 }

@@ -1,4 +1,4 @@
-//! Writes events or messages to a file, one on each line. When the file is large, a new one is begun.
+//! The file sink, which writes one event or message per line and rotates the file by size.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -10,13 +10,14 @@ use futures_util::future::BoxFuture;
 use super::format::RecordFormatter;
 use super::outcome::SendOutcome;
 use super::record::SinkRecord;
-use crate::destination::{SendAttempt, BatchLimits, Destination, send_blocking};
+use crate::destination::{BatchLimits, Destination, SendAttempt, send_blocking};
 
+/// Appends records to a newline-delimited JSON file.
 pub struct FileDestination {
     path: PathBuf,
-    /// At how many bytes a new file is begun.
+    /// The size at which the file is rotated.
     max_file_bytes: u64,
-    /// How many older files are kept. The newest of them is `NAME.ndjson.1`.
+    /// The number of rotated files to keep. The newest is `NAME.ndjson.1`.
     max_rotated_files: u32,
     format: RecordFormatter,
 }
@@ -26,7 +27,7 @@ impl FileDestination {
         FileDestination { path, max_file_bytes, max_rotated_files, format }
     }
 
-    /// This blocks.
+    /// Writes and syncs a batch. This blocks.
     fn send_batch(&self, records: &[Arc<SinkRecord>]) -> SendOutcome {
         match self.write(records) {
             Ok(()) => SendOutcome::Delivered,
@@ -43,7 +44,7 @@ impl FileDestination {
         }
         let mut lines = Vec::new();
         for record in records {
-            // In JSON, a line break can only be white space.
+            // In JSON, a raw line break can only be whitespace, so it is safe to remove.
             lines.extend(self.format.format_record(record).body.into_iter().filter(|byte| !b"\r\n".contains(byte)));
             lines.push(b'\n');
         }
@@ -86,14 +87,15 @@ mod tests {
 
     use super::*;
     use crate::cloudevents::CloudEventSource;
-    use crate::definition::{SinkOutputMode, Sink};
+    use crate::definition::{Sink, SinkOutputMode};
     use rollcall_config::EventNodeFormat;
 
     #[test]
     fn full_file_is_rotated_and_old_files_are_limited() {
         let dir = tempfile::tempdir().expect("a folder");
         let source = Arc::new(CloudEventSource::new(None, "rollcall", 1, EventNodeFormat::Name));
-        let format = RecordFormatter { sink: Sink { mode: SinkOutputMode::Native, ..Sink::default() }, source, status: None };
+        let format =
+            RecordFormatter { sink: Sink { mode: SinkOutputMode::Native, ..Sink::default() }, source, status: None };
         let file = FileDestination::new(dir.path().join("a.ndjson"), 10, 2, format.clone());
         for seq in 1..=5 {
             let record = format.record_of(&RecordedEvent::new(LifecycleEvent { seq, ..LifecycleEvent::default() }));

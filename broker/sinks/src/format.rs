@@ -1,4 +1,4 @@
-//! A record in the format that its sink asks for.
+//! Encodes records in the output mode of their sink.
 
 use std::sync::Arc;
 
@@ -11,31 +11,33 @@ use rollcall_proto::schema::roster::LifecycleEvent;
 use serde::Serialize;
 
 use super::cloudevents::{CloudEventSource, format_rfc3339};
-use super::definition::{SinkOutputMode, Sink};
+use super::definition::{Sink, SinkOutputMode};
 use super::eventgrid::EventGridEvent;
-use super::message_event::{PayloadData, MessageEvent};
+use super::message_event::{MessageEvent, PayloadData};
 use super::record::SinkRecord;
 
 const STRUCTURED_CONTENT_TYPE: &str = "application/cloudevents+json; charset=utf-8";
 pub const EVENT_GRID_CONTENT_TYPE: &str = "application/json; charset=utf-8";
 const JSON_CONTENT_TYPE: &str = "application/json";
 
+/// Encodes events and messages according to one sink's definition.
 #[derive(Clone)]
 pub struct RecordFormatter {
     pub sink: Sink,
     pub source: Arc<CloudEventSource>,
-    /// For [`SinkOutputMode::Status`]. Without it, a sink in that mode gets nothing.
+    /// The formatter for [`SinkOutputMode::Status`]. Without it, a sink in that mode receives nothing.
     pub status: Option<Arc<dyn StatusFormat>>,
 }
 
+/// An encoded record, ready to be sent.
 pub struct FormattedRecord {
     pub body: Vec<u8>,
     pub content_type: Option<String>,
-    /// In the mode `binary`: the attributes of the CloudEvent, for headers.
+    /// In the mode `binary`: the CloudEvent's attributes, to be sent as headers.
     pub attributes: Vec<(String, String)>,
 }
 
-/// A message in the mode `json`.
+/// The JSON object for a message in the mode `json`.
 #[derive(Serialize)]
 struct JsonEnvelope<'a> {
     id: &'a str,
@@ -50,7 +52,7 @@ struct JsonEnvelope<'a> {
 
 impl FormattedRecord {
     fn json(value: &impl Serialize, content_type: &str) -> Self {
-        // Strings, numbers and JSON that was checked: it cannot fail.
+        // Serializing strings, numbers and validated JSON cannot fail.
         FormattedRecord::new(serde_json::to_vec(value).unwrap_or_default(), Some(content_type))
     }
 
@@ -60,13 +62,13 @@ impl FormattedRecord {
 }
 
 impl RecordFormatter {
-    /// Whether the event passes the sink's filters, and can be written in its mode.
+    /// Returns whether the event passes the sink's filters and can be encoded in its mode.
     pub fn accepts_event(&self, event: &LifecycleEvent) -> bool {
         let has_status = || self.status.as_ref().is_some_and(|status| status.topic(event).is_some());
         self.sink.matches_filters(event) && (self.sink.mode != SinkOutputMode::Status || has_status())
     }
 
-    /// An event as the message that subscribers of `$events/…` get.
+    /// Converts an event into a record whose message is the one that subscribers of `$events/…` receive.
     pub fn record_of(&self, recorded: &Arc<RecordedEvent>) -> SinkRecord {
         let event = &recorded.event;
         let message = Message::from_server(events::topic(event), self.source.native_payload(event), QoS::AtLeastOnce);
@@ -82,13 +84,24 @@ impl RecordFormatter {
     pub fn format_record(&self, record: &SinkRecord) -> FormattedRecord {
         let Some(RecordedEvent { event, .. }) = record.event.as_deref() else { return self.format_message(record) };
         match self.sink.mode {
-            SinkOutputMode::Structured | SinkOutputMode::Batch => FormattedRecord::json(&self.source.to_cloud_event(event), STRUCTURED_CONTENT_TYPE),
-            SinkOutputMode::EventGrid => FormattedRecord::json(&[EventGridEvent::from(&self.source.to_cloud_event(event))], EVENT_GRID_CONTENT_TYPE),
-            SinkOutputMode::Binary => {
-                let attributes = self.source.to_cloud_event(event).attributes().map(|(name, value)| (name.into(), value.into()));
-                FormattedRecord { attributes: attributes.into(), ..FormattedRecord::new(self.source.data_json(event), Some(JSON_CONTENT_TYPE)) }
+            SinkOutputMode::Structured | SinkOutputMode::Batch => {
+                FormattedRecord::json(&self.source.to_cloud_event(event), STRUCTURED_CONTENT_TYPE)
             }
-            SinkOutputMode::Native | SinkOutputMode::Raw | SinkOutputMode::Json => FormattedRecord::new(record.message.payload.to_vec(), Some(JSON_CONTENT_TYPE)),
+            SinkOutputMode::EventGrid => FormattedRecord::json(
+                &[EventGridEvent::from(&self.source.to_cloud_event(event))],
+                EVENT_GRID_CONTENT_TYPE,
+            ),
+            SinkOutputMode::Binary => {
+                let attributes =
+                    self.source.to_cloud_event(event).attributes().map(|(name, value)| (name.into(), value.into()));
+                FormattedRecord {
+                    attributes: attributes.into(),
+                    ..FormattedRecord::new(self.source.data_json(event), Some(JSON_CONTENT_TYPE))
+                }
+            }
+            SinkOutputMode::Native | SinkOutputMode::Raw | SinkOutputMode::Json => {
+                FormattedRecord::new(record.message.payload.to_vec(), Some(JSON_CONTENT_TYPE))
+            }
             SinkOutputMode::Status => {
                 let payload = self.status.as_ref().map(|status| status.payload(event)).unwrap_or_default();
                 FormattedRecord::new(payload.into(), Some(JSON_CONTENT_TYPE))
@@ -98,7 +111,12 @@ impl RecordFormatter {
 
     fn format_message(&self, record: &SinkRecord) -> FormattedRecord {
         let Message { topic, payload, qos, retain, publisher, properties, .. } = &*record.message;
-        let raw = || FormattedRecord::new(payload.to_vec(), properties.as_ref().and_then(|properties| properties.content_type.as_deref()));
+        let raw = || {
+            FormattedRecord::new(
+                payload.to_vec(),
+                properties.as_ref().and_then(|properties| properties.content_type.as_deref()),
+            )
+        };
         match self.sink.mode {
             SinkOutputMode::Raw => raw(),
             SinkOutputMode::Json => {
@@ -114,7 +132,11 @@ impl RecordFormatter {
                 let attributes = attributes.filter_map(|(name, value)| Some((name, value.as_str()?.into())));
                 FormattedRecord { attributes: attributes.collect(), ..raw() }
             }
-            SinkOutputMode::Structured | SinkOutputMode::Batch | SinkOutputMode::Native | SinkOutputMode::Status | SinkOutputMode::EventGrid => {
+            SinkOutputMode::Structured
+            | SinkOutputMode::Batch
+            | SinkOutputMode::Native
+            | SinkOutputMode::Status
+            | SinkOutputMode::EventGrid => {
                 FormattedRecord::json(&self.to_message_event(record).to_structured(), STRUCTURED_CONTENT_TYPE)
             }
         }

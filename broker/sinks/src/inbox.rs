@@ -1,10 +1,12 @@
-//! The messages of a sink. They come from an inbox, and stay there until they have arrived or are dead letters.
+//! The backlog of a sink that receives messages.
+//!
+//! The messages come from the inbox of the sink's session, and stay there until they are delivered or dead-lettered.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-use rollcall_cluster::{ShardResponseFuture, Cluster, InboxMessage, InboxReader, OperationError, ClusterError};
+use rollcall_cluster::{Cluster, ClusterError, InboxMessage, InboxReader, OperationError, ShardResponseFuture};
 use rollcall_core::router::internal_session::InternalSession;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::{Delivery, Message};
@@ -12,19 +14,19 @@ use rollcall_proto::schema::shard::Acknowledge;
 use rollcall_util::clock::wall_ms;
 
 use super::format::RecordFormatter;
-use super::journal::{StoredContent, InboxPosition, SinkJournal, StoredItem, parse_name_number};
-use super::queue::{BacklogItem, QueuedItem, DeliveryQueue};
+use super::journal::{InboxPosition, SinkJournal, StoredContent, StoredItem, parse_name_number};
+use super::queue::{BacklogItem, DeliveryQueue, QueuedItem};
 use super::record::SinkRecord;
 use super::worker::SinkBacklog;
 
-/// Messages that are read at once, and that are acknowledged at once.
+/// The number of messages that are read or acknowledged at once.
 const PAGE_SIZE: usize = 100;
 
-/// A message for the sink.
+/// A message in a sink's delivery queue.
 #[derive(Clone, Debug)]
 pub struct InboxItem {
     seq: Seq,
-    /// The name of its letter, if it has no position in the inbox that the name follows from.
+    /// The name under which the message is stored in the registry, unless that follows from its inbox position.
     name: Option<String>,
     record: Arc<SinkRecord>,
 }
@@ -47,41 +49,42 @@ impl BacklogItem for InboxItem {
     }
 }
 
-/// What the registry knows of a message in the inbox.
+/// What the registry stores about a message that is still in the inbox.
 enum StoredInboxItem {
-    /// How often it was sent.
+    /// Only its attempts so far.
     Attempts(StoredItem),
-    /// It has the message with this id itself, so that the one in the inbox is not needed.
+    /// A full copy of the message with this id, so that the one in the inbox is no longer needed.
     FullCopy(String),
 }
 
+/// Feeds a sink's queue from its session's inbox (QoS 1 and 2) and mailbox (QoS 0).
 pub struct InboxBacklog {
     cluster: Cluster,
     format: RecordFormatter,
-    /// Its mailbox has the messages at QoS 0, and tells of the end of the session.
+    /// The sink's session. Its mailbox holds the QoS 0 messages and signals the end of the session.
     session: InternalSession,
     reader: Box<InboxReader>,
     progress: ReadProgress,
 }
 
-/// How far the inbox is read.
+/// How far the inbox has been read and acknowledged.
 #[derive(Default)]
 struct ReadProgress {
-    /// The last message that was put into the queue.
+    /// The queue sequence number of the last enqueued message.
     last: Seq,
-    /// Messages at QoS 0 for which there was no room in the queue yet.
+    /// QoS 0 messages for which the queue had no capacity yet.
     live: VecDeque<Delivery>,
-    /// The number of the last one of them.
+    /// The number in the name of the last enqueued QoS 0 message.
     live_number: u64,
-    /// By position.
+    /// The names and contents of the stored items about inbox messages, by position.
     stored_items: BTreeMap<u64, (String, StoredInboxItem)>,
-    /// Up to where messages may have been sent.
+    /// The highest position that may have been sent.
     sent: u64,
-    /// Positions that have arrived or were given up. The inbox still has them.
+    /// Positions that are delivered or dead-lettered, but not yet removed from the inbox.
     done: BTreeSet<u64>,
-    /// Messages that were only kept for a replay when this node took over.
+    /// The stored position at takeover. Messages up to it are already delivered, and only kept for a replay.
     delivered: InboxPosition,
-    /// When the newest message that was read was published.
+    /// The publish time of the newest message that was read.
     newest_at_ms: u64,
 }
 
@@ -90,11 +93,15 @@ impl InboxBacklog {
         InboxBacklog { cluster, format, session, reader, progress: ReadProgress::default() }
     }
 
-    /// Puts the messages that are stored outside of the inbox back into the queue, and notes what is known of the others.
+    /// Requeues the messages that are stored in the registry, and loads the attempt counts of those still in the inbox.
     ///
     /// # Errors
-    /// [`OperationError`]
-    pub async fn restore(&mut self, queue: &mut DeliveryQueue<InboxItem>, journal: &SinkJournal) -> Result<(), OperationError> {
+    /// Fails if the cluster does not accept the removal of outdated items.
+    pub async fn restore(
+        &mut self,
+        queue: &mut DeliveryQueue<InboxItem>,
+        journal: &SinkJournal,
+    ) -> Result<(), OperationError> {
         self.progress.delivered = journal.position.inbox.filter(|inbox| inbox.kept > 0).unwrap_or_default();
         let suffix = self.suffix();
         let mut outdated = Vec::new();
@@ -103,15 +110,20 @@ impl InboxBacklog {
             match &stored.content {
                 StoredContent::Message(message) => {
                     if let Some(position) = position {
-                        self.progress.stored_items.insert(position, (name.clone(), StoredInboxItem::FullCopy(message.id.clone())));
+                        self.progress
+                            .stored_items
+                            .insert(position, (name.clone(), StoredInboxItem::FullCopy(message.id.clone())));
                     }
                     if stored.given_up_at.is_none() {
-                        let item = InboxItem { seq: self.next_seq(), name: Some(name), record: message.to_record().into() };
+                        let item =
+                            InboxItem { seq: self.next_seq(), name: Some(name), record: message.to_record().into() };
                         queue.restore(stored.into_queued_item(item));
                     }
                 }
                 StoredContent::Inbox(_) => match position {
-                    Some(position) => drop(self.progress.stored_items.insert(position, (name, StoredInboxItem::Attempts(stored)))),
+                    Some(position) => {
+                        drop(self.progress.stored_items.insert(position, (name, StoredInboxItem::Attempts(stored))))
+                    }
                     // It was in an earlier inbox.
                     None => outdated.push(name),
                 },
@@ -121,7 +133,7 @@ impl InboxBacklog {
         journal.remove_items(outdated).await
     }
 
-    /// Distinguishes the letters of this inbox from those of an earlier one.
+    /// Returns the name suffix that distinguishes this inbox's stored items from those of an earlier incarnation.
     fn suffix(&self) -> String {
         format!("-{}", self.reader.incarnation())
     }
@@ -131,19 +143,21 @@ impl InboxBacklog {
         self.progress.last
     }
 
-    /// The name of a letter, which begins with a number.
+    /// Returns the name under which an item is stored. It starts with a number.
     fn name_of(&self, InboxItem { name, record, .. }: &InboxItem) -> String {
         name.clone().unwrap_or_else(|| format!("{:020}{}", record.position.unwrap_or_default(), self.suffix()))
     }
 
-    /// A letter with the message itself, unless that stays in the inbox at `position`.
+    /// Builds the stored form of an item: a reference to `position` in the inbox if given, and otherwise a full copy.
     fn to_stored_item(&self, queued: &QueuedItem<InboxItem>, position: Option<u64>) -> (String, StoredItem) {
         let message = || StoredContent::from_message(&queued.item.record, &self.format);
         (self.name_of(&queued.item), StoredItem::new(queued, position.map_or_else(message, StoredContent::Inbox)))
     }
 
-    /// Positions repeat in another cluster and after a restore, so the id ends with the message's nonce. Messages that
-    /// earlier versions have queued have none, and keep the ids that they had.
+    /// Returns the record id of an inbox message.
+    ///
+    /// Positions repeat in other clusters and after a restore, so the id ends with the message's nonce. Messages queued
+    /// by older versions have none, and keep their previous ids.
     fn id_of(&self, position: u64, nonce: u64) -> String {
         let id = format!("{}-{}-{position}", self.session.client_id, self.reader.incarnation());
         if nonce == 0 { id } else { format!("{id}-{nonce:016x}") }
@@ -157,25 +171,29 @@ impl InboxBacklog {
         SinkRecord { awaits_pubrel, ..SinkRecord::new(id, Some(position), time, message) }
     }
 
-    /// Puts the messages at QoS 0 into the queue, until it has only `spare` room left.
+    /// Enqueues QoS 0 messages until only `reserved` capacity is left.
     fn enqueue_qos0(&mut self, queue: &mut DeliveryQueue<InboxItem>, reserved: usize) {
         while queue.remaining_capacity() > reserved {
             if self.progress.live.is_empty() {
                 self.session.mailbox.take(&mut self.progress.live);
             }
             let Some(delivery) = self.progress.live.pop_front() else { break };
-            // A number that no other one has.
+            // Unique, also across restarts, because it is based on the clock.
             self.progress.live_number = (wall_ms() * 1_000).max(self.progress.live_number + 1);
             let name = format!("{:020}-live", self.progress.live_number);
             queue.push(
-                InboxItem { seq: self.next_seq(), name: Some(name), record: SinkRecord::without_position(delivery.message).into() },
+                InboxItem {
+                    seq: self.next_seq(),
+                    name: Some(name),
+                    record: SinkRecord::without_position(delivery.message).into(),
+                },
                 true,
             );
         }
     }
 
-    /// Puts the messages of the inbox into the queue. Returns the names of letters about messages that are no longer there,
-    /// although they never arrived.
+    /// Enqueues messages from the inbox. Returns the names of stored items whose messages have left the inbox without
+    /// being delivered.
     fn enqueue_persisted(&mut self, queue: &mut DeliveryQueue<InboxItem>) -> io::Result<Vec<String>> {
         let mut outdated = Vec::new();
         while queue.remaining_capacity() > 0 {
@@ -186,7 +204,8 @@ impl InboxBacklog {
             for inbox_message in read {
                 let position = inbox_message.position;
                 self.progress.sent = position;
-                while let Some(gone) = self.progress.stored_items.first_entry().filter(|entry| *entry.key() < position) {
+                while let Some(gone) = self.progress.stored_items.first_entry().filter(|entry| *entry.key() < position)
+                {
                     if let (name, StoredInboxItem::Attempts(_)) = gone.remove() {
                         outdated.push(name);
                     }
@@ -196,8 +215,7 @@ impl InboxBacklog {
                 // After a restore from a backup, newer messages can have positions that were used before.
                 let InboxPosition { after, newest, .. } = self.progress.delivered;
                 let is_delivered = position <= after && inbox_message.stamp.queued_at_ms <= newest;
-                let is_stored =
-                    matches!(&stored_items, Some((_, StoredInboxItem::FullCopy(id))) if *id == self.id_of(position, inbox_message.stamp.nonce));
+                let is_stored = matches!(&stored_items, Some((_, StoredInboxItem::FullCopy(id))) if *id == self.id_of(position, inbox_message.stamp.nonce));
                 if is_delivered || is_stored {
                     self.progress.done.insert(position);
                     continue;
@@ -212,7 +230,7 @@ impl InboxBacklog {
         Ok(outdated)
     }
 
-    /// Lets the inbox forget what is done and not kept for a replay, if these are at least `least` messages.
+    /// Removes finished messages from the inbox, except those kept for a replay, if there are at least `min_count`.
     fn acknowledge(&mut self, min_count: usize) -> Option<ShardResponseFuture> {
         let count = self.progress.done.len().checked_sub(self.format.sink.keep).filter(|count| *count >= min_count)?;
         let record = Acknowledge {
@@ -234,11 +252,15 @@ impl SinkBacklog for InboxBacklog {
         item.record
     }
 
-    async fn fill(&mut self, queue: &mut DeliveryQueue<InboxItem>, journal: &mut SinkJournal) -> Result<(), OperationError> {
+    async fn fill(
+        &mut self,
+        queue: &mut DeliveryQueue<InboxItem>,
+        journal: &mut SinkJournal,
+    ) -> Result<(), OperationError> {
         if self.session.mailbox.close_request().is_some() {
             return Err(ClusterError::Superseded.into());
         }
-        // Half of the room, so that a flood at QoS 0 does not keep the others waiting.
+        // Reserve half of the capacity, so that a flood of QoS 0 messages does not starve the others.
         self.enqueue_qos0(queue, queue.remaining_capacity() / 2);
         match self.enqueue_persisted(queue) {
             Ok(outdated) => journal.remove_items(outdated).await?,
@@ -248,7 +270,7 @@ impl SinkBacklog for InboxBacklog {
             }
         }
         self.enqueue_qos0(queue, 0);
-        // Nothing depends on the answer.
+        // Nothing depends on the response.
         drop(self.acknowledge(PAGE_SIZE));
         Ok(())
     }
@@ -260,36 +282,51 @@ impl SinkBacklog for InboxBacklog {
         }
     }
 
-    async fn mark_delivered(&mut self, queued_items: &[QueuedItem<InboxItem>], journal: &SinkJournal) -> Result<(), OperationError> {
-        // First, so that no letter is left behind.
+    async fn mark_delivered(
+        &mut self,
+        queued_items: &[QueuedItem<InboxItem>],
+        journal: &SinkJournal,
+    ) -> Result<(), OperationError> {
+        // Remove the stored items first, so that a crash leaves none behind.
         let stored = queued_items.iter().filter(|queued| queued.is_stored());
         journal.remove_items(stored.map(|queued| self.name_of(&queued.item)).collect()).await?;
         self.progress.done.extend(queued_items.iter().filter_map(|queued| queued.item.record.position));
         Ok(())
     }
 
-    async fn dead_letter(&mut self, queued: &QueuedItem<InboxItem>, journal: &SinkJournal) -> Result<(), OperationError> {
+    async fn dead_letter(
+        &mut self,
+        queued: &QueuedItem<InboxItem>,
+        journal: &SinkJournal,
+    ) -> Result<(), OperationError> {
         let (name, kept) = self.to_stored_item(queued, None);
         journal.store_dead_letter(name, kept).await?;
         self.progress.done.extend(queued.item.record.position);
         Ok(())
     }
 
-    async fn save(&mut self, queue: &mut DeliveryQueue<InboxItem>, journal: &mut SinkJournal) -> Result<(), OperationError> {
-        // Those that only wait for others are safe in the inbox.
+    async fn save(
+        &mut self,
+        queue: &mut DeliveryQueue<InboxItem>,
+        journal: &mut SinkJournal,
+    ) -> Result<(), OperationError> {
+        // Items that only wait behind others are safe in the inbox, and need not be stored.
         let waits = |seq: &Seq| queue.queued(*seq).is_some_and(|queued| !queued.is_fresh());
         let seqs: Vec<Seq> = queue.items_to_store().into_iter().filter(waits).collect();
         let queued_items = seqs.iter().filter_map(|seq| queue.queued(*seq));
-        journal.store_items(queued_items.map(|queued| self.to_stored_item(queued, queued.item.record.position)).collect()).await?;
+        journal
+            .store_items(queued_items.map(|queued| self.to_stored_item(queued, queued.item.record.position)).collect())
+            .await?;
         seqs.iter().for_each(|seq| queue.mark_stored(*seq));
         if let Some(response) = self.acknowledge(1) {
             response.await?;
         }
-        // Until something is read, the stored position stands.
+        // Keep the stored position until something has been read.
         if self.progress.sent > 0 {
             let after = queue.items().find_map(|item| item.record.position).map_or(self.progress.sent, |next| next - 1);
             let kept = self.progress.done.len() - self.progress.done.range(after + 1..).count();
-            journal.position.inbox = Some(InboxPosition { after, kept: kept as u64, newest: self.progress.newest_at_ms });
+            journal.position.inbox =
+                Some(InboxPosition { after, kept: kept as u64, newest: self.progress.newest_at_ms });
         }
         journal.save().await
     }

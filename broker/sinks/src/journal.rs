@@ -1,4 +1,5 @@
-//! The progress of a sink, as it is stored in the registry: its position in the log, and what waits or was given up.
+//! The delivery state of a sink in the registry: its position, its backlog, and the items that await a retry or are
+//! dead letters.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -22,38 +23,40 @@ use super::message_event::MessageEvent;
 use super::queue::QueuedItem;
 use super::record::SinkRecord;
 
-/// The section with the positions of all sinks, by their names.
+/// The registry section with each sink's [`SinkPosition`], by sink name.
 pub const POSITIONS_SECTION: &str = "sink-positions";
-/// The section with events and messages that have not arrived: `SINK/SEQ`, with leading zeros.
+/// The registry section with undelivered events and messages, as [`StoredItem`]s. Names are `SINK/SEQ`, with leading
+/// zeros.
 pub const UNDELIVERED_SECTION: &str = "letters";
-/// The section that says how much waits for each sink, by their names.
+/// The registry section with each sink's [`BacklogDepth`], by sink name.
 pub const DEPTHS_SECTION: &str = "sink-depths";
 
-/// The most bytes that the dead letters of one sink may have. Every node keeps them in memory.
+/// The limit on the total size of one sink's dead letters, because every node keeps them in memory.
 const MAX_DEAD_LETTER_BYTES: usize = 32 << 20;
 
-/// For each `TOPIC/PARTITION` of Kafka, the offset that comes next.
+/// The next Kafka offset to read for each `TOPIC/PARTITION`.
 pub type PartitionOffsets = BTreeMap<String, i64>;
 
-/// How far a sink has come.
+/// How far a sink has progressed, and whether it is failing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Position)] pub struct SinkPosition {
-    /// All events up to this `seq` have arrived, wait for another attempt, or were given up.
+#[schema(as = Position)]
+pub struct SinkPosition {
+    /// All events up to this `seq` are delivered, await a retry, or are dead letters.
     pub after: u64,
-    /// Events that had already been removed from the log when their turn came (`events.retention`), and messages that
-    /// were dropped because too many waited (`sinks.max_messages`) or that could not come in.
+    /// The number of events that were removed from the log before they were sent (`events.retention`), plus messages
+    /// that were dropped because too many were queued (`sinks.max_messages`) or that could not be received.
     #[serde(default)]
     pub missed: u64,
-    /// Since when the sink has accepted nothing, in milliseconds since 1970.
+    /// Since when the sink has been failing, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing_since: Option<u64>,
-    /// Why it accepts nothing.
+    /// Why the sink is failing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// How many events or messages were sent and have arrived.
+    /// How many events or messages have been delivered.
     #[serde(default)]
     pub delivered: u64,
-    /// How many messages have come in over a bridge.
+    /// How many messages a bridge has received.
     #[serde(default)]
     pub received: u64,
     /// Only for sinks of messages.
@@ -65,16 +68,16 @@ pub type PartitionOffsets = BTreeMap<String, i64>;
     /// Only for Kafka sources: for each `TOPIC/PARTITION`, the highest timestamp of the records that were read.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub timestamps: BTreeMap<String, i64>,
-    /// Only for bridges: the other broker has lost its session, and has still to get the retained messages again.
+    /// Only for bridges: the other broker has lost the session, and the retained messages still have to be resent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub must_resend_retained: bool,
 }
 
-/// How far a sink has come with its QoS 1 and 2 messages. They are numbered from 1.
+/// How far a sink has progressed through its QoS 1 and 2 messages, which are numbered from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct InboxPosition {
-    /// All messages up to this position have arrived, or were given up.
+    /// All messages up to this position are delivered or are dead letters.
     pub after: u64,
     /// How many of them are kept for a replay.
     pub kept: u64,
@@ -82,18 +85,18 @@ pub struct InboxPosition {
     pub newest: u64,
 }
 
-/// How much waits for a sink.
+/// The size and age of a sink's backlog.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BacklogDepth {
     pub messages: u64,
-    /// When the oldest event or message happened, in milliseconds since 1970; 0 if that is not known.
+    /// The time of the oldest pending event or message, in milliseconds since the Unix epoch, or 0 if unknown.
     pub oldest_at: u64,
-    /// Messages that were dropped because too many waited.
+    /// The number of messages that were dropped because too many were queued.
     pub dropped: u64,
-    /// How much of the limit is used, from 0 to 1.
+    /// The used fraction of the inbox limit, from 0 to 1.
     pub used: f64,
-    /// Since when something waits and the position has not moved, once that has lasted too long.
+    /// Since when the position has not moved despite a backlog. Only set once that has lasted too long.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stalled_since: Option<u64>,
 }
@@ -103,7 +106,7 @@ pub fn read_depth(roster: &Roster, sink: &str) -> BacklogDepth {
 }
 
 impl SinkPosition {
-    /// The position of a new sink, which begins after this event.
+    /// Creates the position of a new sink, which starts after the event with this `seq`.
     pub fn starting_after(after: u64) -> Self {
         SinkPosition { after, ..SinkPosition::default() }
     }
@@ -119,25 +122,26 @@ impl SinkPosition {
     }
 }
 
-/// An event or a message that has not arrived.
+/// An undelivered event or message in the registry. It either awaits a retry or is a dead letter.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoredItem {
     pub attempts: u32,
     pub first_tried: u64,
     pub due: u64,
-    /// The result of the last attempt.
+    /// The error of the last attempt.
     pub outcome: String,
-    /// When it became a dead letter.
+    /// When the item became a dead letter, or `None` if it is still retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub given_up_at: Option<u64>,
     #[serde(flatten)]
     pub content: StoredContent,
 }
 
+/// The event or message in a [`StoredItem`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StoredContent {
-    /// The event as it is in the log, in base64.
+    /// The event in the log's encoding, in base64.
     Event(String),
     Message(Box<MessageEvent>),
     /// A message that is still in the inbox, at this position.
@@ -169,40 +173,41 @@ impl StoredItem {
         StoredItem { attempts, first_tried, due, outcome, given_up_at: None, content }
     }
 
-    /// The letter of which this was made.
+    /// Converts this back into a queue entry for `item`.
     pub fn into_queued_item<T>(self, item: T) -> QueuedItem<T> {
         QueuedItem::from_stored(item, self.attempts, self.first_tried, self.due, self.outcome)
     }
 
-    /// The same as if it had never been sent.
+    /// Resets the item as if it had never been sent, which turns a dead letter into a pending item.
     pub fn reset_attempts(self) -> Self {
         StoredItem { attempts: 0, first_tried: 0, due: 0, given_up_at: None, ..self }
     }
 }
 
-/// All that has not arrived at a sink, in the order of the names.
+/// Returns all stored items of a sink with their names, sorted by name.
 pub fn read_stored_items(roster: &Roster, sink: &str) -> Vec<(String, StoredItem)> {
     let prefix = stored_item_key(sink, "");
     let own = entries_with_prefix(roster, UNDELIVERED_SECTION, &prefix, None);
     own.filter_map(|(name, value)| Some((name.to_owned(), serde_json::from_slice(value).ok()?))).collect()
 }
 
-/// How much has not arrived at a sink.
+/// A summary of a sink's stored items.
 #[derive(Clone, Debug, Default)]
 pub struct UndeliveredCounts {
-    /// What waits for another attempt, and later events that wait for it.
+    /// The number of items that await a retry, or are queued behind one that does.
     pub waiting: usize,
-    /// When the first of these was sent for the first time, in milliseconds since 1970.
+    /// The earliest first attempt among the waiting items, in milliseconds since the Unix epoch.
     pub waiting_since_ms: Option<u64>,
+    /// The number of dead letters.
     pub dead: usize,
-    /// The result of the last attempt for the newest of them all.
+    /// The last error of the newest item that has one.
     pub outcome: Option<String>,
-    /// Bytes of the dead letters.
+    /// The total size of the dead letters.
     dead_bytes: usize,
 }
 
 pub fn count_undelivered(roster: &Roster, sink: &str) -> UndeliveredCounts {
-    /// The rest of a letter may be long.
+    /// The fields needed for counting. The rest of a stored item can be large.
     #[derive(Deserialize)]
     struct StoredItemHeader<'a> {
         given_up_at: Option<u64>,
@@ -214,13 +219,15 @@ pub fn count_undelivered(roster: &Roster, sink: &str) -> UndeliveredCounts {
     let mut count = UndeliveredCounts::default();
     let mut newest = None;
     for (_, value) in entries_with_prefix(roster, UNDELIVERED_SECTION, &prefix, None) {
-        let Ok(StoredItemHeader { given_up_at, first_tried, outcome }) = serde_json::from_slice(value) else { continue };
+        let Ok(StoredItemHeader { given_up_at, first_tried, outcome }) = serde_json::from_slice(value) else {
+            continue;
+        };
         if given_up_at.is_some() {
             count.dead += 1;
             count.dead_bytes += value.len();
         } else {
             count.waiting += 1;
-            // 0: it has not been sent yet.
+            // A `first_tried` of 0 means that the item has not been sent yet.
             let earlier = count.waiting_since_ms.filter(|since| *since <= first_tried || first_tried == 0);
             count.waiting_since_ms = earlier.or(Some(first_tried).filter(|tried| *tried > 0));
         }
@@ -234,17 +241,17 @@ pub fn stored_item_key(sink: &str, name: &str) -> String {
     format!("{sink}/{name}")
 }
 
-/// The number with which the name of a letter begins.
+/// Parses the number at the start of a stored item's name.
 pub fn parse_name_number(name: &str) -> Option<u64> {
     name.split('-').next()?.parse().ok()
 }
 
-/// The name of an event's letter. Names sort like the events.
+/// Returns the name under which an event is stored. Names sort in event order.
 pub fn event_item_name(seq: Seq) -> String {
     format!("{seq:020}")
 }
 
-/// The name of an event's entry.
+/// Returns the registry key under which an event is stored for a sink.
 pub fn event_item_key(sink: &str, seq: Seq) -> String {
     stored_item_key(sink, &event_item_name(seq))
 }
@@ -253,32 +260,33 @@ pub fn read_position(roster: &Roster, sink: &str) -> Option<SinkPosition> {
     serde_json::from_slice(roster.registry_entry(POSITIONS_SECTION, sink)?).ok()
 }
 
-/// The progress of one sink, at the node that serves it.
+/// Reads and writes the delivery state of one sink, on the node that serves it.
 pub struct SinkJournal {
     cluster: Cluster,
     sink: String,
-    /// The position as it is stored. If somebody else has changed it, another node has taken over.
+    /// The position as last read or written. If the registry has another value, another node has taken over.
     stored_position: Option<Bytes>,
     pub position: SinkPosition,
 }
 
 impl SinkJournal {
-    /// Reads the progress. `begin`: the position of a new sink.
+    /// Loads the sink's position. A new sink starts after the event `start_after`.
     pub fn open(cluster: Cluster, sink: String, start_after: u64) -> Self {
         let stored_position = cluster.roster().registry_entry(POSITIONS_SECTION, &sink).cloned();
-        let position = stored_position.as_ref().and_then(parse_value).unwrap_or_else(|| SinkPosition::starting_after(start_after));
+        let position =
+            stored_position.as_ref().and_then(parse_value).unwrap_or_else(|| SinkPosition::starting_after(start_after));
         SinkJournal { cluster, sink, stored_position, position }
     }
 
-    /// The name of the sink.
+    /// Returns the name of the sink.
     pub fn sink(&self) -> &str {
         &self.sink
     }
 
-    /// Stores how much waits, if that has changed.
+    /// Stores the backlog depth if it has changed.
     ///
     /// # Errors
-    /// [`OperationError`]
+    /// Fails if the cluster does not accept the write.
     pub async fn set_depth(&self, depth: BacklogDepth) -> Result<(), OperationError> {
         let before = self.cluster.roster().registry_entry(DEPTHS_SECTION, &self.sink).cloned();
         let is_empty = depth.messages == 0 && depth.oldest_at == 0 && depth.dropped == 0 && depth.used == 0.0;
@@ -289,31 +297,33 @@ impl SinkJournal {
         Ok(())
     }
 
-    /// What has not arrived.
+    /// Returns the sink's stored items with their names.
     pub fn stored_items(&self) -> Vec<(String, StoredItem)> {
         let roster: Roster = self.cluster.roster().clone();
         read_stored_items(&roster, &self.sink)
     }
 
-    /// Stores what waits for another attempt.
+    /// Stores items that await a retry.
     ///
     /// # Errors
-    /// [`OperationError`]
+    /// Fails if the cluster does not accept the write.
     pub async fn store_items(&self, items: Vec<(String, StoredItem)>) -> Result<(), OperationError> {
         let entries = items.into_iter().map(|(name, item)| self.write(&name, serde_json::to_vec(&item).ok()));
         try_join_all(entries).await.map(drop)
     }
 
-    /// Stores a dead letter.
+    /// Stores an item as a dead letter.
     ///
     /// # Errors
-    /// [`OperationError`]
+    /// Fails if the cluster does not accept the write.
     pub async fn store_dead_letter(&self, name: String, item: StoredItem) -> Result<(), OperationError> {
         self.store_items(vec![(name, StoredItem { given_up_at: Some(wall_ms()), ..item })]).await
     }
 
+    /// Removes the stored items with these names.
+    ///
     /// # Errors
-    /// [`OperationError`]
+    /// Fails if the cluster does not accept the write.
     pub async fn remove_items(&self, names: Vec<String>) -> Result<(), OperationError> {
         try_join_all(names.into_iter().map(|name| self.write(&name, None))).await.map(drop)
     }
@@ -326,7 +336,7 @@ impl SinkJournal {
         async move { cluster.register(register).await }
     }
 
-    /// Whether another dead letter may be kept. `most`: how many there may be.
+    /// Returns whether the sink's dead letters are below both `max_dead_letters` and the size limit.
     pub fn has_room_for_dead_letter(&self, max_dead_letters: usize) -> bool {
         let roster: Roster = self.cluster.roster().clone();
         let count = count_undelivered(&roster, &self.sink);
@@ -336,13 +346,15 @@ impl SinkJournal {
     /// Stores the position if it has changed.
     ///
     /// # Errors
-    /// [`OperationError::Now`] if another node has taken over.
+    /// Fails with a conflict if another node has taken over, or if the cluster is unavailable.
     pub async fn save(&mut self) -> Result<(), OperationError> {
         let value = serde_json::to_vec(&self.position).ok().map(Bytes::from);
         if value == self.stored_position {
             return Ok(());
         }
-        self.cluster.compare_and_swap(POSITIONS_SECTION, &self.sink, self.stored_position.clone(), value.clone()).await?;
+        self.cluster
+            .compare_and_swap(POSITIONS_SECTION, &self.sink, self.stored_position.clone(), value.clone())
+            .await?;
         self.stored_position = value;
         Ok(())
     }

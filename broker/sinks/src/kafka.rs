@@ -1,8 +1,8 @@
-//! Kafka, in both directions, through librdkafka.
+//! Kafka sinks and sources, built on librdkafka.
 //!
-//! - `brokers`: the settings of a client; `token`: its OAuth tokens; `ffi`: what the Rust wrapper lacks
-//! - `producer`: sends records
-//! - `fetcher`: reads the records of a source; `consumer` queues them, and `publisher` publishes them
+//! - `brokers`: client settings; `token`: OAuth tokens; `ffi`: calls that the Rust wrapper lacks
+//! - `producer`: sends a sink's records to Kafka
+//! - `fetcher`: reads a source's records; `consumer` queues them, and `publisher` publishes them as MQTT messages
 
 mod brokers;
 mod consumer;

@@ -1,22 +1,28 @@
-//! Sinks: events and messages go to webhooks, topics, files, Kafka, PostgreSQL and other brokers, or consumers ask for them.
-//! Each arrives at least once, and those of one client in order. What comes in from Kafka is served the same way.
+//! Sinks, which deliver events and messages to webhooks, topics, files, Kafka, PostgreSQL, other brokers and pull
+//! consumers.
 //!
-//! A sink and its position are stored in the registry. One node serves it; when it moves to another one, that goes on from
-//! the stored position.
+//! Delivery is at least once, and in order for each client. Kafka sources use the same machinery in the opposite
+//! direction. A sink and its position are stored in the registry. One node serves it, and when it moves, the next node
+//! resumes from the stored position.
 //!
-//! - `definition`: what an operator says about a sink, over HTTP or in a file (`listed`); `entry`: how that is stored,
-//!   `seal`: encrypted
-//! - `sinks`: enters and starts them; `placement`: assigns them to nodes; `setup`: puts one together; `progress`: how far it is
-//! - `worker`: serves one sink, with its `queue` (what is next, and when) and its `journal` (what is stored in the
-//!   registry); `outcome`: what an attempt comes to
-//! - `log`: the events that a sink has still to get; `inbox`: the same for messages, for which `messages` has a session.
-//!   Both are sent as a `record`
-//! - `destination`: the trait for `webhook` (with its `permission`), `topic`, `file`, `kafka`, `postgres` or `bridge`; `tls` for the last three
-//! - `pull`: serves consumers that ask for events
-//! - `format`, with `cloudevents`, `eventgrid` and `published`; `template`: topics, keys and columns
+//! - `definition`: a sink's settings, from the API or from a file (`config_sync`); `entry`: how they are stored;
+//!   `cipher`: encrypts their secrets
+//! - `manager`: stores and runs sinks; `placement`: assigns them to nodes; `setup`: assembles one; `progress`: reports
+//!   on it
+//! - `worker`: serves one sink, using its `queue` (what to send when) and its `journal` (state in the registry);
+//!   `outcome`: the result of an attempt
+//! - `log`: the backlog of events; `inbox`: the backlog of messages, whose session is in `messages`. Both produce a
+//!   `record`
+//! - `destination`: the trait of `webhook` (with its `permission`), `topic`, `file`, `kafka`, `postgres` and `bridge`;
+//!   `tls` serves the last three
+//! - `pull`: serves consumers that fetch events
+//! - `format`, with `cloudevents`, `eventgrid` and `message_event`: encodes records; `template`: renders topics, keys
+//!   and columns
 
 pub mod bridge;
+pub mod cipher;
 pub mod cloudevents;
+pub mod config_sync;
 pub mod definition;
 mod destination;
 mod entry;
@@ -27,8 +33,9 @@ mod inbox;
 pub mod journal;
 #[cfg(feature = "kafka")]
 mod kafka;
-pub mod config_sync;
 mod log;
+mod manager;
+mod message_event;
 pub mod messages;
 mod outcome;
 pub mod permission;
@@ -36,14 +43,11 @@ pub mod placement;
 #[cfg(feature = "postgres")]
 mod postgres;
 pub mod progress;
-mod message_event;
 pub mod pull;
 mod queue;
 mod record;
-pub mod cipher;
 mod secret;
 mod setup;
-mod manager;
 #[cfg(any(feature = "kafka", feature = "postgres"))]
 mod template;
 mod tls;
@@ -51,6 +55,6 @@ mod topic;
 mod webhook;
 mod worker;
 
-pub use entry::{SinkEntry, SINKS_SECTION};
-pub use outcome::{redact_stored_outcome, strip_sensitive_details};
+pub use entry::{SINKS_SECTION, SinkEntry};
 pub use manager::{PutSinkError, SinkManager, http_base_url};
+pub use outcome::{redact_stored_outcome, strip_sensitive_details};

@@ -1,4 +1,4 @@
-//! The events of a sink. They come from the event log.
+//! The backlog of a sink that receives events, which it reads from the cluster's event log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::format::RecordFormatter;
-use super::journal::{StoredContent, SinkJournal, StoredItem, event_item_name};
-use super::queue::{BacklogItem, QueuedItem, DeliveryQueue};
+use super::journal::{SinkJournal, StoredContent, StoredItem, event_item_name};
+use super::queue::{BacklogItem, DeliveryQueue, QueuedItem};
 use super::record::SinkRecord;
 use super::worker::SinkBacklog;
 
-/// Events that are read from the log at once.
+/// The number of events that are read from the log at once.
 const PAGE_SIZE: usize = 1_000;
-/// Before the log is read again, if that has failed.
+/// The delay after a failed read of the log.
 const READ_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl BacklogItem for Arc<RecordedEvent> {
@@ -39,17 +39,23 @@ impl BacklogItem for Arc<RecordedEvent> {
     }
 }
 
+/// Feeds a sink's queue from the event log.
 pub struct EventLogBacklog {
     format: RecordFormatter,
     cluster: Cluster,
     last: watch::Receiver<Seq>,
-    /// The last event that was read.
+    /// The sequence number of the last event that was read.
     after: Seq,
 }
 
 impl EventLogBacklog {
-    /// Goes on where the queue begins, and puts the events that wait for another attempt back into it.
-    pub fn open(format: RecordFormatter, cluster: Cluster, queue: &mut DeliveryQueue<Arc<RecordedEvent>>, journal: &SinkJournal) -> Self {
+    /// Resumes reading at the queue's position, and requeues the stored events that await a retry.
+    pub fn open(
+        format: RecordFormatter,
+        cluster: Cluster,
+        queue: &mut DeliveryQueue<Arc<RecordedEvent>>,
+        journal: &SinkJournal,
+    ) -> Self {
         let waiting = journal.stored_items().into_iter().filter(|(_, stored)| stored.given_up_at.is_none());
         for (_, stored) in waiting {
             if let Some(event) = stored.event() {
@@ -71,7 +77,11 @@ impl SinkBacklog for EventLogBacklog {
         self.format.record_of(&item).into()
     }
 
-    async fn fill(&mut self, queue: &mut DeliveryQueue<Arc<RecordedEvent>>, journal: &mut SinkJournal) -> Result<(), OperationError> {
+    async fn fill(
+        &mut self,
+        queue: &mut DeliveryQueue<Arc<RecordedEvent>>,
+        journal: &mut SinkJournal,
+    ) -> Result<(), OperationError> {
         let after = self.after;
         let room = queue.remaining_capacity().min(PAGE_SIZE);
         if room == 0 || self.cluster.events().last() <= after {
@@ -109,20 +119,36 @@ impl SinkBacklog for EventLogBacklog {
         let _ = self.last.wait_for(|last| *last > after).await;
     }
 
-    async fn mark_delivered(&mut self, queued_items: &[QueuedItem<Arc<RecordedEvent>>], journal: &SinkJournal) -> Result<(), OperationError> {
+    async fn mark_delivered(
+        &mut self,
+        queued_items: &[QueuedItem<Arc<RecordedEvent>>],
+        journal: &SinkJournal,
+    ) -> Result<(), OperationError> {
         journal
             .remove_items(
-                queued_items.iter().filter(|queued| queued.is_stored()).map(|queued| event_item_name(queued.item.seq())).collect(),
+                queued_items
+                    .iter()
+                    .filter(|queued| queued.is_stored())
+                    .map(|queued| event_item_name(queued.item.seq()))
+                    .collect(),
             )
             .await
     }
 
-    async fn dead_letter(&mut self, queued: &QueuedItem<Arc<RecordedEvent>>, journal: &SinkJournal) -> Result<(), OperationError> {
+    async fn dead_letter(
+        &mut self,
+        queued: &QueuedItem<Arc<RecordedEvent>>,
+        journal: &SinkJournal,
+    ) -> Result<(), OperationError> {
         let (name, stored) = to_stored_item(queued);
         journal.store_dead_letter(name, stored).await
     }
 
-    async fn save(&mut self, queue: &mut DeliveryQueue<Arc<RecordedEvent>>, journal: &mut SinkJournal) -> Result<(), OperationError> {
+    async fn save(
+        &mut self,
+        queue: &mut DeliveryQueue<Arc<RecordedEvent>>,
+        journal: &mut SinkJournal,
+    ) -> Result<(), OperationError> {
         let seqs = queue.items_to_store();
         journal.store_items(seqs.iter().filter_map(|seq| queue.queued(*seq).map(to_stored_item)).collect()).await?;
         seqs.iter().for_each(|seq| queue.mark_stored(*seq));

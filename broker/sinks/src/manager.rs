@@ -1,4 +1,4 @@
-//! All sinks of a cluster: enters them in the registry, and serves those that are assigned to this node.
+//! Stores sink definitions in the registry, and runs the sinks that are assigned to this node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,29 +20,31 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
 
+use super::cipher::SecretCipher;
 use super::definition::Sink;
-use super::entry::{SinkEntry, SINKS_SECTION};
+use super::entry::{SINKS_SECTION, SinkEntry};
 use super::journal::SinkJournal;
 use super::placement::{self, SinkDuty};
 use super::progress::{self, StallDetector};
-use super::cipher::SecretCipher;
 use super::setup::SinkFactory;
 use super::worker::StopSignal;
 
-/// How often a node checks which sinks there are, and which of them it has to serve.
+/// How often a node compares its running sinks with the registry.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
-/// How often it is stored how many messages wait for each sink.
+/// How often the backlog of each sink is measured and stored.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
-/// Before a sink that has stopped is started again.
+/// The delay before a sink that has stopped is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// How long a sink that was changed or paused has to finish its requests, and to store how far it is.
+/// How long a changed or paused sink may take to finish its requests and store its position.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
+/// Creates, updates and tests sinks, and runs those that are assigned to this node.
 pub struct SinkManager {
     factory: SinkFactory,
     pub cipher: SecretCipher,
 }
 
+/// A sink cannot be created or updated.
 #[derive(Debug, thiserror::Error)]
 pub enum PutSinkError {
     #[error("{0}")]
@@ -51,7 +53,7 @@ pub enum PutSinkError {
     Refused(#[from] OperationError),
 }
 
-/// The task of one sink. It ends when this is dropped.
+/// The task that runs one sink. Dropping this aborts it.
 struct SinkTask {
     definition: Bytes,
     task: JoinHandle<()>,
@@ -64,7 +66,7 @@ impl Drop for SinkTask {
     }
 }
 
-/// The URL at which others reach the HTTP interface.
+/// Returns the base URL at which others reach this node's HTTP API.
 pub fn http_base_url(http: &config::HttpSection) -> String {
     let scheme = if http.tls.cert.is_some() { "https" } else { "http" };
     let own = || format!("{scheme}://{}", reachable_address(http.bind));
@@ -72,38 +74,49 @@ pub fn http_base_url(http: &config::HttpSection) -> String {
 }
 
 impl SinkManager {
-    /// `status` is the format of sinks with the mode `status`.
+    /// Creates the manager and spawns its background tasks. `status` formats the events of sinks with the mode
+    /// `status`.
     pub fn start(
         config: &Config,
         node: &JoinedNode<'_>,
         cipher: SecretCipher,
         status: Option<Arc<dyn StatusFormat>>,
     ) -> Arc<Self> {
-        let sinks = Arc::new(SinkManager { factory: SinkFactory::new(config, node, http_base_url(&config.http), status), cipher });
+        let sinks = Arc::new(SinkManager {
+            factory: SinkFactory::new(config, node, http_base_url(&config.http), status),
+            cipher,
+        });
         sinks.supervisor().spawn("sink placement", placement::run(node.cluster.clone()));
         sinks.supervisor().spawn("sinks", sinks.clone().reconcile_tasks());
         sinks.supervisor().spawn("sink metrics", sinks.clone().measure_backlogs());
         sinks
     }
 
-    /// Whether this node leads the roster and is ready.
+    /// Returns whether this node leads the roster and is ready.
     pub fn is_ready_leader(&self) -> bool {
         self.factory.cluster.leader_term().is_some() && self.factory.cluster.readiness().is_ok()
     }
 
-    /// Creates or changes a sink, and returns whether it was there. It gets all messages that are published afterwards.
+    /// Creates or updates a sink, and returns whether it already existed. The sink receives all messages that are
+    /// published afterwards.
     ///
     /// # Errors
-    /// [`PutSinkError`]
+    /// Fails if the definition is invalid, or the cluster does not accept it.
     pub async fn put(&self, name: &str, sink: Sink) -> Result<bool, PutSinkError> {
         let cluster = &self.factory.cluster;
         let before = cluster.roster().registry_entry(SINKS_SECTION, name).cloned();
-        // If its secrets cannot be decrypted, the whole sink has to be entered again.
-        let sink = match before.as_ref().and_then(parse_value::<SinkEntry>).and_then(|known| self.cipher.decrypt(known.sink).ok()) {
+        // If the stored secrets cannot be decrypted, the operator must supply all of them again.
+        let sink = match before
+            .as_ref()
+            .and_then(parse_value::<SinkEntry>)
+            .and_then(|known| self.cipher.decrypt(known.sink).ok())
+        {
             Some(known) => sink.with_secrets_from(&known),
             None => sink,
         };
-        sink.check().and_then(|()| SinkEntry::check_type_change(before.as_ref(), &sink)).map_err(PutSinkError::Invalid)?;
+        sink.check()
+            .and_then(|()| SinkEntry::check_type_change(before.as_ref(), &sink))
+            .map_err(PutSinkError::Invalid)?;
         self.factory.plan(name, &sink).map_err(PutSinkError::Invalid)?;
         if let Some(level) = sink.required_level() {
             self.require_level(level).await?;
@@ -115,14 +128,17 @@ impl SinkManager {
         self.store(name, before, &entry).await.map_err(PutSinkError::from)
     }
 
+    /// Checks that all nodes run a version that supports bridges.
+    ///
     /// # Errors
-    /// [`Refused::Rejected`] while a node runs a version without bridges.
+    /// Fails with a conflict while any node runs an older version.
     pub async fn require_bridge_support(&self) -> Result<(), OperationError> {
         self.require_level(BRIDGES).await
     }
 
     async fn require_level(&self, level: u32) -> Result<(), OperationError> {
-        let older = || OperationError::Rejected("a node of an earlier version does not know this yet: upgrade it first".into());
+        let older =
+            || OperationError::Rejected("a node of an earlier version does not know this yet: upgrade it first".into());
         self.factory.cluster.wait_for_level(level).await.then_some(()).ok_or_else(older)
     }
 
@@ -131,10 +147,10 @@ impl SinkManager {
         self.factory.cluster.compare_and_swap(SINKS_SECTION, name, before, entry.to_value(&self.cipher, level)).await
     }
 
-    /// Sends one message to a stored sink.
+    /// Sends one test message to a stored sink.
     ///
     /// # Errors
-    /// Why it did not arrive.
+    /// Returns why the message was not delivered.
     pub async fn test(&self, name: &str, entry: SinkEntry, message: Message) -> Result<(), String> {
         let sink = self.cipher.decrypt(entry.sink).map_err(|error| error.to_string())?;
         self.factory.test(name, &sink, message).await
@@ -149,24 +165,28 @@ impl SinkManager {
         roster.registry_entries(SINKS_SECTION, None).map(|(name, value)| (name.to_owned(), value.clone())).collect()
     }
 
+    /// Starts and stops sink tasks to match the definitions and assignments in the registry.
     async fn reconcile_tasks(self: Arc<Self>) {
         let mut tasks = BTreeMap::<String, SinkTask>::new();
         let mut pace = self.factory.cluster.replica().ticker(RECONCILE_INTERVAL);
         let mut known_level = 0;
         loop {
-            // Where there are sinks, this node may have to take them over, or to stop them.
+            // While there are sinks, this node may have to start or stop one at any time.
             let has_sinks = self.factory.cluster.roster().registry_entries(SINKS_SECTION, None).next().is_some();
             pace.tick(has_sinks).await;
             let roster: Roster = self.factory.cluster.roster().clone();
-            tasks.retain(|name, running| roster.registry_entry(SINKS_SECTION, name).is_some() && !running.task.is_finished());
+            tasks.retain(|name, running| {
+                roster.registry_entry(SINKS_SECTION, name).is_some() && !running.task.is_finished()
+            });
             let level = roster.level();
             let has_level_risen = std::mem::replace(&mut known_level, level) < level;
             for (name, definition) in roster.registry_entries(SINKS_SECTION, None) {
                 let duty = placement::local_duty(&self.factory.cluster, &roster, name, definition);
                 if let Some(running) = tasks.get(name) {
-                    // More of its secrets may be encrypted now. That is done when it starts again.
+                    // The higher level may allow more of its secrets to be encrypted, which happens when it restarts.
                     let needs_encryption = has_level_risen
-                        && parse_value::<SinkEntry>(definition).is_some_and(|entry| self.cipher.needs_encryption(&entry.sink, level));
+                        && parse_value::<SinkEntry>(definition)
+                            .is_some_and(|entry| self.cipher.needs_encryption(&entry.sink, level));
                     if duty != SinkDuty::Serve || running.definition != definition || needs_encryption {
                         running.stop.send_replace(true);
                     }
@@ -185,7 +205,7 @@ impl SinkManager {
         SinkTask { definition: definition.clone(), task, stop: stop_sender }
     }
 
-    /// Serves a sink until it is asked to stop, and then passes it on if another node is to get it.
+    /// Serves a sink until it is asked to stop, and then hands it over if it is moving to another node.
     async fn serve(self: Arc<Self>, mut stop: StopSignal) {
         let serving = self.serve_with_restarts(stop.clone());
         let overdue = async {
@@ -216,8 +236,7 @@ impl SinkManager {
         let Some(entry) = parse_value::<SinkEntry>(&definition) else { return Ok(()) };
         let level = cluster.roster().level();
         if self.cipher.needs_encryption(&entry.sink, level) {
-            // It was entered before there was a key. It is stored again, encrypted, and starts when that has changed
-            // its entry.
+            // It was stored before there was a key. Storing it encrypted changes its entry, which restarts it.
             return self.store(name, Some(definition), &entry).await.map(drop);
         }
         if !entry.has_worker() {
@@ -238,7 +257,7 @@ impl SinkManager {
         }
     }
 
-    /// Stores how much waits for each sink, also for those that do not run.
+    /// Periodically stores the backlog depth of each sink, including sinks that are not running.
     async fn measure_backlogs(self: Arc<Self>) {
         let mut detectors = BTreeMap::<String, StallDetector>::new();
         loop {

@@ -1,4 +1,4 @@
-//! Messages of clients as CloudEvents, as Azure Event Grid sends them.
+//! Formats MQTT messages as CloudEvents, the way Azure Event Grid does.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -18,25 +18,25 @@ use super::definition::{PayloadDetection, Sink};
 use super::record::SinkRecord;
 
 const EVENT_TYPE: &str = "MQTT.EventPublished";
-/// Variables in a sink's enrichments.
+/// A variable that a sink's enrichments may use.
 const TOPIC_VARIABLE: &str = "${mqtt.message.topicName}";
 const CLIENT_ID_VARIABLE: &str = "${client.sessionName}";
 
-/// A message as a CloudEvent. In this form, it is also stored as a dead letter.
+/// An MQTT message as a CloudEvent. This is also the form in which a message is stored as a dead letter.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MessageEvent {
     pub id: String,
-    /// The client id of who published it.
+    /// The publisher's client id.
     pub publisher: String,
-    /// All attributes but the content type.
+    /// All CloudEvents attributes except the content type.
     pub attributes: Map<String, Value>,
     pub content_type: Option<String>,
-    /// Whether the payload is text in UTF-8: by the payload format indicator, or because it is JSON of which the publisher says
-    /// nothing.
+    /// Whether the payload is UTF-8 text, according to the payload format indicator or because it was detected as JSON.
     is_text: bool,
     #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
     pub payload: Bytes,
-    /// In a dead letter: the rest of the message, encoded as in an inbox. Those of earlier versions lack it.
+    /// In a dead letter: the message without its payload, encoded as in an inbox. Dead letters from older versions lack
+    /// it.
     #[serde(default, serialize_with = "to_base64", deserialize_with = "from_base64")]
     head: Bytes,
 }
@@ -49,7 +49,7 @@ fn from_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::E
     BASE64_STANDARD.decode(String::deserialize(deserializer)?).map(Bytes::from).map_err(de::Error::custom)
 }
 
-/// The JSON form of a message.
+/// A message in the structured JSON format of CloudEvents.
 #[derive(Serialize)]
 pub struct StructuredMessageEvent<'a> {
     #[serde(flatten)]
@@ -60,9 +60,10 @@ pub struct StructuredMessageEvent<'a> {
     data: PayloadData<'a>,
 }
 
+/// A payload as the `data` or `data_base64` member of a JSON object.
 #[derive(Serialize)]
 pub enum PayloadData<'a> {
-    /// The payload itself, so that no number and no space in it changes.
+    /// JSON that is embedded verbatim, so that no number or whitespace changes.
     #[serde(rename = "data")]
     Json(&'a RawValue),
     #[serde(rename = "data")]
@@ -72,7 +73,7 @@ pub enum PayloadData<'a> {
 }
 
 impl<'a> PayloadData<'a> {
-    /// JSON, text or bytes, by what the payload looks like.
+    /// Chooses JSON, text or base64 by inspecting the payload.
     pub fn detect(payload: &'a [u8]) -> Self {
         let Ok(text) = std::str::from_utf8(payload) else { return PayloadData::Bytes(BASE64_STANDARD.encode(payload)) };
         serde_json::from_str(text).map_or(PayloadData::Text(text), PayloadData::Json)
@@ -80,7 +81,11 @@ impl<'a> PayloadData<'a> {
 }
 
 impl MessageEvent {
-    pub fn new(SinkRecord { id, timestamp_ms, message, .. }: &SinkRecord, sink: &Sink, source: &CloudEventSource) -> Self {
+    pub fn new(
+        SinkRecord { id, timestamp_ms, message, .. }: &SinkRecord,
+        sink: &Sink,
+        source: &CloudEventSource,
+    ) -> Self {
         let mut attributes = Map::new();
         let fixed = [
             ("specversion", "1.0".to_owned()),
@@ -91,14 +96,18 @@ impl MessageEvent {
             ("subject", message.topic.to_string()),
         ];
         let enriched = sink.enrichments.iter().map(|(name, value)| {
-            (name.as_str(), value.replace(TOPIC_VARIABLE, &message.topic).replace(CLIENT_ID_VARIABLE, &message.publisher))
+            (
+                name.as_str(),
+                value.replace(TOPIC_VARIABLE, &message.topic).replace(CLIENT_ID_VARIABLE, &message.publisher),
+            )
         });
         attributes.extend(fixed.into_iter().chain(enriched).map(|(name, value)| (name.to_owned(), value.into())));
         let properties = message.properties.as_deref();
         let content_type = properties.and_then(|properties| properties.content_type.as_ref());
         let format = properties.and_then(|properties| properties.payload_format);
         let is_undeclared = format.is_none() && content_type.is_none();
-        let is_detected = is_undeclared && sink.payload == PayloadDetection::Detected && is_valid_json(&message.payload);
+        let is_detected =
+            is_undeclared && sink.payload == PayloadDetection::Detected && is_valid_json(&message.payload);
         MessageEvent {
             id: id.clone(),
             publisher: message.publisher.to_string(),
@@ -110,12 +119,12 @@ impl MessageEvent {
         }
     }
 
-    /// With all that [`Self::record`] needs.
+    /// Adds the message's metadata, so that [`Self::to_record`] can restore it exactly.
     pub fn with_head_of(self, message: &Message) -> Self {
         MessageEvent { head: to_body(&Message { payload: Bytes::new(), ..message.clone() }), ..self }
     }
 
-    /// The record that a dead letter was made of.
+    /// Restores the record from which this was built.
     pub fn to_record(&self) -> SinkRecord {
         let attribute = |name| self.attributes.get(name).and_then(Value::as_str).unwrap_or_default();
         let head = from_body(self.head.clone(), None).filter(|_| !self.head.is_empty()).unwrap_or_else(|| {
@@ -130,10 +139,15 @@ impl MessageEvent {
     }
 
     pub fn to_structured(&self) -> StructuredMessageEvent<'_> {
-        StructuredMessageEvent { attributes: &self.attributes, datacontenttype: self.content_type.as_deref(), data: self.data() }
+        StructuredMessageEvent {
+            attributes: &self.attributes,
+            datacontenttype: self.content_type.as_deref(),
+            data: self.data(),
+        }
     }
 
-    /// A payload that is JSON or text becomes `data`: as JSON if it is JSON, and else as a string.
+    /// Chooses the payload's encoding. JSON is embedded as it is, other text becomes a string, and anything else
+    /// base64.
     fn data(&self) -> PayloadData<'_> {
         let is_json = self.content_type.as_deref().map(is_json);
         let text = std::str::from_utf8(&self.payload).ok().filter(|_| self.is_text || is_json == Some(true));
@@ -147,7 +161,7 @@ fn is_valid_json(payload: &[u8]) -> bool {
     serde_json::from_slice::<IgnoredAny>(payload).is_ok()
 }
 
-/// Whether this content type is JSON, as CloudEvents defines it.
+/// Returns whether a content type denotes JSON, as CloudEvents defines it.
 fn is_json(content_type: &str) -> bool {
     let kind = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     kind.ends_with("/json") || kind.ends_with("+json")
@@ -158,7 +172,7 @@ mod tests {
     use super::*;
     use rollcall_config::EventNodeFormat;
 
-    /// The part of the event that follows from the payload.
+    /// Returns the part of the serialized event that depends on the payload.
     fn data(payload: &[u8], content_type: Option<&'static str>, is_text: bool) -> String {
         data_for("type = \"webhook\"\npayload = \"declared\"", payload, content_type, is_text)
     }
@@ -186,7 +200,8 @@ mod tests {
         assert_eq!(*event.clone().with_head_of(&message).to_record().message, message);
         let stored = serde_json::to_string(&event).expect("JSON");
         let again: MessageEvent = serde_json::from_str(&stored).expect("what was stored");
-        let text = serde_json::to_string(&MessageEvent::new(&again.to_record(), &sink, &source).to_structured()).expect("JSON");
+        let text = serde_json::to_string(&MessageEvent::new(&again.to_record(), &sink, &source).to_structured())
+            .expect("JSON");
         assert_eq!(text, serde_json::to_string(&event.to_structured()).expect("JSON"), "a dead letter without a head");
         let (_, data) = text.split_once(r#""subject":"campus/17","#).expect("a subject");
         data.trim_end_matches('}').to_owned()

@@ -1,29 +1,29 @@
-//! The persistent session in which messages wait for a sink: `$sink/NAME`, one of the cluster's own.
+//! The internal persistent session, `$sink/NAME`, that subscribes to a sink's topics and queues its messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use rollcall_cluster::{Cluster, InboxReader, ReadLimit, ClusterError};
+use rollcall_cluster::{Cluster, ClusterError, InboxReader, ReadLimit};
 use rollcall_core::router::Router;
-use rollcall_core::router::mailbox::MailboxLimits;
 use rollcall_core::router::internal_session::InternalSession;
+use rollcall_core::router::mailbox::MailboxLimits;
 use rollcall_proto::ids::{Epoch, GroupId};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::roster::{Claim, Subscription, SubscriptionOptions};
 
 use super::bridge::mapping::TopicMapping;
-use super::definition::{SinkKind, Sink};
+use super::definition::{Sink, SinkKind};
 
-/// Never expires [MQTT 5.0 §3.1.2.11.2].
+/// The session expiry interval that means "never" [MQTT 5.0 §3.1.2.11.2].
 const SESSION_NEVER_EXPIRES: u32 = u32::MAX;
-/// Retained messages that are read at once.
+/// The limit on the retained messages that are read at once.
 const RETAINED_PAGE_LIMIT: ReadLimit = ReadLimit { messages: 1_000, bytes: 1 << 20 };
 
 type SubscriptionsByFilter = BTreeMap<String, SubscriptionOptions>;
 
-/// The client id of the session for a sink.
+/// Returns the client id of a sink's session.
 pub fn sink_client_id(sink: &str) -> String {
     format!("$sink/{sink}")
 }
@@ -45,15 +45,15 @@ fn current_subscriptions(cluster: &Cluster, name: &str) -> SubscriptionsByFilter
     all.map(|(filter, options)| (filter.to_string(), *options)).collect()
 }
 
-/// Whether the session has the subscriptions of the sink, and no others.
+/// Returns whether the sink's session has exactly the subscriptions that its definition requires.
 pub fn is_subscribed(cluster: &Cluster, name: &str, sink: &Sink) -> bool {
     current_subscriptions(cluster, name) == desired_subscriptions(sink)
 }
 
-/// Claims the session, and makes its subscriptions those of the sink.
+/// Claims the sink's session, and updates its subscriptions to match the definition.
 ///
 /// # Errors
-/// [`ClusterError`]
+/// Fails if the cluster is unavailable.
 pub async fn open_session(
     cluster: &Cluster,
     router: &Arc<Router>,
@@ -61,7 +61,8 @@ pub async fn open_session(
     name: &str,
     sink: &Sink,
 ) -> Result<(InternalSession, Box<InboxReader>), ClusterError> {
-    let claim = Claim { client_id: sink_client_id(name), session_expiry_secs: SESSION_NEVER_EXPIRES, ..Claim::default() };
+    let claim =
+        Claim { client_id: sink_client_id(name), session_expiry_secs: SESSION_NEVER_EXPIRES, ..Claim::default() };
     let (session, reader) = InternalSession::claim(cluster, router, limits, claim).await?;
     let reader = reader.ok_or(ClusterError::NodeNotUp)?;
     let desired = desired_subscriptions(sink);
@@ -69,7 +70,7 @@ pub async fn open_session(
     let missing = desired.iter().filter(|(filter, options)| current.get(*filter) != Some(options));
     let missing = missing.map(|(filter, options)| Subscription { filter: filter.clone(), options: Some(*options) });
     let missing: Vec<_> = missing.collect();
-    // First, so that nothing falls between an old filter and the one that replaces it.
+    // Subscribe before unsubscribing, so that no message is lost between an old filter and its replacement.
     if !missing.is_empty() {
         session.subscribe(missing).await?;
     }
@@ -77,7 +78,7 @@ pub async fn open_session(
     if !obsolete.is_empty() {
         cluster.unsubscribe(&session.client_id, session.epoch, obsolete).await?;
     }
-    // The other end of a bridge also gets what was retained before there was a bridge.
+    // A bridge also forwards the messages that were retained before it subscribed.
     for filter in desired.keys().filter(|filter| sink.r#type == SinkKind::Bridge && !current.contains_key(*filter)) {
         let select = |message: Arc<Message>| (*message.publisher != session.client_id).then_some(message);
         queue_retained(cluster, &InboxAddress::new(&session, &reader), filter, select).await?;
@@ -101,7 +102,7 @@ impl InboxAddress {
 /// Puts the retained messages that match `filter` into an inbox. `select` may skip or replace each of them.
 ///
 /// # Errors
-/// [`ClusterError`]
+/// Fails if a shard is unavailable.
 pub async fn queue_retained(
     cluster: &Cluster,
     inbox: &InboxAddress,

@@ -1,4 +1,4 @@
-//! What an attempt to send comes to, and how long to wait while the other side is down.
+//! The outcome of a send attempt, the redaction of its errors, and the status of inbound connections.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::definition::SinkKind;
 
-/// The wait after the first failure. It doubles with each further one.
+/// The delay after the first failure to reach a destination. It doubles with each further failure.
 const INITIAL_RECONNECT_DELAY: Duration = Duration::from_millis(250);
 const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(15);
 
@@ -14,18 +14,19 @@ const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(15);
 #[derive(Debug)]
 pub enum SendOutcome {
     Delivered,
-    /// Try again later. `wait` is in milliseconds; 0 if the sink did not ask for a certain time.
+    /// A temporary failure, after which the records should be retried.
     RetryLater {
         reason: String,
+        /// The delay that the destination has requested, or 0 for none.
         retry_after_ms: u64,
-        /// Until then, the sink does not want any other requests either.
+        /// Whether all other requests must also wait for that delay.
         is_busy: bool,
     },
-    /// The sink would not have accepted anything else either. So this is no attempt that counts, and nothing is given up.
+    /// The destination would not have accepted any record. The attempt does not count, and nothing is dead-lettered.
     Unavailable(String),
-    /// The sink will never accept this.
+    /// The destination will never accept these records.
     Rejected(String),
-    /// Either the sink or one of the records may be the cause. The queue finds out which.
+    /// Either the destination or one of the records may be the cause. The queue finds out which.
     Unclassified(String),
 }
 
@@ -42,13 +43,14 @@ impl SendOutcome {
         SendOutcome::Unclassified(reason.to_string())
     }
 
-    /// Why it did not arrive.
+    /// Returns the reason for the failure, or `None` if the records were delivered.
     pub fn error(&self) -> Option<&str> {
         match self {
             SendOutcome::Delivered => None,
-            SendOutcome::RetryLater { reason, .. } | SendOutcome::Unavailable(reason) | SendOutcome::Rejected(reason) | SendOutcome::Unclassified(reason) => {
-                Some(reason)
-            }
+            SendOutcome::RetryLater { reason, .. }
+            | SendOutcome::Unavailable(reason)
+            | SendOutcome::Rejected(reason)
+            | SendOutcome::Unclassified(reason) => Some(reason),
         }
     }
 }
@@ -56,18 +58,20 @@ impl SendOutcome {
 /// Separates the summary of an error from details that may quote a message.
 const CONTENT_SEPARATOR: &str = "; details: ";
 
-/// An error whose `details` may quote the topic or the payload of a message.
+/// Joins an error's summary with `details` that may quote a message's topic or payload, so that they can be stripped
+/// later.
 #[cfg(any(feature = "kafka", feature = "postgres"))]
 pub fn with_sensitive_details(summary: &str, details: &str) -> String {
     format!("{summary}{CONTENT_SEPARATOR}{details}")
 }
 
-/// The part of an error that those may see who may not read messages.
+/// Returns only the summary of an error, which is safe to show to users who may not read messages.
 pub fn strip_sensitive_details(error: &str) -> &str {
     error.split_once(CONTENT_SEPARATOR).map_or(error, |(summary, _)| summary)
 }
 
-/// As [`strip_sensitive_details`], for the stored outcome of a message. Earlier versions stored PostgreSQL's errors without a summary.
+/// Like [`strip_sensitive_details`], for the error in a stored item. Older versions stored PostgreSQL's errors without
+/// a summary, so those are replaced entirely.
 pub fn redact_stored_outcome(kind: SinkKind, outcome: &str) -> &str {
     let may_be_unmarked = kind == SinkKind::Postgres && !outcome.contains(CONTENT_SEPARATOR);
     if may_be_unmarked { "the row was not inserted" } else { strip_sensitive_details(outcome) }
@@ -86,16 +90,17 @@ impl Backoff {
     }
 }
 
-/// How a connection is doing that brings messages in. The worker of the sink stores this with its position.
+/// The status of a connection that brings messages in (a bridge or a Kafka source). The sink's worker stores it with
+/// its position.
 #[derive(Debug, Default)]
 pub struct IngressStatus {
-    /// Why there is no connection.
+    /// The current error of the connection, if any.
     pub error: Option<String>,
-    /// Messages that came in since this was last stored.
+    /// The number of messages received since the worker last collected this count.
     pub received: u64,
-    /// Messages that were lost since then.
+    /// The number of messages lost since the worker last collected this count.
     pub missed: u64,
-    /// Only for bridges: the other broker has lost its session, and the retained messages are not queued for it yet.
+    /// Only for bridges: the remote broker has lost the session, and the retained messages are not requeued yet.
     pub must_resend_retained: bool,
 }
 

@@ -1,5 +1,6 @@
-//! The permission to call a webhook. It gives it when it is asked, or somebody opens the link that it got with the
-//! question.
+//! Webhook validation: a webhook must agree to be called before it receives events.
+//!
+//! It agrees in its response to the validation request, or an operator opens the link that the request contains.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,25 +16,25 @@ use tokio::time::{sleep, timeout};
 
 use super::webhook::{ValidationFailure, WebhookDestination};
 
-/// The section with the links, by the names of sinks.
+/// The registry section with each webhook's [`WebhookPermission`], by sink name.
 pub const WEBHOOK_PERMISSIONS_SECTION: &str = "sink-permissions";
 
-/// How long to wait until a webhook that has given no permission is asked again.
+/// The delay before validation is retried after it has failed.
 const VALIDATION_RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// The same if it has accepted the question, so that somebody can open the link.
+/// The delay before validation is retried if the webhook accepted the request, which leaves time to open the link.
 const MANUAL_VALIDATION_TIMEOUT: Duration = Duration::from_secs(600);
-/// How often to look whether somebody has opened the link.
+/// How often to check whether the link has been opened.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A link, and whether somebody has opened it.
+/// The stored state of a webhook's validation link.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WebhookPermission {
-    /// The secret part of the link.
+    /// The secret code in the link.
     code: String,
-    /// SHA-256 of the webhook's URL, because another URL needs another permission.
+    /// The SHA-256 hash of the webhook's URL, because a new URL needs a new permission.
     url: Vec<u8>,
     is_given: bool,
-    /// How many requests a minute are allowed, if there is a limit.
+    /// The number of requests allowed per minute, if there is a limit.
     rate: Option<u32>,
 }
 
@@ -42,32 +43,38 @@ impl WebhookPermission {
         WebhookPermission { code: format!("{:032x}", rand::random::<u128>()), url, is_given: false, rate: None }
     }
 
-    /// The permission that the link with this code gives; `None` if the code is wrong.
+    /// Marks the permission as granted. Returns `None` if `code` is not the link's code.
     pub fn grant(self, code: &str, rate: Option<u32>) -> Option<Self> {
         let is_valid = bool::from(self.code.as_bytes().ct_eq(code.as_bytes()));
         is_valid.then_some(WebhookPermission { is_given: true, rate, ..self })
     }
 }
 
-/// Asks a webhook for its permission.
+/// Obtains the permission to call one webhook.
 pub struct WebhookValidator {
     cluster: Cluster,
     /// The name of the sink.
     name: String,
     webhook: Arc<WebhookDestination>,
-    /// The URL of this node's HTTP interface, with which links begin.
+    /// The URL of this node's HTTP API, which the validation link points to.
     base_url: String,
 }
 
 impl WebhookValidator {
     pub fn new(cluster: &Cluster, name: &str, webhook: &Arc<WebhookDestination>, base_url: &str) -> Self {
-        WebhookValidator { cluster: cluster.clone(), name: name.to_owned(), webhook: webhook.clone(), base_url: base_url.to_owned() }
+        WebhookValidator {
+            cluster: cluster.clone(),
+            name: name.to_owned(),
+            webhook: webhook.clone(),
+            base_url: base_url.to_owned(),
+        }
     }
 
-    /// Returns the shortest time between two requests, or why there may be none yet.
+    /// Runs the validation handshake, unless the link has been opened. Returns the minimum interval between requests,
+    /// or why validation failed.
     ///
     /// # Errors
-    /// [`OperationError`]
+    /// Fails if the link cannot be stored in the registry.
     pub async fn request_permission(&self) -> Result<Result<Duration, ValidationFailure>, OperationError> {
         let permission = self.get_or_create_permission().await?;
         if permission.is_given {
@@ -80,25 +87,29 @@ impl WebhookValidator {
         Ok(result.unwrap_or_else(|error| Err(ValidationFailure::new(error))).map(min_request_interval))
     }
 
-    /// Waits until the webhook can be asked again, or somebody has opened the link.
+    /// Waits until validation should be retried, or the link has been opened.
     pub async fn wait_before_retry(&self, awaits_manual_validation: bool) {
         let opened = async {
             while !self.read_entry().1.is_some_and(|permission| permission.is_given) {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        // In both cases it is asked again.
-        let _ = timeout(if awaits_manual_validation { MANUAL_VALIDATION_TIMEOUT } else { VALIDATION_RETRY_INTERVAL }, opened).await;
+        // The caller retries in both cases.
+        let _ = timeout(
+            if awaits_manual_validation { MANUAL_VALIDATION_TIMEOUT } else { VALIDATION_RETRY_INTERVAL },
+            opened,
+        )
+        .await;
     }
 
-    /// The entry in the registry, and what it says about this URL.
+    /// Returns the raw registry entry, and the permission in it if it is for the current URL.
     fn read_entry(&self) -> (Option<Bytes>, Option<WebhookPermission>) {
         let entry = self.cluster.roster().registry_entry(WEBHOOK_PERMISSIONS_SECTION, &self.name).cloned();
         let permission = entry.as_ref().and_then(parse_value::<WebhookPermission>);
         (entry, permission.filter(|permission| permission.url == self.url_hash()))
     }
 
-    /// SHA-256 of the webhook's URL.
+    /// Returns the SHA-256 hash of the webhook's URL.
     fn url_hash(&self) -> Vec<u8> {
         digest(&SHA256, self.webhook.url().as_bytes()).as_ref().to_vec()
     }
@@ -109,14 +120,14 @@ impl WebhookValidator {
             return Ok(permission);
         }
         let permission = WebhookPermission::new(self.url_hash());
-        // Strings and numbers: it cannot fail.
+        // Serializing strings and numbers cannot fail.
         let value = serde_json::to_vec(&permission).ok().map(Bytes::from);
         self.cluster.compare_and_swap(WEBHOOK_PERMISSIONS_SECTION, &self.name, entry, value).await?;
         Ok(permission)
     }
 }
 
-/// The shortest time between two requests, of which so many are allowed in a minute.
+/// Converts a limit in requests per minute into the minimum interval between requests.
 fn min_request_interval(rate: Option<u32>) -> Duration {
     rate.filter(|rate| *rate > 0).map_or(Duration::ZERO, |rate| Duration::from_secs(60) / rate)
 }

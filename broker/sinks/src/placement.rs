@@ -1,8 +1,8 @@
-//! Which node serves which sink.
+//! Assigns sinks to nodes.
 //!
-//! The leader of the roster spreads the sinks evenly over the healthy nodes, and stores each assignment in the registry. A sink
-//! leaves a node that still answers in two steps, so that nothing is sent twice: the leader names the next node, and the
-//! current one passes the sink on after it has stored its position.
+//! The roster leader spreads the sinks evenly over the healthy nodes, and stores each assignment in the registry. A
+//! sink leaves a responsive node in two steps, so that nothing is sent twice: the leader names the next node, and the
+//! current node completes the handover after storing its position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::definition::SinkKind;
-use super::entry::{SinkEntry, SINKS_SECTION};
+use super::entry::{SINKS_SECTION, SinkEntry};
 
-/// The section with the assignments, by the names of sinks.
+/// The registry section with each sink's [`SinkAssignment`], by sink name.
 const ASSIGNMENTS_SECTION: &str = "sink-nodes";
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// After this time, the leader completes a handover without the current node.
@@ -30,7 +30,7 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct SinkAssignment {
     node: u64,
-    /// During a handover: the node that gets the sink.
+    /// The id of the node that takes over the sink, during a handover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     next: Option<u64>,
 }
@@ -53,7 +53,7 @@ impl SinkAssignment {
     }
 }
 
-/// What a node has to do for a sink.
+/// What this node must do for a sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SinkDuty {
     Serve,
@@ -62,26 +62,28 @@ pub enum SinkDuty {
     None,
 }
 
+/// Returns what this node must do for the sink with this name and stored definition.
 pub fn local_duty(cluster: &Cluster, roster: &Roster, sink: &str, definition: &Bytes) -> SinkDuty {
     let is_mine = match SinkAssignment::read(roster, sink) {
         Some(SinkAssignment { node, next: Some(_) }) if node == cluster.node_id().0 => return SinkDuty::HandOver,
         Some(assignment) => assignment.node == cluster.node_id().0,
-        // Earlier versions serve all sinks on the leader. It also encrypts the secrets of sinks that have no worker.
+        // Older versions serve all sinks on the leader. The leader also encrypts the secrets of sinks that have no
+        // worker.
         None => cluster.leader_term().is_some() && (roster.level() < SINK_PLACEMENT || !has_worker(definition)),
     };
     if is_mine && cluster.readiness().is_ok() { SinkDuty::Serve } else { SinkDuty::None }
 }
 
-/// The name of the node that a sink is assigned to.
+/// Returns the name of the node that a sink is assigned to.
 pub fn assigned_node_name(roster: &Roster, sink: &str) -> Option<String> {
     let id = SinkAssignment::read(roster, sink)?.node;
     roster.nodes().find(|node| node.id == id).map(|node| node.name.clone())
 }
 
-/// Passes a sink on, if it is to leave this node.
+/// Assigns a sink to its next node, if this node is handing it over.
 ///
 /// # Errors
-/// [`OperationError`]
+/// Fails if the assignment has changed in the meantime, or the cluster is unavailable.
 pub async fn complete_handover(cluster: &Cluster, sink: &str) -> Result<(), OperationError> {
     let before = SinkAssignment::read(&cluster.roster(), sink);
     let Some(before) = before.filter(|before| before.node == cluster.node_id().0 && before.next.is_some()) else {
@@ -110,7 +112,9 @@ pub async fn run(cluster: Cluster) {
         let writes = planner.plan_changes(&roster).into_iter().map(async |(sink, after)| {
             let before = roster.registry_entry(ASSIGNMENTS_SECTION, &sink).cloned();
             // After an error, the next round tries again.
-            if let Err(error) = cluster.compare_and_swap(ASSIGNMENTS_SECTION, &sink, before, after.and_then(SinkAssignment::to_value)).await
+            if let Err(error) = cluster
+                .compare_and_swap(ASSIGNMENTS_SECTION, &sink, before, after.and_then(SinkAssignment::to_value))
+                .await
             {
                 tracing::debug!(sink, %error, "failed to assign a sink to a node");
             }
@@ -126,7 +130,7 @@ struct SinkPlacementPlanner {
 }
 
 impl SinkPlacementPlanner {
-    /// The assignments to write; `None` removes one.
+    /// Returns the assignments to write. `None` removes a sink's assignment.
     fn plan_changes(&mut self, roster: &Roster) -> Vec<(String, Option<SinkAssignment>)> {
         let responsive = roster.nodes().filter(|node| self.is_responsive(node.id()));
         let responsive: Vec<_> = responsive.filter(|node| roster.is_current(node.id(), node.epoch())).collect();
@@ -135,7 +139,8 @@ impl SinkPlacementPlanner {
 
         // A paused sink keeps its node, but does not count towards that node's load.
         let active = roster.registry_entries(SINKS_SECTION, None).filter(|(_, definition)| has_worker(definition));
-        let targets = active.map(|(sink, _)| (sink, SinkAssignment::read(roster, sink).map(SinkAssignment::target))).collect();
+        let targets =
+            active.map(|(sink, _)| (sink, SinkAssignment::read(roster, sink).map(SinkAssignment::target))).collect();
         let mut changes = Vec::new();
         let mut handovers = BTreeMap::new();
         for (sink, target) in balance(&targets, &healthy) {
@@ -157,7 +162,10 @@ impl SinkPlacementPlanner {
         self.handovers = handovers;
 
         let needs_node = |sink: &str| {
-            roster.registry_entry(SINKS_SECTION, sink).and_then(parse_value::<SinkEntry>).is_some_and(|entry| entry.sink.r#type != SinkKind::Pull)
+            roster
+                .registry_entry(SINKS_SECTION, sink)
+                .and_then(parse_value::<SinkEntry>)
+                .is_some_and(|entry| entry.sink.r#type != SinkKind::Pull)
         };
         let obsolete = roster.registry_entries(ASSIGNMENTS_SECTION, None).filter(|(sink, _)| !needs_node(sink));
         changes.extend(obsolete.map(|(sink, _)| (sink.to_owned(), None)));
@@ -192,7 +200,7 @@ mod tests {
 
     const SINK_NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
-    /// 0 stands for no node.
+    /// Runs [`balance`] on six sinks. In `current`, 0 means unassigned.
     fn balanced(current: [u64; 6], nodes: &[u64]) -> Vec<u64> {
         let current = SINK_NAMES.into_iter().zip(current.map(|node| (node > 0).then_some(NodeId(node)))).collect();
         balance(&current, &nodes.iter().copied().map(NodeId).collect()).into_values().map(|node| node.0).collect()

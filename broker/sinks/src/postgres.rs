@@ -1,7 +1,7 @@
-//! Inserts records into a table of PostgreSQL, with one transaction for each batch.
+//! The PostgreSQL sink, which inserts each batch of records into a table in one transaction.
 //!
-//! - `statement`: the INSERT for the columns that the table has now
-//! - `connection`: runs it, and classifies its errors
+//! - `statement`: builds the INSERT for the table's current columns
+//! - `connection`: runs it and classifies its errors
 
 mod connection;
 mod statement;
@@ -23,26 +23,30 @@ use super::definition::Sink;
 use super::outcome::SendOutcome;
 use super::record::SinkRecord;
 use super::tls;
-use crate::destination::{SendAttempt, BatchLimits, Destination, send_async, with_timeout};
+use crate::destination::{BatchLimits, Destination, SendAttempt, send_async, with_timeout};
 use connection::PostgresConnection;
 use statement::TableMapping;
 
-/// Characters of an error that are kept. The server quotes the value, which may be a whole payload.
+/// The length to which server errors are truncated. They quote the offending value, which may be a whole payload.
 const MAX_ERROR_CHARS: usize = 200;
-/// Values of `sslmode` that the library does not know, and what stands for them. With `require`, we verify the certificate.
+/// Values of `sslmode` that the library does not support, with their replacements. Here, `require` also verifies the
+/// certificate.
 const SSL_MODE_ALIASES: [(&str, &str); 3] = [("verify-full", "require"), ("verify-ca", "require"), ("allow", "prefer")];
 
+/// Inserts a sink's records into a PostgreSQL table.
 pub struct PostgresDestination {
     config: Config,
     tls: MakeRustlsConnect,
     mapping: TableMapping,
-    /// Taken out while it is used. So an attempt that fails or takes too long closes it.
+    /// The open connection. An attempt takes it out, so it is closed if the attempt loses the server or times out.
     connection: Mutex<Option<PostgresConnection>>,
 }
 
 impl PostgresDestination {
+    /// Builds the connection settings and the column mapping from the sink's definition. It does not connect yet.
+    ///
     /// # Errors
-    /// What is wrong with the sink.
+    /// Fails if the URL, the certificates or a column template is invalid.
     pub fn new(sink: &Sink) -> Result<Self, String> {
         let url = sink.url.as_ref().map(SecretUrl::expose);
         let url = url.filter(|url| url.starts_with("postgres://") || url.starts_with("postgresql://"));
@@ -66,20 +70,21 @@ impl PostgresDestination {
         }
         let mut tls = tls::client_config(sink)?;
         if config.get_ssl_mode() == SslMode::Prefer {
-            // As in libpq. Whoever could forge a certificate could just as well refuse TLS.
+            // As in libpq: an attacker who could forge a certificate could just as well refuse TLS.
             tls::accept_any_certificate(&mut tls);
         }
         let mapping = TableMapping::new(sink)?;
         Ok(PostgresDestination { config, tls: MakeRustlsConnect::new(tls), mapping, connection: Mutex::default() })
     }
 
-    /// All of them or none.
+    /// Inserts all records or none.
     async fn send_batch(&self, records: &[Arc<SinkRecord>], timeout: Duration) -> Result<(), SendOutcome> {
         let open = self.connection.lock().take().filter(PostgresConnection::is_open);
         let mut connection = match open {
             Some(connection) => connection,
             None => {
-                let (client, task) = self.connect().await.map_err(|error| SendOutcome::Unavailable(describe_error(&error)))?;
+                let (client, task) =
+                    self.connect().await.map_err(|error| SendOutcome::Unavailable(describe_error(&error)))?;
                 PostgresConnection::new(client, task, &self.mapping, timeout).await?
             }
         };
@@ -92,7 +97,8 @@ impl PostgresDestination {
 
     async fn connect(&self) -> Result<(Client, JoinSet<Result<(), Error>>), Error> {
         let (client, socket) = match self.config.connect(self.tls.clone()).await {
-            // As libpq does: the handshake has failed, or pg_hba.conf only allows this client without TLS.
+            // Fall back to plaintext like libpq: the handshake has failed, or pg_hba.conf only allows this client
+            // without TLS.
             Err(error) if self.config.get_ssl_mode() == SslMode::Prefer && may_work_without_tls(&error) => {
                 let mut plain = self.config.clone();
                 plain.ssl_mode(SslMode::Disable).connect(self.tls.clone()).await.map_err(|_| error)?
@@ -109,7 +115,9 @@ impl Destination for PostgresDestination {
     }
 
     fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {
-        send_async(async move { with_timeout(attempt.timeout, self.send_batch(&attempt.records, attempt.timeout)).await })
+        send_async(
+            async move { with_timeout(attempt.timeout, self.send_batch(&attempt.records, attempt.timeout)).await },
+        )
     }
 }
 

@@ -1,4 +1,5 @@
-//! How far a sink is. The API, the page and the metrics all show this, on every node alike.
+//! Reports a sink's progress for the API, the live page and the metrics. It is read from the registry, so all nodes
+//! report the same.
 
 use rollcall_cluster::{Cluster, InboxDepth};
 use rollcall_core::events;
@@ -7,41 +8,44 @@ use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::definition::{SinkKind, Sink};
+use super::definition::{Sink, SinkKind};
 use super::journal::{self, BacklogDepth, InboxPosition, SinkJournal, SinkPosition};
 use super::messages::sink_client_id;
 use super::outcome::{redact_stored_outcome, strip_sensitive_details};
 use super::{placement, pull};
 
-/// Longer than the pause between two requests to a webhook that allows one a minute.
+/// How long a sink with a backlog may make no progress before it counts as stalled. This exceeds the interval of a
+/// webhook that allows one request per minute.
 const STALL_TIMEOUT_MS: u64 = 120_000;
 
-/// How far a sink is.
+/// The delivery progress and backlog of a sink.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Progress)] pub struct SinkProgress {
-    /// The node that serves it. Left out for type `pull`, and while a node runs an earlier version: then the leader serves all.
+#[schema(as = Progress)]
+pub struct SinkProgress {
+    /// The node that serves the sink. Omitted for type `pull`, and while a node runs an older version, in which case
+    /// the leader serves all sinks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     pub position: SinkPosition,
     /// Events or QoS 1 and 2 messages that the sink has not been sent yet. For a Kafka source: records that are not
     /// published yet.
     pub lag: u64,
-    /// For how many seconds the oldest of the events and messages that have not arrived has waited; 0 if none waits.
+    /// The age in seconds of the oldest undelivered event or message, or 0 if there is none.
     pub lag_seconds: u64,
-    /// Events and messages that wait for another attempt, and later events that wait for them. For type `pull`: events that were
-    /// received and not acknowledged.
+    /// Events and messages that await a retry, and later events that are queued behind them. For type `pull`: events
+    /// that were received but not acknowledged.
     pub waiting: usize,
-    /// Events and messages that were given up.
+    /// The number of dead letters: events and messages that are no longer retried.
     pub dead_letters: usize,
-    /// The last error of the sink, or of the newest event or message that waits or was given up; null if there is none.
+    /// The sink's current error, or the last error of its newest waiting item or dead letter. Null if there is none.
     pub last_error: Option<String>,
-    /// How much of `sinks.max_messages` or `sinks.max_bytes` is used, from 0 to 1.
+    /// The used fraction of `sinks.max_messages` or `sinks.max_bytes`, from 0 to 1.
     #[serde(skip)]
     pub used: f64,
 }
 
 impl SinkProgress {
-    /// `last` is the last event in the log.
+    /// Reads a sink's progress from the registry. `last_seq` is the newest event in the log.
     pub fn read(roster: &Roster, last_seq: u64, name: &str, sink: &Sink) -> Self {
         let new = || SinkPosition::starting_after(sink.after.unwrap_or(last_seq));
         let mut position = journal::read_position(roster, name).unwrap_or_else(new);
@@ -54,7 +58,8 @@ impl SinkProgress {
         }
         let unsent = || depth.messages.saturating_sub(count.waiting as u64);
         let lag = if sink.receives_events() { last_seq.saturating_sub(position.after) } else { unsent() };
-        let oldest = count.waiting_since_ms.into_iter().chain(Some(depth.oldest_at).filter(|at| *at > 0 && lag > 0)).min();
+        let oldest =
+            count.waiting_since_ms.into_iter().chain(Some(depth.oldest_at).filter(|at| *at > 0 && lag > 0)).min();
         SinkProgress {
             node: placement::assigned_node_name(roster, name),
             lag,
@@ -67,7 +72,7 @@ impl SinkProgress {
         }
     }
 
-    /// Removes what its errors quote from messages.
+    /// Removes the parts of the errors that may quote messages.
     pub fn redact(&mut self, kind: SinkKind) {
         let error = self.position.error.as_deref().map(strip_sensitive_details);
         let last_error = error.or_else(|| Some(redact_stored_outcome(kind, self.last_error.as_deref()?)));
@@ -76,30 +81,35 @@ impl SinkProgress {
     }
 }
 
-/// How much waits for a sink; `None` if another node finds that out. For events it is the leader of the roster, and for
-/// messages the leader of their shard.
+/// Measures a sink's backlog, or returns `None` if that is another node's job. The roster leader measures events, and
+/// the leader of the inbox's shard measures messages.
 pub(super) async fn measure_backlog(cluster: &Cluster, sink: &Sink, journal: &SinkJournal) -> Option<BacklogDepth> {
     if sink.receives_events() {
         cluster.leader_term()?;
         let next = events::read(cluster, journal.position.after, 1).await.ok()?;
-        return Some(BacklogDepth { oldest_at: next.first().map_or(0, |next| next.event.time_ms), ..BacklogDepth::default() });
+        return Some(BacklogDepth {
+            oldest_at: next.first().map_or(0, |next| next.event.time_ms),
+            ..BacklogDepth::default()
+        });
     }
     let InboxPosition { after, kept, .. } = journal.position.inbox.filter(|inbox| inbox.kept > 0).unwrap_or_default();
-    let InboxDepth { messages, bytes, dropped, oldest_queued_at_ms } = cluster.inbox_depth(&sink_client_id(journal.sink()), after)?;
+    let InboxDepth { messages, bytes, dropped, oldest_queued_at_ms } =
+        cluster.inbox_depth(&sink_client_id(journal.sink()), after)?;
     let limits = cluster.config().internal_inbox_limits;
     let used = ((messages + kept) as f64 / limits.max_messages as f64).max(bytes as f64 / limits.max_bytes as f64);
     Some(BacklogDepth { messages, oldest_at: oldest_queued_at_ms, dropped, used, stalled_since: None })
 }
 
-/// Notices a sink that stands still without reporting an error, for example because its worker cannot start.
+/// Detects a sink that makes no progress without reporting an error, for example because its worker cannot start.
 #[derive(Default)]
 pub(super) struct StallDetector {
-    /// The counters of the position, and since when they are unchanged while something waits.
+    /// The position's counters, and since when they have been unchanged with a backlog.
     last: Option<([u64; 3], u64)>,
 }
 
 impl StallDetector {
-    /// Returns since when the sink stands still, if that is longer than [`STALL_TIMEOUT_MS`].
+    /// Records a sample. Returns since when the sink has made no progress, if that is longer ago than
+    /// [`STALL_TIMEOUT_MS`].
     pub fn observe(&mut self, position: &SinkPosition, depth: &BacklogDepth, now: u64) -> Option<u64> {
         let counters = [position.after, position.delivered, position.inbox.map_or(0, |inbox| inbox.after)];
         let has_backlog = depth.messages > 0 || depth.oldest_at > 0;

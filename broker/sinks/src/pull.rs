@@ -1,8 +1,8 @@
-//! Pull delivery: consumers ask for events and acknowledge them, as in the namespaces of Azure Event Grid.
+//! Pull delivery: consumers fetch events and acknowledge them, as in Azure Event Grid namespaces.
 //!
-//! Any node answers. How far the consumers are, and what they have received, is one entry in the registry (`cursor`). A
-//! node replaces it only if nobody else has changed it meanwhile, and answers a consumer when that is decided. So a node
-//! that dies takes nothing with it.
+//! Any node can serve a consumer. The position and the unacknowledged events of a sink are one registry entry
+//! (`cursor`). A node updates it by compare-and-swap, and only responds once that is committed. So nothing is lost when
+//! a node dies.
 
 mod cursor;
 mod subscription;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rollcall_cluster::feed::RecordedEvent;
-use rollcall_cluster::{OperationError, ClusterError};
+use rollcall_cluster::{ClusterError, OperationError};
 use rollcall_config::Config;
 use rollcall_core::events;
 use rollcall_proto::ids::{LogTime, Seq};
@@ -25,17 +25,18 @@ use cursor::PullCursor;
 use subscription::StoredCursor;
 pub use subscription::{PullSubscription, count_unacknowledged};
 
-/// Events that are read from the log at once.
+/// The number of events that are read from the log at once.
 const PAGE_SIZE: usize = 250;
-/// While nobody receives anything, the position is stored when it has moved on by this many events.
+/// While no event matches the sink's filters, the position is stored after this many skipped events.
 const SAVE_INTERVAL_EVENTS: u64 = 10_000;
-/// How often a node looks for what others have changed while a consumer waits.
+/// How often a node checks for changes by other nodes while a consumer is waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How often a change is tried that comes too late because another node has made one.
+/// How many times a cursor update is tried if it keeps conflicting with other nodes.
 const MAX_CONFLICT_RETRIES: usize = 32;
-/// How long a change may wait for others of the same node.
+/// How long a cursor update may wait for other updates on the same node.
 const CURSOR_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// A request of a pull consumer has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PullError {
     #[error(transparent)]
@@ -50,67 +51,67 @@ impl From<ClusterError> for PullError {
     }
 }
 
-/// An event for a consumer.
+/// An event that is handed to a consumer, and locked for it.
 pub struct ReceivedEvent {
     pub lock_token: String,
-    /// How often the event was received, including this time.
+    /// How many times the event has been received, including this time.
     pub delivery_count: u32,
     pub record: Arc<RecordedEvent>,
 }
 
-/// What a consumer wants to be done with events that it has received.
+/// What a consumer requests for the events that it has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettleAction {
     Acknowledge,
-    /// The event can be received again after so many milliseconds.
+    /// Makes the event available again after this many milliseconds.
     Release(u64),
-    /// The event becomes a dead letter.
+    /// Turns the event into a dead letter.
     Reject,
-    /// The lock begins again.
+    /// Restarts the lock's timeout.
     Renew,
 }
 
+/// Why a lock token could not be settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettleFailure {
     /// The token is unknown, or its lock has expired.
     LockLost,
-    /// There are as many dead letters as there may be.
+    /// The event cannot be rejected, because the sink has its maximum number of dead letters.
     DeadLettersFull,
 }
 
-/// What has become of tokens.
+/// The lock tokens for which a settle request has succeeded or failed.
 #[derive(Debug, Default)]
 pub struct SettleResult {
     pub succeeded: Vec<String>,
     pub failed: Vec<(String, SettleFailure)>,
 }
 
-/// The order in which this node serves the consumers of one sink.
+/// The locks that serialize this node's requests for one sink.
 #[derive(Default)]
 struct SinkLocks {
-    /// Held by the consumer that gets the next events. The others wait behind it.
+    /// Held by the consumer that gets the next events. Other consumers queue behind it.
     receiving: tokio::sync::Mutex<()>,
     /// Held while the cursor is changed.
     changing: tokio::sync::Mutex<()>,
 }
 
-/// Serves the consumers that ask this node.
+/// Serves the receive and settle requests of pull consumers on this node.
 pub struct PullService {
-    /// In milliseconds, like `expiry`.
+    /// How long a received event stays locked for its consumer.
     visibility_timeout_ms: u64,
     max_attempts: u32,
     expiry_ms: u64,
-    /// How many dead letters are kept.
     max_dead_letters: usize,
     locks_by_sink: Mutex<HashMap<String, Arc<SinkLocks>>>,
 }
 
-/// The result of one look for events.
+/// The result of checking once for available events.
 struct PollResult {
     received: Vec<ReceivedEvent>,
-    /// The last event that was looked at. `None` if no new ones can be received now.
+    /// The last event that was examined, or `None` if no new events can be received right now.
     after: Option<Seq>,
-    /// How long it takes until an event can be received again.
+    /// The time until a locked or released event becomes available again.
     wait: Duration,
 }
 
@@ -130,10 +131,11 @@ impl PullService {
         self.locks_by_sink.lock().entry(subscription.name.clone()).or_default().clone()
     }
 
-    /// Waits until there are events, or until `wait` has passed. At most `most` of them are locked for this consumer.
+    /// Waits up to `wait` for events, and locks at most `max_events` of them for this consumer.
     ///
     /// # Errors
-    /// [`PullError`]: events that were locked all the same can be received again when their lock has expired.
+    /// Fails if the cluster or the event log is unavailable. Events that were locked nevertheless become available
+    /// again when their lock expires.
     pub async fn receive(
         &self,
         subscription: &PullSubscription,
@@ -145,7 +147,7 @@ impl PullService {
         let Ok(_first) = timeout_at(deadline, locks.receiving.lock()).await else { return Ok(Vec::new()) };
         let mut last = subscription.cluster.events().watch();
         let mut seen = Seq(0);
-        // If somebody changes the sink, the consumer has to ask again.
+        // If the sink's definition changes, the consumer must send a new request.
         while subscription.is_current() {
             let is_over = Instant::now() >= deadline;
             let polled = self.poll(subscription, &locks, max_events, seen, is_over).await?;
@@ -164,7 +166,8 @@ impl PullService {
         Ok(Vec::new())
     }
 
-    /// Looks for events once. Up to `seen`, there are no new ones. `is_last`: the consumer does not wait any longer.
+    /// Checks once for available events and locks them. Events up to `seen` are known not to match. `is_last` means
+    /// that the consumer stops waiting after this.
     async fn poll(
         &self,
         subscription: &PullSubscription,
@@ -186,7 +189,9 @@ impl PullService {
             self.deliver_new(subscription, &mut cursor, &mut received, max_events, now).await?;
             let moved = cursor.position.after - before.position.after;
             let is_changed = cursor.deliveries != before.deliveries;
-            if (is_changed || moved >= SAVE_INTERVAL_EVENTS || is_last && moved > 0) && !subscription.store_cursor(entry, &cursor).await? {
+            if (is_changed || moved >= SAVE_INTERVAL_EVENTS || is_last && moved > 0)
+                && !subscription.store_cursor(entry, &cursor).await?
+            {
                 continue;
             }
             let after = cursor.has_room().then_some(Seq(cursor.position.after));
@@ -196,8 +201,8 @@ impl PullService {
         Err(ClusterError::Timeout.into())
     }
 
-    /// Events whose lock has expired, or that were released, are received again. Those that nobody acknowledges are given
-    /// up at some time.
+    /// Locks the events whose lock has expired or that were released. Those that have exhausted their attempts or
+    /// expired are dead-lettered instead.
     async fn redeliver_due(
         &self,
         subscription: &PullSubscription,
@@ -211,7 +216,7 @@ impl PullService {
             let seq = Seq(delivery.seq);
             let is_expired = delivery.count > 0 && now.since(delivery.first_received_at()) >= self.expiry_ms;
             if subscription.is_dead_letter(seq) {
-                // It was given up, but the node died before it had stored the cursor.
+                // It was dead-lettered, but that node died before it stored the cursor.
                 cursor.settle(seq);
             } else if is_expired || delivery.count >= self.max_attempts {
                 exhausted.push(delivery);
@@ -219,9 +224,10 @@ impl PullService {
                 due.push(seq);
             }
         }
-        let dead_lettered = subscription.dead_letter(&exhausted, "nobody has acknowledged it", self.max_dead_letters).await?;
+        let dead_lettered =
+            subscription.dead_letter(&exhausted, "nobody has acknowledged it", self.max_dead_letters).await?;
         dead_lettered.iter().for_each(|seq| cursor.settle(*seq));
-        // There is no room for more dead letters, so the others are received again.
+        // Those for which there was no room among the dead letters are redelivered.
         due.extend(exhausted.iter().map(|delivery| Seq(delivery.seq)).filter(|seq| !dead_lettered.contains(seq)));
         due.sort_unstable();
         let mut received = Vec::new();
@@ -241,7 +247,7 @@ impl PullService {
         ReceivedEvent { lock_token: delivery.lock_token(), delivery_count: delivery.count, record }
     }
 
-    /// New events are received from the log.
+    /// Reads new events from the log, and locks those that match the sink's filters.
     async fn deliver_new(
         &self,
         subscription: &PullSubscription,
@@ -251,7 +257,8 @@ impl PullService {
         now: LogTime,
     ) -> Result<(), PullError> {
         let after = Seq(cursor.position.after);
-        let has_room = |cursor: &PullCursor, received: &Vec<ReceivedEvent>| received.len() < max_events && cursor.has_room();
+        let has_room =
+            |cursor: &PullCursor, received: &Vec<ReceivedEvent>| received.len() < max_events && cursor.has_room();
         if !has_room(cursor, received) || subscription.cluster.events().last() <= after {
             return Ok(());
         }
@@ -270,10 +277,10 @@ impl PullService {
         Ok(())
     }
 
-    /// Does something with events that a consumer has received.
+    /// Acknowledges, releases, rejects or renews the events with these lock tokens.
     ///
     /// # Errors
-    /// [`PullError`]: the consumer can try again.
+    /// Fails if the cluster or the event log is unavailable. The consumer can retry.
     pub async fn settle(
         &self,
         subscription: &PullSubscription,
@@ -320,11 +327,13 @@ impl PullService {
             }
             settled.succeeded.push(token.clone());
         }
-        // What is stored of an event changes before the cursor does: if this node dies in between, the event is not
-        // received again.
+        // Update the stored items before the cursor, so that a rejected event is not redelivered if this node dies in
+        // between.
         if action == SettleAction::Reject {
-            let dead_lettered = subscription.dead_letter(&done, "the consumer has rejected it", self.max_dead_letters).await?;
-            let (dead, still_locked) = done.into_iter().partition(|delivery| dead_lettered.contains(&Seq(delivery.seq)));
+            let dead_lettered =
+                subscription.dead_letter(&done, "the consumer has rejected it", self.max_dead_letters).await?;
+            let (dead, still_locked) =
+                done.into_iter().partition(|delivery| dead_lettered.contains(&Seq(delivery.seq)));
             done = dead;
             for token in still_locked.iter().map(cursor::PullDelivery::lock_token) {
                 settled.succeeded.retain(|other| *other != token);

@@ -1,6 +1,7 @@
-//! What one sink has still to get. Events and messages of the same client are sent in order; one that fails only holds
-//! up later ones of the same client. This is a pure state machine; times are in milliseconds. `retry` decides
-//! what happens after a failure.
+//! The delivery queue of one sink, which decides what to send next.
+//!
+//! Items with the same ordering key form a *lane* and are sent in order, so a failing item only blocks its own lane.
+//! This is a pure state machine with times in milliseconds. `retry` decides what happens after a failure.
 
 mod retry;
 
@@ -11,47 +12,47 @@ use rollcall_proto::ids::Seq;
 use retry::FaultIsolation;
 pub use retry::SinkRetryPolicy;
 
-/// After so many failures in a row, the sink itself counts as down.
+/// The number of consecutive failures after which the sink as a whole counts as down.
 const FAILURES_UNTIL_DOWN: u32 = 3;
-/// While the sink is down, one new item is tried after this time. It doubles with each failure, up to a minute.
+/// While the sink is down, one new item is tried after this delay. The delay doubles with each failure, up to a minute.
 const INITIAL_PROBE_DELAY_MS: u64 = 1_000;
 const MAX_PROBE_DELAY_MS: u64 = 60_000;
 
-/// An event or a message.
+/// An event or a message that can be queued for a sink.
 pub trait BacklogItem: Clone {
-    /// Items are sent in this order.
+    /// Returns the sequence number, which determines the sending order.
     fn seq(&self) -> Seq;
-    /// The client whose items have to stay in order.
+    /// Returns the key within which items must stay in order, usually a client id.
     fn ordering_key(&self) -> &str;
-    /// When it happened or was published, in milliseconds since 1970.
+    /// Returns when the event happened or the message was published, in milliseconds since the Unix epoch.
     fn timestamp_ms(&self) -> u64;
-    /// Bytes that it takes in memory, if they count.
+    /// Returns the size that counts towards the queue's byte limit, or 0 if the item does not count.
     fn size_bytes(&self) -> usize;
 }
 
-/// One item that has not arrived.
+/// An undelivered item in the queue, with its retry state.
 #[derive(Debug, Clone)]
 pub struct QueuedItem<T> {
     pub item: T,
-    /// How often it was sent.
+    /// How many times the item has been sent.
     pub attempts: u32,
     pub first_attempt_at_ms: u64,
-    /// When it is sent again; 0 if it does not wait for another attempt.
+    /// When the next retry is due, or 0 if the item does not await a retry.
     pub due_at_ms: u64,
-    /// The result of the last attempt.
+    /// The error of the last attempt.
     pub last_error: String,
-    /// Attempts that count for the schedule.
+    /// The failed attempts that count towards the retry schedule.
     failures: u32,
-    /// How many items a request with this one may have. It is halved each time such a request is refused.
+    /// The maximum size of a batch that contains this item. It is halved each time such a batch is rejected.
     max_batch_size: usize,
     stored: StorageState,
 }
 
-/// Whether an item is stored in the registry.
+/// Whether the registry has a current copy of a queued item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StorageState {
     NotStored,
-    /// With an earlier number of attempts.
+    /// It is stored, but with fewer attempts than it has had by now.
     Outdated,
     UpToDate,
 }
@@ -70,17 +71,25 @@ impl<T> QueuedItem<T> {
         }
     }
 
-    /// An item that was stored in the registry.
+    /// Recreates an item that was stored in the registry.
     pub fn from_stored(item: T, attempts: u32, first_attempt_at_ms: u64, due_at_ms: u64, last_error: String) -> Self {
-        QueuedItem { attempts, first_attempt_at_ms, due_at_ms, last_error, failures: attempts, stored: StorageState::UpToDate, ..QueuedItem::new(item) }
+        QueuedItem {
+            attempts,
+            first_attempt_at_ms,
+            due_at_ms,
+            last_error,
+            failures: attempts,
+            stored: StorageState::UpToDate,
+            ..QueuedItem::new(item)
+        }
     }
 
-    /// Whether the registry has an entry for it.
+    /// Returns whether the registry has an entry for the item.
     pub fn is_stored(&self) -> bool {
         self.stored != StorageState::NotStored
     }
 
-    /// Whether it does not wait for another attempt.
+    /// Returns whether the item can be sent without waiting for a retry.
     pub fn is_fresh(&self) -> bool {
         self.due_at_ms == 0
     }
@@ -93,21 +102,22 @@ impl<T> QueuedItem<T> {
     }
 }
 
+/// The undelivered items of one sink, with their ordering and retry schedule.
 #[derive(Debug)]
 pub struct DeliveryQueue<T> {
     policy: SinkRetryPolicy,
-    /// The last item that was taken.
+    /// The sequence number of the last item that was pushed.
     after: Seq,
     entries: BTreeMap<Seq, QueuedItem<T>>,
-    /// Bytes of all items.
+    /// The total size of all items.
     bytes: usize,
-    /// For each client, its items in order.
+    /// The items of each ordering key, in order.
     lanes: HashMap<String, VecDeque<Seq>>,
-    /// The first items of clients: those that were never sent, and those that wait for their next attempt, with the
-    /// time of it.
+    /// The first items of lanes that can be sent right away.
     fresh: BTreeSet<Seq>,
+    /// The first items of lanes that await a retry, by due time.
     scheduled: BTreeSet<(u64, Seq)>,
-    /// Failures in a row.
+    /// The number of consecutive failed attempts.
     failures: u32,
     probe_at_ms: u64,
     isolation: FaultIsolation,
@@ -133,11 +143,12 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         self.after
     }
 
-    /// How many more items it takes.
+    /// Returns how many more items the queue accepts.
     pub fn remaining_capacity(&self) -> usize {
         if self.bytes >= self.policy.max_bytes { 0 } else { self.policy.max_items.saturating_sub(self.entries.len()) }
     }
 
+    /// Appends an item with its existing retry state, without advancing the queue's position.
     pub fn restore(&mut self, queued: QueuedItem<T>) {
         let seq = queued.item.seq();
         let lane = self.lanes.entry(self.policy.lane_key(&queued.item).to_owned()).or_default();
@@ -150,7 +161,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         }
     }
 
-    /// Takes the next item. If it is not `wanted`, it is skipped.
+    /// Advances the position to `item`, and appends it if `is_wanted`.
     pub fn push(&mut self, item: T, is_wanted: bool) {
         self.after = item.seq();
         if is_wanted && !self.entries.contains_key(&item.seq()) {
@@ -158,6 +169,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         }
     }
 
+    /// Makes the first item of a lane eligible for sending, now or when its retry is due.
     fn schedule(&mut self, seq: Seq) {
         let Some(queued) = self.entries.get(&seq) else { return };
         if queued.is_fresh() {
@@ -171,7 +183,8 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         self.failures >= FAILURES_UNTIL_DOWN
     }
 
-    /// The next items to send, at most `most`: in order, and none of a client that has another one on its way.
+    /// Selects the next batch of at most `max_items` items, in order. It includes no item of a lane that already has
+    /// one in flight.
     pub fn next_batch(&mut self, now_ms: u64, mut max_items: usize) -> Vec<T> {
         let mut batch: Vec<Seq> = Vec::new();
         while batch.len() < max_items {
@@ -183,7 +196,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         batch.iter().filter_map(|seq| Some(self.entries.get(seq)?.item.clone())).collect()
     }
 
-    /// How many items a request with this one may have.
+    /// Returns the maximum size of a batch that contains this item.
     fn max_batch_size_with(&self, seq: Seq) -> usize {
         match self.entries.get(&seq) {
             Some(queued) if queued.is_fresh() && !self.is_down() => queued.max_batch_size,
@@ -191,7 +204,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         }
     }
 
-    /// The next client's first item that may be sent, in a request that has `len` others.
+    /// Takes the first item of the next lane that may join a batch which already has `len` items.
     fn pick(&mut self, now_ms: u64, len: usize) -> Option<Seq> {
         if let Some((due_at_ms, seq)) = self.scheduled.first().copied().filter(|(due_at_ms, _)| *due_at_ms <= now_ms) {
             if len > 0 {
@@ -217,22 +230,26 @@ impl<T: BacklogItem> DeliveryQueue<T> {
     }
 
     fn probe_delay_ms(&self) -> u64 {
-        INITIAL_PROBE_DELAY_MS.saturating_mul(1 << (self.failures - FAILURES_UNTIL_DOWN).min(16)).min(MAX_PROBE_DELAY_MS)
+        INITIAL_PROBE_DELAY_MS
+            .saturating_mul(1 << (self.failures - FAILURES_UNTIL_DOWN).min(16))
+            .min(MAX_PROBE_DELAY_MS)
     }
 
-    /// The first item of a client, and the next ones that may be sent with it: at most `room`, in a request of `most`.
+    /// Returns `first` and the items behind it that may share its batch: at most `remaining_capacity` items, for a
+    /// batch of `max_items`.
     fn take_from_lane(&self, first: Seq, remaining_capacity: usize, max_items: usize) -> Vec<Seq> {
         let lane = self.lane_of(first);
         let scheduled = lane.into_iter().flatten().copied().skip(1);
-        let batchable =
-            scheduled.take_while(|seq| self.entries.get(seq).is_some_and(|queued| queued.is_fresh() && queued.max_batch_size >= max_items));
+        let batchable = scheduled.take_while(|seq| {
+            self.entries.get(seq).is_some_and(|queued| queued.is_fresh() && queued.max_batch_size >= max_items)
+        });
         std::iter::once(first).chain(batchable).take(remaining_capacity).collect()
     }
 
-    /// Removes items that have arrived, and returns them.
+    /// Removes delivered items and returns them.
     pub fn mark_delivered(&mut self, seqs: &[Seq], now_ms: u64) -> Vec<QueuedItem<T>> {
         if self.is_down() {
-            // The sink works again, so nothing has to wait any longer.
+            // The sink has recovered, so all retries are due now.
             for (_, seq) in std::mem::take(&mut self.scheduled) {
                 if let Some(queued) = self.entries.get_mut(&seq) {
                     queued.due_at_ms = now_ms;
@@ -245,7 +262,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         self.remove(seqs)
     }
 
-    /// Removes items that have arrived or were given up.
+    /// Removes delivered or dead-lettered items, and schedules the next item of their lanes.
     pub fn remove(&mut self, seqs: &[Seq]) -> Vec<QueuedItem<T>> {
         let mut removed = Vec::with_capacity(seqs.len());
         let mut lanes = BTreeSet::new();
@@ -253,7 +270,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
             let Some(queued) = self.entries.remove(seq) else { continue };
             self.bytes -= queued.item.size_bytes();
             if let Some(lane) = self.lanes.get_mut(self.policy.lane_key(&queued.item)) {
-                // Only those behind a first one that was removed may be next.
+                // Only a lane whose first item was removed needs a new one scheduled.
                 if lane.front() == Some(seq) {
                     lane.pop_front();
                     lanes.insert(self.policy.lane_key(&queued.item).to_owned());
@@ -272,7 +289,8 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         removed
     }
 
-    /// There is no room for another dead letter, so the item is tried again, after the longest wait.
+    /// Schedules an item for another attempt after the longest retry delay. This is for items that cannot be
+    /// dead-lettered for lack of room.
     pub fn postpone(&mut self, seq: Seq, now_ms: u64) {
         let delay_ms = self.policy.delays_ms.last().copied().unwrap_or(MAX_PROBE_DELAY_MS);
         if let Some(queued) = self.entries.get_mut(&seq) {
@@ -285,7 +303,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         self.lanes.get(self.policy.lane_key(&self.entries.get(&seq)?.item))
     }
 
-    /// In their order.
+    /// Iterates over all items in sequence order.
     pub fn items(&self) -> impl ExactSizeIterator<Item = &T> {
         self.entries.values().map(|queued| &queued.item)
     }
@@ -294,12 +312,13 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         self.entries.get(&seq)
     }
 
-    /// The items that have to be stored in the registry: those that wait for another attempt, and later ones of the same
-    /// clients.
+    /// Returns the items whose registry copy is missing or outdated, among those that await a retry or are queued
+    /// behind one.
     pub fn items_to_store(&self) -> Vec<Seq> {
         let waiting = self.scheduled.iter().filter_map(|(_, seq)| self.entries.get(seq));
         let lanes = waiting.filter_map(|queued| self.lanes.get(self.policy.lane_key(&queued.item))).flatten();
-        let needs_storing = |seq: &Seq| self.entries.get(seq).is_some_and(|queued| queued.stored != StorageState::UpToDate);
+        let needs_storing =
+            |seq: &Seq| self.entries.get(seq).is_some_and(|queued| queued.stored != StorageState::UpToDate);
         lanes.copied().filter(needs_storing).collect()
     }
 
@@ -309,13 +328,13 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         }
     }
 
-    /// All items up to this one have arrived, or are stored in the registry.
+    /// Returns the sequence number up to which all items are delivered or stored in the registry.
     pub fn position(&self) -> Seq {
         let open = self.entries.iter().find(|(_, queued)| queued.stored == StorageState::NotStored);
         open.map_or(self.after, |(seq, _)| self.after.min(seq.previous()))
     }
 
-    /// When the next item may be sent, if nothing else happens.
+    /// Returns when the next item may be sent, if nothing else happens.
     pub fn next_wakeup_ms(&self) -> Option<u64> {
         let scheduled = self.scheduled.first().map(|(due_at_ms, _)| *due_at_ms);
         let fresh = (!self.fresh.is_empty()).then_some(if self.is_down() { self.probe_at_ms } else { 0 });

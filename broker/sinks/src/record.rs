@@ -1,4 +1,4 @@
-//! A message or an event on its way to a sink.
+//! The common form of events and messages that destinations send.
 
 use std::sync::Arc;
 
@@ -6,18 +6,20 @@ use rollcall_cluster::feed::RecordedEvent;
 use rollcall_proto::message::Message;
 use rollcall_util::clock::wall_ms;
 
+/// An event or a message on its way to a sink.
 #[derive(Debug)]
 pub struct SinkRecord {
-    /// The same each time it is sent, and never that of another record.
+    /// A unique id that stays the same across retries.
     pub id: String,
-    /// Its position in the sink's inbox, or the `seq` of the event. QoS 0 messages and dead letters have none.
+    /// The inbox position, the event's `seq`, or the Kafka offset. QoS 0 messages and dead letters have none.
     pub position: Option<u64>,
-    /// When it was published, in milliseconds since 1970.
+    /// When it was published, in milliseconds since the Unix epoch.
     pub timestamp_ms: u64,
     pub message: Arc<Message>,
-    /// The event that the message was made of.
+    /// The event that `message` was rendered from, if the record is an event.
     pub event: Option<Arc<RecordedEvent>>,
-    /// The other end of a bridge has this QoS 2 message already, and only its PUBREL is due. `message` is empty then.
+    /// Whether a bridge's remote broker already has this QoS 2 message, so that only its PUBREL is due. `message` is
+    /// empty in that case.
     pub awaits_pubrel: bool,
 }
 
@@ -26,12 +28,12 @@ impl SinkRecord {
         SinkRecord { id, position, timestamp_ms, message, event: None, awaits_pubrel: false }
     }
 
-    /// A message that was just published, and is in no inbox.
+    /// Creates a record with a random id for a message that was just published and is in no inbox.
     pub fn without_position(message: Arc<Message>) -> Self {
         SinkRecord::new(format!("{:032x}", rand::random::<u128>()), None, wall_ms(), message)
     }
 
-    /// The user properties of the message.
+    /// Iterates over the message's user properties.
     pub fn properties(&self) -> impl Iterator<Item = (&str, &str)> {
         self.message.properties.iter().flat_map(|properties| properties.user.iter())
     }

@@ -1,16 +1,19 @@
-//! The secret that signs the requests of a webhook, as Standard Webhooks has it: `whsec_` and base64, or base64 alone.
+//! Derives the keys that sign webhook requests from a sink's secret. Following Standard Webhooks, the secret is base64,
+//! with or without the prefix `whsec_`.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use ring::hmac;
 
 const SECRET_PREFIX: &str = "whsec_";
-/// How many bytes a key has [Standard Webhooks, signature scheme]. Other text that happens to be base64 is none.
+/// The allowed key lengths [Standard Webhooks, signature scheme]. Base64 of any other length is treated as plain text.
 const KEY_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 
-/// The keys that sign each request. A secret without the prefix that could be base64 has two, as it may also be plain
-/// text: receivers accept a request if one of its signatures is right. The text comes first, for those that only look at
-/// the first signature.
+/// Returns the keys that sign each request.
+///
+/// A secret without the prefix that is valid base64 yields two keys, because it may also be meant as plain text.
+/// Receivers accept a request if any signature matches. The plain text comes first, for receivers that only check the
+/// first signature.
 pub(super) fn signing_keys(secret: &str) -> Vec<hmac::Key> {
     let decoded = |text: &str| BASE64_STANDARD.decode(text).ok();
     let key = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);

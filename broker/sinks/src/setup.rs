@@ -1,9 +1,9 @@
-//! Puts a sink together: where its records come from, where they go, and the worker between them.
+//! Assembles a sink from its definition: a backlog, a destination, and the worker between them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rollcall_cluster::{Cluster, OperationError, ClusterError};
+use rollcall_cluster::{Cluster, ClusterError, OperationError};
 use rollcall_config::{self as config, Config};
 use rollcall_core::node::JoinedNode;
 use rollcall_core::plugin::StatusFormat;
@@ -15,8 +15,8 @@ use rollcall_proto::message::Message;
 
 use super::bridge::{BridgeDestination, LocalEndpoint, RemoteBroker};
 use super::cloudevents::CloudEventSource;
-use super::definition::{SinkKind, Sink};
-use super::destination::{SendAttempt, BatchLimits, Destination, with_timeout};
+use super::definition::{Sink, SinkKind};
+use super::destination::{BatchLimits, Destination, SendAttempt, with_timeout};
 use super::file::FileDestination;
 use super::format::RecordFormatter;
 use super::inbox::InboxBacklog;
@@ -33,45 +33,45 @@ use super::queue::{BacklogItem, DeliveryQueue, SinkRetryPolicy};
 use super::record::SinkRecord;
 use super::topic::TopicDestination;
 use super::webhook::WebhookDestination;
-use super::worker::{SinkBacklog, WorkerParts, StopSignal, SinkWorker};
+use super::worker::{SinkBacklog, SinkWorker, StopSignal, WorkerParts};
 
-/// By how many percent a retry may be later than `sinks.retry` says.
+/// The maximum by which a delay from `sinks.retry` is extended.
 const RETRY_JITTER_PERCENT: u64 = 10;
 
-/// What all sinks of a node share.
+/// Builds and runs sinks, and holds the configuration and services that they share on this node.
 pub struct SinkFactory {
     pub cluster: Cluster,
     router: Arc<Router>,
     system_topics: Arc<SystemTopics>,
     config: config::SinksSection,
     directory: PathBuf,
-    /// The name under which this cluster asks webhooks for permission.
+    /// The name with which this cluster identifies itself to webhooks.
     origin: String,
-    /// The URL of this node's HTTP interface.
+    /// The URL of this node's HTTP API.
     base_url: String,
     events: config::EventsSection,
     status: Option<Arc<dyn StatusFormat>>,
-    /// For messages that wait in memory.
+    /// The limits for messages that are queued in memory.
     limits: MailboxLimits,
-    /// Bytes that a message from outside may have: as many as some listener accepts.
+    /// The size limit for messages from bridges and Kafka sources: the largest `max_packet` of any listener.
     max_payload_bytes: usize,
 }
 
-/// A sink whose definition is good. Nothing is connected yet.
+/// A validated sink that is ready to run. Nothing is connected yet.
 pub enum SinkPlan {
-    /// It gets events or messages.
+    /// A sink that pushes events or messages to a destination.
     Send(SendTarget),
     Bridge(Box<RemoteBroker>),
     #[cfg(feature = "kafka")]
     KafkaSource(Box<SourceTopics>, SendTarget),
-    /// Consumers ask for what is in it.
+    /// A pull sink, which needs no worker.
     Pull,
 }
 
-/// A destination, and what must agree before anything is sent to it.
+/// A destination, with the validation that must succeed before anything is sent to it.
 pub struct SendTarget {
     destination: Arc<dyn Destination>,
-    /// Only webhooks are asked for permission.
+    /// Only webhooks need validation.
     validator: Option<WebhookValidator>,
 }
 
@@ -82,7 +82,12 @@ impl SendTarget {
 }
 
 impl SinkFactory {
-    pub fn new(config: &Config, node: &JoinedNode<'_>, base_url: String, status: Option<Arc<dyn StatusFormat>>) -> Self {
+    pub fn new(
+        config: &Config,
+        node: &JoinedNode<'_>,
+        base_url: String,
+        status: Option<Arc<dyn StatusFormat>>,
+    ) -> Self {
         SinkFactory {
             cluster: node.cluster.clone(),
             router: node.router.clone(),
@@ -93,13 +98,23 @@ impl SinkFactory {
             base_url,
             status,
             events: config.events.clone(),
-            limits: MailboxLimits { max_messages: config.inbox.max_messages, max_bytes: config.inbox.max_bytes as usize },
-            max_payload_bytes: config.listeners.values().map(|listener| listener.max_packet_size as usize).max().unwrap_or_default(),
+            limits: MailboxLimits {
+                max_messages: config.inbox.max_messages,
+                max_bytes: config.inbox.max_bytes as usize,
+            },
+            max_payload_bytes: config
+                .listeners
+                .values()
+                .map(|listener| listener.max_packet_size as usize)
+                .max()
+                .unwrap_or_default(),
         }
     }
 
+    /// Validates a sink's type-specific settings and builds its destination, without connecting.
+    ///
     /// # Errors
-    /// What is wrong with the sink's addresses, certificates or templates.
+    /// Fails if its addresses, certificates or templates are invalid, or this build lacks its type.
     pub fn plan(&self, name: &str, sink: &Sink) -> Result<SinkPlan, String> {
         let format = self.formatter(sink);
         let router = self.router.clone();
@@ -113,7 +128,12 @@ impl SinkFactory {
             SinkKind::Topic => SinkPlan::Send(SendTarget::new(TopicDestination { format, router })),
             SinkKind::File => {
                 let path = self.directory.join(format!("{name}.ndjson"));
-                SinkPlan::Send(SendTarget::new(FileDestination::new(path, config.max_file_size, config.max_files, format)))
+                SinkPlan::Send(SendTarget::new(FileDestination::new(
+                    path,
+                    config.max_file_size,
+                    config.max_files,
+                    format,
+                )))
             }
             SinkKind::Bridge => SinkPlan::Bridge(RemoteBroker::new(name, sink, self.cluster_id())?.into()),
             SinkKind::Pull => SinkPlan::Pull,
@@ -121,12 +141,15 @@ impl SinkFactory {
             SinkKind::Kafka => SinkPlan::Send(SendTarget::new(KafkaDestination::new(format)?)),
             #[cfg(feature = "kafka")]
             SinkKind::KafkaSource => {
-                let publisher = KafkaSourcePublisher::new(messages::sink_client_id(name), sink, router, self.max_payload_bytes)?;
+                let publisher =
+                    KafkaSourcePublisher::new(messages::sink_client_id(name), sink, router, self.max_payload_bytes)?;
                 let default_group = format!("rollcall-{}-{name}", self.origin);
                 SinkPlan::KafkaSource(SourceTopics::new(sink, default_group)?.into(), SendTarget::new(publisher))
             }
             #[cfg(not(feature = "kafka"))]
-            SinkKind::Kafka | SinkKind::KafkaSource => return Err("this program was built without the feature kafka".into()),
+            SinkKind::Kafka | SinkKind::KafkaSource => {
+                return Err("this program was built without the feature kafka".into());
+            }
             #[cfg(feature = "postgres")]
             SinkKind::Postgres => SinkPlan::Send(SendTarget::new(PostgresDestination::new(sink)?)),
             #[cfg(not(feature = "postgres"))]
@@ -134,10 +157,10 @@ impl SinkFactory {
         })
     }
 
-    /// From now on, the messages for this sink wait for it, whether it runs or not.
+    /// Subscribes the sink's session, so that its messages are queued from now on, whether or not the sink is running.
     ///
     /// # Errors
-    /// [`ClusterError`]
+    /// Fails if the cluster is unavailable.
     pub async fn subscribe(&self, name: &str, sink: &Sink) -> Result<(), ClusterError> {
         if !messages::is_subscribed(&self.cluster, name, sink) {
             messages::open_session(&self.cluster, &self.router, self.limits, name, sink).await?;
@@ -145,8 +168,10 @@ impl SinkFactory {
         Ok(())
     }
 
+    /// Runs the sink's worker until `stop` is signalled.
+    ///
     /// # Errors
-    /// Why it has stopped: another node has taken over, or the cluster does not answer.
+    /// Fails if another node has taken over, or the cluster is unavailable.
     pub async fn serve(
         &self,
         name: &str,
@@ -196,10 +221,11 @@ impl SinkFactory {
         self.new_worker(inbox, queue, journal, destination, ingress).run(stop).await
     }
 
-    /// Sends one message from this node, past all that waits. A Kafka source only looks whether it can reach its topics.
+    /// Sends one test message from this node, bypassing the queue. For a Kafka source, it only checks that the topics
+    /// are reachable.
     ///
     /// # Errors
-    /// Why it did not arrive.
+    /// Returns why the message was not delivered.
     pub async fn test(&self, name: &str, sink: &Sink, message: Message) -> Result<(), String> {
         let record = Arc::new(SinkRecord::without_position(message.into()));
         let limit = self.config.timeout;
@@ -210,7 +236,11 @@ impl SinkFactory {
             SinkPlan::Bridge(remote) => with_timeout(limit, BridgeDestination::test(*remote, record)).await.err(),
             SinkPlan::Send(SendTarget { destination, validator }) => {
                 if let Some(validator) = validator {
-                    validator.request_permission().await.map_err(|error| error.to_string())?.map_err(|refusal| refusal.reason)?;
+                    validator
+                        .request_permission()
+                        .await
+                        .map_err(|error| error.to_string())?
+                        .map_err(|refusal| refusal.reason)?;
                 }
                 Some(destination.send(SendAttempt { records: vec![record], earlier_attempts: 0, timeout: limit }).await)
             }
@@ -223,7 +253,12 @@ impl SinkFactory {
     }
 
     fn formatter(&self, sink: &Sink) -> RecordFormatter {
-        let source = CloudEventSource::new(self.events.source.as_deref(), &self.origin, self.cluster_id(), self.events.node_format);
+        let source = CloudEventSource::new(
+            self.events.source.as_deref(),
+            &self.origin,
+            self.cluster_id(),
+            self.events.node_format,
+        );
         RecordFormatter { sink: sink.clone(), source: source.into(), status: self.status.clone() }
     }
 
@@ -250,8 +285,11 @@ impl SinkFactory {
     ) -> SinkWorker<B> {
         let config::SinksSection { timeout, max_dead_letters, .. } = self.config;
         let SendTarget { destination, validator } = target;
-        let BatchLimits { max_concurrent: max_concurrent_requests, max_records: max_batch_size, linger: min_request_interval } =
-            destination.batch_limits(&self.config);
+        let BatchLimits {
+            max_concurrent: max_concurrent_requests,
+            max_records: max_batch_size,
+            linger: min_request_interval,
+        } = destination.batch_limits(&self.config);
         SinkWorker::new(WorkerParts {
             backlog,
             queue,

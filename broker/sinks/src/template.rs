@@ -1,4 +1,5 @@
-//! Texts with variables for the parts of a record: `readings.${Topic.2}`, `${Payload.celsius}`.
+//! Templates for Kafka topics, keys and table columns, with variables for the parts of a record: `readings.${Topic.2}`,
+//! `${Payload.celsius}`.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -12,6 +13,7 @@ use super::record::SinkRecord;
 const KNOWN_VARIABLES: &str = "${Id}, ${Position}, ${Time}, ${ClientId}, ${Key}, ${QoS}, ${Retain}, ${Topic}, ${Topic.1}, \
                          ${Payload}, ${Payload.FIELD} and ${Property.NAME}";
 
+/// A parsed template that renders a record into bytes.
 #[derive(Clone, Debug)]
 pub struct RecordTemplate(Vec<TemplatePart>);
 
@@ -25,23 +27,26 @@ enum TemplatePart {
     QoS,
     Retain,
     Topic,
-    /// Counted from 0.
+    /// A topic level, counted from 0.
     TopicLevel(usize),
     Payload,
-    /// A path into a JSON payload, with dots between its steps.
+    /// A dot-separated path into a JSON payload.
     PayloadField(String),
     Property(String),
 }
 
 impl RecordTemplate {
+    /// Parses a template.
+    ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if a variable is unknown or not closed.
     pub fn new(text: &str) -> Result<Self, String> {
         let mut parts = Vec::new();
         let mut rest = text;
         while let Some((before, variable)) = rest.split_once("${") {
             let (name, after) = variable.split_once('}').ok_or_else(|| format!("{text:?} lacks a closing brace"))?;
-            let part = TemplatePart::from_variable(name).ok_or_else(|| format!("${{{name}}} is none of {KNOWN_VARIABLES}"))?;
+            let part =
+                TemplatePart::from_variable(name).ok_or_else(|| format!("${{{name}}} is none of {KNOWN_VARIABLES}"))?;
             parts.extend([TemplatePart::Text(before.into()), part]);
             rest = after;
         }
@@ -54,12 +59,12 @@ impl RecordTemplate {
         self.0.iter().any(|part| !matches!(part, TemplatePart::Text(_)))
     }
 
-    /// The text with an `x` for each variable.
+    /// Renders the template with `x` for each variable, for validating its fixed parts.
     pub fn example(&self) -> String {
         self.0.iter().map(|part| if let TemplatePart::Text(text) = part { text } else { "x" }).collect()
     }
 
-    /// `None` if the record has no value for one of the variables.
+    /// Renders the template. Returns `None` if the record has no value for one of the variables.
     pub fn render<'a>(&'a self, record: &'a SinkRecord) -> Option<Cow<'a, [u8]>> {
         if let [only] = &self.0[..] {
             return only.value(record);
@@ -113,7 +118,8 @@ impl TemplatePart {
     }
 }
 
-/// A string without its quotes, and any other value as it is written, so that no number loses a digit.
+/// Extracts the value at `path` from a JSON payload. A string loses its quotes, and other values stay verbatim, so that
+/// no number loses precision.
 fn json_field<'a>(payload: &'a [u8], path: &str) -> Option<Cow<'a, str>> {
     let mut json = std::str::from_utf8(payload).ok()?.trim_start();
     for step in path.split('.') {
@@ -142,7 +148,8 @@ mod tests {
     fn variables_expand_to_parts_of_the_record() {
         let payload = r#" {"n": 9007199254740993.10, "a": {"b": ["x\"y", null]}}"#;
         let message = Message::from_server("plant/${Id}/state", payload, QoS::AtLeastOnce);
-        let record = SinkRecord::new("one".into(), Some(7), 1_500, Message { publisher: "pump".into(), ..message }.into());
+        let record =
+            SinkRecord::new("one".into(), Some(7), 1_500, Message { publisher: "pump".into(), ..message }.into());
         for (template, expected) in [
             ("${Topic.1}.${Topic.2}-${ClientId}", Some("plant.${Id}-pump")),
             ("${Id} ${Position} ${QoS} ${Retain} ${Time}", Some("one 7 1 false 1970-01-01T00:00:01.5Z")),

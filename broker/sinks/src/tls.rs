@@ -1,4 +1,4 @@
-//! TLS towards Kafka, PostgreSQL and other brokers.
+//! Server addresses and TLS client settings for Kafka, PostgreSQL and bridges.
 
 #[cfg(feature = "postgres")]
 mod unverified;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rollcall_outbound::SecretUrl;
 use rollcall_outbound::web::SYSTEM_AUTHORITIES;
 use rollcall_util::pem::PemFile;
-use rollcall_x509::{ChainVerifier, CertificateProfile, RevocationLists, ServerVerifier};
+use rollcall_x509::{CertificateProfile, ChainVerifier, RevocationLists, ServerVerifier};
 use rustls::crypto::ring;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
@@ -18,8 +18,10 @@ use super::definition::Sink;
 /// RFC 7301, section 3.1.
 const MAX_ALPN_BYTES: usize = 255;
 
+/// Builds the TLS client configuration from a sink's `ca`, `cert`, `cert_key` and TLS options.
+///
 /// # Errors
-/// What is wrong with the sink's `ca`, `cert` or `cert_key`.
+/// Fails if any of them is invalid.
 pub fn client_config(sink: &Sink) -> Result<ClientConfig, String> {
     let authorities = if let Some(ca) = sink.ca.as_deref() {
         PemFile::new("ca", ca).root_store().map_err(|error| error.to_string())?
@@ -54,19 +56,24 @@ pub fn client_config(sink: &Sink) -> Result<ClientConfig, String> {
     Ok(config)
 }
 
-/// Encrypts without finding out who the server is.
+/// Turns off certificate verification, so that the connection is encrypted but the server is not authenticated.
 #[cfg(feature = "postgres")]
 pub fn accept_any_certificate(config: &mut ClientConfig) {
     config.dangerous().set_certificate_verifier(Arc::new(unverified::AcceptAnyCertificate));
 }
 
-/// The `host:port` addresses in a URL such as `kafka://a,b:9093`, and TLS if the scheme ends with a further `s`. `ports`
-/// are the usual ones without and with TLS.
+/// Parses a sink's URL, such as `kafka://a,b:9093`, into `host:port` addresses, with a TLS configuration if the scheme
+/// ends in an extra `s`. `ports` are the default ports without and with TLS.
 ///
 /// # Errors
-/// What is wrong with the URL or the certificates.
-pub fn parse_server_url(sink: &Sink, scheme: &str, ports: [u16; 2]) -> Result<(Vec<String>, Option<Arc<ClientConfig>>), String> {
-    let invalid_url = || format!("url: write it as {scheme}://HOST:PORT, or {scheme}s://HOST:PORT for TLS, without a user");
+/// Fails if the URL or the certificates are invalid.
+pub fn parse_server_url(
+    sink: &Sink,
+    scheme: &str,
+    ports: [u16; 2],
+) -> Result<(Vec<String>, Option<Arc<ClientConfig>>), String> {
+    let invalid_url =
+        || format!("url: write it as {scheme}://HOST:PORT, or {scheme}s://HOST:PORT for TLS, without a user");
     let (is_tls, hosts) =
         match sink.url.as_ref().map(SecretUrl::expose).and_then(|url| url.strip_prefix(scheme)?.split_once("://")) {
             Some(("", hosts)) => (false, hosts),

@@ -1,4 +1,4 @@
-//! Events published to an MQTT topic.
+//! The topic sink, which publishes events to an MQTT topic in this cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,14 +10,15 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
 
 use super::definition::topic_for_client;
-use super::format::{RecordFormatter, FormattedRecord};
+use super::format::{FormattedRecord, RecordFormatter};
 use super::outcome::SendOutcome;
 use super::record::SinkRecord;
-use crate::destination::{SendAttempt, BatchLimits, Destination, send_async};
+use crate::destination::{BatchLimits, Destination, SendAttempt, send_async};
 
-/// The most events that are published at once.
+/// The maximum number of events that are published at once.
 const MAX_TOPIC_BATCH: usize = 64;
 
+/// Publishes a sink's events as MQTT messages.
 pub struct TopicDestination {
     pub format: RecordFormatter,
     pub router: Arc<Router>,
@@ -37,7 +38,7 @@ impl TopicDestination {
         });
         let sink = &self.format.sink;
         let topic = topic_for_client(sink.topic.as_deref().unwrap_or_default(), &record.message.publisher);
-        // A test delivery must not stay there.
+        // A test message must not be retained.
         let retain = sink.retain && record.event.is_some();
         Message { retain, properties, ..Message::from_server(topic, body, QoS::AtLeastOnce) }
     }
@@ -45,7 +46,11 @@ impl TopicDestination {
 
 impl Destination for TopicDestination {
     fn batch_limits(&self, config: &rollcall_config::SinksSection) -> BatchLimits {
-        BatchLimits { max_concurrent: config.max_concurrent_requests, max_records: MAX_TOPIC_BATCH, linger: Duration::ZERO }
+        BatchLimits {
+            max_concurrent: config.max_concurrent_requests,
+            max_records: MAX_TOPIC_BATCH,
+            linger: Duration::ZERO,
+        }
     }
 
     fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {

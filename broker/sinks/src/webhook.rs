@@ -1,5 +1,7 @@
-//! Sends events to a server of the operator's by `POST`, in the HTTP binding of CloudEvents or as Azure Event Grid does,
-//! and signed as in Standard Webhooks.
+//! The webhook sink, which posts events and messages to an HTTP server.
+//!
+//! Requests use the CloudEvents HTTP binding or Azure Event Grid's format, and are signed according to Standard
+//! Webhooks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,17 +21,17 @@ use ureq::{Agent, RequestBuilder};
 use super::cloudevents::format_rfc3339;
 use super::definition::{SinkOutputMode, WebhookValidation};
 use super::eventgrid::{self, DATA_VERSION, METADATA_VERSION};
-use super::format::{RecordFormatter, FormattedRecord, EVENT_GRID_CONTENT_TYPE};
+use super::format::{EVENT_GRID_CONTENT_TYPE, FormattedRecord, RecordFormatter};
 use super::outcome::SendOutcome;
 use super::record::SinkRecord;
 use super::secret;
-use crate::destination::{SendAttempt, BatchLimits, Destination, send_blocking};
+use crate::destination::{BatchLimits, Destination, SendAttempt, send_blocking};
 
-/// Why a webhook may not be called yet.
+/// Why a webhook has not granted permission to be called.
 #[derive(Debug)]
 pub struct ValidationFailure {
     pub reason: String,
-    /// It has accepted the question. So somebody may still open the link in it.
+    /// Whether the webhook accepted the validation request, so that an operator may still open the link in it.
     pub awaits_manual_validation: bool,
 }
 
@@ -39,28 +41,29 @@ impl ValidationFailure {
     }
 }
 
+/// Posts a sink's records to an HTTP server.
 pub struct WebhookDestination {
     /// The name of the sink.
     name: String,
     format: RecordFormatter,
     url: SecretUrl,
     agent: Agent,
-    /// Each signs every request.
+    /// The signing keys. Each request carries one signature per key.
     keys: Vec<hmac::Key>,
-    /// The name under which this cluster asks for permission and sends.
+    /// The name with which this cluster identifies itself to the webhook.
     origin: String,
 }
 
 const BATCH_CONTENT_TYPE: &str = "application/cloudevents-batch+json; charset=utf-8";
 const BINARY_CONTENT_TYPE: &str = "application/octet-stream";
 const ORIGIN_HEADER: &str = "webhook-request-origin";
-/// The longest `Retry-After` that is respected, in milliseconds: an hour.
+/// The longest `Retry-After` that is honoured: one hour.
 const MAX_RETRY_AFTER_MS: u64 = 3_600_000;
-/// Bytes of a response that are read, so that the connection can be used again.
+/// How much of a response body is read, so that the connection can be reused.
 const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
 impl WebhookDestination {
-    /// `origin` is used if the sink has none of its own.
+    /// Creates the destination. `origin` is the default for the sink's own `origin` field.
     pub fn new(name: &str, format: RecordFormatter, origin: &str, timeout: Duration) -> Self {
         let sink = &format.sink;
         let keys = sink.secret.as_deref().map(secret::signing_keys).unwrap_or_default();
@@ -75,11 +78,13 @@ impl WebhookDestination {
         self.url.expose()
     }
 
-    /// Asks for permission. Returns how many requests a minute are allowed, if there is a limit. `code` is sent back by a
-    /// webhook that knows the handshake of Event Grid; `link` can be opened instead of any other answer. This blocks.
+    /// Runs the validation handshake, and returns the number of requests allowed per minute, if there is a limit. This
+    /// blocks.
+    ///
+    /// A webhook that supports Event Grid's handshake echoes `code`. Alternatively, an operator can open `link`.
     ///
     /// # Errors
-    /// Why events may not be sent.
+    /// Returns why events may not be sent.
     pub fn validate(&self, code: &str, link: &str) -> Result<Option<u32>, ValidationFailure> {
         if self.format.sink.mode != SinkOutputMode::EventGrid {
             return self.validate_by_options(link);
@@ -90,7 +95,7 @@ impl WebhookDestination {
         }
     }
 
-    /// The handshake of CloudEvents.
+    /// Runs the CloudEvents handshake, an `OPTIONS` request.
     fn validate_by_options(&self, link: &str) -> Result<Option<u32>, ValidationFailure> {
         let is_required = self.format.sink.validation == WebhookValidation::Required;
         let request = self.agent.options(self.url.expose()).header(ORIGIN_HEADER, &self.origin);
@@ -102,7 +107,9 @@ impl WebhookDestination {
         let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::trim);
         match header("webhook-allowed-origin") {
             Some(allowed) if allowed == "*" || allowed.eq_ignore_ascii_case(&self.origin) => {}
-            Some(_) => return Err(ValidationFailure::new(format!("it allows others, and not {}, to call it", self.origin))),
+            Some(_) => {
+                return Err(ValidationFailure::new(format!("it allows others, and not {}, to call it", self.origin)));
+            }
             None if is_required => {
                 return Err(ValidationFailure::new("it does not say that it may be called (WebHook-Allowed-Origin)"));
             }
@@ -111,9 +118,10 @@ impl WebhookDestination {
         Ok(header("webhook-allowed-rate").and_then(|rate| rate.parse().ok()))
     }
 
-    /// The handshake of Event Grid.
+    /// Runs Event Grid's handshake, a `SubscriptionValidationEvent`.
     fn validate_by_event(&self, code: &str, link: &str) -> Result<(), ValidationFailure> {
-        let event = eventgrid::validation_event(self.format.source.path(), &format_rfc3339(wall_ms()), code, link).to_string();
+        let event =
+            eventgrid::validation_event(self.format.source.path(), &format_rfc3339(wall_ms()), code, link).to_string();
         let mut response = self
             .new_request(EVENT_GRID_CONTENT_TYPE, "SubscriptionValidation", 0)
             .send(event.as_bytes())
@@ -131,7 +139,7 @@ impl WebhookDestination {
         Err(ValidationFailure { reason, awaits_manual_validation: true })
     }
 
-    /// Sends records, of which the first was sent `attempts` times before. This blocks.
+    /// Sends a batch whose first record has been sent `attempts` times before. This blocks.
     fn send_batch(&self, records: &[Arc<SinkRecord>], attempts: u32) -> SendOutcome {
         let Some(first) = records.first() else { return SendOutcome::Delivered };
         let FormattedRecord { body, content_type, attributes } = if self.format.sink.mode == SinkOutputMode::Batch {
@@ -150,7 +158,7 @@ impl WebhookDestination {
         )
     }
 
-    /// A request with the headers of Event Grid, and with those of the operator, which replace them.
+    /// Starts a POST with Event Grid's headers and the sink's own, which take precedence.
     fn new_request(&self, content_type: &str, event_type: &str, attempts: u32) -> RequestBuilder<WithBody> {
         let attempts = attempts.to_string();
         let own = [
@@ -185,7 +193,8 @@ impl WebhookDestination {
         if !signatures.is_empty() {
             request = request.header("webhook-signature", signatures.join(" "));
         }
-        request = request.header("webhook-id", encode_header_value(id)).header("webhook-timestamp", timestamp.to_string());
+        request =
+            request.header("webhook-id", encode_header_value(id)).header("webhook-timestamp", timestamp.to_string());
         match request.send(body) {
             Ok(response) => classify_response(response),
             Err(error) => SendOutcome::retry_later(web::redact_url(error)),
@@ -204,12 +213,13 @@ impl Destination for WebhookDestination {
     }
 }
 
-/// A client may choose any text as content type, also one that a header cannot have.
+/// Returns the content type if it is a valid header value, and `application/octet-stream` otherwise. A client may set
+/// any text as content type.
 fn content_type_or_default(content_type: Option<&str>) -> &str {
     content_type.filter(|kind| HeaderValue::from_str(kind).is_ok()).unwrap_or(BINARY_CONTENT_TYPE)
 }
 
-/// The id of a request, which is the same when it is repeated.
+/// Returns the id of a request, which stays the same when it is retried.
 fn request_id(first: &str, count: usize) -> String {
     if count > 1 { format!("{first}-{count}") } else { first.to_owned() }
 }
@@ -217,21 +227,28 @@ fn request_id(first: &str, count: usize) -> String {
 fn classify_response(mut response: Response<ureq::Body>) -> SendOutcome {
     let status = response.status();
     let retry_after_ms = response.headers().get(RETRY_AFTER).and_then(|retry_after_ms| retry_after_ms.to_str().ok());
-    let retry_after_ms = retry_after_ms.and_then(|retry_after_ms| parse_retry_after_ms(retry_after_ms, wall_ms())).unwrap_or_default();
+    let retry_after_ms =
+        retry_after_ms.and_then(|retry_after_ms| parse_retry_after_ms(retry_after_ms, wall_ms())).unwrap_or_default();
     // Only the status matters.
     let _ = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES).read_to_vec();
     match status {
-        StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => SendOutcome::Rejected(format!("it answered {status}")),
+        StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => {
+            SendOutcome::Rejected(format!("it answered {status}"))
+        }
         _ if (200..=204).contains(&status.as_u16()) => SendOutcome::Delivered,
         _ => {
             let reason = format!("it answered {status}");
             let is_busy = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-            if is_busy || retry_after_ms > 0 { SendOutcome::RetryLater { reason, retry_after_ms, is_busy } } else { SendOutcome::Unclassified(reason) }
+            if is_busy || retry_after_ms > 0 {
+                SendOutcome::RetryLater { reason, retry_after_ms, is_busy }
+            } else {
+                SendOutcome::Unclassified(reason)
+            }
         }
     }
 }
 
-/// How long a `Retry-After` asks to wait, in milliseconds: it has seconds, or a date [RFC 9110 §10.2.3].
+/// Parses a `Retry-After` header, which is a number of seconds or a date [RFC 9110 §10.2.3], into a capped delay.
 fn parse_retry_after_ms(value: &str, now_ms: u64) -> Option<u64> {
     let retry_after_ms = match value.trim().parse::<u64>() {
         Ok(seconds) => seconds.saturating_mul(1_000),
@@ -243,14 +260,14 @@ fn parse_retry_after_ms(value: &str, now_ms: u64) -> Option<u64> {
     Some(retry_after_ms.min(MAX_RETRY_AFTER_MS))
 }
 
-/// [Standard Webhooks]: a signature over id, time and body.
+/// Signs a request's id, timestamp and body according to Standard Webhooks.
 fn sign_request(key: &hmac::Key, id: &str, timestamp: u64, body: &[u8]) -> String {
     let mut signed = format!("{id}.{timestamp}.").into_bytes();
     signed.extend_from_slice(body);
     format!("v1,{}", BASE64_STANDARD.encode(hmac::sign(key, &signed)))
 }
 
-/// [CloudEvents HTTP binding 3.1.3.2]: characters that a header cannot have are percent-encoded.
+/// Percent-encodes the characters that a header value cannot contain [CloudEvents HTTP binding 3.1.3.2].
 fn encode_header_value(value: &str) -> String {
     let plain = |byte: u8| (b'!'..=b'~').contains(&byte) && !b"\"%".contains(&byte);
     value.bytes().map(|b| if plain(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
@@ -275,14 +292,20 @@ mod tests {
         assert_eq!(parse_retry_after_ms("120", now_ms), Some(120_000));
         assert_eq!(parse_retry_after_ms("Sun, 06 Nov 1994 08:50:37 GMT", now_ms), Some(60_000));
         assert_eq!(parse_retry_after_ms("Sun, 06 Nov 1994 08:48:37 GMT", now_ms), Some(0), "it is past");
-        assert_eq!([parse_retry_after_ms("86400", now_ms), parse_retry_after_ms("Mon, 07 Nov 1994 08:49:37 GMT", now_ms)], [Some(MAX_RETRY_AFTER_MS); 2]);
+        assert_eq!(
+            [parse_retry_after_ms("86400", now_ms), parse_retry_after_ms("Mon, 07 Nov 1994 08:49:37 GMT", now_ms)],
+            [Some(MAX_RETRY_AFTER_MS); 2]
+        );
         assert_eq!(parse_retry_after_ms("soon", now_ms), None);
     }
 
     #[test]
     fn invalid_content_type_falls_back_to_octet_stream() {
         assert_eq!(content_type_or_default(Some("text/plain; charset=utf-8")), "text/plain; charset=utf-8");
-        assert_eq!([content_type_or_default(Some("text/plain\r\nx: y")), content_type_or_default(None)], [BINARY_CONTENT_TYPE; 2]);
+        assert_eq!(
+            [content_type_or_default(Some("text/plain\r\nx: y")), content_type_or_default(None)],
+            [BINARY_CONTENT_TYPE; 2]
+        );
     }
 
     #[test]

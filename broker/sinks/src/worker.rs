@@ -1,4 +1,4 @@
-//! Serves one sink: sends it what it has still to get, again and again if need be.
+//! The worker that serves one sink: it reads the backlog, sends batches, retries failures and stores the position.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,53 +17,53 @@ use tokio::sync::Notify;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use super::destination::{SendAttempt, Destination};
+use super::destination::{Destination, SendAttempt};
 use super::entry::SINKS_SECTION;
 use super::journal::SinkJournal;
 use super::outcome::{Backoff, SendOutcome, SharedIngressStatus};
 use super::permission::WebhookValidator;
-use super::queue::{BacklogItem, QueuedItem, DeliveryQueue};
+use super::queue::{BacklogItem, DeliveryQueue, QueuedItem};
 use super::record::SinkRecord;
 
-/// How often the progress of a sink is stored. After a crash, what has arrived since then is sent again.
+/// How often a sink's position is stored. After a crash, anything delivered since then is sent again.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the log says that a sink accepts nothing.
+/// The minimum interval between two warnings about a failing sink.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 const DEAD_LETTERS_FULL: &str = "no more dead letters are kept (sinks.dead_letters, or 32 MiB): retry or discard them";
 
-/// Where the events or messages of a sink come from, and where they stay until they have arrived.
+/// The source of a sink's events or messages, which also keeps them until they are delivered.
 pub trait SinkBacklog {
     type Item: BacklogItem;
 
-    /// An item as it is sent.
+    /// Converts an item into the record to send.
     fn to_record(&self, item: Self::Item) -> Arc<SinkRecord>;
 
-    /// Reads what comes next, if there is room in the queue.
+    /// Moves new items into the queue, as far as it has capacity.
     fn fill(
         &mut self,
         queue: &mut DeliveryQueue<Self::Item>,
         journal: &mut SinkJournal,
     ) -> impl Future<Output = Result<(), OperationError>> + Send;
 
-    /// Waits until there may be more to read.
+    /// Waits until there may be new items.
     fn wait_for_items(&mut self) -> impl Future<Output = ()> + Send;
 
-    /// Notes that these have arrived.
+    /// Records that these items were delivered.
     fn mark_delivered(
         &mut self,
         queued_items: &[QueuedItem<Self::Item>],
         journal: &SinkJournal,
     ) -> impl Future<Output = Result<(), OperationError>> + Send;
 
-    /// Stores a dead letter.
+    /// Stores an item as a dead letter.
     fn dead_letter(
         &mut self,
         queued: &QueuedItem<Self::Item>,
         journal: &SinkJournal,
     ) -> impl Future<Output = Result<(), OperationError>> + Send;
 
-    /// Stores how far the sink is, and what waits for another attempt.
+    /// Stores the sink's position and the items that await a retry.
     fn save(
         &mut self,
         queue: &mut DeliveryQueue<Self::Item>,
@@ -73,20 +73,21 @@ pub trait SinkBacklog {
 
 type CompletedAttempt = (Vec<Seq>, SendOutcome);
 
-/// Says when a sink was changed, paused or removed.
+/// Signals a sink's worker to stop, because the sink was changed, paused, moved or removed.
 #[derive(Clone)]
 pub struct StopSignal {
     pub cluster: Cluster,
     pub sink: String,
-    /// The entry with which the sink was started.
+    /// The registry entry with which the sink was started.
     pub definition: Bytes,
-    /// Becomes true a moment after the change.
+    /// Becomes true shortly after the change, when the manager notices it.
     pub is_requested: watch::Receiver<bool>,
 }
 
 impl StopSignal {
+    /// Waits until a stop is requested.
     pub async fn requested(&mut self) {
-        // Without a sender, nobody wants the sink served either.
+        // If the sender is gone, the sink should stop as well.
         let _ = self.is_requested.wait_for(|is_requested| *is_requested).await;
     }
 
@@ -101,41 +102,40 @@ struct WorkerMetrics {
     received: Counter,
 }
 
-/// What a [`SinkWorker`] needs.
+/// The components and limits from which a [`SinkWorker`] is built.
 pub struct WorkerParts<B: SinkBacklog> {
     pub backlog: B,
     pub destination: Arc<dyn Destination>,
-    /// If it also brings messages in.
+    /// The status of the inbound connection, for bridges and Kafka sources.
     pub ingress: Option<SharedIngressStatus>,
-    /// If the sink has to be asked first.
+    /// The validation that must succeed first, for webhooks.
     pub validator: Option<WebhookValidator>,
     pub queue: DeliveryQueue<B::Item>,
     pub journal: SinkJournal,
-    /// How many requests may be on their way at the same time.
     pub max_concurrent_requests: usize,
-    /// How many items one request may contain.
+    /// The maximum number of items in one request.
     pub max_batch_size: usize,
-    /// How many dead letters are kept.
     pub max_dead_letters: usize,
-    /// The shortest time between two requests. A webhook may ask for its own.
+    /// The minimum time between two requests. A webhook may set its own during validation.
     pub min_request_interval: Duration,
     /// How long a request may take.
     pub timeout: Duration,
 }
 
+/// Delivers the backlog of one sink to its destination.
 pub struct SinkWorker<B: SinkBacklog> {
     parts: WorkerParts<B>,
     sending: FuturesUnordered<Pin<Box<dyn Future<Output = CompletedAttempt> + Send>>>,
     metrics: WorkerMetrics,
-    /// While the sink is down.
+    /// The delay between attempts while the destination is unavailable.
     backoff: Backoff,
     /// When the next request may be sent.
     next_request_at: Instant,
-    /// When the log said last that the sink accepts nothing.
+    /// When the last warning about a failure was logged.
     logged_at: Option<Instant>,
-    /// Why the last attempt has failed, until one succeeds.
+    /// The error of the last attempt, until one succeeds.
     send_error: Option<String>,
-    /// When the last attempt ended, or the first one after a pause began.
+    /// When the last attempt ended, or the first one after an idle period began.
     active_at: Instant,
 }
 
@@ -159,10 +159,10 @@ impl<B: SinkBacklog> SinkWorker<B> {
         }
     }
 
-    /// Runs until it is asked to stop. Then it stores how far it is, so that nothing is sent twice.
+    /// Runs until a stop is requested, and then stores the position, so that nothing is sent twice.
     ///
     /// # Errors
-    /// Another node has taken over, or the cluster does not answer.
+    /// Fails if another node has taken over, or the cluster is unavailable.
     pub async fn run(mut self, mut stop: StopSignal) -> Result<(), OperationError> {
         self.wait_for_permission().await?;
         let destination = self.parts.destination.clone();
@@ -172,7 +172,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
             let WorkerParts { backlog, queue, journal, .. } = &mut self.parts;
             backlog.fill(queue, journal).await?;
             destination.observe_queue(&mut queue.items().map(BacklogItem::timestamp_ms));
-            // What was published after a change must not go to the old address.
+            // Anything published after a change of the definition must not go to the old address.
             let next_wakeup = if stop.has_definition_changed() {
                 None
             } else {
@@ -199,7 +199,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
                 () = stop.requested() => break,
             }
         }
-        // First, in case the open requests take too long.
+        // Save once now, in case the requests in flight outlast the grace period.
         self.save().await?;
         while let Some((seqs, outcome)) = self.sending.next().await {
             self.handle_outcome(&seqs, outcome).await?;
@@ -214,7 +214,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
         backlog.save(queue, journal).await
     }
 
-    /// Asks a webhook for permission, until it is given.
+    /// Repeats a webhook's validation until it grants permission.
     async fn wait_for_permission(&mut self) -> Result<(), OperationError> {
         let Some(validator) = self.parts.validator.take() else { return Ok(()) };
         loop {
@@ -240,7 +240,8 @@ impl<B: SinkBacklog> SinkWorker<B> {
             let attempts = queue.queued(first.seq()).map_or(0, |queued| queued.attempts);
             let seqs = items.iter().map(BacklogItem::seq).collect();
             let records = items.into_iter().map(|item| backlog.to_record(item)).collect();
-            let sending = destination.clone().send(SendAttempt { records, earlier_attempts: attempts, timeout: *timeout });
+            let sending =
+                destination.clone().send(SendAttempt { records, earlier_attempts: attempts, timeout: *timeout });
             self.next_request_at = Instant::now() + self.parts.min_request_interval;
             if self.sending.is_empty() {
                 self.active_at = Instant::now();
@@ -249,13 +250,14 @@ impl<B: SinkBacklog> SinkWorker<B> {
         }
     }
 
-    /// When the next request can be sent.
+    /// Returns when the next request can be sent.
     fn next_wakeup(&self) -> Option<Instant> {
-        let at = self.parts.queue.next_wakeup_ms().filter(|_| self.sending.len() < self.parts.max_concurrent_requests)?;
+        let at =
+            self.parts.queue.next_wakeup_ms().filter(|_| self.sending.len() < self.parts.max_concurrent_requests)?;
         Some(self.next_request_at.max(Instant::now() + Duration::from_millis(at.saturating_sub(wall_ms()))))
     }
 
-    /// Notes that the sink accepts nothing. The log says so once a minute, not for each attempt.
+    /// Marks the sink as failing. A warning is logged at most once a minute, not for each attempt.
     fn record_failure(&mut self, reason: &str) {
         self.parts.journal.position.record_failure(reason);
         if self.logged_at.is_none_or(|at| at.elapsed() >= FAILURE_LOG_INTERVAL) {
@@ -274,7 +276,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
         position.must_resend_retained = ingress.must_resend_retained;
     }
 
-    /// Sets the sink to failing if anything keeps it from making progress.
+    /// Marks the sink as failing if anything keeps it from making progress, and as healthy otherwise.
     fn update_failure_state(&mut self) {
         let WorkerParts { ingress, queue, timeout, .. } = &self.parts;
         let is_stalled = !self.sending.is_empty() && self.active_at.elapsed() > *timeout;
@@ -282,7 +284,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
         let stall = is_stalled.then(|| "it does not answer in time (sinks.timeout)".to_owned());
         match ingress_error.or_else(|| self.send_error.clone()).or(stall) {
             Some(reason) => self.record_failure(&reason),
-            // An error that an earlier worker has stored stands while items still wait for an attempt.
+            // Keep an error that a previous worker stored while items still await an attempt.
             None if queue.items().len() > 0 && ingress.is_none() => {}
             None => self.parts.journal.position.clear_failure(),
         }

@@ -22,7 +22,7 @@ pub enum CertificateProfile {
 }
 
 impl CertificateProfile {
-    /// The profile for the setting `legacy_certificates`.
+    /// Returns the profile that the setting `legacy_certificates` selects.
     pub fn from_setting(legacy_certificates: bool) -> Self {
         if legacy_certificates { CertificateProfile::Legacy } else { CertificateProfile::Strict }
     }
@@ -36,7 +36,7 @@ impl CertificateProfile {
 #[error("the certificate is {0}, which needs the setting legacy_certificates")]
 struct LegacyCertificateError(&'static str);
 
-/// A set of trusted authorities, with the certificates that they have revoked.
+/// Verifies certificate chains against a set of trusted authorities and their revocation lists.
 #[derive(Debug)]
 pub struct ChainVerifier {
     roots: RootCertStore,
@@ -49,10 +49,10 @@ impl ChainVerifier {
         ChainVerifier { roots, revoked, profile }
     }
 
-    /// Verifies the certificate of a TLS client.
+    /// Verifies the certificate chain of a TLS client.
     ///
     /// # Errors
-    /// Why the certificate is not accepted.
+    /// Returns why the certificate is rejected.
     pub fn verify_client(
         &self,
         certificate: &CertificateDer<'_>,
@@ -61,9 +61,12 @@ impl ChainVerifier {
     ) -> Result<(), Error> {
         match self.profile {
             CertificateProfile::Strict => self.verify_strict(certificate, intermediates, now, KeyUsage::client_auth()),
-            CertificateProfile::Legacy => {
-                self.verify_normalized(&NormalizedCertificate::new(certificate)?, intermediates, now, KeyUsage::client_auth())
-            }
+            CertificateProfile::Legacy => self.verify_normalized(
+                &NormalizedCertificate::new(certificate)?,
+                intermediates,
+                now,
+                KeyUsage::client_auth(),
+            ),
         }
     }
 
@@ -84,8 +87,10 @@ impl ChainVerifier {
         now: UnixTime,
         usage: KeyUsage,
     ) -> Result<(), Error> {
-        let wrapped: Vec<_> = CertificateProfile::algorithms().all.iter().map(|inner| certificate.wrap(*inner)).collect();
-        let algorithms: Vec<_> = wrapped.iter().map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm).collect();
+        let wrapped: Vec<_> =
+            CertificateProfile::algorithms().all.iter().map(|inner| certificate.wrap(*inner)).collect();
+        let algorithms: Vec<_> =
+            wrapped.iter().map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm).collect();
         self.verify(&certificate.der, intermediates, now, usage, &algorithms)
     }
 
@@ -110,7 +115,7 @@ impl ChainVerifier {
     }
 }
 
-/// The error decides which alert the peer gets.
+/// Converts a webpki error into the rustls error that determines which alert the peer receives.
 fn to_tls_error(error: webpki::Error) -> Error {
     let legacy = |form| Error::Other(OtherError(Arc::new(LegacyCertificateError(form))));
     let reason = match error {

@@ -9,8 +9,10 @@ use crate::CertificateProfile;
 use crate::legacy::NormalizedCertificate;
 
 impl CertificateProfile {
+    /// Verifies a TLS 1.2 handshake signature.
+    ///
     /// # Errors
-    /// If the signature is not that of the certificate's key.
+    /// Fails if the signature was not made with the certificate's key.
     pub fn verify_tls12_signature(
         self,
         message: &[u8],
@@ -20,8 +22,10 @@ impl CertificateProfile {
         verify_tls12_signature(message, &self.to_parsable(certificate)?, signature, &Self::algorithms())
     }
 
+    /// Verifies a TLS 1.3 handshake signature.
+    ///
     /// # Errors
-    /// If the signature is not that of the certificate's key.
+    /// Fails if the signature was not made with the certificate's key.
     pub fn verify_tls13_signature(
         self,
         message: &[u8],
@@ -35,7 +39,7 @@ impl CertificateProfile {
         Self::algorithms().supported_schemes()
     }
 
-    /// A certificate with the same key that rustls can parse.
+    /// Returns a certificate with the same key, in a form that rustls can parse.
     fn to_parsable(self, certificate: &[u8]) -> Result<CertificateDer<'_>, Error> {
         match self {
             CertificateProfile::Strict => Ok(certificate.into()),

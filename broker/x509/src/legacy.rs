@@ -20,7 +20,7 @@ const EXTENSIONS_TAG: Tag = Tag::ContextSpecific { constructed: true, number: Ta
 /// The value of the field `version` in certificates of version 3.
 const VERSION_3: u8 = 2;
 
-/// A certificate in the form that webpki accepts.
+/// A legacy certificate, re-encoded in the form that webpki accepts.
 pub(crate) struct NormalizedCertificate<'a> {
     pub der: CertificateDer<'static>,
     /// The `TBSCertificate` in `der`.
@@ -61,12 +61,14 @@ impl<'a> NormalizedCertificate<'a> {
         Ok(NormalizedCertificate { der, rewritten_body, signed_body })
     }
 
+    /// Wraps a signature algorithm so that it verifies this certificate's signature over the original bytes.
     pub fn wrap(&self, inner: &'static dyn SignatureVerificationAlgorithm) -> OriginalSignature<'_> {
         OriginalSignature { inner, rewritten_body: &self.rewritten_body, signed_body: self.signed_body }
     }
 }
 
-/// `None` for common names such as `Pump 7`.
+/// Converts a common name into an alternative name. Returns `None` if it is no host name or IP address, such as `Pump
+/// 7`.
 fn to_host_name(common_name: &str) -> Option<GeneralName> {
     if let Ok(address) = common_name.parse::<IpAddr>() {
         return Some(address.into());
@@ -75,7 +77,8 @@ fn to_host_name(common_name: &str) -> Option<GeneralName> {
     Ia5String::new(common_name).ok().filter(|_| is_host).map(GeneralName::DnsName)
 }
 
-/// As in OpenSSL, the common name only counts if the certificate has no DNS name.
+/// Adds `name` to the alternative names unless they contain a DNS name. As in OpenSSL, the common name only counts in
+/// that case.
 fn add_fallback_name(extensions: &mut Vec<Extension>, name: GeneralName) -> der::Result<()> {
     let position = extensions.iter().position(|extension| extension.extn_id == ID_CE_SUBJECT_ALT_NAME);
     let mut names = match position {

@@ -10,7 +10,7 @@ mod names;
 mod revocation;
 mod server;
 
-pub use chain::{ChainVerifier, CertificateProfile};
+pub use chain::{CertificateProfile, ChainVerifier};
 pub use names::distinguished_name;
 pub use revocation::{RevocationError, RevocationLists};
 pub use server::ServerVerifier;

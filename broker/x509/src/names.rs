@@ -1,4 +1,4 @@
-//! Distinguished names as text.
+//! Formats X.509 distinguished names as text.
 
 use rollcall_util::text::hex;
 use x509_parser::asn1_rs::{Tag, ToDer as _};
@@ -29,7 +29,7 @@ const SHORT_NAMES: [(&str, &str); 21] = [
     ("1.2.840.113549.1.9.1", "emailAddress"),
 ];
 
-/// The name as `openssl x509 -nameopt RFC2253` prints it, such as `CN=pump,O=Example\, Inc.,C=DE`.
+/// Formats a name as `openssl x509 -nameopt RFC2253` does, such as `CN=pump,O=Example\, Inc.,C=DE`.
 pub fn distinguished_name(name: &X509Name<'_>) -> String {
     let mut parts = Vec::new();
     for part in name.iter() {

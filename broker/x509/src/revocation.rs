@@ -10,6 +10,7 @@ use x509_cert::der::Decode as _;
 use x509_cert::der::asn1::AnyRef;
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 
+/// A file of certificate revocation lists is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum RevocationError {
     #[error("it has no revocation list in PEM")]
@@ -20,16 +21,19 @@ pub enum RevocationError {
     BadSignature { issuer: String },
 }
 
-/// Serial numbers of revoked certificates, by the name of their issuer without its DER header. An outdated list still counts.
+/// The serial numbers of revoked certificates, keyed by the issuer's name without its DER header. Expired lists still
+/// apply.
 #[derive(Debug, Default)]
 pub struct RevocationLists(HashMap<Vec<u8>, HashSet<Vec<u8>>>);
 
 impl RevocationLists {
-    /// Parses all lists in a PEM text. The signature of a list is verified if its issuer is one of `authorities`. Other lists
-    /// are those of intermediates, which only clients send; a list can only reject certificates, so they are used as they are.
+    /// Parses all revocation lists in a PEM text.
+    ///
+    /// A list's signature is verified if its issuer is among `authorities`. Other lists belong to intermediates, which
+    /// only clients send. They are used unverified, which is safe because a list can only reject certificates.
     ///
     /// # Errors
-    /// [`RevocationError`]
+    /// Fails if there is no list, or one is malformed or has a bad signature.
     pub fn parse(pem: &str, authorities: &[CertificateDer<'_>]) -> Result<Self, RevocationError> {
         let parsed = authorities.iter().filter_map(|der| X509Certificate::from_der(der).ok());
         let authorities: Vec<_> = parsed.map(|(_, authority)| authority).collect();
@@ -38,7 +42,8 @@ impl RevocationLists {
             let der = der.map_err(|_| RevocationError::Malformed)?;
             let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| RevocationError::Malformed)?;
             let issuer = list.issuer();
-            let candidates: Vec<_> = authorities.iter().filter(|authority| authority.subject().as_raw() == issuer.as_raw()).collect();
+            let candidates: Vec<_> =
+                authorities.iter().filter(|authority| authority.subject().as_raw() == issuer.as_raw()).collect();
             let is_signed = candidates.iter().any(|authority| list.verify_signature(authority.public_key()).is_ok());
             if !candidates.is_empty() && !is_signed {
                 return Err(RevocationError::BadSignature { issuer: issuer.to_string() });

@@ -8,8 +8,9 @@ use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use webpki::KeyUsage;
 
 use crate::legacy::NormalizedCertificate;
-use crate::{ChainVerifier, CertificateProfile};
+use crate::{CertificateProfile, ChainVerifier};
 
+/// A rustls verifier for server certificates that supports the legacy profile and optional host name verification.
 #[derive(Debug)]
 pub struct ServerVerifier {
     pub chain: ChainVerifier,

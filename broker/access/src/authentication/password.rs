@@ -1,5 +1,7 @@
-//! Passwords of users. Only their hashes are stored. Hashing is limited, so that wrong logins do not keep
-//! others out.
+//! Password accounts and password verification.
+//!
+//! Only hashes are stored. Hashing is expensive, so it is limited in concurrency and per source address: a flood of
+//! failed logins must not lock other clients out.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -18,42 +20,43 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 use super::scram::ScramVerifier;
-use crate::buckets::{SourceRateLimiter, BucketRate};
+use crate::buckets::{BucketRate, SourceRateLimiter};
 use crate::certificate::fingerprint;
 use crate::{Refusal, hash};
 
-/// Right passwords that are remembered, so that they need no hashing the next time. When there are more, all are
-/// forgotten.
+/// The capacity of the cache of verified passwords, which saves hashing on later logins.
 const MAX_CACHED_PASSWORDS: usize = 1 << 20;
 
-/// A hash that no password fits.
+/// A hash that no password matches. Verifying against it makes a failed login take the usual time.
 static DUMMY_HASH: LazyLock<String> = LazyLock::new(|| {
     let account = Account::with_password(&rand::random::<u128>().to_string(), false);
     account.map(|account| account.password_hash).unwrap_or_default()
 });
 
-/// A user as it is stored in the registry.
+/// A user's credentials, as stored in the registry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Account {
-    /// In one of the forms of [`hash`].
+    /// The password hash, in one of the formats that [`hash`] supports.
     password_hash: String,
-    /// For clients that authenticate by SCRAM-SHA-256.
+    /// The verifier for clients that authenticate with SCRAM-SHA-256.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) scram: Option<ScramVerifier>,
-    /// No policy about topics applies to this user.
+    /// Whether the user is exempt from all policies about topics.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub superuser: bool,
-    /// The fingerprint of another broker's hash that was replaced at a login. It shows that the password is still the same.
+    /// The fingerprint of an imported hash that was replaced during a login. It proves that the password itself is
+    /// unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     replaced: Option<String>,
 }
 
 impl Account {
-    /// This takes a while, as hashing is slow on purpose. `scram`: the password can also be used with SCRAM-SHA-256.
+    /// Creates an account by hashing `password`, which is slow on purpose. With `scram`, the password also works with
+    /// SCRAM-SHA-256.
     ///
     /// # Errors
-    /// If the system gives no random numbers.
+    /// Fails if the system provides no random numbers.
     pub fn with_password(password: &str, scram: bool) -> Result<Self, Error> {
         let password_hash = Argon2::default().hash_password(password.as_bytes())?.to_string();
         Ok(Account {
@@ -64,8 +67,10 @@ impl Account {
         })
     }
 
+    /// Creates an account from an existing password hash.
+    ///
     /// # Errors
-    /// As [`hash::check`].
+    /// See [`hash::check`].
     pub fn with_hash(password_hash: &str) -> Result<Self, String> {
         hash::check(password_hash)?;
         Ok(Account { password_hash: password_hash.to_owned(), scram: None, superuser: false, replaced: None })
@@ -75,29 +80,31 @@ impl Account {
         &self.password_hash
     }
 
-    /// Whether nodes below the feature level `MIGRATION` could not read it.
+    /// Returns whether the account uses features that nodes below the feature level `MIGRATION` cannot read.
     pub fn needs_migration_level(&self) -> bool {
         self.superuser || self.replaced.is_some() || !hash::is_argon2id(&self.password_hash)
     }
 
-    /// `stored`: an account as it is in the registry.
+    /// Returns whether a serialized account from the registry belongs to a superuser.
     pub fn is_superuser(stored: &[u8]) -> bool {
         serde_json::from_slice(stored).is_ok_and(|account: Account| account.superuser)
     }
 
-    /// Whether its hash has replaced that of `earlier` at a login.
+    /// Returns whether this account's hash was created by rehashing the password of `earlier` during a login.
     pub fn has_replaced(&self, earlier: &Account) -> bool {
         self.replaced.as_ref().is_some_and(|replaced| *replaced == fingerprint(earlier.password_hash.as_bytes()))
     }
 
+    /// Returns whether this account is known to have the same password as `earlier`.
     pub fn has_same_password(&self, earlier: &Account) -> bool {
         self.has_replaced(earlier)
             || self.password_hash == earlier.password_hash && self.has_scram() == earlier.has_scram()
     }
 
-    /// The same account with an argon2id hash. This takes a while.
+    /// Replaces the hash with an argon2id hash of `password`. This is slow.
     fn into_rehashed(self, password: &[u8]) -> Result<Self, Error> {
-        // The fingerprint is of no use for guessing only because the old salt is gone.
+        // The fingerprint does not help to guess the password, but only because the old salt is discarded and was
+        // strong.
         let replaced = hash::has_strong_salt(&self.password_hash).then(|| fingerprint(self.password_hash.as_bytes()));
         Ok(Account { password_hash: Argon2::default().hash_password(password)?.to_string(), replaced, ..self })
     }
@@ -107,15 +114,17 @@ impl Account {
     }
 }
 
+/// Verifies passwords, with a cache of successful logins and a rate limit on failed ones.
 pub struct PasswordVerifier {
-    /// Random for each run, so that what is remembered is of no use outside this process.
+    /// Keys the cache. It is random for each run, so cache entries are useless outside this process.
     cache_secret: [u8; 32],
     verified: Mutex<HashSet<[u8; 32]>>,
-    /// As many hashes at once as half of the processors.
+    /// Limits concurrent hashing to half of the CPUs.
     hash_permits: Semaphore,
+    /// The number of logins that are being hashed or wait for a permit.
     waiting: AtomicUsize,
     max_waiting: usize,
-    /// Wrong passwords from each address.
+    /// The rate limit on failed logins per source address.
     failed_logins: SourceRateLimiter,
 }
 
@@ -128,11 +137,14 @@ impl PasswordVerifier {
             hash_permits: Semaphore::new(processors.div_ceil(2)),
             waiting: AtomicUsize::new(0),
             max_waiting: config.max_pending_password_checks,
-            failed_logins: SourceRateLimiter::per_source_only(BucketRate { burst: config.failed_login_burst, per_second: config.failed_login_rate }),
+            failed_logins: SourceRateLimiter::per_source_only(BucketRate {
+                burst: config.failed_login_burst,
+                per_second: config.failed_login_rate,
+            }),
         }
     }
 
-    /// Whether this password was right for this account before.
+    /// Returns whether this password has already been verified for this account.
     fn is_cached(&self, account: &[u8], password: &[u8]) -> bool {
         self.verified.lock().contains(&self.cache_key(account, password))
     }
@@ -143,10 +155,11 @@ impl PasswordVerifier {
         digest.chain_update(password).finalize().into()
     }
 
-    /// Checks a password. The first time is slow.
+    /// Verifies `password` against a serialized account. This is slow unless the pair is cached.
     ///
     /// # Errors
-    /// [`Refusal::NotAuthenticated`]; [`Refusal::Unchecked`] after too many wrong passwords; [`Refusal::Busy`]
+    /// Returns [`Refusal::NotAuthenticated`] for a wrong password, [`Refusal::Unchecked`] if `source` has failed too
+    /// often, and [`Refusal::Busy`] if too many logins are waiting.
     pub async fn check(&self, account: &[u8], password: &[u8], source: IpAddr) -> Result<(), Refusal> {
         if self.is_cached(account, password) {
             return Ok(());
@@ -169,7 +182,8 @@ impl PasswordVerifier {
         verified.insert(cache_key);
     }
 
-    /// The account with an argon2id hash of its password, as it is stored. The password counts as checked for it.
+    /// Rehashes `password` with argon2id and returns the new serialized account, for which the password is cached as
+    /// verified.
     pub async fn rehash(&self, account: Account, password: Vec<u8>) -> Option<Vec<u8>> {
         let _permit = self.hash_permits.acquire().await.ok()?;
         let (account, password) = spawn_blocking(move || (account.into_rehashed(&password), password)).await.ok()?;
@@ -178,19 +192,21 @@ impl PasswordVerifier {
         Some(stored)
     }
 
-    /// Whether this address may try another password. Methods without hashing ask for this themselves.
+    /// Returns whether `source` is below its limit of failed logins. Methods that do not hash, such as SCRAM, call this
+    /// themselves.
     pub fn allows_attempt(&self, source: IpAddr) -> bool {
         self.failed_logins.has_token(source, boottime())
     }
 
+    /// Counts a failed login against the rate limit of `source`.
     pub fn record_failure(&self, source: IpAddr) {
         self.failed_logins.try_acquire(source, boottime());
     }
 
-    /// For a user that does not exist: always wrong, and takes as long as for one that does.
+    /// Rejects a login of a user that does not exist, and takes as long as for one that does.
     ///
     /// # Errors
-    /// Those of [`Self::check`].
+    /// Always fails, like [`Self::check`] for a wrong password.
     pub async fn check_unknown_user(&self, password: Vec<u8>, source: IpAddr) -> Result<(), Refusal> {
         self.verify_hash(DUMMY_HASH.clone(), password, source).await
     }
@@ -200,16 +216,16 @@ impl PasswordVerifier {
             return Err(Refusal::Unchecked);
         }
         let _waiting = WaitingGuard::try_new(&self.waiting, self.max_waiting).ok_or(Refusal::Busy)?;
-        // Never closed.
+        // The semaphore is never closed.
         let Ok(_permit) = self.hash_permits.acquire().await else { return Err(Refusal::Busy) };
-        // While this one waited, others from the same address may have been wrong.
+        // Check again: other logins from the same address may have failed while this one waited.
         if !self.allows_attempt(source) {
             return Err(Refusal::Unchecked);
         }
         let hashed = spawn_blocking(move || {
             let is_valid = hash::verify(&password_hash, &password);
             if !is_valid && !hash::is_argon2id(&password_hash) {
-                // A quick refusal would show that this user exists.
+                // Imported hashes are often fast, and a fast refusal would reveal that this user exists.
                 std::hint::black_box(hash::verify(&DUMMY_HASH, &password));
             }
             is_valid
@@ -222,7 +238,7 @@ impl PasswordVerifier {
     }
 }
 
-/// A password that waits for its turn, or is being hashed.
+/// Counts a login as waiting or being hashed until it is dropped.
 struct WaitingGuard<'a>(&'a AtomicUsize);
 
 impl<'a> WaitingGuard<'a> {
@@ -248,7 +264,8 @@ mod tests {
             set: vec!["access.wrong_burst=3".into(), "access.wrong_rate=1".into()],
             ..config::ConfigSources::default()
         };
-        let passwords = PasswordVerifier::new(&config::EffectiveConfig::load(&sources).expect("it is good").config.access);
+        let passwords =
+            PasswordVerifier::new(&config::EffectiveConfig::load(&sources).expect("it is good").config.access);
         let account = serde_json::to_vec(&Account::with_password("right", false).expect("a hash")).expect("JSON");
         let trusted_source = IpAddr::from([10, 0, 0, 1]);
         let failing_source = IpAddr::from([10, 0, 0, 2]);
@@ -257,7 +274,11 @@ mod tests {
             let result = passwords.check(&account, b"wrong", failing_source).await;
             assert_eq!(result, Err(Refusal::NotAuthenticated));
         }
-        assert_eq!(passwords.check(&account, b"right", failing_source).await, Err(Refusal::Unchecked), "it may be right");
+        assert_eq!(
+            passwords.check(&account, b"right", failing_source).await,
+            Err(Refusal::Unchecked),
+            "it may be right"
+        );
         assert_eq!(passwords.check(&account, b"right", trusted_source).await, Ok(()));
         assert!(passwords.is_cached(&account, b"right") && !passwords.is_cached(&account, b"wrong"));
     }

@@ -1,4 +1,7 @@
-//! Replaces the hashes of other brokers by argon2id after a login (`access.rehash`). No client waits for it.
+//! Upgrades password hashes that were imported from other brokers to argon2id after a successful login
+//! (`access.rehash`).
+//!
+//! This runs in a background task, so no client waits for it.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,9 +13,10 @@ use super::password::{Account, PasswordVerifier};
 use crate::registry::parse_value;
 use crate::{USERS_SECTION, hash};
 
-/// Logins that wait for their turn. Further users keep their hashes until they log in again.
+/// The capacity of the rehash queue. When it is full, users keep their old hash until their next login.
 const MAX_QUEUED_LOGINS: usize = 1_024;
 
+/// A successful login whose password should be rehashed.
 struct RehashJob {
     cluster: Cluster,
     username: String,
@@ -21,9 +25,10 @@ struct RehashJob {
     password: Vec<u8>,
 }
 
+/// Queues successful logins with an imported hash for rehashing.
 pub struct PasswordRehasher {
     passwords: Arc<PasswordVerifier>,
-    /// Its task starts with the first login.
+    /// The queue of the background task, which is started by the first such login.
     queue: OnceLock<mpsc::Sender<RehashJob>>,
 }
 
@@ -43,7 +48,7 @@ impl PasswordRehasher {
         queue
     }
 
-    /// The password was right for the account that is `stored`.
+    /// Queues a rehash if the account in `stored` has an imported hash. `password` must already be verified.
     pub fn on_login(&self, cluster: &Cluster, username: &str, stored: &Bytes, password: &[u8]) {
         let foreign = parse_value::<Account>(stored).filter(|account| !hash::is_argon2id(account.password_hash()));
         if let Some(account) = foreign
@@ -56,8 +61,12 @@ impl PasswordRehasher {
     }
 }
 
-async fn replace_hash(RehashJob { cluster, username, stored, account, password }: RehashJob, passwords: &PasswordVerifier) {
-    // The user has changed meanwhile, or comes from a file.
+/// Stores the account with a new hash, unless its registry entry has changed since the login.
+async fn replace_hash(
+    RehashJob { cluster, username, stored, account, password }: RehashJob,
+    passwords: &PasswordVerifier,
+) {
+    // Skip users that were modified in the meantime or that come from a file.
     if cluster.roster().registry_entry(USERS_SECTION, &username) != Some(&stored) {
         return;
     }

@@ -1,4 +1,6 @@
-//! The operator's own HTTP server, which is asked who a client is.
+//! Authentication by the operator's own HTTP server (`access.http`).
+//!
+//! The server can speak Rollcall's own format, EMQX's or mosquitto-go-auth's. Its decisions are cached.
 
 mod compat;
 pub mod permissions;
@@ -21,40 +23,40 @@ use ureq::http::Request;
 
 use crate::{ClientAttributes, Policy, Proof, Refusal};
 use server::AuthServerClient;
-use template::{RequestTemplateConfig, RequestTemplate};
+use template::{RequestTemplate, RequestTemplateConfig};
 
 const URL_CONFIG_KEY: &str = "access.http.url";
-/// Answers that are cached. When there are more, the cache is emptied.
+/// The capacity of the cache of login results.
 const MAX_CACHED_LOGINS: usize = 1 << 16;
 
-/// The body of a request in our own format, as JSON.
+/// A client's credentials as sent to the server. In the native format, this is the JSON body of the request.
 #[derive(Clone, Debug, Serialize)]
 pub struct HttpLoginRequest {
     pub client_id: String,
     pub username: Option<String>,
-    /// Bytes that are not UTF-8 are replaced.
+    /// The password, with invalid UTF-8 replaced.
     pub password: Option<String>,
     pub address: IpAddr,
     /// The common name in the client's certificate.
     #[serde(skip)]
     pub common_name: Option<String>,
-    /// The whole subject of that certificate.
+    /// The full subject of the client's certificate.
     #[serde(skip)]
     pub subject: Option<String>,
 }
 
-/// The body of a response.
+/// The JSON body of the server's response in the native format.
 #[derive(Clone, Debug, Deserialize)]
 struct HttpLoginResponse {
     result: LoginVerdict,
-    /// Replaces the username that the client has given.
+    /// Overrides the username that the client sent.
     username: Option<String>,
     /// The values of `${Claim.…}` in policies.
     #[serde(default)]
     attributes: ClientAttributes,
     #[serde(default)]
     policies: Vec<Policy>,
-    /// Milliseconds since 1970.
+    /// When the login expires, in milliseconds since the Unix epoch.
     expires_at: Option<u64>,
 }
 
@@ -63,12 +65,14 @@ struct HttpLoginResponse {
 enum LoginVerdict {
     Allow,
     Deny,
-    /// The next method decides.
+    /// Leave the decision to the listener's next authentication method.
     Ignore,
 }
 
+/// The result of an HTTP login. `Ok(None)` leaves the decision to the next authentication method.
 type HttpLoginResult = Result<Option<Proof>, Refusal>;
 
+/// The protocol that the server speaks, with what is needed to build its requests.
 enum RequestFormat {
     Native { url: SecretUrl, token: Option<config::SecretString> },
     Emqx(RequestTemplate),
@@ -119,20 +123,21 @@ impl RequestFormat {
     }
 }
 
+/// Authenticates clients by sending their credentials to an HTTP server.
 pub struct HttpAuthenticator {
     server: AuthServerClient,
     format: RequestFormat,
     cache_ttl: Duration,
-    /// Random for each run: the cache holds keyed hashes, and no passwords.
+    /// Keys the cache, which holds hashes instead of passwords. It is random for each run.
     cache_secret: [u8; 32],
     cache: Mutex<HashMap<[u8; 32], (Instant, HttpLoginResult)>>,
 }
 
 impl HttpAuthenticator {
-    /// `None` if no URL is configured.
+    /// Creates the authenticator, or returns `None` if `access.http.url` is not set.
     ///
     /// # Errors
-    /// What is wrong with the settings.
+    /// Fails if the settings of `access.http` contradict each other or a request template is invalid.
     pub fn new(config: &config::HttpAuthSection) -> Result<Option<Self>, String> {
         let Some(url) = &config.url else { return Ok(None) };
         Ok(Some(HttpAuthenticator {
@@ -144,10 +149,11 @@ impl HttpAuthenticator {
         }))
     }
 
-    /// `None` if the server leaves the decision to the next method.
+    /// Returns the cached result for these credentials, or requests one from the server.
     ///
     /// # Errors
-    /// [`Refusal::NotAuthenticated`]; [`Refusal::Busy`] if the server does not answer.
+    /// Returns [`Refusal::NotAuthenticated`] if the server denies the login, and [`Refusal::Busy`] if it is
+    /// unavailable.
     pub async fn authenticate(&self, login: HttpLoginRequest) -> HttpLoginResult {
         let key = self.cache_key(&login);
         if let Some((cached_at, decision)) = self.cache.lock().get(&key)
@@ -179,7 +185,7 @@ impl HttpAuthenticator {
         for part in
             [Some(client_id), username.as_ref(), password.as_ref(), subject.as_ref(), Some(&address.to_string())]
         {
-            // Each part with its length, so that different questions never give the same bytes.
+            // Prefix each part with its length, so that different requests never hash the same bytes.
             let length = part.map_or(u64::MAX, |part| part.len() as u64);
             digest.update(length.to_le_bytes());
             digest.update(part.map(String::as_bytes).unwrap_or_default());
@@ -187,7 +193,12 @@ impl HttpAuthenticator {
         digest.finalize().into()
     }
 
-    async fn request_native(&self, url: &SecretUrl, token: Option<&config::SecretString>, login: &HttpLoginRequest) -> HttpLoginResult {
+    async fn request_native(
+        &self,
+        url: &SecretUrl,
+        token: Option<&config::SecretString>,
+        login: &HttpLoginRequest,
+    ) -> HttpLoginResult {
         let mut request = Request::post(url.expose()).header("content-type", "application/json");
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {}", &**token));
@@ -208,7 +219,11 @@ impl HttpAuthenticator {
     }
 
     async fn request_emqx(&self, template: &RequestTemplate, login: &HttpLoginRequest) -> HttpLoginResult {
-        match self.server.request(URL_CONFIG_KEY, login.to_http_request(template)?, |reply| compat::parse_emqx_response(&reply)).await? {
+        match self
+            .server
+            .request(URL_CONFIG_KEY, login.to_http_request(template)?, |reply| compat::parse_emqx_response(&reply))
+            .await?
+        {
             (Some(true), fields) => login.accept_proof(template, compat::build_proof(fields)),
             (Some(false), _) => Err(Refusal::NotAuthenticated),
             (None, _) => Ok(None),
@@ -223,7 +238,7 @@ impl HttpAuthenticator {
         login: &HttpLoginRequest,
     ) -> HttpLoginResult {
         let read = |reply| compat::parse_go_auth_response(&reply, response);
-        // These servers are never asked without both.
+        // mosquitto-go-auth never sends a request without a username and a password, so its servers do not expect one.
         let has_both = login.username.is_some() && login.password.is_some();
         if !has_both || !self.server.request(URL_CONFIG_KEY, login.to_http_request(user)?, read).await? {
             return Err(Refusal::NotAuthenticated);
@@ -251,7 +266,8 @@ impl HttpLoginRequest {
         request.ok_or(Refusal::NotAuthenticated)
     }
 
-    /// The server vouches for the username only if it was told it.
+    /// Turns the proof from an allowing response into a login result. The username only counts as proven if the request
+    /// contained it.
     fn accept_proof(&self, template: &RequestTemplate, proof: Result<Proof, String>) -> HttpLoginResult {
         let proof = proof.map_err(|error| {
             tracing::warn!(error, "a client is refused: what the server of access.http says about it cannot be used");
@@ -298,7 +314,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers by the username; counts what it is asked.
+    /// Starts a server that responds according to the username. Returns its URL and a counter of requests.
     fn start_mock_server() -> (String, Arc<AtomicUsize>) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let url = format!("http://{}/", listener.local_addr().expect("an address"));

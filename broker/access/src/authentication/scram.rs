@@ -1,5 +1,7 @@
-//! SCRAM-SHA-256 [RFC 5802, RFC 7677]: the client proves that it knows the password without sending it, and the server
-//! that it knows the password's verifier. Without channel binding.
+//! SCRAM-SHA-256 [RFC 5802, RFC 7677], without channel binding.
+//!
+//! The client proves that it knows the password without sending it, and the server proves that it knows the password's
+//! verifier.
 
 use std::num::NonZeroU32;
 
@@ -17,19 +19,23 @@ use crate::Refusal;
 
 pub const METHOD_NAME: &str = "SCRAM-SHA-256";
 
-/// The minimum of RFC 7677, as small devices have to compute as many.
+/// The minimum that RFC 7677 allows, because small devices have to compute the same number of iterations.
 const PBKDF2_ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("not zero");
-/// Bytes of a salt and of a nonce.
+/// The length of a salt or a nonce.
 const RANDOM_BYTES: usize = 18;
 
-/// What the client's first message may begin with [RFC 5802 §7], and the same in base64, as the second one repeats it:
-/// the client has no channel binding, or it has and believes that the server has none, which is true.
+/// The accepted prefixes of the client's first message [RFC 5802 §7], each with its base64 form, which the second
+/// message repeats.
+///
+/// With `n` the client does not support channel binding. With `y` it does, but correctly assumes that the server does
+/// not.
 const GS2_HEADERS: [(&str, &str); 2] = [("n,,", "biws"), ("y,,", "eSws")];
 
 type Sha256Digest = [u8; 32];
 
-/// What is stored of a password for this method, in base64. Guessing the password from it is faster than from an argon2
-/// hash, so it is only stored for users that need it.
+/// The stored SCRAM credentials of a user, in base64.
+///
+/// They are faster to brute-force than an argon2 hash, so they are only stored for users that need them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ScramVerifier {
@@ -60,11 +66,11 @@ fn hmac_sha256(key: &[u8], text: &[u8]) -> Sha256Digest {
     out
 }
 
-/// The state after the first message of each side.
+/// The state of a SCRAM authentication between the server's challenge and the client's response.
 #[derive(Debug)]
 pub struct ScramExchange {
     username: String,
-    /// `None` for an unknown user. The client only learns that at the end.
+    /// The serialized account and its verifier, or `None` for an unknown user, which the client only learns at the end.
     account: Option<(Bytes, ScramVerifier)>,
     /// The header of the client's first message, in base64.
     header: &'static str,
@@ -72,11 +78,12 @@ pub struct ScramExchange {
     server_first: String,
 }
 
-/// Answers the client's first message. Salts for unknown users are derived from the key `unknown`, so that a name
-/// always has the same.
+/// Parses the client's first message and returns the challenge.
+///
+/// Unknown users get a salt derived from `dummy_salt_key`, so that a name always has the same salt, like a real user.
 ///
 /// # Errors
-/// [`Refusal::NotAuthenticated`] if the message is not valid.
+/// Returns [`Refusal::NotAuthenticated`] if the message is malformed.
 pub fn begin(
     data: &[u8],
     account: impl FnOnce(&str) -> Option<Bytes>,
@@ -107,10 +114,11 @@ pub fn begin(
 }
 
 impl ScramExchange {
-    /// Checks the client's second message. Returns the username, its account and the answer.
+    /// Verifies the client's final message. Returns the username, its serialized account and the server's final
+    /// message.
     ///
     /// # Errors
-    /// [`Refusal::NotAuthenticated`]
+    /// Returns [`Refusal::NotAuthenticated`] if the proof is invalid or the user is unknown.
     pub fn finish(self, data: &[u8]) -> Result<(String, Bytes, Bytes), Refusal> {
         let text = std::str::from_utf8(data).map_err(|_| Refusal::NotAuthenticated)?;
         let (without_proof, proof) = text.rsplit_once(",p=").ok_or(Refusal::NotAuthenticated)?;

@@ -1,8 +1,8 @@
-//! Shared access signatures, as Azure's devices make them: an HMAC over a resource and an expiry.
+//! Authentication with Azure's shared access signatures (SAS): an HMAC over a resource and an expiry time.
 //!
-//! The keys of devices are not stored. Each is derived from the configured key and the client id, as in Azure's
-//! enrollment groups: `base64(HMAC-SHA256(key, name))`. All these keys are written in base64, and what they stand for
-//! signs.
+//! Device keys are not stored. As in Azure's enrollment groups, each is derived from the configured group key and the
+//! client id: `base64(HMAC-SHA256(key, name))`. Keys are written in base64, and their decoded bytes are used for
+//! signing.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -15,13 +15,14 @@ use crate::{Proof, Refusal};
 
 const SAS_PREFIX: &str = "SharedAccessSignature ";
 
-/// The configured keys. Two are valid at the same time, so that devices can move from one to the other. Each is also
-/// there as the text that it is written as: not every key is base64, and devices may have been given keys that were
-/// derived from the text.
+/// Verifies shared access signatures against the configured group keys.
+///
+/// Two keys can be valid at once, so that they can be rotated. Each is tried both base64-decoded and as plain text: not
+/// every key is base64, and some devices have keys that were derived from the text.
 pub struct SasVerifier(Vec<hmac::Key>);
 
 impl SasVerifier {
-    /// `None` if no key is configured.
+    /// Creates the verifier, or returns `None` if no key is configured.
     pub fn new(config: &config::SasSection) -> Option<Self> {
         let keys = [&config.key, &config.secondary_key].into_iter().flatten();
         let keys =
@@ -30,14 +31,15 @@ impl SasVerifier {
         (!keys.is_empty()).then_some(SasVerifier(keys))
     }
 
+    /// Returns the signature in a CONNECT's password, if the password is one.
     pub fn find<'a>(&self, password: Option<&'a [u8]>) -> Option<&'a str> {
         std::str::from_utf8(password?).ok()?.strip_prefix(SAS_PREFIX)
     }
 
-    /// The last part of the resource must be the client id.
+    /// Verifies a signature, whose resource must end with the client id.
     ///
     /// # Errors
-    /// [`Refusal::Expired`], [`Refusal::NotAuthenticated`]
+    /// Returns [`Refusal::Expired`] or [`Refusal::NotAuthenticated`].
     pub fn verify(&self, signature: &str, client_id: &str) -> Result<Proof, Refusal> {
         let part = |name: &str| signature.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
         let resource = part("sr");
@@ -70,11 +72,12 @@ impl SasVerifier {
 mod tests {
     use super::*;
 
-    /// As a device does it.
+    /// Signs a token the way a device does.
     fn token(key: &str, device: &str, expiry: u64) -> String {
         let device_key = hmac::sign(&hmac::Key::new(HMAC_SHA256, key.as_bytes()), device.as_bytes());
         let resource = format!("hub.example%2Fdevices%2F{device}");
-        let signed = hmac::sign(&hmac::Key::new(HMAC_SHA256, device_key.as_ref()), format!("{resource}\n{expiry}").as_bytes());
+        let signed =
+            hmac::sign(&hmac::Key::new(HMAC_SHA256, device_key.as_ref()), format!("{resource}\n{expiry}").as_bytes());
         let signed = BASE64_STANDARD.encode(signed).replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
         format!("{SAS_PREFIX}sr={resource}&sig={signed}&se={expiry}")
     }
@@ -83,9 +86,11 @@ mod tests {
     /// 2.14.0 has made the signatures with that derived key, for its hub and for its provisioning service.
     #[test]
     fn azure_enrollment_group_signatures_are_accepted() {
-        const GROUP_KEY: &str = "8isrFI1sGsIlvvFSSFRiMfCNzv21fjbE/+ah/lSh3lF8e2YG1Te7w1KpZhJFFXJrqYKi9yegxkqIChbqOS9Egw==";
+        const GROUP_KEY: &str =
+            "8isrFI1sGsIlvvFSSFRiMfCNzv21fjbE/+ah/lSh3lF8e2YG1Te7w1KpZhJFFXJrqYKi9yegxkqIChbqOS9Egw==";
         const DEVICE_ID: &str = "sn-007-888-abc-mac-a1-b2-c3-d4-e5-f6";
-        let signatures = SasVerifier::new(&config::SasSection { key: Some(GROUP_KEY.into()), secondary_key: None }).expect("keys");
+        let signatures =
+            SasVerifier::new(&config::SasSection { key: Some(GROUP_KEY.into()), secondary_key: None }).expect("keys");
         for (path, signed) in [
             ("hub.example.org%2Fdevices", "Zy%2FXRGvpHw663iVAEhheMUrQc563g7OwdZ66g9oSOlk%3D"),
             ("0ne00000000%2Fregistrations", "%2B3SFx%2Fv7pYFHK4paMCpw4h%2FLmOO0MCuVj%2BYXXq2wLzE%3D"),
@@ -93,7 +98,7 @@ mod tests {
             let signature = format!("sr={path}%2F{DEVICE_ID}&sig={signed}&se=4000000000");
             assert!(signatures.verify(&signature, DEVICE_ID).is_ok(), "{path}");
         }
-        // What was derived from the text of the key stays good.
+        // Device keys that were derived from the text of the group key remain valid.
         let earlier = token(GROUP_KEY, DEVICE_ID, 4_000_000_000);
         assert!(signatures.verify(signatures.find(Some(earlier.as_bytes())).expect("a signature"), DEVICE_ID).is_ok());
     }
@@ -115,6 +120,8 @@ mod tests {
         assert_eq!(verify(&token("new", "pump", 1_000_000_000), "pump").err(), Some(Refusal::Expired));
         let longer = token("new", "pump", 1_000_000_000).replace("se=1000000000", "se=4000000000");
         assert_eq!(verify(&longer, "pump").err(), Some(Refusal::NotAuthenticated), "the expiry is signed");
-        assert!(signatures.find(Some(b"password")).is_none() && SasVerifier::new(&config::SasSection::default()).is_none());
+        assert!(
+            signatures.find(Some(b"password")).is_none() && SasVerifier::new(&config::SasSection::default()).is_none()
+        );
     }
 }

@@ -1,4 +1,6 @@
-//! JSON Web Tokens [RFC 7519]: a client that shows a valid one is who the token says, until the token expires.
+//! Authentication with JSON Web Tokens [RFC 7519].
+//!
+//! A valid token determines the client's username, attributes and policies until it expires.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,9 +18,12 @@ use serde_json::{Map, Value};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::keys::{EDDSA_ALGORITHMS, ECDSA_ALGORITHMS, HMAC_ALGORITHMS, VerificationKey, JsonWebKeySet, RSA_ALGORITHMS};
+use crate::keys::{
+    ECDSA_ALGORITHMS, EDDSA_ALGORITHMS, HMAC_ALGORITHMS, JsonWebKeySet, RSA_ALGORITHMS, VerificationKey,
+};
 use crate::{ClientAttributes, Policy, Proof, Refusal};
 
+/// The keys for verifying JWTs cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum JwtKeyError {
     #[error("{path} cannot be read: {source}", path = .path.display())]
@@ -41,20 +46,24 @@ pub enum JwtKeyError {
 #[derive(Default)]
 struct LoadedKeys {
     usable: Vec<VerificationKey>,
-    /// Those of the set that were skipped, by id and type. Newer types come into use while others still sign.
+    /// Descriptions of the keys in the key set that are not supported. Providers add new key types while the old ones
+    /// are still in use.
     skipped: Vec<String>,
 }
 
+/// Verifies JWTs against the configured secret, public key and key set.
 pub struct JwtVerifier {
     config: config::JwtSection,
     keys: ArcSwap<LoadedKeys>,
 }
 
 impl JwtVerifier {
-    /// `None` if no key is configured.
+    /// Creates the verifier, or returns `None` if no key is configured.
+    ///
+    /// A key set from a URL is not fetched here. Its tokens are refused until the first refresh succeeds.
     ///
     /// # Errors
-    /// [`JwtKeyError`] if a file cannot be used. A URL is not waited for: tokens with its keys are refused until it answers.
+    /// Fails if a key file is unreadable or invalid.
     pub fn new(config: &config::JwtSection) -> Result<Option<Arc<Self>>, JwtKeyError> {
         if config.secret.is_none() && config.public_key.is_none() && config.jwks.is_none() {
             return Ok(None);
@@ -66,7 +75,7 @@ impl JwtVerifier {
         Ok(Some(Arc::new(tokens)))
     }
 
-    /// Returns whether it has logged that other keys are skipped now than before.
+    /// Installs new keys. Returns whether it logged a warning because the set of skipped keys has changed.
     fn replace_keys(&self, keys: LoadedKeys) -> bool {
         let is_new = !keys.skipped.is_empty() && keys.skipped != self.keys.load().skipped;
         if is_new {
@@ -77,7 +86,7 @@ impl JwtVerifier {
         is_new
     }
 
-    /// Reads the keys again and again. Returns at once if they come from neither a file nor a URL.
+    /// Reloads the keys periodically. Returns at once if they come from neither a file nor a URL.
     pub async fn refresh_keys_periodically(self: Arc<Self>) {
         if self.config.public_key.is_none() && self.config.jwks.is_none() {
             return;
@@ -99,7 +108,7 @@ impl JwtVerifier {
         }
     }
 
-    /// The token in a CONNECT, if there is one.
+    /// Returns the token in a CONNECT's username or password, if there is one.
     pub fn find<'a>(&self, username: Option<&'a str>, password: Option<&'a [u8]>) -> Option<&'a str> {
         let candidate = match self.config.from {
             JwtLocation::Username => username,
@@ -108,13 +117,15 @@ impl JwtVerifier {
         candidate.filter(|text| is_token(text))
     }
 
-    /// Whether the username is a token, and so a secret.
+    /// Returns whether the username is a token, and therefore a secret.
     pub fn is_in_username(&self, username: Option<&str>) -> bool {
         self.config.from == JwtLocation::Username && username.is_some_and(is_token)
     }
 
+    /// Verifies a token and converts its claims into a [`Proof`].
+    ///
     /// # Errors
-    /// [`Refusal::Expired`], [`Refusal::NotAuthenticated`]
+    /// Returns [`Refusal::Expired`] or [`Refusal::NotAuthenticated`].
     pub fn verify(&self, token: &str, client_id: &str) -> Result<Proof, Refusal> {
         let claims = self.decode_claims(token)?;
         let text = |name: &Option<String>| name.as_ref().and_then(|name| claims.get(name)).and_then(Value::as_str);
@@ -124,7 +135,8 @@ impl JwtVerifier {
         }
         let leeway = self.config.leeway.as_secs() * 1000;
         let expires_at = claims.get("exp").and_then(Value::as_f64).map(|seconds| (seconds * 1000.0) as u64 + leeway);
-        // The library counts whole seconds: whose connection has just ended could come back with the same token.
+        // The library compares whole seconds, so a client that was just disconnected for expiry could otherwise
+        // reconnect with the same token.
         if expires_at.is_some_and(|expires_at_ms| expires_at_ms <= wall_ms()) {
             return Err(Refusal::Expired);
         }
@@ -175,18 +187,23 @@ impl JwtVerifier {
     }
 }
 
-/// How long to wait after keys could not be read.
+/// The delay before the next attempt after loading the keys has failed.
 const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Whether the text has three parts, of which the first is a JSON object in base64.
+/// Returns whether the text looks like a JWT: three parts, of which the first is a base64-encoded JSON object.
 fn is_token(text: &str) -> bool {
     text.starts_with("eyJ") && text.bytes().filter(|byte| *byte == b'.').count() == 2
 }
 
+/// Loads all configured keys. This blocks.
 fn load_keys(config: &config::JwtSection) -> Result<LoadedKeys, JwtKeyError> {
     let mut keys = LoadedKeys::default();
     if let Some(secret) = &config.secret {
-        keys.usable.push(VerificationKey { id: None, algorithms: HMAC_ALGORITHMS, key: DecodingKey::from_secret(secret.as_bytes()) });
+        keys.usable.push(VerificationKey {
+            id: None,
+            algorithms: HMAC_ALGORITHMS,
+            key: DecodingKey::from_secret(secret.as_bytes()),
+        });
     }
     if let Some(path) = &config.public_key {
         let pem = read_key_file(path)?;
@@ -198,13 +215,15 @@ fn load_keys(config: &config::JwtSection) -> Result<LoadedKeys, JwtKeyError> {
             (ECDSA_ALGORITHMS, DecodingKey::from_ec_pem(&pem)),
             (EDDSA_ALGORITHMS, DecodingKey::from_ed_pem(&pem)),
         ];
-        let found = known.into_iter().find_map(|(algorithms, key)| Some(VerificationKey { id: None, algorithms, key: key.ok()? }));
+        let found = known
+            .into_iter()
+            .find_map(|(algorithms, key)| Some(VerificationKey { id: None, algorithms, key: key.ok()? }));
         keys.usable.push(found.ok_or_else(|| JwtKeyError::PublicKey { path: path.clone() })?);
     }
     if let Some(from) = &config.jwks {
         let text = if web::is_url(from.expose()) { web::get(from)? } else { read_key_file(Path::new(from.expose()))? };
-        let set: JsonWebKeySet =
-            serde_json::from_slice(&text).map_err(|source| JwtKeyError::InvalidKeySet { from: from.clone(), source })?;
+        let set: JsonWebKeySet = serde_json::from_slice(&text)
+            .map_err(|source| JwtKeyError::InvalidKeySet { from: from.clone(), source })?;
         let before = keys.usable.len();
         for jwk in set.keys {
             let name = VerificationKey::describe_jwk(&jwk);
@@ -224,7 +243,7 @@ fn read_key_file(path: &Path) -> Result<Vec<u8>, JwtKeyError> {
     text::read(path).map(String::into_bytes).map_err(|source| JwtKeyError::File { path: path.into(), source })
 }
 
-/// The values of `${Claim.…}` in policies: claims that are neither lists nor objects.
+/// Returns the values for `${Claim.…}` in policies: all claims that are strings, numbers or booleans.
 fn claim_attributes(claims: &Map<String, Value>) -> ClientAttributes {
     let words = claims.iter().filter_map(|(name, value)| {
         let word = match value {
@@ -238,7 +257,7 @@ fn claim_attributes(claims: &Map<String, Value>) -> ClientAttributes {
     words.collect()
 }
 
-/// A token whose policies cannot be read is refused, because they may deny something.
+/// Parses the `policies` claim. A token with invalid policies is refused, because they might deny something.
 fn parse_policies_claim(claim: &Value) -> Result<Vec<Policy>, Refusal> {
     let policies: Result<Vec<Policy>, _> = serde_json::from_value(claim.clone());
     let policies = policies.map_err(|error| error.to_string());
@@ -360,7 +379,8 @@ mod tests {
     fn unsupported_key_is_skipped_and_logged_once() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let write = |keys: Value| std::fs::write(file.path(), json!({ "keys": keys }).to_string()).expect("written");
-        let of_set = config::JwtSection { secret: None, jwks: Some(file.path().display().to_string().into()), ..config() };
+        let of_set =
+            config::JwtSection { secret: None, jwks: Some(file.path().display().to_string().into()), ..config() };
         // "secret" in base64url. The others are as of RFC 9964, RFC 8037 and a provider that signs by secp256k1.
         let known = json!({ "kty": "oct", "kid": "old", "k": "c2VjcmV0" });
         let newest = json!({ "kty": "AKP", "kid": "new", "alg": "ML-DSA-65", "pub": "AAAA" });

@@ -1,4 +1,4 @@
-//! Asks the responder that a certificate names whether it was revoked (OCSP, RFC 6960).
+//! An OCSP client [RFC 6960], which checks with the responder named in a certificate whether it has been revoked.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -20,13 +20,14 @@ use x509_parser::x509::AlgorithmIdentifier;
 
 use super::{OcspResponder, PeerCertificate, parse};
 
-/// Authorities are identified by this hash, the only one that all responders know.
+/// The hash algorithm that identifies the issuer in a request. It is the only one that all responders support.
 const SHA1_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.14.3.2.26");
-/// Answers that are cached. When there are more, the cache is emptied.
+/// The capacity of the response cache.
 const MAX_CACHED_RESPONSES: usize = 100_000;
-/// How long an answer is valid that does not say so itself.
+/// How long a response without `nextUpdate` is cached. A "good" response is never cached for longer.
 const DEFAULT_RESPONSE_TTL: Duration = Duration::from_secs(300);
 
+/// The revocation status of a certificate could not be determined.
 #[derive(Debug, thiserror::Error)]
 pub enum OcspError {
     #[error(transparent)]
@@ -43,10 +44,11 @@ pub enum OcspError {
     Cancelled,
 }
 
+/// Queries OCSP responders and caches their responses.
 pub struct OcspClient {
     pub mode: config::OcspMode,
     agent: Agent,
-    /// By fingerprint: whether it is revoked, and until when the answer is valid.
+    /// Maps a certificate's fingerprint to whether it is revoked and when that response expires.
     cache: Mutex<HashMap<String, (bool, Instant)>>,
 }
 
@@ -55,11 +57,16 @@ impl OcspClient {
         OcspClient { mode: config.ocsp, agent: web::agent(config.ocsp_timeout), cache: Mutex::default() }
     }
 
-    /// Whether it is revoked.
+    /// Returns whether the certificate is revoked. `issuer` is the DER certificate of its CA.
     ///
     /// # Errors
-    /// [`OcspError`]: there is no valid answer.
-    pub async fn is_revoked(&self, certificate: &PeerCertificate, responder: &OcspResponder, issuer: Vec<u8>) -> Result<bool, OcspError> {
+    /// Fails if the responder gives no valid, signed status.
+    pub async fn is_revoked(
+        &self,
+        certificate: &PeerCertificate,
+        responder: &OcspResponder,
+        issuer: Vec<u8>,
+    ) -> Result<bool, OcspError> {
         if let Some((revoked, until)) = self.cache.lock().get(&certificate.fingerprint)
             && Instant::now() < *until
         {
@@ -104,8 +111,12 @@ fn build_cert_id(sn: &str, issuer: &X509Certificate<'_>) -> Result<CertId, OcspE
     })
 }
 
-/// Whether the certificate is revoked, and how long this answer is valid.
-fn parse_response(ocsp_response: &[u8], cert_id: &CertId, issuer: &X509Certificate<'_>) -> Result<(bool, Duration), OcspError> {
+/// Verifies a response. Returns whether the certificate is revoked, and how long the result may be cached.
+fn parse_response(
+    ocsp_response: &[u8],
+    cert_id: &CertId,
+    issuer: &X509Certificate<'_>,
+) -> Result<(bool, Duration), OcspError> {
     let ocsp_response = OcspResponse::from_der(ocsp_response)?.response_bytes.ok_or(OcspError::NoStatus)?;
     let ocsp_response = BasicOcspResponse::from_der(ocsp_response.response.as_bytes())?;
     if !is_signed(&ocsp_response, issuer)? {
@@ -126,7 +137,7 @@ fn parse_response(ocsp_response: &[u8], cert_id: &CertId, issuer: &X509Certifica
     }
 }
 
-/// Whether the answer is signed by the authority, or by a certificate that it has issued for this purpose.
+/// Returns whether the response is signed by the CA, or by a certificate that the CA issued for OCSP signing.
 fn is_signed(ocsp_response: &BasicOcspResponse, issuer: &X509Certificate<'_>) -> Result<bool, OcspError> {
     let signed = ocsp_response.tbs_response_data.to_der()?;
     let algorithm = ocsp_response.signature_algorithm.to_der()?;

@@ -1,4 +1,4 @@
-//! The authorities whose certificates are accepted.
+//! The trust store that is built from the certificate authorities in the registry.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -14,23 +14,25 @@ use super::{CaCertificateEntry, CertificateStatus, from_pem, parse, parse_revoke
 use crate::CA_CERTIFICATES_SECTION;
 use crate::registry::parse_section;
 
-/// One active authority.
+/// An active certificate authority from the registry.
 pub struct TrustedAuthority {
     pub certificate: Vec<u8>,
     pub automatic_activation: bool,
-    /// Serial numbers.
+    /// The serial numbers on the authority's revocation list.
     pub revoked_serials: HashSet<String>,
 }
 
-/// All active authorities of the registry, by serial number.
+/// All active certificate authorities in the registry.
 #[derive(Default)]
 pub struct TrustStore {
+    /// The authorities by serial number.
     pub by_sn: HashMap<String, TrustedAuthority>,
-    /// `None` if there are no authorities.
+    /// Verifies client certificate chains. `None` if there are no authorities.
     pub verifier: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 impl TrustStore {
+    /// Builds the store. Invalid authorities are logged and skipped.
     pub fn new(roster: &Roster) -> Self {
         let mut trust = TrustStore::default();
         let mut roots = RootCertStore::empty();
@@ -53,7 +55,8 @@ impl TrustStore {
         trust
     }
 
-    /// The authority that has signed the certificate, or one of those that were sent with it.
+    /// Finds the authority that signed the device's certificate or one of the intermediates sent with it, and returns
+    /// it with its serial number.
     pub fn issuer_of(&self, device: &[u8], issuers: &[CertificateDer<'_>]) -> Option<(&String, &TrustedAuthority)> {
         let chain = std::iter::once(device).chain(issuers.iter().map(AsRef::as_ref));
         let chain: Vec<_> = chain.filter_map(|der| parse(der).ok()).collect();

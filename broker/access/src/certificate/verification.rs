@@ -1,27 +1,29 @@
-//! Whether the certificate that a client shows is good, by the authorities and certificates in the registry.
+//! Verifies client certificates against the certificate authorities and device certificates in the registry.
 
 use rollcall_cluster::OperationError;
 use rollcall_config as config;
-use rollcall_proto::schema::roster::{CertificateEvent, CertificateRejected, CertificateStep, ExpectedValue, SetRegistryEntry};
+use rollcall_proto::schema::roster::{
+    CertificateEvent, CertificateRejected, CertificateStep, ExpectedValue, SetRegistryEntry,
+};
 use rollcall_util::clock::wall_ms;
 use rustls::CertificateError as Invalid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::ocsp::OcspError;
-use super::{DeviceCertificateEntry, PeerCertificate, RegistrationSource, CertificateStatus};
+use super::{CertificateStatus, DeviceCertificateEntry, PeerCertificate, RegistrationSource};
 use crate::registry::parse_value;
-use crate::{DEVICE_CERTIFICATES_SECTION, AccessDirectory, Refusal};
+use crate::{AccessDirectory, DEVICE_CERTIFICATES_SECTION, Refusal};
 
-/// The verdict about a certificate.
+/// The result of verifying a client certificate during the TLS handshake.
 #[derive(Clone, Debug)]
 pub enum CertificateVerdict {
     Accepted(PeerCertificate),
-    /// Its authority is known, but the certificate itself is not yet. It has to be registered with this status.
+    /// The issuer is trusted, but the certificate is not in the registry yet. It must be registered with this status.
     Unregistered(PeerCertificate, CertificateStatus),
     Rejected(RejectedCertificate),
 }
 
-/// A certificate that was not accepted, and why.
+/// A client certificate that was rejected, with the reason.
 #[derive(Clone, Debug)]
 pub struct RejectedCertificate {
     pub peer_certificate: PeerCertificate,
@@ -30,15 +32,22 @@ pub struct RejectedCertificate {
 }
 
 impl RejectedCertificate {
+    /// Builds the event that reports the rejection. `peername` is the client's address.
     pub fn to_event(&self, peername: String) -> CertificateRejected {
-        let certificate = self.peer_certificate.to_event_certificate(CertificateStep::Rejected, self.status, &self.detail);
+        let certificate =
+            self.peer_certificate.to_event_certificate(CertificateStep::Rejected, self.status, &self.detail);
         CertificateRejected { certificate: Some(certificate), peername }
     }
 }
 
 impl PeerCertificate {
-    /// What an event about this certificate says.
-    pub fn to_event_certificate(&self, step: CertificateStep, status: CertificateStatus, detail: &str) -> CertificateEvent {
+    /// Describes this certificate for a certificate event.
+    pub fn to_event_certificate(
+        &self,
+        step: CertificateStep,
+        status: CertificateStatus,
+        detail: &str,
+    ) -> CertificateEvent {
         CertificateEvent {
             step: step.into(),
             ca_sn: self.ca_sn.clone(),
@@ -52,15 +61,20 @@ impl PeerCertificate {
 }
 
 impl AccessDirectory {
-    /// Whether the handshake may go on, and the verdict about the certificate. A new certificate always passes the
-    /// handshake, in which the device has to prove that it has the private key; it may be refused afterwards.
+    /// Verifies a client certificate during the TLS handshake. Returns the result for the handshake, and the verdict to
+    /// pass to [`Self::complete_verification`].
+    ///
+    /// An unregistered certificate from a trusted authority always passes the handshake, in which the device proves
+    /// that it has the private key. It may be refused afterwards.
     pub fn verify_certificate(
         &self,
         device: &CertificateDer<'_>,
         issuers: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> (Result<(), rustls::Error>, Option<CertificateVerdict>) {
-        let Ok(mut peer_certificate) = PeerCertificate::from_chain(device, issuers) else { return (Err(invalid_certificate(Invalid::BadEncoding)), None) };
+        let Ok(mut peer_certificate) = PeerCertificate::from_chain(device, issuers) else {
+            return (Err(invalid_certificate(Invalid::BadEncoding)), None);
+        };
         peer_certificate.is_registered = true;
         let trust = self.trust_store();
         let found = trust.issuer_of(device, issuers);
@@ -78,14 +92,25 @@ impl AccessDirectory {
                 return (Ok(()), Some(CertificateVerdict::Accepted(peer_certificate)));
             }
             Err(error) => {
-                let rejected = RejectedCertificate { peer_certificate, status: CertificateStatus::Inactive, detail: describe_tls_error(&error) };
+                let rejected = RejectedCertificate {
+                    peer_certificate,
+                    status: CertificateStatus::Inactive,
+                    detail: describe_tls_error(&error),
+                };
                 return (Err(error), Some(CertificateVerdict::Rejected(rejected)));
             }
         };
         let rejected = |peer_certificate, status, detail: &str| {
             let is_revoked = status == CertificateStatus::Revoked;
             let reason = if is_revoked { Invalid::Revoked } else { Invalid::ApplicationVerificationFailure };
-            (Err(invalid_certificate(reason)), Some(CertificateVerdict::Rejected(RejectedCertificate { peer_certificate, status, detail: detail.into() })))
+            (
+                Err(invalid_certificate(reason)),
+                Some(CertificateVerdict::Rejected(RejectedCertificate {
+                    peer_certificate,
+                    status,
+                    detail: detail.into(),
+                })),
+            )
         };
         if authority.revoked_serials.contains(&peer_certificate.sn) {
             return rejected(peer_certificate, CertificateStatus::Revoked, "on its authority's list");
@@ -94,10 +119,16 @@ impl AccessDirectory {
             Some(device) if device.fingerprint != peer_certificate.fingerprint => {
                 rejected(peer_certificate, CertificateStatus::Inactive, "another certificate has its serial number")
             }
-            Some(DeviceCertificateEntry { status: CertificateStatus::Active, .. }) => (Ok(()), Some(CertificateVerdict::Accepted(peer_certificate))),
+            Some(DeviceCertificateEntry { status: CertificateStatus::Active, .. }) => {
+                (Ok(()), Some(CertificateVerdict::Accepted(peer_certificate)))
+            }
             Some(DeviceCertificateEntry { status, .. }) => rejected(peer_certificate, status, ""),
-            None if authority.automatic_activation => (Ok(()), Some(CertificateVerdict::Unregistered(peer_certificate, CertificateStatus::Active))),
-            None => (Ok(()), Some(CertificateVerdict::Unregistered(peer_certificate, CertificateStatus::PendingActivation))),
+            None if authority.automatic_activation => {
+                (Ok(()), Some(CertificateVerdict::Unregistered(peer_certificate, CertificateStatus::Active)))
+            }
+            None => {
+                (Ok(()), Some(CertificateVerdict::Unregistered(peer_certificate, CertificateStatus::PendingActivation)))
+            }
         }
     }
 
@@ -105,17 +136,23 @@ impl AccessDirectory {
         parse_value(self.cluster.get()?.roster().registry_entry(DEVICE_CERTIFICATES_SECTION, sn)?)
     }
 
-    /// After the handshake: registers a new certificate, and asks whether an accepted one was revoked.
+    /// Completes verification after the handshake: registers a new certificate, and checks an accepted one with OCSP.
     ///
     /// # Errors
-    /// [`Rejected`]; the caller makes the event about it.
-    pub async fn complete_verification(&self, verdict: CertificateVerdict, peername: &str) -> Result<PeerCertificate, Box<RejectedCertificate>> {
+    /// Returns the rejection, which the caller reports as an event.
+    pub async fn complete_verification(
+        &self,
+        verdict: CertificateVerdict,
+        peername: &str,
+    ) -> Result<PeerCertificate, Box<RejectedCertificate>> {
         let (peer_certificate, status) = match verdict {
             CertificateVerdict::Accepted(peer_certificate) => return self.check_ocsp(peer_certificate).await,
             CertificateVerdict::Rejected(rejected) => return Err(Box::new(rejected)),
             CertificateVerdict::Unregistered(peer_certificate, status) => (peer_certificate, status),
         };
-        let rejected = |peer_certificate, status, detail: &str| Err(Box::new(RejectedCertificate { peer_certificate, status, detail: detail.into() }));
+        let rejected = |peer_certificate, status, detail: &str| {
+            Err(Box::new(RejectedCertificate { peer_certificate, status, detail: detail.into() }))
+        };
         let Some(cluster) = self.cluster.get() else {
             return rejected(peer_certificate, CertificateStatus::Inactive, "the node is starting");
         };
@@ -131,21 +168,28 @@ impl AccessDirectory {
         let status = match cluster.register(registration_command(&peer_certificate, &device, peername)).await {
             Ok(_) => status,
             // It was registered in the meantime, by another node or by an operator.
-            Err(OperationError::Rejected(_)) => self.device_certificate(&peer_certificate.sn).map_or(CertificateStatus::Inactive, |device| device.status),
+            Err(OperationError::Rejected(_)) => self
+                .device_certificate(&peer_certificate.sn)
+                .map_or(CertificateStatus::Inactive, |device| device.status),
             Err(error @ (OperationError::Unavailable(_) | OperationError::Unreachable(_))) => {
                 return rejected(peer_certificate, CertificateStatus::Inactive, &error.to_string());
             }
         };
-        if status == CertificateStatus::Active { self.check_ocsp(peer_certificate).await } else { rejected(peer_certificate, status, "") }
+        if status == CertificateStatus::Active {
+            self.check_ocsp(peer_certificate).await
+        } else {
+            rejected(peer_certificate, status, "")
+        }
     }
 
-    /// Refuses a certificate that was revoked, according to the OCSP responder that it names.
+    /// Rejects the certificate if its OCSP responder reports it as revoked, or if OCSP is required and gives no status.
     async fn check_ocsp(&self, peer_certificate: PeerCertificate) -> Result<PeerCertificate, Box<RejectedCertificate>> {
         let (Some(responder), Some(ocsp_client)) = (&peer_certificate.responder, self.ocsp_client.as_ref()) else {
             return Ok(peer_certificate);
         };
         let issuer = responder.issuer.clone();
-        let issuer = issuer.or_else(|| Some(self.trust_store().by_sn.get(&peer_certificate.ca_sn)?.certificate.clone()));
+        let issuer =
+            issuer.or_else(|| Some(self.trust_store().by_sn.get(&peer_certificate.ca_sn)?.certificate.clone()));
         let is_revoked = match issuer {
             Some(issuer) => ocsp_client.is_revoked(&peer_certificate, responder, issuer).await,
             None => Err(OcspError::NoIssuer),
@@ -153,7 +197,9 @@ impl AccessDirectory {
         let (status, detail) = match is_revoked {
             Ok(false) => return Ok(peer_certificate),
             Ok(true) => (CertificateStatus::Revoked, "by its authority's responder".to_owned()),
-            Err(error) if ocsp_client.mode == config::OcspMode::Required => (CertificateStatus::Inactive, error.to_string()),
+            Err(error) if ocsp_client.mode == config::OcspMode::Required => {
+                (CertificateStatus::Inactive, error.to_string())
+            }
             Err(error) => {
                 tracing::warn!(sn = peer_certificate.sn, %error, "a certificate is accepted although its authority cannot say whether it was revoked");
                 return Ok(peer_certificate);
@@ -162,10 +208,11 @@ impl AccessDirectory {
         Err(Box::new(RejectedCertificate { peer_certificate, status, detail }))
     }
 
-    /// Whether a connected client may go on using this certificate.
+    /// Checks that a connected client may keep using its certificate.
     ///
     /// # Errors
-    /// [`Refusal::NotAuthenticated`]
+    /// Returns [`Refusal::Expired`], or [`Refusal::NotAuthenticated`] if the certificate is revoked, inactive or bound
+    /// to another client id.
     pub fn revalidate_certificate(&self, peer_certificate: &PeerCertificate, client_id: &str) -> Result<(), Refusal> {
         if peer_certificate.expires_at <= wall_ms() {
             return Err(Refusal::Expired);
@@ -174,9 +221,14 @@ impl AccessDirectory {
             return Ok(());
         }
         let trust = self.trust_store();
-        // `ca_sn` is the authority by which it was accepted, which may be any in the chain.
-        let is_trusted = trust.by_sn.get(&peer_certificate.ca_sn).is_some_and(|trusted| !trusted.revoked_serials.contains(&peer_certificate.sn));
-        let device = self.device_certificate(&peer_certificate.sn).filter(|device| device.fingerprint == peer_certificate.fingerprint);
+        // `ca_sn` is the authority that it was verified against, which may be anywhere in the chain.
+        let is_trusted = trust
+            .by_sn
+            .get(&peer_certificate.ca_sn)
+            .is_some_and(|trusted| !trusted.revoked_serials.contains(&peer_certificate.sn));
+        let device = self
+            .device_certificate(&peer_certificate.sn)
+            .filter(|device| device.fingerprint == peer_certificate.fingerprint);
         let is_active = device.is_some_and(|device| {
             device.status == CertificateStatus::Active && device.client_id.is_none_or(|bound| bound == client_id)
         });
@@ -184,12 +236,17 @@ impl AccessDirectory {
     }
 }
 
-/// The command that registers a certificate, with its event. It fails if there is one with this serial number already.
-pub fn registration_command(peer_certificate: &PeerCertificate, device: &DeviceCertificateEntry, peername: &str) -> SetRegistryEntry {
+/// Builds the roster command that registers a device certificate and emits its event. The command fails if the serial
+/// number is already registered.
+pub fn registration_command(
+    peer_certificate: &PeerCertificate,
+    device: &DeviceCertificateEntry,
+    peername: &str,
+) -> SetRegistryEntry {
     SetRegistryEntry {
         section: DEVICE_CERTIFICATES_SECTION.into(),
         name: peer_certificate.sn.clone(),
-        // Plain strings and numbers: it cannot fail.
+        // Serializing plain strings and numbers cannot fail.
         value: serde_json::to_vec(device).ok().map(Into::into),
         expected: Some(ExpectedValue { value: None }),
         certificate: Some(peer_certificate.to_event_certificate(CertificateStep::Registered, device.status, "")),
@@ -211,7 +268,7 @@ fn describe_tls_error(error: &rustls::Error) -> String {
     }
 }
 
-/// The verdict where the listener has a `client_ca` of its own: the registry is not asked.
+/// Converts the result of verifying against a listener's own `client_ca` into a verdict. The registry is not consulted.
 pub fn verdict_from_listener_ca(
     device: &CertificateDer<'_>,
     issuers: &[CertificateDer<'_>],
@@ -220,9 +277,15 @@ pub fn verdict_from_listener_ca(
     let peer_certificate = PeerCertificate::from_chain(device, issuers).ok()?;
     Some(match verified {
         Ok(()) => CertificateVerdict::Accepted(peer_certificate),
-        Err(rustls::Error::InvalidCertificate(Invalid::Revoked)) => {
-            CertificateVerdict::Rejected(RejectedCertificate { peer_certificate, status: CertificateStatus::Revoked, detail: "on its authority's list".into() })
-        }
-        Err(error) => CertificateVerdict::Rejected(RejectedCertificate { peer_certificate, status: CertificateStatus::Inactive, detail: describe_tls_error(error) }),
+        Err(rustls::Error::InvalidCertificate(Invalid::Revoked)) => CertificateVerdict::Rejected(RejectedCertificate {
+            peer_certificate,
+            status: CertificateStatus::Revoked,
+            detail: "on its authority's list".into(),
+        }),
+        Err(error) => CertificateVerdict::Rejected(RejectedCertificate {
+            peer_certificate,
+            status: CertificateStatus::Inactive,
+            detail: describe_tls_error(error),
+        }),
     })
 }

@@ -1,4 +1,4 @@
-//! Which clients a change in the registry may concern.
+//! Tracks which connected clients may be affected by changes in the registry.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -7,27 +7,28 @@ use crate::DeviceRegistry;
 use crate::client::client_key;
 use crate::principal::RuleSubject;
 
-/// What has changed since the last time that connections were looked at.
+/// The users, clients, certificates and devices whose access data has changed since connections were last checked.
 #[derive(Debug, Default)]
 pub struct AccessChanges {
     pub(super) affects_all: bool,
     pub(super) users: HashSet<Arc<str>>,
     /// Client ids.
     pub(super) clients: HashSet<Arc<str>>,
-    /// Names of clients in the registry, in lower case.
+    /// Lowercase names of registered clients.
     pub(super) registered: HashSet<Arc<str>>,
-    /// Serial numbers.
+    /// Serial numbers of device certificates.
     pub(super) certificates: HashSet<Arc<str>>,
     /// Usernames of devices.
     pub(super) devices: HashSet<String>,
 }
 
 impl AccessChanges {
+    /// Returns whether every connected client must be checked again.
     pub fn affects_all_clients(&self) -> bool {
         self.affects_all
     }
 
-    /// Whether anybody has to be looked up by username.
+    /// Returns whether any clients must be looked up by username.
     pub fn affects_any_user(&self) -> bool {
         !self.users.is_empty() || !self.registered.is_empty()
     }
@@ -53,14 +54,14 @@ impl AccessChanges {
         !self.affects_all && self.devices.is_empty() && names.iter().all(|names| names.is_empty())
     }
 
-    /// Adds the gateways that act for any of the users and devices.
+    /// Adds the gateways that act for any of the affected users and devices.
     pub(super) fn add_gateways(&mut self, registry: &dyn DeviceRegistry) {
         let usernames = self.users.iter().map(|name| &**name).chain(self.devices.iter().map(String::as_str));
         let gateways: Vec<String> = usernames.flat_map(|username| registry.gateways_of(username)).collect();
         self.devices.extend(gateways);
     }
 
-    /// Adds the client that a rule names, now or before it changed. `None` if the rule may concern anybody.
+    /// Adds the subject of a rule that was added, changed or removed. `None` means that the rule may affect any client.
     pub(super) fn add_subject(&mut self, subject: Option<RuleSubject<'_>>) {
         match subject {
             Some(RuleSubject::User(name)) => drop(self.users.insert(name.into())),

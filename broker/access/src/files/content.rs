@@ -1,4 +1,4 @@
-//! What a file of users or permissions says, in Mosquitto's format or in ours.
+//! Parses a users file or an ACL file, in Mosquitto's format or in Rollcall's TOML format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +11,15 @@ use toml::Spanned;
 use super::id::AccessFileKind;
 use crate::{Account, LineError, Policy, hash, mosquitto};
 
+/// The parsed content of a users file or an ACL file.
 pub struct FileContent {
-    /// The same for files that differ only in their encoding, their line ends or blanks around lines.
+    /// A hash of the text that ignores its encoding, line endings and whitespace around lines.
     pub version: u64,
-    /// JSON: a list of names with their accounts or policies.
+    /// A JSON list of names with their accounts or policies.
     pub entries: Bytes,
     /// See [`login_hashes`].
     pub login_hashes: BTreeSet<u64>,
-    /// When the file was written, in milliseconds since 1970.
+    /// The file's modification time, in milliseconds since the Unix epoch.
     pub modified_at_ms: u64,
 }
 
@@ -54,7 +55,7 @@ impl FileContent {
     }
 }
 
-/// A mark for each user together with its hash.
+/// Returns one hash for each pair of username and password hash in `entries`. An ACL file has none.
 pub fn login_hashes(kind: AccessFileKind, entries: &[u8]) -> BTreeSet<u64> {
     let users: Vec<(String, Account)> = match kind {
         AccessFileKind::Users => serde_json::from_slice(entries).unwrap_or_default(),
@@ -74,7 +75,7 @@ fn to_json(entries: Result<impl Serialize, LineError>) -> Result<Bytes, String> 
 }
 
 fn parse_toml_users(text: &str) -> Result<Vec<(String, Account)>, LineError> {
-    // The parser's own message may quote a hash.
+    // Replace the parser's message, because it may quote a password hash.
     let form = "each user is a table [users.NAME] with password_hash = \"…\", and maybe superuser = true";
     let UsersFile { users } = parse_toml(text).map_err(|error| LineError { reason: form.into(), ..error })?;
     check_entries(text, users, |account| hash::check(account.password_hash()))

@@ -1,4 +1,4 @@
-//! The users and policies from files that are in force on this node.
+//! The file-based users and policies that are in effect on this node.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -13,27 +13,30 @@ use super::stored::{FILES_SECTION, entries_of, stored_files};
 use crate::registry::parse_entry;
 use crate::{Account, Policy};
 
-/// Accounts as the registry would store them, by username.
+/// Accounts by username, serialized as in the registry.
 type AccountsByUsername = HashMap<String, Bytes>;
 
 #[derive(Default)]
 struct FileUsers {
-    /// Those of `access.users_file`.
+    /// The users in `access.users_file`.
     shared: AccountsByUsername,
     by_listener: HashMap<String, AccountsByUsername>,
 }
 
+/// Provides the users and policies from files, preferring the copies in the registry to the local ones.
 #[derive(Default)]
 pub struct ActiveFiles {
-    /// The entries of this node's configured files; `None` for one that could not be read since the node's start. They count
-    /// while the registry holds none: at the first start, and beside nodes of earlier versions.
+    /// The entries of this node's configured files, or `None` for a file that has not been readable since the node
+    /// started.
+    ///
+    /// They are only used while the registry has no copy: at the first start, and next to nodes of older versions.
     local: Mutex<BTreeMap<AccessFileId, Option<Bytes>>>,
-    /// `None` until they are needed, and after a change.
+    /// Built on demand, and reset to `None` after a change.
     users: Mutex<Option<FileUsers>>,
 }
 
 impl ActiveFiles {
-    /// `None` if the file cannot be used.
+    /// Sets the entries of a local file. `None` means that it is configured but not loaded.
     pub(super) fn set_local(&self, id: &AccessFileId, entries: Option<Bytes>) {
         self.local.lock().insert(id.clone(), entries);
     }
@@ -46,7 +49,8 @@ impl ActiveFiles {
         *self.users.lock() = None;
     }
 
-    /// Whether a file is in the configuration of which nothing is known. Nobody can be judged then.
+    /// Returns whether a configured file is available neither locally nor in the registry. No client can be admitted in
+    /// that state.
     pub fn is_incomplete(&self, cluster: &Cluster) -> bool {
         let unread = |(id, entries): (&AccessFileId, &Option<Bytes>)| entries.is_none().then(|| id.to_string());
         let keys: Vec<_> = self.local.lock().iter().filter_map(unread).collect();
@@ -63,7 +67,8 @@ impl ActiveFiles {
         let files = self.files(&cluster.roster(), AccessFileKind::Users);
         let mut users = FileUsers::default();
         for (id, entries) in files {
-            let listed = entries.and_then(|entries| parse_entry::<Vec<(String, Account)>>(FILES_SECTION, &id.to_string(), &entries));
+            let listed = entries
+                .and_then(|entries| parse_entry::<Vec<(String, Account)>>(FILES_SECTION, &id.to_string(), &entries));
             let stored = |(name, account)| Some((name, serde_json::to_vec(&account).ok()?.into()));
             let accounts = listed.into_iter().flatten().filter_map(stored).collect();
             match id.listener {
@@ -79,7 +84,8 @@ impl ActiveFiles {
         let replaced_on: Vec<_> = files.iter().filter_map(|(id, _)| id.listener.clone()).collect();
         let mut policies = Vec::new();
         for (id, entries) in files {
-            let listed = entries.and_then(|entries| parse_entry::<Vec<(String, Policy)>>(FILES_SECTION, &id.to_string(), &entries));
+            let listed = entries
+                .and_then(|entries| parse_entry::<Vec<(String, Policy)>>(FILES_SECTION, &id.to_string(), &entries));
             let file = Arc::new(PolicyFile { id, replaced_on: replaced_on.clone() });
             let with_file = |(name, policy)| (name, Policy { file: Some(file.clone()), ..policy });
             policies.extend(listed.into_iter().flatten().map(with_file));
@@ -87,7 +93,7 @@ impl ActiveFiles {
         policies
     }
 
-    /// The files of one kind that are in force, with their entries.
+    /// Returns the files of one kind that are in effect, with their entries.
     fn files(&self, roster: &Roster, kind: AccessFileKind) -> Vec<(AccessFileId, Option<Bytes>)> {
         let local = self.local.lock();
         let ids: BTreeSet<_> = local.keys().cloned().chain(stored_files(roster)).filter(|id| id.kind == kind).collect();

@@ -1,4 +1,4 @@
-//! Identifies a file of users or permissions by its configuration key.
+//! Identifies a users file or an ACL file by its configuration key.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ pub enum AccessFileKind {
 }
 
 impl AccessFileKind {
-    /// The last part of its configuration keys.
+    /// Returns the last part of the configuration key for this kind of file.
     fn key_suffix(self) -> &'static str {
         match self {
             AccessFileKind::Users => "users_file",
@@ -21,26 +21,29 @@ impl AccessFileKind {
     }
 }
 
-/// It is displayed as its configuration key, which is also the name of its entry in the registry.
+/// Identifies a users file or an ACL file. It is displayed as its configuration key, which is also the name of its
+/// registry entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AccessFileId {
     pub kind: AccessFileKind,
-    /// `None` for the file in `access`, which serves all listeners without one of their own.
+    /// The listener that has this file, or `None` for the file under `access`, which serves all other listeners.
     pub listener: Option<String>,
 }
 
 impl AccessFileId {
     pub fn parse(key: &str) -> Option<Self> {
         let (section, key_suffix) = key.rsplit_once('.')?;
-        let kind = [AccessFileKind::Users, AccessFileKind::Acl].into_iter().find(|kind| kind.key_suffix() == key_suffix)?;
+        let kind =
+            [AccessFileKind::Users, AccessFileKind::Acl].into_iter().find(|kind| kind.key_suffix() == key_suffix)?;
         let listener = if section == "access" { None } else { Some(section.strip_prefix("listeners.")?.to_owned()) };
         Some(AccessFileId { kind, listener })
     }
 
-    /// The files that a configuration names.
+    /// Returns all files that `config` names, with their paths.
     pub fn configured(config: &Config) -> Vec<(AccessFileId, PathBuf)> {
         let shared = (None, &config.access.users_file, &config.access.acl_file);
-        let per_listener = config.listeners.iter().map(|(name, listener)| (Some(name), &listener.users_file, &listener.acl_file));
+        let per_listener =
+            config.listeners.iter().map(|(name, listener)| (Some(name), &listener.users_file, &listener.acl_file));
         let mut files = Vec::new();
         for (listener, users, acl) in per_listener.chain([shared]) {
             for (kind, path) in [(AccessFileKind::Users, users), (AccessFileKind::Acl, acl)] {
@@ -60,7 +63,7 @@ impl fmt::Display for AccessFileId {
     }
 }
 
-/// An ACL file, with the listeners on which its policies count.
+/// An ACL file, with what is needed to determine the listeners that its policies apply to.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PolicyFile {
     pub id: AccessFileId,

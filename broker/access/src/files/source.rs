@@ -1,4 +1,4 @@
-//! A file on the disk, which is read when it has changed and its writer has finished.
+//! Polls a file on disk, and reads it once it has changed and its writer has finished.
 
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
@@ -12,20 +12,22 @@ use rollcall_util::text;
 use super::content::FileContent;
 use super::id::AccessFileKind;
 
-/// The content is one entry of the replicated log. This is enough for about 60,000 users.
+/// The size limit of a file, whose content becomes one entry of the replicated log. It is enough for about 60,000
+/// users.
 const MAX_FILE_MIB: u64 = 8;
 
-/// Changes with the file, also where Kubernetes points a link to another one: inode, size and time of the last change.
-/// `None` if the file is missing.
+/// The inode, size and change time (seconds, nanoseconds) of a file, or `None` if it is missing. It also changes when
+/// Kubernetes points a symlink at another file.
 type FileStamp = Option<(u64, u64, i64, i64)>;
 
+/// Detects changes of one users file or ACL file, and parses it.
 pub struct FilePoller {
     kind: AccessFileKind,
     path: PathBuf,
-    /// At the last look.
+    /// The stamp at the last poll.
     stamp: FileStamp,
     is_read: bool,
-    /// The first lines of a file look like a whole one, so it is not read while a program is writing it.
+    /// Detects open writers. A partly written file can look complete, so it is not read while one exists.
     writers: WriteWatcher,
 }
 
@@ -36,7 +38,8 @@ impl FilePoller {
         source
     }
 
-    /// What the file says, once after each change, and only when it was the same at the look before.
+    /// Returns the parsed file once after each change, as soon as it is unchanged between two polls. Otherwise returns
+    /// `None`.
     pub fn poll(&mut self) -> Option<Result<FileContent, String>> {
         if self.has_changed() || self.is_read {
             return None;
@@ -68,7 +71,7 @@ impl FilePoller {
             return Err(format!("it must be a file of at most {MAX_FILE_MIB} MiB"));
         }
         let bytes = fs::read(&self.path);
-        // Such an error may pass by itself, as when the node has too many open files.
+        // Retry after an I/O error, which may be temporary, for example if the node has too many open files.
         self.is_read = bytes.is_ok();
         let text = text::decode(&bytes.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
         let modified = file.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();

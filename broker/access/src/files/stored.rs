@@ -1,4 +1,5 @@
-//! What the registry holds about a file: the content that is in force, what came before it, and what each node has.
+//! The registry entries for a users file or an ACL file: its active content, its history, and each node's report about
+//! its local copy.
 
 use std::collections::BTreeSet;
 
@@ -10,42 +11,44 @@ use super::content::{FileContent, login_hashes};
 use super::id::{AccessFileId, AccessFileKind};
 use crate::registry::parse_value;
 
-/// By the file's key: a [`FileHistory`] as one line of JSON, and then the entries.
+/// The registry section with the active content of each file, by configuration key. A value is a [`FileHistory`] as one
+/// line of JSON, followed by the entries.
 pub const FILES_SECTION: &str = "access-files";
-/// By `KEY/NODE`: a [`FileReport`].
+/// The registry section with a [`FileReport`] for each `KEY/NODE`.
 pub const REPORTS_SECTION: &str = "access-file-reports";
 
-/// Earlier versions that are remembered.
+/// The number of earlier versions that the history keeps.
 const MAX_EARLIER_VERSIONS: usize = 1_000;
-/// Removed users and passwords that are remembered.
+/// The number of removed logins that the history keeps.
 const MAX_REMOVED_LOGINS: usize = 10_000;
 
+/// The version history of a file, which keeps a node with a stale copy from restoring old content.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct FileHistory {
-    /// Counts the changes; 0 while there is no content.
+    /// Incremented with each change. It is 0 while the registry has no content.
     pub generation: u64,
     pub version: u64,
-    /// The node whose file it is.
+    /// The name of the node that supplied the active content.
     node: String,
     modified: u64,
-    /// The newest first.
+    /// Earlier versions, newest first.
     earlier: Vec<u64>,
-    /// Marks of users with their hashes; the newest first.
+    /// Hashes of the logins (username and password hash) that were removed, newest first.
     removed: Vec<u64>,
 }
 
-/// What one node has on its disk.
+/// One node's report about its local copy of a file.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileReport {
-    /// The version of the last file that could be used.
+    /// The version of the last valid content.
     pub version: Option<u64>,
-    /// The generation that was in force when the node got this version.
+    /// The generation that was active when the node got this version.
     pub since: u64,
-    /// Why the file cannot be used now.
+    /// Why the local file is currently unusable.
     pub error: Option<String>,
 }
 
-/// The entries in a value of [`FILES_SECTION`].
+/// Returns the part of a value in [`FILES_SECTION`] that holds the entries.
 pub fn entries_of(value: &Bytes) -> Bytes {
     value.slice(value.iter().position(|byte| *byte == b'\n').unwrap_or(0)..)
 }
@@ -56,14 +59,15 @@ impl FileHistory {
         line.and_then(|line| serde_json::from_slice(line).ok()).unwrap_or_default()
     }
 
-    /// Whether a file is a later one, where its node cannot say so because it has not had the content that is in force.
+    /// Returns whether `file` appears to be newer than the active content. This heuristic is for nodes that never had
+    /// the active content, and so cannot know.
     pub fn is_older_than(&self, file: &FileContent) -> bool {
         file.modified_at_ms >= self.modified
             && !self.earlier.contains(&file.version)
             && !self.removed.iter().any(|login| file.login_hashes.contains(login))
     }
 
-    /// The value that puts `file` in the place of `before`, which has this history.
+    /// Builds the registry value that replaces `before`, whose history is `self`, with `file`.
     pub fn next_entry(&self, kind: AccessFileKind, before: Option<&Bytes>, file: &FileContent, node: &str) -> Bytes {
         let previous_logins = before.map(|value| login_hashes(kind, &entries_of(value))).unwrap_or_default();
         let removed = previous_logins.iter().chain(&self.removed).filter(|login| !file.login_hashes.contains(login));
@@ -89,30 +93,33 @@ pub fn report_name(id: &AccessFileId, node: &str) -> String {
     format!("{id}/{node}")
 }
 
-/// The files whose content is in the registry.
+/// Returns the files whose content is in the registry.
 pub fn stored_files(roster: &Roster) -> impl Iterator<Item = AccessFileId> {
     roster.registry_entries(FILES_SECTION, None).filter_map(|(key, _)| AccessFileId::parse(key))
 }
 
-/// The files that are in the registry, or that some node has reported.
+/// Returns the files that are in the registry or that any node has reported.
 pub fn known_files(roster: &Roster) -> BTreeSet<AccessFileId> {
-    let reported = roster.registry_entries(REPORTS_SECTION, None).filter_map(|(name, _)| AccessFileId::parse(name.split_once('/')?.0));
+    let reported = roster
+        .registry_entries(REPORTS_SECTION, None)
+        .filter_map(|(name, _)| AccessFileId::parse(name.split_once('/')?.0));
     stored_files(roster).chain(reported).collect()
 }
 
-/// The names of all nodes with their reports. A node without this file in its configuration has none.
+/// Returns each node's name with its report. A node that does not have the file configured has no report.
 pub fn reports<'a>(roster: &'a Roster, id: &AccessFileId) -> impl Iterator<Item = (&'a str, Option<FileReport>)> {
-    roster
-        .nodes()
-        .map(move |node| (node.name.as_str(), roster.registry_entry(REPORTS_SECTION, &report_name(id, &node.name)).and_then(parse_value)))
+    roster.nodes().map(move |node| {
+        (node.name.as_str(), roster.registry_entry(REPORTS_SECTION, &report_name(id, &node.name)).and_then(parse_value))
+    })
 }
 
-/// A sentence for each file of each node that is not the one in force.
+/// Returns a warning for each node whose copy of a file is invalid, missing or different from the active one.
 pub fn file_warnings(roster: &Roster) -> Vec<String> {
     let mut warnings = Vec::new();
     for id in known_files(roster) {
         let key = id.to_string();
-        let FileHistory { generation, version, node: origin, .. } = FileHistory::from_entry(roster.registry_entry(FILES_SECTION, &key));
+        let FileHistory { generation, version, node: origin, .. } =
+            FileHistory::from_entry(roster.registry_entry(FILES_SECTION, &key));
         warnings.extend(reports(roster, &id).filter_map(|(node, report)| match report {
             Some(FileReport { error: Some(error), .. }) => {
                 let outcome = if generation == 0 { "this node refuses all clients" } else { "changes nothing" };

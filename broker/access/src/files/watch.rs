@@ -1,4 +1,5 @@
-//! Watches this node's file, tells the other nodes what it has, and puts it in force unless it is out of date.
+//! Watches this node's users files and ACL files, reports their versions to the cluster, and activates a changed file
+//! unless it is stale.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +14,14 @@ use tokio::time::sleep;
 use super::content::FileContent;
 use super::id::AccessFileId;
 use super::source::FilePoller;
-use super::stored::{FILES_SECTION, FileHistory, REPORTS_SECTION, FileReport, known_files, report_name, reports};
+use super::stored::{FILES_SECTION, FileHistory, FileReport, REPORTS_SECTION, known_files, report_name, reports};
 use crate::AccessDirectory;
 use crate::registry::parse_value;
 
-/// The pause between two looks at a file. A change is read at the second look after it.
+/// How often a file is polled. A change is read at the second poll after it.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 
+/// A configured users file or ACL file is unreadable or invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("{key}: {reason}")]
 pub struct AccessFileError {
@@ -27,32 +29,37 @@ pub struct AccessFileError {
     reason: String,
 }
 
+/// Keeps the registry's copy of one users file or ACL file in sync with this node's copy.
 pub struct AccessFileWatcher {
     id: AccessFileId,
-    /// The same as text.
+    /// `id` as a string.
     key: String,
     directory: Arc<AccessDirectory>,
-    /// `None` while [`Self::run`] has it.
+    /// `None` once [`Self::run`] has taken it.
     poller: Option<FilePoller>,
-    /// The last content that could be used.
+    /// The last valid content of the local file.
     file: Option<FileContent>,
     error: Option<String>,
-    /// The last generation that this node's file was changed to. While that is in force, any further change follows it.
+    /// The last generation that the local file matched. While it is active, any local change is known to be newer.
     followed_generation: Option<u64>,
-    /// Whether `file` has been in force. If it is so again later, that does not show that this node has kept up.
+    /// Whether `file` has been the active content. If it becomes active again later, that does not prove that this node
+    /// has kept up.
     was_active: bool,
-    /// The entry of the registry at the last look, and its history.
+    /// The registry entry at the last poll, from which `history` was parsed.
     stored: Option<Bytes>,
     history: FileHistory,
 }
 
 impl AccessFileWatcher {
-    /// Reads all configured files for the first time.
+    /// Reads all configured files for the first time, and returns a watcher for each.
     ///
     /// # Errors
-    /// If a file cannot be used at a node's very first start. Later the cluster has the last good content, and a broken file
-    /// must not keep its nodes from restarting.
-    pub fn for_configured_files(config: &Config, directory: &Arc<AccessDirectory>) -> Result<Vec<Self>, AccessFileError> {
+    /// Fails if a file is unusable at the node's very first start. On later starts the cluster has the last valid
+    /// content, and a broken file must not keep a node from restarting.
+    pub fn for_configured_files(
+        config: &Config,
+        directory: &Arc<AccessDirectory>,
+    ) -> Result<Vec<Self>, AccessFileError> {
         let has_run = || std::fs::read_dir(&config.node.data_dir).is_ok_and(|mut files| files.next().is_some());
         let mut watchers = Vec::new();
         for (id, path) in AccessFileId::configured(config) {
@@ -80,7 +87,7 @@ impl AccessFileWatcher {
         Ok(watchers)
     }
 
-    /// Runs as long as the node does.
+    /// Polls the file and syncs it with the registry for as long as the node runs.
     pub async fn run(mut self, cluster: Cluster) {
         let Some(mut poller) = self.poller.take() else { return };
         loop {
@@ -120,10 +127,11 @@ impl AccessFileWatcher {
         }
     }
 
+    /// Reports the local version, and makes the local file the active one if it is newer.
     async fn sync_with_registry(&mut self, cluster: &Cluster) -> Result<(), OperationError> {
         self.refresh_from_registry(cluster);
         self.publish_report(cluster).await?;
-        // With a shared disk, another node has often been faster.
+        // Read again: with a shared disk, another node has often stored the same change in the meantime.
         self.refresh_from_registry(cluster);
         let Some(file) = self.file.as_ref().filter(|file| self.may_replace(cluster, file)) else { return Ok(()) };
         let value = self.history.next_entry(self.id.kind, self.stored.as_ref(), file, &cluster.config().node_name);
@@ -134,7 +142,8 @@ impl AccessFileWatcher {
 
     fn refresh_from_registry(&mut self, cluster: &Cluster) {
         let stored = cluster.roster().registry_entry(FILES_SECTION, &self.key).cloned();
-        // Comparing the bytes would take long. The old ones are still held here, so new ones have another address.
+        // Compare addresses, because comparing the bytes would be slow. The old bytes are still referenced here, so new
+        // ones cannot have the same address.
         if stored.as_deref().map(<[u8]>::as_ptr) != self.stored.as_deref().map(<[u8]>::as_ptr) {
             self.history = FileHistory::from_entry(stored.as_ref());
             self.stored = stored;
@@ -145,13 +154,16 @@ impl AccessFileWatcher {
         }
     }
 
+    /// Returns whether the local `file` should replace the content in the registry.
     fn may_replace(&self, cluster: &Cluster, file: &FileContent) -> bool {
         let FileHistory { generation, version, .. } = self.history;
         let all_have_changed_to_it = || {
             let has_changed = |report: FileReport| report.version == Some(file.version) && report.since == generation;
             reports(&cluster.roster(), &self.id).filter_map(|(_, report)| report).all(has_changed)
         };
-        let is_later = || self.followed_generation == Some(generation) || self.history.is_older_than(file) || all_have_changed_to_it();
+        let is_later = || {
+            self.followed_generation == Some(generation) || self.history.is_older_than(file) || all_have_changed_to_it()
+        };
         generation == 0 || file.version != version && !self.was_active && is_later()
     }
 
@@ -164,16 +176,18 @@ impl AccessFileWatcher {
         let since = same.map_or(self.history.generation, |known| known.since);
         let report = FileReport { version, since, error: self.error.clone() };
         if known.as_ref() != Some(&report) {
-            cluster.compare_and_swap(REPORTS_SECTION, &name, before, serde_json::to_vec(&report).ok().map(Bytes::from)).await?;
+            cluster
+                .compare_and_swap(REPORTS_SECTION, &name, before, serde_json::to_vec(&report).ok().map(Bytes::from))
+                .await?;
         }
         Ok(())
     }
 }
 
-/// Parses all configured files.
+/// Validates all configured users files and ACL files.
 ///
 /// # Errors
-/// The first one that cannot be used.
+/// Returns the error of the first file that is unusable.
 pub fn check_files(config: &Config) -> Result<(), AccessFileError> {
     for (id, path) in AccessFileId::configured(config) {
         if let Some(Err(reason)) = FilePoller::new(id.kind, path).poll() {
@@ -183,7 +197,8 @@ pub fn check_files(config: &Config) -> Result<(), AccessFileError> {
     Ok(())
 }
 
-/// Withdraws this node's reports about files that it no longer has. Once no node has a file, its content is no longer in force.
+/// Withdraws this node's reports about files that it no longer has configured. A file's content is deactivated once no
+/// node reports it.
 pub async fn withdraw_unconfigured(directory: Arc<AccessDirectory>, cluster: Cluster) {
     while !is_connected_to_cluster(&cluster) {
         sleep(POLL_INTERVAL).await;

@@ -1,9 +1,12 @@
-//! What a policy says to one client.
+//! Resolves a policy for one client, and matches that client's requests against it.
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::topic;
 
-use super::{PolicyAction, CLIENT_ID_VARIABLE, ESCAPED_DOLLAR, PolicyEffect, ResourceMatch, Policy, USERNAME_VARIABLE, expand_variables};
+use super::{
+    CLIENT_ID_VARIABLE, ESCAPED_DOLLAR, Policy, PolicyAction, PolicyEffect, ResourceMatch, USERNAME_VARIABLE,
+    expand_variables,
+};
 use crate::Principal;
 use crate::principal::{RuleSubject, matches_name_pattern};
 
@@ -17,7 +20,7 @@ pub struct ResolvedPolicy {
     matching: Option<ResourceMatch>,
     matches_all_topics: bool,
     resources: Vec<String>,
-    /// A resource with a variable that has no usable value for this client.
+    /// A resource with a variable that has no usable value for this client, if there is one.
     pub unresolved_resource: Option<String>,
     qos: Vec<u8>,
     retain: Option<bool>,
@@ -46,7 +49,8 @@ impl ResolvedPolicy {
             && (self.matches_all_topics || self.resources.iter().any(matches))
     }
 
-    /// To allow a subscription, the policy must cover all topics that the filter matches. To deny it, one is enough.
+    /// Returns whether the policy matches a subscription. By default, an allow policy must cover all topics that the
+    /// filter matches, while a deny policy only needs to overlap with it.
     pub fn matches_subscribe(&self, filter: &str, qos: QoS) -> bool {
         let matches = |resource: &String| match (self.matching, self.effect) {
             (Some(ResourceMatch::Exact), _) => resource == filter,
@@ -62,20 +66,22 @@ impl ResolvedPolicy {
 }
 
 impl Policy {
-    /// The one user or client that it is about, if it is about one alone.
+    /// Returns the single user or client that the policy names, if it uses no wildcards.
     pub fn exact_subject(&self) -> Option<RuleSubject<'_>> {
         RuleSubject::from_patterns(&self.username, &self.client_id, self.literal)
     }
 
-    /// The username that counts for this policy: without proof, only for one that denies.
+    /// Returns the username to match against. An unproven username only counts for deny policies.
     fn effective_username<'a>(&self, principal: Principal<'a>) -> Option<&'a str> {
         principal.username.filter(|_| principal.is_proven || self.effect == PolicyEffect::Deny)
     }
 
-    /// Whether this policy is about the client at all.
+    /// Returns whether the client meets the policy's conditions on username, client id, address and listener.
     pub fn applies_to(&self, principal: Principal<'_>) -> bool {
         let matches = |pattern: &Option<String>, text: Option<&str>| {
-            pattern.as_ref().is_none_or(|pattern| text.is_some_and(|text| matches_name_pattern(pattern, self.literal, text)))
+            pattern
+                .as_ref()
+                .is_none_or(|pattern| text.is_some_and(|text| matches_name_pattern(pattern, self.literal, text)))
         };
         matches(&self.username, self.effective_username(principal))
             && matches(&self.client_id, Some(principal.client_id))
@@ -85,7 +91,7 @@ impl Policy {
             && self.file.as_ref().is_none_or(|file| file.applies_to(principal.listener))
     }
 
-    /// The policy with the client's values in place of its variables.
+    /// Substitutes the client's values for the variables in the policy's resources.
     pub fn resolve_for(&self, principal: Principal<'_>) -> ResolvedPolicy {
         let matches_all_topics = self.resources.is_empty();
         let value = |name: &str| match name {
@@ -93,12 +99,14 @@ impl Policy {
             CLIENT_ID_VARIABLE => Some(principal.client_id),
             other => principal.attributes.iter().find_map(|attributes| attributes.get(other)).map(String::as_str),
         };
-        // A value with characters that mean something in a filter counts as missing.
+        // A value that is empty or contains topic separators or wildcards counts as missing.
         let plain = |name: &str| value(name).filter(|text| !text.is_empty() && !text.contains(['/', '+', '#']));
         let mut resources = Vec::with_capacity(self.resources.len());
         let mut unresolved_resource = None;
         for resource in &self.resources {
-            match expand_variables(resource, plain).filter(|expanded| expanded.starts_with('$') == is_reserved(resource)) {
+            match expand_variables(resource, plain)
+                .filter(|expanded| expanded.starts_with('$') == is_reserved(resource))
+            {
                 Some(expanded) => resources.push(expanded),
                 None => {
                     unresolved_resource = Some(resource.clone());
@@ -123,13 +131,13 @@ impl Policy {
     }
 }
 
-/// Whether the resource is for topics like `$events/…`, whatever values its variables have.
+/// Returns whether the resource itself starts with `$`, like `$events/…`, regardless of the values of its variables.
 fn is_reserved(resource: &str) -> bool {
     resource.starts_with('$') && !resource.starts_with("${") || resource.starts_with(ESCAPED_DOLLAR)
 }
 
-/// What is denied if a variable has no usable value: all values in its place, and also the value itself if it has
-/// several levels.
+/// Returns the filters to deny when a variable has no usable value: `+` in place of each level with a variable, and
+/// also the value itself if it spans several levels.
 fn widen_denied_resource<'a>(resource: &str, value: impl Fn(&str) -> Option<&'a str>) -> impl Iterator<Item = String> {
     let any =
         resource.split('/').map(|level| if level.contains("${") { "+" } else { level }).collect::<Vec<_>>().join("/");

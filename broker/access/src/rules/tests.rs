@@ -1,3 +1,5 @@
+//! Tests of policy evaluation.
+
 use super::*;
 use crate::{ClientAttributes, NO_ATTRIBUTES};
 
@@ -48,7 +50,8 @@ fn decision_names_the_deciding_rule() {
     let block = serde_json::from_str(r#"{"client_id":"bad"}"#).expect("a block rule");
     let rules = CompiledRules { blocks: vec![("noisy".to_owned(), block)], ..rules(&policies) };
     let decide = |client_id, allows_by_default, request| {
-        let RuleDecision { is_allowed, deciding_rule, .. } = rules.decide(principal(client_id, None), allows_by_default, 0, request);
+        let RuleDecision { is_allowed, deciding_rule, .. } =
+            rules.decide(principal(client_id, None), allows_by_default, 0, request);
         (is_allowed, deciding_rule.unwrap_or_default())
     };
     let publish = |topic| AccessRequest::Publish { topic, qos: QoS::AtMostOnce, retain: false };
@@ -61,7 +64,11 @@ fn decision_names_the_deciding_rule() {
         ("c", false, publish("home/c/x"), (false, "")),
         ("bad", true, publish("home/bad/x"), (false, "the block rule noisy")),
     ] {
-        assert_eq!(decide(client_id, allows_by_default, request), (expected.0, expected.1.to_owned()), "{client_id}: {request:?}");
+        assert_eq!(
+            decide(client_id, allows_by_default, request),
+            (expected.0, expected.1.to_owned()),
+            "{client_id}: {request:?}"
+        );
     }
 }
 
@@ -116,7 +123,11 @@ fn certificate_and_token_supply_variables_and_token_policies_come_last() {
     let claims = ClientAttributes::from([("Claim.line".to_owned(), "7".to_owned())]);
     let token_policies = r#"[{"effect":"allow","actions":["connect"]},{"effect":"allow","actions":["pub"]}]"#;
     let token_policies: Vec<Policy> = serde_json::from_str(token_policies).expect("policies");
-    let known = Principal { attributes: [&subject, &claims, &NO_ATTRIBUTES], policies: &token_policies, ..principal("c", None) };
+    let known = Principal {
+        attributes: [&subject, &claims, &NO_ATTRIBUTES],
+        policies: &token_policies,
+        ..principal("c", None)
+    };
     let rights = rules.admit(known, false, 0).expect("its own say so");
     let may = |topic| rights.may_publish(topic, QoS::AtMostOnce, false);
     assert_eq!(["site/plant/7", "site/plant/8", "else"].map(may), [true, false, true]);

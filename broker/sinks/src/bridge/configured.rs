@@ -1,4 +1,4 @@
-//! Bridges in the configuration (`[bridges.NAME]`). They become sinks like all others.
+//! Converts the bridges in the configuration (`[bridges.NAME]`) into ordinary sink definitions.
 
 use std::path::PathBuf;
 
@@ -6,16 +6,17 @@ use rollcall_config as config;
 use rollcall_util::text;
 
 use super::remote::RemoteBroker;
-use crate::definition::{SinkKind, BridgeProtocolVersion, Sink};
+use crate::definition::{BridgeProtocolVersion, Sink, SinkKind};
 
-/// Reads its certificates, which blocks.
+/// Builds and validates the sink definition for a configured bridge. This blocks, because it reads certificate files.
 ///
 /// # Errors
-/// What is wrong with the bridge.
+/// Fails if a file is unreadable or a setting is invalid.
 pub fn sink_from_config(name: &str, bridge: &config::BridgeSection) -> Result<Sink, String> {
     let wrong = |error| format!("bridges.{name}: {error}");
     let read = |path: &PathBuf| text::read(path).map_err(|error| wrong(format!("{}: {error}", path.display())));
-    let config::BridgeSection { url, topics, version, client_id, username, password, remote_name, tls, .. } = bridge.clone();
+    let config::BridgeSection { url, topics, version, client_id, username, password, remote_name, tls, .. } =
+        bridge.clone();
     let sink = Sink {
         url,
         topics,

@@ -1,4 +1,4 @@
-//! Keeps a bridge connected, and does what each new connection needs: notifications, subscriptions, retained messages and
+//! Keeps a bridge connected, and sets up each new connection: notifications, subscriptions, retained messages and
 //! `$SYS`.
 
 use std::convert::Infallible;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use rollcall_cluster::{Cluster, ClusterError};
 use rollcall_core::router::mailbox::Mailbox;
 use rollcall_core::system_topics::SystemTopics;
-use rollcall_core::system_topics::cursor::{SystemSubscription, SystemCursor};
+use rollcall_core::system_topics::cursor::{SystemCursor, SystemSubscription};
 use rollcall_proto::packet::{RetainHandling, SubscribeOptions, Version};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -18,31 +18,32 @@ use tokio::time::{Instant, sleep};
 use super::incoming::{InboundForwarder, subscribe_packets};
 use super::link::{self, BridgeLink};
 use super::notification::LocalNotifier;
-use super::remote::{RemoteConnection, RemoteBroker};
+use super::remote::{RemoteBroker, RemoteConnection};
 use super::retained::RetainedSync;
 use crate::messages::{InboxAddress, queue_retained};
 use crate::outcome::{Backoff, SharedIngressStatus};
 
-/// A connection that ends sooner does not shorten the wait for the next one.
+/// How long a connection must last to reset the reconnect backoff.
 const MIN_STABLE_CONNECTION_DURATION: Duration = Duration::from_secs(10);
-/// The wait after a connection that has ended while a message was being sent.
+/// The reconnect delay if the connection ended while a message was being sent.
 const QUICK_RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// Before retained messages are read again, if that has failed.
+/// The delay before queueing the retained messages again after a failure.
 const RESEND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_SYSTEM_EVENTS_PER_READ: usize = 100;
 
-/// The current connection. It is taken out while it is used, and closes if it is not put back.
+/// Holds a bridge's current connection. A sender takes it out while using it, and it closes unless it is put back.
 #[derive(Default)]
 pub struct LinkSlot {
     link: Mutex<Option<BridgeLink>>,
     filled: Notify,
-    /// Wakes the sink's worker.
+    /// Notified for each new connection, to wake the sink's worker.
     pub connected: Notify,
-    /// True from the start of an attempt until it succeeds.
+    /// True from the start of a send attempt until it ends with the connection intact.
     pub is_sending: AtomicBool,
 }
 
 impl LinkSlot {
+    /// Waits for an open connection and takes it out of the slot.
     pub async fn take(&self) -> BridgeLink {
         loop {
             if let Some(link) = self.link.lock().take().filter(BridgeLink::is_open) {
@@ -52,7 +53,7 @@ impl LinkSlot {
         }
     }
 
-    /// There may be a newer connection by now, which stays.
+    /// Returns a connection to the slot, unless a newer one is already there.
     pub fn put_back(&self, link: BridgeLink) {
         self.link.lock().get_or_insert(link);
     }
@@ -64,6 +65,7 @@ impl LinkSlot {
     }
 }
 
+/// The task that connects a bridge, serves the connection, and reconnects with backoff.
 pub struct BridgeConnector {
     pub cluster: Cluster,
     pub remote: Arc<RemoteBroker>,
@@ -71,18 +73,19 @@ pub struct BridgeConnector {
     pub retained: Arc<RetainedSync>,
     pub slot: Arc<LinkSlot>,
     pub inbox: InboxAddress,
-    /// Takes the QoS 0 messages of the bridge's session.
+    /// The queue for the QoS 0 messages of the bridge's session.
     pub mailbox: Arc<Mailbox>,
     pub system_topics: Arc<SystemTopics>,
-    /// Until the first connection, the inbox still has all retained messages.
+    /// Whether the bridge has ever been connected. Before that, its inbox still holds all retained messages, so none
+    /// need resending.
     pub has_connected_before: bool,
 }
 
 impl BridgeConnector {
     pub async fn run(mut self, mut incoming: InboundForwarder) {
         let notification = self.remote.notification.as_ref();
-        let mut notifier =
-            notification.map(|notification| LocalNotifier::new(notification, incoming.router.clone(), &self.inbox.client_id));
+        let mut notifier = notification
+            .map(|notification| LocalNotifier::new(notification, incoming.router.clone(), &self.inbox.client_id));
         let mut backoff = Backoff::default();
         loop {
             if let Some(notifier) = &mut notifier {
@@ -112,7 +115,7 @@ impl BridgeConnector {
         }
     }
 
-    /// Returns why the connection has ended.
+    /// Serves one connection, and returns why it ended.
     async fn serve(&mut self, connected: RemoteConnection, incoming: &mut InboundForwarder) -> String {
         let is_resumed = connected.ack.session_present;
         let sends_retained = self.remote.outgoing_retain && connected.ack.properties.retain_available != Some(false);
@@ -138,7 +141,9 @@ impl BridgeConnector {
         }
     }
 
-    /// Failures to send are ignored here, since the connection reports its own end.
+    /// Subscribes, announces the connection, hands it to the worker, and synchronizes retained messages.
+    ///
+    /// Send errors are ignored here, because the connection reports its own end.
     async fn set_up(&self, mut link: BridgeLink, needs_flush: bool) {
         let mapping = &self.remote.mapping;
         let sender = link.sender();
@@ -178,7 +183,8 @@ impl BridgeConnector {
         Ok(())
     }
 
-    /// The node's own messages below `$SYS` are not routed, so the bridge fetches them as a connection does.
+    /// Forwards this node's `$SYS` messages. They bypass the router, so the bridge reads them the way a client
+    /// connection does.
     async fn forward_system_topics(&self) -> std::io::Result<Infallible> {
         let client_id = self.inbox.client_id.as_str().into();
         let mut cursor = SystemCursor::new(self.system_topics.clone(), self.cluster.clone(), client_id);
@@ -186,7 +192,13 @@ impl BridgeConnector {
         let since = self.cluster.events().last();
         for filter in self.remote.mapping.outgoing.filters().into_keys().filter(|filter| filter.starts_with("$SYS")) {
             let topics = filter.as_str().into();
-            cursor.subscribe(SystemSubscription { filter: filter.into(), topics, options, subscription_id: None, since });
+            cursor.subscribe(SystemSubscription {
+                filter: filter.into(),
+                topics,
+                options,
+                subscription_id: None,
+                since,
+            });
         }
         loop {
             cursor.changed().await;

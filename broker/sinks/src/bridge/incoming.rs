@@ -1,4 +1,6 @@
-//! Publishes what the other broker sends, and acknowledges it when a client would get its PUBACK.
+//! The inbound direction of a bridge: publishes the remote broker's messages in this cluster.
+//!
+//! A message is acknowledged at the point where a local client would get its PUBACK.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,16 +18,17 @@ use rollcall_proto::topic;
 use rollcall_util::clock::boottime;
 
 use super::mapping::TopicMapping;
+use super::path::{BridgeHop, BridgePath};
 use super::receipts::BridgeQos2Store;
 use super::remote::RemoteBroker;
 use super::retained::{RetainedAdmission, RetainedSync};
-use super::path::{BridgeHop, BridgePath};
 use crate::outcome::SharedIngressStatus;
 
-/// AWS IoT closes the connection after a SUBSCRIBE with more.
+/// AWS IoT closes the connection after a SUBSCRIBE with more filters.
 const MAX_FILTERS_PER_SUBSCRIBE: usize = 8;
 
-/// The subscriptions of a bridge. Their packet ids count down from the highest one, which no outgoing message has.
+/// Builds the SUBSCRIBE packets of a bridge. Their packet ids count down from the maximum, which outgoing messages
+/// never use.
 pub fn subscribe_packets(mapping: &TopicMapping, retain_handling: RetainHandling) -> Vec<Packet> {
     let subscription = |(filter, qos): (String, QoS)| {
         let no_local = !filter.starts_with(topic::SHARE_PREFIX);
@@ -40,15 +43,16 @@ pub fn subscribe_packets(mapping: &TopicMapping, retain_handling: RetainHandling
     filters.chunks(MAX_FILTERS_PER_SUBSCRIBE).zip(packet_ids).map(packet).collect()
 }
 
+/// Publishes the messages that a bridge receives, and tracks their QoS 2 state.
 pub struct InboundForwarder {
     pub remote: Arc<RemoteBroker>,
     pub router: Arc<Router>,
     pub receipts: BridgeQos2Store,
     pub ingress: SharedIngressStatus,
     pub retained: Arc<RetainedSync>,
-    /// Bytes that a payload may have.
     pub max_payload_bytes: usize,
-    /// QoS 2 messages that are published, and whose PUBREL has not come. The bridge's inbox stores them, too.
+    /// The packet ids of QoS 2 messages that are published but whose PUBREL has not arrived. They are also stored in
+    /// the bridge's inbox.
     pub unreleased: BTreeSet<PacketId>,
 }
 
@@ -62,8 +66,12 @@ impl InboundForwarder {
         Ok(())
     }
 
-    /// Returns the answers to these packets.
-    pub(super) async fn handle_packets(&mut self, packets: Vec<Packet>, remote_hop: &BridgeHop) -> Result<Vec<Packet>, ClusterError> {
+    /// Processes packets from the remote broker, and returns the acknowledgements to send.
+    pub(super) async fn handle_packets(
+        &mut self,
+        packets: Vec<Packet>,
+        remote_hop: &BridgeHop,
+    ) -> Result<Vec<Packet>, ClusterError> {
         let mut messages = Vec::new();
         let mut unreleased = BTreeSet::new();
         let mut released = Vec::new();
@@ -101,16 +109,19 @@ impl InboundForwarder {
         Ok(())
     }
 
-    /// A refused filter is reported, and the others go on.
+    /// Reports the first filter that the remote broker refused as the bridge's error. The other subscriptions stay
+    /// active.
     fn report_refused_filters(&self, ack: &SubAck) {
         let earlier_filters = usize::from(u16::MAX - ack.packet_id.get()) * MAX_FILTERS_PER_SUBSCRIBE;
         let mut results = self.remote.mapping.incoming.filters().into_keys().skip(earlier_filters).zip(&ack.reasons);
         if let Some((filter, reason)) = results.find(|(_, reason)| reason.is_error()) {
-            self.ingress.lock().error = Some(format!("the other broker refuses a subscription to {filter}: {reason:?}"));
+            self.ingress.lock().error =
+                Some(format!("the other broker refuses a subscription to {filter}: {reason:?}"));
         }
     }
 
-    /// `None` if the bridge no longer has a rule for it, if it has been here before, or if it may not be published.
+    /// Converts a PUBLISH into a local message. Returns `None` if no rule maps its topic, if it has looped, or if it
+    /// may not be published.
     fn to_local_message(&self, publish: Publish, remote_hop: &BridgeHop) -> Option<Message> {
         let (topic, _) = self.remote.mapping.incoming.map(&publish.topic)?;
         let mut message = Message::from_publish(publish, self.receipts.client_id().into(), boottime());

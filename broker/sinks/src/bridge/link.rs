@@ -14,28 +14,28 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::incoming::InboundForwarder;
-use super::remote::{RemoteConnection, KEEP_ALIVE_SECS};
 use super::path::BridgeHop;
+use super::remote::{KEEP_ALIVE_SECS, RemoteConnection};
 
-/// The most messages that go out before their acknowledgements are awaited.
+/// The maximum number of unacknowledged outgoing messages with MQTT 5.
 const MAX_IN_FLIGHT: u16 = 1_000;
-/// The same for MQTT 3.1.1, where a broker cannot name its limit. This is Mosquitto's default.
+/// The same limit for MQTT 3.1.1, where a broker cannot announce its own. This is Mosquitto's default.
 const MAX_IN_FLIGHT_V3: u16 = 20;
-/// Batches of packets that may wait for the socket.
+/// The number of packet batches that may wait to be written to the socket.
 const MAX_QUEUED_WRITES: usize = 64;
-/// Bytes per read.
+/// The buffer space that is reserved before each read.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// How long an acknowledgement may take while the connection is alive. Large messages on a slow line need minutes.
 const ACK_TIMEOUT: Duration = Duration::from_secs(300);
 const CLOSED: &str = "the other broker has closed the connection";
 
-/// The end of a connection that sends messages. The connection closes when this is dropped.
+/// The sending half of a bridge connection. Dropping it closes the connection.
 pub struct BridgeLink {
     packets: mpsc::Sender<Vec<Packet>>,
-    /// PUBACK, PUBREC and PUBCOMP.
+    /// The received PUBACK, PUBREC and PUBCOMP packets.
     acks: mpsc::Receiver<Ack>,
     pub version: Version,
-    /// What the other broker allows.
+    /// The limits that the remote broker announced in its CONNACK.
     pub server_properties: ConnAckProperties,
     pub remote_hop: BridgeHop,
 }
@@ -45,7 +45,7 @@ impl BridgeLink {
         !self.packets.is_closed() && !self.acks.is_closed()
     }
 
-    /// Sends packets that need no acknowledgement from [`Self::ack`].
+    /// Returns a sender for packets whose acknowledgements are not read through [`Self::next_ack`].
     pub fn sender(&self) -> mpsc::Sender<Vec<Packet>> {
         self.packets.clone()
     }
@@ -69,18 +69,28 @@ impl BridgeLink {
     }
 }
 
-/// The future serves the connection, and returns why it has ended.
-pub fn open(connected: RemoteConnection, incoming: Option<&mut InboundForwarder>) -> (BridgeLink, impl Future<Output = String>) {
+/// Splits a connection into its sending half and a future that does the I/O. The future resolves to the reason why the
+/// connection ended.
+pub fn open(
+    connected: RemoteConnection,
+    incoming: Option<&mut InboundForwarder>,
+) -> (BridgeLink, impl Future<Output = String>) {
     let RemoteConnection { stream, decoder, unread, version, ack, remote_hop } = connected;
     let keep_alive = ack.properties.server_keep_alive.filter(|seconds| *seconds > 0).unwrap_or(KEEP_ALIVE_SECS);
     let keep_alive = Duration::from_secs(keep_alive.min(KEEP_ALIVE_SECS).into());
     let (packets, unwritten) = mpsc::channel(MAX_QUEUED_WRITES);
-    // One more for the late acknowledgement of a notification.
+    // One extra slot for the late acknowledgement of a notification.
     let (acked, acks) = mpsc::channel(usize::from(MAX_IN_FLIGHT) + 1);
     let (socket, writer) = tokio::io::split(stream);
     let is_resumed = ack.session_present;
-    let reader =
-        LinkReader { socket, decoder, unread, acked: acked.clone(), responses: packets.clone(), remote_hop: remote_hop.clone() };
+    let reader = LinkReader {
+        socket,
+        decoder,
+        unread,
+        acked: acked.clone(),
+        responses: packets.clone(),
+        remote_hop: remote_hop.clone(),
+    };
     let running = async move {
         tokio::select! {
             Err(error) = reader.run(incoming, is_resumed) => error.to_string(),
@@ -140,7 +150,7 @@ impl LinkReader {
         }
     }
 
-    /// Hands acknowledgements to the [`BridgeLink`], and returns the other packets that have been read.
+    /// Decodes the buffered packets. Acknowledgements go to the [`BridgeLink`], and all other packets are returned.
     fn decode(&mut self) -> io::Result<Vec<Packet>> {
         let mut others = Vec::new();
         while let Some(packet) = self.decoder.decode(&mut self.unread).map_err(io::Error::other)? {

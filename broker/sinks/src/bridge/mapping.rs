@@ -1,4 +1,5 @@
-//! Which topics a bridge carries, written as Mosquitto's `topic` lines: `PATTERN [in|out|both [QOS [LOCAL [REMOTE]]]]`.
+//! The topic mapping of a bridge, in the syntax of Mosquitto's `topic` lines: `PATTERN [in|out|both [QOS [LOCAL
+//! [REMOTE]]]]`.
 
 use std::collections::BTreeMap;
 
@@ -7,35 +8,41 @@ use rollcall_proto::topic;
 
 const SHAPE: &str = "write PATTERN, then in, out or both, then the QoS, the local prefix and the remote prefix";
 
+/// The rules that select and rename the topics of a bridge, for both directions.
 #[derive(Debug, Default)]
 pub struct TopicMapping {
     pub outgoing: DirectionRules,
     pub incoming: DirectionRules,
 }
 
+/// The mapping rules for one direction, in the order of their lines.
 #[derive(Debug, Default)]
 pub struct DirectionRules(Vec<MappingRule>);
 
 #[derive(Debug)]
 struct MappingRule {
-    /// On the side where messages come from, with the prefix.
+    /// The filter on the source side, including its prefix.
     filter: String,
     qos: QoS,
-    /// The prefix that is taken off, and the one that is put on.
+    /// The prefix that is replaced by `target_prefix`.
     source_prefix: String,
     target_prefix: String,
 }
 
 impl TopicMapping {
+    /// Parses the `topics` lines of a bridge.
+    ///
     /// # Errors
-    /// What is wrong with a line.
+    /// Fails if there are no lines, or one is invalid.
     pub fn new(lines: &[String]) -> Result<Self, String> {
         let mut mapping = TopicMapping::default();
-        lines.iter().try_for_each(|line| mapping.add_line(line).map_err(|error| format!("topics: {line:?}: {error}")))?;
+        lines
+            .iter()
+            .try_for_each(|line| mapping.add_line(line).map_err(|error| format!("topics: {line:?}: {error}")))?;
         if lines.is_empty() { Err("a bridge needs topics, such as \"sensors/# out 1\"".into()) } else { Ok(mapping) }
     }
 
-    /// Whether some topic of this cluster goes both ways.
+    /// Returns whether any local topic is forwarded in both directions.
     pub fn has_two_way_topics(&self) -> bool {
         let goes_out = |local: &str| self.outgoing.0.iter().any(|rule| topic::overlap(&rule.filter, local));
         self.incoming.0.iter().any(|rule| goes_out(&rule.target_filter()))
@@ -55,8 +62,12 @@ impl TopicMapping {
         if topic::is_event_topic(&format!("{local}{pattern}")) {
             return Err("to bridge events, let a sink of type topic publish them to another topic".into());
         }
-        let rule =
-            |source_prefix: &str, target_prefix: &str| MappingRule { filter: format!("{source_prefix}{pattern}"), qos, source_prefix: source_prefix.into(), target_prefix: target_prefix.into() };
+        let rule = |source_prefix: &str, target_prefix: &str| MappingRule {
+            filter: format!("{source_prefix}{pattern}"),
+            qos,
+            source_prefix: source_prefix.into(),
+            target_prefix: target_prefix.into(),
+        };
         let (goes_in, goes_out) = match &*word(1, "out").to_ascii_lowercase() {
             "in" => (true, false),
             "out" => (false, true),
@@ -69,7 +80,7 @@ impl TopicMapping {
     }
 }
 
-/// A word in quotes may be empty or have spaces. `None` if a quote is not closed.
+/// Splits a line into words. A quoted word may be empty or contain spaces. Returns `None` if a quote is not closed.
 pub fn split_words(line: &str) -> Option<Vec<&str>> {
     let mut words = Vec::new();
     let mut rest = line.trim();
@@ -85,27 +96,30 @@ pub fn split_words(line: &str) -> Option<Vec<&str>> {
 }
 
 impl MappingRule {
-    /// The filter on the side where messages go to.
+    /// Returns the filter as it appears on the target side.
     fn target_filter(&self) -> String {
         format!("{}{}", self.target_prefix, self.filter.strip_prefix(&self.source_prefix).unwrap_or(&self.filter))
     }
 }
 
 impl DirectionRules {
-    /// Whether a rule spells out `$SYS` for this topic on the side where messages go to. A wildcard is not enough.
+    /// Returns whether a rule explicitly maps to this `$SYS` topic on the target side. A leading wildcard does not
+    /// count.
     pub fn targets_system_topic(&self, name: &str) -> bool {
         let mut targets = self.0.iter().map(MappingRule::target_filter);
         targets.any(|filter| filter.starts_with("$SYS") && topic::matches(&filter, name))
     }
 
-    /// What to subscribe to where the messages come from.
+    /// Returns the filters to subscribe to on the source side, each with its QoS.
     pub fn filters(&self) -> BTreeMap<String, QoS> {
         self.0.iter().rev().map(|rule| (rule.filter.clone(), rule.qos)).collect()
     }
 
-    /// The topic on the other side, and the highest QoS. The first rule that matches decides.
+    /// Maps a topic with the first matching rule. Returns the topic on the target side and the maximum QoS.
     pub fn map(&self, name: &str) -> Option<(String, QoS)> {
-        let matches = |rule: &&MappingRule| topic::TopicFilter::parse(&rule.filter).is_ok_and(|parsed| topic::matches(parsed.filter, name));
+        let matches = |rule: &&MappingRule| {
+            topic::TopicFilter::parse(&rule.filter).is_ok_and(|parsed| topic::matches(parsed.filter, name))
+        };
         let rule = self.0.iter().find(matches)?;
         // `a/#` also matches `a`, which lacks the prefix `a/`.
         Some((format!("{}{}", rule.target_prefix, name.strip_prefix(&rule.source_prefix).unwrap_or(name)), rule.qos))

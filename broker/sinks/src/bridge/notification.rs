@@ -21,6 +21,7 @@ const NOTIFICATION_PACKET_ID: u16 = 40_000;
 /// A notification must not hold up the bridge, nor arrive after that of the next node.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The topic and options with which a bridge publishes its connection state.
 #[derive(Clone)]
 pub struct StateNotification {
     topic: ByteString,
@@ -29,10 +30,10 @@ pub struct StateNotification {
 }
 
 impl StateNotification {
-    /// `None` if the bridge has no notifications.
+    /// Reads the notification settings of a bridge. Returns `None` if notifications are off.
     ///
     /// # Errors
-    /// What is wrong with the topic.
+    /// Fails if the topic is invalid.
     pub fn new(sink: &Sink, client_id: &str) -> Result<Option<Self>, String> {
         let topic = match &sink.notification_topic {
             Some(topic) => topic.clone(),
@@ -50,7 +51,7 @@ impl StateNotification {
         }))
     }
 
-    /// The other broker announces the end of a connection by this will.
+    /// Returns the will that makes the remote broker publish `0` when the connection ends.
     pub fn will(&self) -> Option<Will> {
         (!self.is_local_only).then(|| Will {
             topic: self.topic.clone(),
@@ -81,17 +82,18 @@ impl StateNotification {
     }
 }
 
-/// Publishes the state of a bridge in this cluster, and `0` when it is dropped.
+/// Publishes the connection state of a bridge in this cluster. It publishes `0` when dropped.
 pub struct LocalNotifier {
     router: Arc<Router>,
-    /// Without its payload.
+    /// The notification message, without its payload.
     message: Message,
     /// The state that was published last.
     is_connected: Option<bool>,
 }
 
 impl LocalNotifier {
-    /// `publisher` is the bridge's own session, so that the bridge does not carry these messages out.
+    /// Creates the notifier. `publisher` is the client id of the bridge's own session, so that the bridge does not
+    /// forward these messages.
     pub fn new(notification: &StateNotification, router: Arc<Router>, publisher: &str) -> Self {
         let message = Message::from_server(notification.topic.clone(), "", QoS::AtLeastOnce);
         let message = Message { retain: true, publisher: publisher.into(), ..message };
@@ -105,7 +107,7 @@ impl LocalNotifier {
         }
     }
 
-    /// Returns whether it was published.
+    /// Publishes the state, and returns whether that succeeded.
     fn publish(&self, is_connected: bool) -> impl Future<Output = bool> + use<> {
         let payload = if is_connected { CONNECTED_PAYLOAD } else { DISCONNECTED_PAYLOAD };
         let message = Message { payload: payload.into(), ..self.message.clone() };

@@ -1,7 +1,7 @@
-//! Sends records to the other broker.
+//! The outbound direction of a bridge: sends records to the remote broker.
 //!
-//! The packet id of a message follows from its position in the inbox, and a PUBREC is stored before its PUBREL is sent. So
-//! QoS 2 holds when another node takes the bridge over.
+//! A message's packet id is derived from its inbox position, and a PUBREC is stored before its PUBREL is sent. So QoS 2
+//! is preserved when another node takes over the bridge.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,26 +16,27 @@ use rollcall_state::roster::INTERNAL_USERNAME;
 use rollcall_util::clock::boottime;
 
 use super::link::BridgeLink;
+use super::path::{BridgeHop, BridgePath};
 use super::receipts::BridgeQos2Store;
 use super::remote::RemoteBroker;
-use super::path::{BridgeHop, BridgePath};
 use crate::outcome::SendOutcome;
 use crate::record::SinkRecord;
 
-/// How far a record has come.
+/// How far the MQTT handshake for a record has progressed.
 #[derive(Clone, Copy, PartialEq)]
 enum DeliveryStage {
     Sent,
-    /// Only its PUBREL is due.
+    /// The PUBREC has arrived, and only the PUBREL remains to be sent.
     Received,
     Done,
 }
 
+/// Publishes records at the remote broker, and tracks their acknowledgements across attempts.
 pub struct OutboundForwarder {
     remote: Arc<RemoteBroker>,
-    /// `None` for a test, which has no inbox.
+    /// `None` when testing a bridge, because a test has no inbox.
     receipts: Option<BridgeQos2Store>,
-    /// By id, until the whole batch has arrived. Another attempt goes on from there.
+    /// The stage of each record by id, kept until its whole batch is delivered, so that a retry resumes from there.
     stages: Mutex<HashMap<String, DeliveryStage>>,
 }
 
@@ -70,12 +71,18 @@ impl OutboundForwarder {
         self.stages.lock().insert(record.id.clone(), stage);
     }
 
-    /// Returns once all are answered, with the first refusal if there is one.
-    async fn publish(&self, link: &mut BridgeLink, window: &[(PacketId, &SinkRecord)]) -> Result<Option<SendOutcome>, SendOutcome> {
+    /// Publishes a window of records and waits for all acknowledgements. Returns the first rejection, if any.
+    async fn publish(
+        &self,
+        link: &mut BridgeLink,
+        window: &[(PacketId, &SinkRecord)],
+    ) -> Result<Option<SendOutcome>, SendOutcome> {
         let mut packets = Vec::new();
         let mut awaited = HashMap::new();
         let mut refusal = None;
-        for (id, record) in window.iter().filter(|(_, record)| self.stage(record).is_none_or(|stage| stage == DeliveryStage::Sent)) {
+        for (id, record) in
+            window.iter().filter(|(_, record)| self.stage(record).is_none_or(|stage| stage == DeliveryStage::Sent))
+        {
             let Some(publish) = self.build_publish(link, *id, record) else { continue };
             let qos = publish.qos;
             let packet = Packet::Publish(publish);
@@ -96,13 +103,16 @@ impl OutboundForwarder {
                 self.stages.lock().remove(&record.id);
                 refusal.get_or_insert_with(|| classify_reason_code(reason));
             } else {
-                self.advance(record, if qos == QoS::ExactlyOnce { DeliveryStage::Received } else { DeliveryStage::Done });
+                self.advance(
+                    record,
+                    if qos == QoS::ExactlyOnce { DeliveryStage::Received } else { DeliveryStage::Done },
+                );
             }
         }
         Ok(refusal)
     }
 
-    /// The second half of QoS 2.
+    /// Completes QoS 2 for the records that have a PUBREC: stores that fact, sends PUBREL, and waits for PUBCOMP.
     async fn release(&self, link: &mut BridgeLink, window: &[(PacketId, &SinkRecord)]) -> Result<(), SendOutcome> {
         let mut due = window.to_vec();
         due.retain(|(_, record)| self.stage(record) == Some(DeliveryStage::Received));
@@ -120,7 +130,8 @@ impl OutboundForwarder {
         Ok(())
     }
 
-    /// `None` if the bridge no longer has a rule for it, if it has been there before, or if it has expired.
+    /// Builds the PUBLISH for a record. Returns `None` if no rule maps its topic, if it would loop, or if it has
+    /// expired.
     fn build_publish(&self, link: &BridgeLink, id: PacketId, record: &SinkRecord) -> Option<Publish> {
         let (topic, max_qos) = self.remote.mapping.outgoing.map(&record.message.topic)?;
         let mut path = BridgePath::from_message(&record.message).unwrap_or_default();
@@ -128,11 +139,15 @@ impl OutboundForwarder {
             // The client may be the bridge of another broker: see `remote_name`.
             path.add(BridgeHop::from_name(&record.message.publisher));
         }
-        // Without a position, no node could tell after a crash how far QoS 2 had come.
+        // Without an inbox position, the QoS 2 state could not be recovered after a crash.
         let max_qos = if record.position.is_some() { max_qos } else { max_qos.min(QoS::AtLeastOnce) };
         let qos = record.message.qos.min(max_qos).min(link.server_properties.maximum_qos.unwrap_or(max_qos));
         let now = boottime();
-        let by_other_node = self.receipts.as_ref().zip(record.position).is_some_and(|(receipts, position)| receipts.may_have_been_sent(position));
+        let by_other_node = self
+            .receipts
+            .as_ref()
+            .zip(record.position)
+            .is_some_and(|(receipts, position)| receipts.may_have_been_sent(position));
         let dup = qos != QoS::AtMostOnce && (by_other_node || self.stage(record).is_some());
         // A handshake that may have begun is finished [MQTT-4.3.3-7].
         if path.would_loop(&link.remote_hop) || record.message.is_expired(now) && !(dup && qos == QoS::ExactlyOnce) {
@@ -145,7 +160,9 @@ impl OutboundForwarder {
         Some(Publish {
             dup,
             qos,
-            retain: message.retain && self.remote.outgoing_retain && link.server_properties.retain_available != Some(false),
+            retain: message.retain
+                && self.remote.outgoing_retain
+                && link.server_properties.retain_available != Some(false),
             topic: message.topic,
             packet_id: (qos != QoS::AtMostOnce).then_some(id),
             properties: message.properties.filter(|_| link.version == Version::V5),
@@ -154,15 +171,20 @@ impl OutboundForwarder {
     }
 }
 
-/// The first records with their packet ids: at most `most`, and no id twice.
+/// Assigns packet ids to the first records: at most `max_records`, and only as long as the ids are unique.
 fn assign_packet_ids(records: &[Arc<SinkRecord>], max_records: usize) -> Vec<(PacketId, &SinkRecord)> {
     let first = records.iter().find_map(|record| record.position).unwrap_or_default();
-    let near = records.iter().take(max_records).take_while(|record| record.position.is_none_or(|position| position < first + MAX_INBOX_PACKET_ID));
-    let id = |record: &SinkRecord, spare| PacketId::new(record.position.map_or(spare, packet_id)).unwrap_or(PacketId::MIN);
+    let near = records
+        .iter()
+        .take(max_records)
+        .take_while(|record| record.position.is_none_or(|position| position < first + MAX_INBOX_PACKET_ID));
+    let id =
+        |record: &SinkRecord, spare| PacketId::new(record.position.map_or(spare, packet_id)).unwrap_or(PacketId::MIN);
     near.zip(MAX_INBOX_PACKET_ID as u16 + 1..).map(|(record, spare)| (id(record, spare), &**record)).collect()
 }
 
-/// A packet that the other broker cannot take would end each connection.
+/// Checks that the remote broker accepts a packet of this size. Otherwise it would close every connection on which the
+/// packet is sent.
 fn check_packet_size(link: &BridgeLink, packet: &Packet) -> Result<(), String> {
     let length = codec::encoded_len(packet, link.version).map_err(|error| error.to_string())?;
     match link.server_properties.maximum_packet_size {
@@ -171,6 +193,7 @@ fn check_packet_size(link: &BridgeLink, packet: &Packet) -> Result<(), String> {
     }
 }
 
+/// Classifies an error in an acknowledgement as caused by the message or by something unknown.
 fn classify_reason_code(reason: ReasonCode) -> SendOutcome {
     const MESSAGE_SPECIFIC_REASONS: [ReasonCode; 5] = [
         ReasonCode::ImplementationSpecificError,
@@ -180,5 +203,9 @@ fn classify_reason_code(reason: ReasonCode) -> SendOutcome {
         ReasonCode::TopicNameInvalid,
     ];
     let description = format!("the other broker answers {reason:?}");
-    if MESSAGE_SPECIFIC_REASONS.contains(&reason) { SendOutcome::Rejected(description) } else { SendOutcome::Unclassified(description) }
+    if MESSAGE_SPECIFIC_REASONS.contains(&reason) {
+        SendOutcome::Rejected(description)
+    } else {
+        SendOutcome::Unclassified(description)
+    }
 }

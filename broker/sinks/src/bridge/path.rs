@@ -1,7 +1,8 @@
-//! The brokers that a message has passed, in a user property. A message never goes to one of them again.
+//! Loop detection for bridges.
 //!
-//! The property begins with a fingerprint of the message. So it does not count for an answer of a client that copies all
-//! user properties.
+//! A bridged message carries its *bridge path* in a user property: the brokers that it has passed through. It is never
+//! forwarded to one of them again. The property starts with a fingerprint of the message, so it is ignored if a client
+//! copies all user properties into a response.
 
 use bytestring::ByteString;
 use rollcall_cluster::Cluster;
@@ -12,17 +13,18 @@ use rollcall_util::text::hex;
 use sha2::{Digest as _, Sha256};
 
 const PATH_PROPERTY: &str = "rollcall-trail";
-/// In a CONNECT, a bridge asks with this user property which cluster it has reached. In the CONNACK, it is the answer.
+/// The user property that identifies a cluster. A bridge sends it in its CONNECT, and a Rollcall cluster responds with
+/// its own name in the CONNACK.
 pub const CLUSTER_PROPERTY: &str = "rollcall-cluster";
-/// A trail with more brokers counts as a loop.
+/// A path with more hops than this counts as a loop.
 const MAX_HOPS: usize = 64;
 
-/// How a broker is called in trails.
+/// The name of one broker in a bridge path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BridgeHop(String);
 
 impl BridgeHop {
-    /// A hash, so that subscribers learn no addresses and client ids.
+    /// Hashes `name`, so that subscribers learn no addresses or client ids.
     pub fn from_name(name: &str) -> Self {
         BridgeHop(short_hash(name))
     }
@@ -32,18 +34,19 @@ impl BridgeHop {
     }
 }
 
-/// The value of [`CLUSTER_PROPERTY`].
+/// Returns the value of [`CLUSTER_PROPERTY`] for the cluster with this id.
 pub fn cluster_name(id: u64) -> ByteString {
     // Keys are derived from the id, so clients must not learn it.
     short_hash(&format!("{CLUSTER_PROPERTY} {id}")).into()
 }
 
-/// The first 12 hexadecimal digits of the text's SHA-256.
+/// Returns the first 12 hexadecimal digits of the text's SHA-256 hash.
 fn short_hash(text: &str) -> String {
     hex(&Sha256::digest(text)[..6])
 }
 
-/// Bridges change the beginning of a topic, so only its last level counts.
+/// Hashes a message's payload and last topic level. The other levels are left out, because bridges change topic
+/// prefixes.
 fn fingerprint(message: &Message) -> String {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(message.topic.rsplit('/').next().unwrap_or_default().as_bytes());
@@ -51,11 +54,12 @@ fn fingerprint(message: &Message) -> String {
     format!("{:08x}", hasher.finalize())
 }
 
+/// The brokers that a bridged message has passed through.
 #[derive(Debug, Default)]
 pub struct BridgePath(Vec<BridgeHop>);
 
 impl BridgePath {
-    /// `None` if the message has none of its own.
+    /// Reads the path of a message. Returns `None` if it has none, or one that was copied from another message.
     pub fn from_message(message: &Message) -> Option<Self> {
         let value = message.properties.as_ref()?.user.get(PATH_PROPERTY)?;
         let mut words = value.split(' ');
@@ -63,7 +67,7 @@ impl BridgePath {
         is_own.then(|| BridgePath(words.take(MAX_HOPS + 1).map(|hop| BridgeHop(hop.into())).collect()))
     }
 
-    /// Whether it would be a loop to go to this broker.
+    /// Returns whether forwarding the message to this broker would be a loop.
     pub fn would_loop(&self, hop: &BridgeHop) -> bool {
         self.0.contains(hop) || self.0.len() > MAX_HOPS
     }
@@ -87,7 +91,7 @@ impl BridgePath {
     }
 }
 
-/// Applies trails to what clients publish here, since a client may be another broker's bridge.
+/// Checks the bridge path of messages that clients publish here, because a client may be another broker's bridge.
 pub struct BridgeLoopDetector(pub Cluster);
 
 impl LoopDetector for BridgeLoopDetector {
@@ -97,7 +101,8 @@ impl LoopDetector for BridgeLoopDetector {
     }
 
     fn has_looped(&self, message: &Message) -> bool {
-        BridgePath::from_message(message).is_some_and(|path| path.would_loop(&BridgeHop::from_cluster_id(self.0.roster().cluster_id())))
+        BridgePath::from_message(message)
+            .is_some_and(|path| path.would_loop(&BridgeHop::from_cluster_id(self.0.roster().cluster_id())))
     }
 }
 
@@ -107,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    /// Trails cross clusters of different versions, so the format must not change.
+    /// Paths are exchanged between clusters of different versions, so the format must not change.
     #[test]
     fn hop_name_is_a_sha256_prefix() {
         assert_eq!(BridgeHop::from_name("abc"), BridgeHop("ba7816bf8f01".into()));
@@ -117,7 +122,8 @@ mod tests {
     fn path_survives_a_prefix_change_but_is_ignored_in_a_response() {
         let mut message = Message::from_server("lamp/set", "ON", QoS::AtLeastOnce);
         BridgePath(vec![BridgeHop::from_cluster_id(1)]).write_to(&mut message);
-        let path = BridgePath::from_message(&Message { topic: "site/lamp/set".into(), ..message.clone() }).expect("a trail");
+        let path =
+            BridgePath::from_message(&Message { topic: "site/lamp/set".into(), ..message.clone() }).expect("a trail");
         assert!(path.would_loop(&BridgeHop::from_cluster_id(1)) && !path.would_loop(&BridgeHop::from_cluster_id(2)));
         assert!(BridgePath::from_message(&Message { topic: "lamp/state".into(), ..message.clone() }).is_none());
         assert!(BridgePath::from_message(&Message { payload: "OFF".into(), ..message }).is_none());

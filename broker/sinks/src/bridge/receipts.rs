@@ -1,13 +1,14 @@
 //! The QoS 2 state of a bridge. It is stored in the bridge's inbox, where the next node finds it.
 
 use futures_util::future::try_join_all;
-use rollcall_cluster::{Cluster, InboxReader, ClusterError};
+use rollcall_cluster::{Cluster, ClusterError, InboxReader};
 use rollcall_core::router::Qos2Receipt;
 use rollcall_core::router::internal_session::InternalSession;
 use rollcall_proto::ids::{Epoch, GroupId};
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::schema::shard::{Acknowledge, CompleteQos2, shard_command};
 
+/// Stores the QoS 2 state of a bridge in its inbox, so that it survives a move to another node.
 #[derive(Clone)]
 pub struct BridgeQos2Store {
     cluster: Cluster,
@@ -35,25 +36,27 @@ impl BridgeQos2Store {
         &self.client_id
     }
 
+    /// Returns whether the previous node may already have sent the message at `position`.
     pub fn may_have_been_sent(&self, position: u64) -> bool {
         position <= self.sent_before
     }
 
-    /// The other broker has sent a PUBREC for the messages at these positions.
+    /// Records that the remote broker has sent a PUBREC for the messages at these positions.
     pub async fn record_pubrec(&self, record_pubrec: Vec<u64>) -> Result<(), ClusterError> {
         let client_id = self.client_id.clone();
         let incarnation = self.incarnation.0;
         let epoch = self.epoch.0;
-        let record = Acknowledge { client_id, incarnation, epoch, pubrec_received: record_pubrec, ..Acknowledge::default() };
+        let record =
+            Acknowledge { client_id, incarnation, epoch, pubrec_received: record_pubrec, ..Acknowledge::default() };
         self.cluster.acknowledge(self.shard, record).await.map(drop)
     }
 
-    /// For a message that the other broker has published.
+    /// Builds the receipt that is stored together with an incoming QoS 2 message.
     pub fn receipt(&self, packet_id: PacketId) -> Qos2Receipt {
         Qos2Receipt { shard: self.shard, incarnation: self.incarnation, epoch: self.epoch, packet_id }
     }
 
-    /// The other broker may use these packet ids again.
+    /// Forgets these packet ids of incoming messages, so that the remote broker may reuse them.
     pub async fn complete(&self, ids: &[PacketId]) -> Result<(), ClusterError> {
         let complete = |id: &PacketId| {
             let client_id = self.client_id.clone();

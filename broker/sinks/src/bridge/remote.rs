@@ -20,17 +20,17 @@ use super::path::{self, BridgeHop};
 use crate::definition::{BridgeProtocolVersion, Sink};
 use crate::tls;
 
-/// In seconds.
 pub const KEEP_ALIVE_SECS: u16 = 30;
-/// For how many seconds the other broker keeps messages while the bridge is away: 30 days.
+/// How long the remote broker keeps the session while the bridge is disconnected: 30 days.
 const SESSION_EXPIRY_SECS: u32 = 30 * 86_400;
-/// From the first byte to the CONNACK, for each address.
+/// The time limit for connecting to one address, up to the CONNACK.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// All that MQTT allows. A packet that could not be read would come again with each connection.
+/// The maximum that MQTT allows. With a lower limit, an oversized packet would be resent on every connection.
 const MAX_PACKET_BYTES: usize = (256 << 20) + 4;
 
+/// The validated settings for connecting to the broker at the other end of a bridge.
 pub struct RemoteBroker {
-    /// They are tried in this order.
+    /// The `host:port` addresses, which are tried in order.
     addresses: Vec<String>,
     tls: Option<Arc<ClientConfig>>,
     connect: Connect,
@@ -38,17 +38,17 @@ pub struct RemoteBroker {
     /// Whether outgoing messages keep their RETAIN flag.
     pub outgoing_retain: bool,
     pub notification: Option<StateNotification>,
-    /// This cluster.
+    /// This cluster's name in bridge paths.
     pub local_hop: BridgeHop,
-    /// The other broker, unless it says who it is.
+    /// The remote broker's name in bridge paths, unless its CONNACK provides one.
     remote_hop: BridgeHop,
 }
 
-/// A connection that has got its CONNACK.
+/// A connection to the remote broker that has received a successful CONNACK.
 pub struct RemoteConnection {
     pub stream: Box<dyn OutboundStream>,
     pub decoder: Decoder,
-    /// What came after the CONNACK.
+    /// Bytes that were received after the CONNACK.
     pub unread: BytesMut,
     pub version: Version,
     pub ack: Box<ConnAck>,
@@ -56,8 +56,10 @@ pub struct RemoteConnection {
 }
 
 impl RemoteBroker {
+    /// Validates the definition of the bridge called `name`, and prepares its CONNECT.
+    ///
     /// # Errors
-    /// What is wrong with the sink.
+    /// Fails if the URL, the certificates or the topics are invalid.
     pub fn new(name: &str, sink: &Sink, cluster_id: u64) -> Result<Self, String> {
         let (addresses, tls) = tls::parse_server_url(sink, "mqtt", [1883, 8883])?;
         let version = if sink.version == Some(BridgeProtocolVersion::V311) { Version::V311 } else { Version::V5 };
@@ -93,7 +95,7 @@ impl RemoteBroker {
         })
     }
 
-    /// With a session that does not take the place of the bridge's own.
+    /// Switches to a separate clean session, so that a test does not take over the bridge's own.
     pub(super) fn for_test(mut self) -> Self {
         self.connect.client_id = format!("{}-test", self.connect.client_id).into();
         self.connect.clean_start = true;
@@ -102,8 +104,10 @@ impl RemoteBroker {
         self
     }
 
+    /// Connects to the first address that accepts the connection.
+    ///
     /// # Errors
-    /// Why each address has failed.
+    /// Returns the error of each address.
     pub(super) async fn connect(&self) -> Result<RemoteConnection, String> {
         let mut errors = Vec::new();
         for address in &self.addresses {
@@ -119,7 +123,8 @@ impl RemoteBroker {
     async fn connect_to(&self, address: &str) -> io::Result<RemoteConnection> {
         use io::ErrorKind::{ConnectionReset, UnexpectedEof, Unsupported};
         match self.handshake(address, self.connect.clone()).await {
-            // Brokers that do not know the bridge bit refuse it, or just hang up.
+            // Brokers that do not support the bridge bit refuse the CONNECT or close the connection, so retry without
+            // it.
             Err(error)
                 if self.connect.is_bridge && [Unsupported, UnexpectedEof, ConnectionReset].contains(&error.kind()) =>
             {

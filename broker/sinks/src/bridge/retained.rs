@@ -1,9 +1,10 @@
-//! Makes the retained messages of both brokers agree after a bridge has connected.
+//! Synchronizes the retained messages of both brokers after a bridge has connected.
 //!
-//! 1. *Flush*: if topics go both ways, what was published here during the outage is sent first. The other broker then has the
-//!    newest value of every topic, including deletions.
-//! 2. *Fetch*: the bridge subscribes, and so gets the other broker's retained messages.
-//! 3. *Resend*: if the other broker has lost the session, it gets the retained messages that it did not send in step 2.
+//! 1. *Flush*: if topics are forwarded both ways, what was published here during the outage is sent first. The remote
+//!    broker then has the newest value of every topic, including deletions.
+//! 2. *Fetch*: the bridge subscribes, and so receives the remote broker's retained messages.
+//! 3. *Resend*: if the remote broker has lost the session, it is sent the retained messages that it did not send in
+//!    step 2.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ const FLUSH_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const FETCH_QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// Ends the fetch from a broker where retained messages are published all the time.
 const MAX_FETCH_DURATION: Duration = Duration::from_secs(30);
-/// Topics that are remembered during a fetch. Those beyond it are resent although the other broker has them.
+/// The number of topics that are tracked during a fetch. Further topics are resent even though the remote broker has
+/// them.
 const MAX_TRACKED_TOPICS: usize = 100_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,30 +40,31 @@ enum SyncPhase {
 #[derive(Default)]
 struct SyncState {
     phase: SyncPhase,
-    /// The topics on which a retained message has come in, and whether the last one was first published in this cluster.
+    /// The topics on which a retained message was received, and whether the last one originated in this cluster.
     received: HashMap<ByteString, bool>,
 }
 
-/// What to do with a retained message that comes in.
+/// What to do with a retained message that a bridge receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetainedAdmission {
     Publish,
-    /// A newer value may be on its way out. The fetch brings the one that counts.
+    /// A newer local value may still be on its way out. The fetch delivers the final one.
     PublishWithoutRetain,
     Drop,
 }
 
+/// Tracks the synchronization of retained messages on a bridge's current connection.
 #[derive(Default)]
 pub struct RetainedSync {
     state: Mutex<SyncState>,
-    /// When the oldest record that has not arrived was published. Only kept up to date during a flush.
+    /// The publish time of the oldest undelivered record. Only kept up to date during a flush.
     oldest_pending: watch::Sender<Option<u64>>,
     /// Notified for each SUBACK and each retained message.
     activity: Notify,
 }
 
 impl RetainedSync {
-    /// Call it before the first packet of a connection is read.
+    /// Starts a synchronization. Call it before reading the first packet of a connection.
     pub fn begin(&self, needs_flush: bool) {
         let phase = if needs_flush { SyncPhase::Flush } else { SyncPhase::Fetch };
         *self.state.lock() = SyncState { phase, received: HashMap::new() };
@@ -73,7 +76,8 @@ impl RetainedSync {
         }
     }
 
-    /// Waits until all that was published before this call has arrived. `wake_worker` makes the worker report its queue.
+    /// Waits until everything published before this call is delivered, or delivery stalls. `wake_worker` makes the
+    /// worker report its queue.
     pub async fn flush(&self, wake_worker: &Notify) {
         let started_at = wall_ms();
         let mut oldest_pending = self.oldest_pending.subscribe();
@@ -93,7 +97,7 @@ impl RetainedSync {
         self.activity.notify_one();
     }
 
-    /// Waits until the retained messages of new subscriptions have come in.
+    /// Waits until the remote broker stops sending the retained messages for new subscriptions.
     pub async fn wait_for_fetch(&self) {
         let quiet = async {
             self.activity.notified().await;
@@ -102,14 +106,16 @@ impl RetainedSync {
         let _ = timeout(MAX_FETCH_DURATION, quiet).await;
     }
 
-    /// Decides about a retained message on a topic that goes both ways. `is_own`: it was first published in this cluster.
+    /// Decides how to handle an incoming retained message on a two-way topic. `is_own` means that it originated in this
+    /// cluster.
     pub fn admit(&self, topic: &ByteString, is_deletion: bool, is_own: bool) -> RetainedAdmission {
         let mut state = self.state.lock();
         if state.phase == SyncPhase::Done {
             return if is_own { RetainedAdmission::Drop } else { RetainedAdmission::Publish };
         }
         self.activity.notify_one();
-        // Both sides have changed the topic, and ours came last there. Subscribers here must end with it, too.
+        // Both sides changed the topic, and the local value reached the remote broker last. Local subscribers must end
+        // up with it too.
         let was_overtaken = state.received.get(topic) == Some(&false);
         if state.received.len() < MAX_TRACKED_TOPICS {
             // A copy, so that the map does not keep the buffer of the whole packet alive.
@@ -124,7 +130,7 @@ impl RetainedSync {
         }
     }
 
-    /// The copy of a retained message to resend; `None` if the other broker has a value for its topic.
+    /// Returns the copy of a retained message to resend, or `None` if the remote broker has a value for its topic.
     pub fn copy_to_resend(&self, message: Arc<Message>, bridge: &str) -> Option<Arc<Message>> {
         if self.state.lock().received.contains_key(&message.topic) {
             return None;
@@ -132,7 +138,7 @@ impl RetainedSync {
         if *message.publisher != *bridge {
             return Some(message);
         }
-        // It came from the other broker, so its trail would keep it from going back.
+        // It came from the remote broker, so its bridge path would keep it from going back.
         let mut copy = Message::clone(&message);
         BridgePath::remove_from(&mut copy);
         Some(copy.into())

@@ -1,11 +1,11 @@
-//! Whether the fields of a sink fit together.
+//! Validates that the fields of a sink definition are consistent with each other and with its type.
 
 use rollcall_outbound::{SecretUrl, web};
 use rollcall_proto::topic;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use super::{REDACTED_PLACEHOLDER, SinkKind, SinkOutputMode, Sink, topic_for_client};
+use super::{REDACTED_PLACEHOLDER, Sink, SinkKind, SinkOutputMode, topic_for_client};
 use crate::cloudevents::EVENT_TYPES;
 
 /// Attributes that every CloudEvent has, so that enrichments cannot use their names.
@@ -14,12 +14,15 @@ const RESERVED_ATTRIBUTES: [&str; 9] =
 /// Headers that the broker sets itself.
 const RESERVED_HEADERS: [&str; 6] =
     ["content-type", "content-length", "host", "webhook-id", "webhook-timestamp", "webhook-signature"];
-/// A node that takes a sink over reads all messages that are kept.
+/// The upper limit of `keep`. A node that takes over a sink has to read all kept messages.
 const MAX_KEPT_MESSAGES: usize = 100_000;
 
 impl Sink {
+    /// Validates the definition. The addresses and templates of Kafka, PostgreSQL and bridges are validated later, by
+    /// their clients.
+    ///
     /// # Errors
-    /// What is wrong with it, and what to do.
+    /// Returns the first problem found.
     pub fn check(&self) -> Result<(), String> {
         match (self.r#type, &self.url, &self.topic) {
             (SinkKind::Webhook, Some(url), None) if web::is_url(url.expose()) => {}
@@ -33,7 +36,9 @@ impl Sink {
                 return Err("a sink of type file is called as the file: it takes no url and no topic".into());
             }
             (SinkKind::Pull, None, None) => self.check_pull()?,
-            (SinkKind::Pull, ..) => return Err("consumers ask a sink of type pull: it takes no url and no topic".into()),
+            (SinkKind::Pull, ..) => {
+                return Err("consumers ask a sink of type pull: it takes no url and no topic".into());
+            }
             // Their clients check addresses and templates.
             (SinkKind::Kafka | SinkKind::Postgres | SinkKind::Bridge | SinkKind::KafkaSource, ..) => {}
         }
@@ -79,7 +84,7 @@ impl Sink {
         Ok(())
     }
 
-    /// A field that this type would ignore is a mistake.
+    /// Rejects fields that this type of sink would ignore, because setting one is a mistake.
     fn check_fields(&self) -> Result<(), String> {
         use SinkKind::{Bridge, File, Kafka, KafkaSource, Postgres, Pull, Topic, Webhook};
         const CLIENT_KINDS: &[SinkKind] = &[Kafka, KafkaSource, Postgres, Bridge];

@@ -1,3 +1,5 @@
+//! Tests of the validation, redaction and filters of sink definitions.
+
 use rollcall_proto::schema::roster::{ConnectedEvent, lifecycle_event};
 
 use super::*;
@@ -59,8 +61,16 @@ fn secrets_are_redacted_and_restored_on_resubmission() {
 #[test]
 fn filters_match_on_type_client_id_and_subject() {
     let body = Some(lifecycle_event::Body::Connected(ConnectedEvent::default()));
-    let event = LifecycleEvent { client_id: "pump-7".into(), username: Some("ann".into()), epoch: 1, body, ..LifecycleEvent::default() };
-    let wants = |filter: &str| parse_and_check(&format!(r#"{{"type":"file",{filter}}}"#)).expect("a sink").matches_filters(&event);
+    let event = LifecycleEvent {
+        client_id: "pump-7".into(),
+        username: Some("ann".into()),
+        epoch: 1,
+        body,
+        ..LifecycleEvent::default()
+    };
+    let wants = |filter: &str| {
+        parse_and_check(&format!(r#"{{"type":"file",{filter}}}"#)).expect("a sink").matches_filters(&event)
+    };
     assert!(wants(r#""types":["Microsoft.EventGrid.MQTTClientSessionConnected"],"client_id_prefix":"pump-""#));
     assert!(wants(r#""subject_begins_with":"clients/ann/","subject_ends_with":"-7""#));
     for filter in [

@@ -1,4 +1,4 @@
-//! The settings that every Kafka client of a sink has, and the errors that it reports in the background.
+//! The settings shared by Kafka producers and consumers, and the errors that a client reports in the background.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use rdkafka::consumer::ConsumerContext;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
 use rollcall_outbound::web::{self, SYSTEM_AUTHORITIES};
-use rollcall_util::pem::{PemFile, PemError};
+use rollcall_util::pem::{PemError, PemFile};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::Notify;
 
@@ -18,7 +18,7 @@ use super::token::TokenRefresher;
 use crate::definition::{SaslMechanism, Sink};
 use crate::tls;
 
-/// Characters in the name of a topic, as in Kafka.
+/// Kafka's limit on the length of a topic name.
 const MAX_TOPIC_CHARS: usize = 249;
 const COMMON_SETTINGS: [(&str, &str); 6] = [
     ("client.id", "rollcall"),
@@ -31,16 +31,19 @@ const COMMON_SETTINGS: [(&str, &str); 6] = [
     ("enable.metrics.push", "false"),
 ];
 
+/// The addresses, TLS and SASL settings from which the Kafka clients of a sink are created.
 #[derive(Clone)]
 pub struct KafkaClientSettings {
     pub config: ClientConfig,
-    /// Each client needs a copy of its own.
+    /// The token source for SASL/OAUTHBEARER. Each client needs its own clone.
     pub tokens: Option<TokenRefresher>,
 }
 
 impl KafkaClientSettings {
+    /// Builds the settings from a sink definition.
+    ///
     /// # Errors
-    /// What is wrong with the sink.
+    /// Fails if the URL, the certificates or the SASL fields are invalid.
     pub fn new(sink: &Sink) -> Result<Self, String> {
         let (addresses, tls) = tls::parse_server_url(sink, "kafka", [9092, 9093])?;
         check_sasl(sink, tls.is_some())?;
@@ -98,7 +101,7 @@ fn check_sasl(sink: &Sink, is_tls: bool) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// OpenSSL gets them in normal form, so that Kafka accepts the same files as all other sinks.
+/// Passes the certificates to OpenSSL as re-encoded PEM, so that Kafka accepts the same files as all other sinks.
 fn set_certificates(config: &mut ClientConfig, sink: &Sink) -> Result<(), PemError> {
     let to_pem = |all: &[CertificateDer<'_>]| all.iter().map(|der| encode_pem("CERTIFICATE", der)).collect::<String>();
     let authorities = match sink.ca.as_deref() {
@@ -125,7 +128,8 @@ fn encode_pem(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }
 
-/// Why a client could not be created. The library's own text would quote the value of a setting, which may be a secret.
+/// Describes why a client could not be created. The library's own message would quote the setting's value, which may be
+/// a secret.
 pub fn describe_creation_error(error: KafkaError) -> String {
     match error {
         KafkaError::ClientConfig(_, _, key, _) => format!("the Kafka client does not accept the value for {key}"),
@@ -134,19 +138,20 @@ pub fn describe_creation_error(error: KafkaError) -> String {
     }
 }
 
-/// What a client reports from its own threads.
+/// The errors and the commit state that a Kafka client reports from its own threads.
 #[derive(Default)]
 pub struct KafkaClientStatus {
     last_error: Mutex<Option<String>>,
     /// Notified when no broker can be used, or the client has failed for good.
     pub failed: Notify,
-    /// Only for consumers.
+    /// Whether a consumer has an asynchronous offset commit in flight.
     pub is_committing: AtomicBool,
     has_commit_failed: AtomicBool,
 }
 
 impl KafkaClientStatus {
-    /// The last error since [`Self::clear_error`]. It names the cause, where a request only says that it has timed out.
+    /// Returns the last error since [`Self::clear_error`]. It names the cause, whereas a failed request only reports a
+    /// timeout.
     pub fn last_error(&self) -> Option<String> {
         self.last_error.lock().clone()
     }
@@ -156,7 +161,7 @@ impl KafkaClientStatus {
     }
 }
 
-/// The callbacks of a client.
+/// The librdkafka callbacks of a client, which update its [`KafkaClientStatus`].
 #[derive(Clone, Default)]
 pub struct KafkaCallbacks(pub Arc<KafkaClientStatus>);
 
@@ -165,7 +170,7 @@ impl ClientContext for KafkaCallbacks {
         use RDKafkaErrorCode::{AllBrokersDown, Authentication, Fatal, SSL};
         let code = error.rdkafka_error_code();
         let mut last_error = self.0.last_error.lock();
-        // The error of a single broker comes first, and says more.
+        // Prefer the error of a single broker, which comes first and is more specific.
         if code != Some(AllBrokersDown) || last_error.is_none() {
             *last_error = Some(reason.to_owned());
         }
@@ -189,8 +194,10 @@ pub fn is_topic_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"._-".contains(&byte)
 }
 
+/// Checks that `name` is a valid Kafka topic name.
+///
 /// # Errors
-/// Why Kafka allows no topic with this name.
+/// Fails if it is empty, too long or has other characters than Kafka allows.
 pub fn check_topic(name: &str) -> Result<(), String> {
     if name.len() <= MAX_TOPIC_CHARS && name.bytes().all(is_topic_byte) && !["", ".", ".."].contains(&name) {
         return Ok(());

@@ -1,5 +1,6 @@
-//! The records that a Kafka source has still to publish. Its offsets are stored in the registry, and only move on when a
-//! record is published or is a dead letter.
+//! The backlog of a Kafka source: the records that it has read but not yet published.
+//!
+//! Its offsets are stored in the registry, and only advance past a record once that is published or dead-lettered.
 
 use std::sync::Arc;
 
@@ -8,22 +9,22 @@ use rollcall_cluster::OperationError;
 use rollcall_proto::ids::Seq;
 use tokio::sync::mpsc;
 
-use super::fetcher::{PartitionCursor, PartitionCursors, FetchedBatch, KafkaFetcher, SharedOffsets, SourceTopics};
+use super::fetcher::{FetchedBatch, KafkaFetcher, PartitionCursor, PartitionCursors, SharedOffsets, SourceTopics};
 use crate::format::RecordFormatter;
-use crate::journal::{StoredContent, BacklogDepth, SinkJournal, StoredItem, PartitionOffsets};
+use crate::journal::{BacklogDepth, PartitionOffsets, SinkJournal, StoredContent, StoredItem};
 use crate::outcome::SharedIngressStatus;
-use crate::queue::{BacklogItem, QueuedItem, DeliveryQueue};
+use crate::queue::{BacklogItem, DeliveryQueue, QueuedItem};
 use crate::record::SinkRecord;
 use crate::worker::SinkBacklog;
 
-/// Batches that may wait for room in the queue.
+/// The number of fetched batches that may wait for capacity in the queue.
 const MAX_WAITING_BATCHES: usize = 2;
 
-/// A record in the queue. Its id is also the name of its letter.
+/// A Kafka record in the delivery queue. The record's id is also the name under which it is stored.
 #[derive(Clone)]
 pub struct ConsumedItem {
     seq: Seq,
-    /// `None` for a dead letter that is sent again.
+    /// The record's `TOPIC/PARTITION`, or `None` for a dead letter that is retried.
     partition: Option<Arc<str>>,
     record: Arc<SinkRecord>,
 }
@@ -46,21 +47,22 @@ impl BacklogItem for ConsumedItem {
     }
 }
 
+/// Feeds a Kafka source's queue from its fetcher thread, and stores its offsets.
 pub struct KafkaBacklog {
     format: RecordFormatter,
     /// The fetcher stops when this is dropped.
     batches: mpsc::Receiver<FetchedBatch>,
     /// The batch that is being put into the queue.
     fetched: Option<FetchedBatch>,
-    /// The last record that was put there.
+    /// The queue sequence number of the last enqueued record.
     last: Seq,
-    /// As they are after the last batch that is completely in the queue.
+    /// The cursors after the last batch that was enqueued completely.
     cursors: PartitionCursors,
     shared: Arc<Mutex<SharedOffsets>>,
 }
 
 impl KafkaBacklog {
-    /// Goes on at the stored offsets. Dead letters that are to be sent again come first.
+    /// Starts the fetcher thread at the stored offsets. Dead letters that are to be retried are enqueued first.
     pub fn start(
         topics: SourceTopics,
         format: RecordFormatter,
@@ -77,21 +79,24 @@ impl KafkaBacklog {
             }
         }
         let position = &journal.position;
-        let cursor = |name: &String, next| PartitionCursor { next, max_timestamp: position.timestamps.get(name).copied() };
+        let cursor =
+            |name: &String, next| PartitionCursor { next, max_timestamp: position.timestamps.get(name).copied() };
         let cursors: PartitionCursors =
             position.offsets.iter().map(|(name, next)| (name.clone(), cursor(name, *next))).collect();
         let (sender, batches) = mpsc::channel(MAX_WAITING_BATCHES);
         let shared = Arc::<Mutex<SharedOffsets>>::default();
-        let fetcher = KafkaFetcher { topics, cursors: cursors.clone(), batches: sender, offsets: shared.clone(), ingress };
+        let fetcher =
+            KafkaFetcher { topics, cursors: cursors.clone(), batches: sender, offsets: shared.clone(), ingress };
         let span = tracing::Span::current();
         // If the thread cannot start, the channel closes, and `fill` reports that.
         let _ = std::thread::Builder::new().name("kafka-source".into()).spawn(move || span.in_scope(|| fetcher.run()));
         KafkaBacklog { format, batches, fetched: None, last, cursors, shared }
     }
 
-    /// For each partition, the first record that is neither published nor a dead letter.
+    /// Returns, for each partition, the offset of the first record that is neither published nor a dead letter.
     fn offsets(&self, queue: &DeliveryQueue<ConsumedItem>) -> PartitionOffsets {
-        let mut offsets: PartitionOffsets = self.cursors.iter().map(|(name, cursor)| (name.clone(), cursor.next)).collect();
+        let mut offsets: PartitionOffsets =
+            self.cursors.iter().map(|(name, cursor)| (name.clone(), cursor.next)).collect();
         for ConsumedItem { partition, record, .. } in queue.items() {
             let next = partition.as_deref().and_then(|partition| offsets.get_mut(partition));
             if let Some((next, offset)) = next.zip(record.position) {
@@ -109,7 +114,11 @@ impl SinkBacklog for KafkaBacklog {
         item.record
     }
 
-    async fn fill(&mut self, queue: &mut DeliveryQueue<ConsumedItem>, _: &mut SinkJournal) -> Result<(), OperationError> {
+    async fn fill(
+        &mut self,
+        queue: &mut DeliveryQueue<ConsumedItem>,
+        _: &mut SinkJournal,
+    ) -> Result<(), OperationError> {
         let Some(FetchedBatch { records, cursors }) = &mut self.fetched else {
             let has_stopped = self.batches.is_closed() && self.batches.is_empty();
             return if has_stopped {
@@ -137,17 +146,29 @@ impl SinkBacklog for KafkaBacklog {
         }
     }
 
-    async fn mark_delivered(&mut self, queued_items: &[QueuedItem<ConsumedItem>], journal: &SinkJournal) -> Result<(), OperationError> {
+    async fn mark_delivered(
+        &mut self,
+        queued_items: &[QueuedItem<ConsumedItem>],
+        journal: &SinkJournal,
+    ) -> Result<(), OperationError> {
         let stored = queued_items.iter().filter(|queued| queued.is_stored());
         journal.remove_items(stored.map(|queued| queued.item.record.id.clone()).collect()).await
     }
 
-    async fn dead_letter(&mut self, queued: &QueuedItem<ConsumedItem>, journal: &SinkJournal) -> Result<(), OperationError> {
+    async fn dead_letter(
+        &mut self,
+        queued: &QueuedItem<ConsumedItem>,
+        journal: &SinkJournal,
+    ) -> Result<(), OperationError> {
         let content = StoredContent::from_message(&queued.item.record, &self.format);
         journal.store_dead_letter(queued.item.record.id.clone(), StoredItem::new(queued, content)).await
     }
 
-    async fn save(&mut self, queue: &mut DeliveryQueue<ConsumedItem>, journal: &mut SinkJournal) -> Result<(), OperationError> {
+    async fn save(
+        &mut self,
+        queue: &mut DeliveryQueue<ConsumedItem>,
+        journal: &mut SinkJournal,
+    ) -> Result<(), OperationError> {
         journal.position.offsets = self.offsets(queue);
         let timestamps = self.cursors.iter().filter_map(|(name, cursor)| Some((name.clone(), cursor.max_timestamp?)));
         journal.position.timestamps = timestamps.collect();

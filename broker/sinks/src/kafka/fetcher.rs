@@ -22,11 +22,11 @@ use rollcall_proto::properties::PublishProperties;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::brokers::{KafkaClientSettings, KafkaCallbacks, check_topic, describe_creation_error};
+use super::brokers::{KafkaCallbacks, KafkaClientSettings, check_topic, describe_creation_error};
 use super::ffi;
 use super::publisher::KAFKA_TOPIC_PROPERTY;
 use super::token::{KafkaTokenError, TokenRefresher};
-use crate::definition::{Sink, KafkaStartOffset};
+use crate::definition::{KafkaStartOffset, Sink};
 use crate::journal::PartitionOffsets;
 use crate::outcome::{Backoff, SendOutcome, SharedIngressStatus};
 use crate::record::SinkRecord;
@@ -36,9 +36,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the ends of the partitions are read, and changed offsets are committed.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(2);
-/// How often new partitions are looked for. Offsets are then committed again, so that Kafka does not expire them.
+/// How often to check for new partitions. Offsets are then committed again, so that Kafka does not expire them.
 const METADATA_INTERVAL: Duration = Duration::from_secs(60);
-/// A batch for the worker ends at this size, or when nothing more is ready.
+/// A batch for the worker ends at this size, or when no more records are ready.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 const CONSUMER_SETTINGS: [(&str, &str); 7] = [
     ("isolation.level", "read_committed"),
@@ -51,7 +51,7 @@ const CONSUMER_SETTINGS: [(&str, &str); 7] = [
     // Bounds the wait for a commit, also when the client closes.
     ("session.timeout.ms", "10000"),
 ];
-/// The library deals with these by itself, or they only concern the consumer group.
+/// Errors that the library recovers from by itself, or that only affect the consumer group.
 const HARMLESS_ERRORS: [RDKafkaErrorCode; 10] = [
     RDKafkaErrorCode::AllBrokersDown,
     RDKafkaErrorCode::Authentication,
@@ -67,7 +67,7 @@ const HARMLESS_ERRORS: [RDKafkaErrorCode; 10] = [
 
 #[derive(Debug, thiserror::Error)]
 enum KafkaFetchError {
-    /// As the library describes it.
+    /// An error from librdkafka, in its own words.
     #[error("{0}")]
     Kafka(String),
     #[error("Kafka has no topic {0}, or does not show it")]
@@ -78,46 +78,49 @@ enum KafkaFetchError {
     Token(#[from] KafkaTokenError),
 }
 
-/// The Kafka topics of a source.
+/// The topics that a Kafka source reads, with the settings for connecting.
 pub struct SourceTopics {
     brokers: KafkaClientSettings,
     names: Vec<String>,
-    /// Where a new source begins.
+    /// The offset at which a new source starts.
     start: Offset,
 }
 
 /// How far a partition has been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionCursor {
+    /// The offset of the next record to read.
     pub next: i64,
     /// The highest timestamp of its records so far.
     pub max_timestamp: Option<i64>,
 }
 
-/// By `TOPIC/PARTITION`.
+/// Cursors by `TOPIC/PARTITION`.
 pub type PartitionCursors = BTreeMap<String, PartitionCursor>;
 
-/// A batch for the worker.
+/// A batch of records from the fetcher thread for the worker.
 #[derive(Default)]
 pub struct FetchedBatch {
-    /// Each with its `TOPIC/PARTITION`.
+    /// The records, each with its `TOPIC/PARTITION`.
     pub records: VecDeque<(Arc<str>, SinkRecord)>,
-    /// The cursors that have moved, as they are after these records.
+    /// The cursors that have moved, with their values after these records.
     pub cursors: PartitionCursors,
 }
 
-/// What the worker and the threads tell each other.
+/// The offsets that the worker and the monitor thread exchange.
 #[derive(Default)]
 pub struct SharedOffsets {
-    /// As they are stored in the registry.
+    /// The offsets that the worker has stored in the registry.
     pub stored: PartitionOffsets,
     /// The end of the committed records in each partition.
     pub ends: PartitionOffsets,
 }
 
 impl SourceTopics {
+    /// Builds the consumer settings from a source's definition.
+    ///
     /// # Errors
-    /// What is wrong with the sink.
+    /// Fails if the topics, the group or the connection settings are invalid.
     pub fn new(sink: &Sink, default_group: String) -> Result<Self, String> {
         let mut names = sink.topics.clone();
         names.sort();
@@ -161,12 +164,16 @@ impl ConsumerClient {
         tokens.as_mut().map_or(Ok(()), |tokens| tokens.refresh(self.0.client().native_client()))
     }
 
-    /// All partitions of these topics, as `TOPIC/PARTITION`.
+    /// Returns all partitions of these topics as sorted `TOPIC/PARTITION` names.
     fn partitions(&self, topics: &[String]) -> Result<Vec<String>, KafkaFetchError> {
         let mut partitions = Vec::new();
         for topic in topics {
-            let metadata = self.0.fetch_metadata(Some(topic), REQUEST_TIMEOUT).map_err(|error| self.with_cause(&error))?;
-            let found = metadata.topics().iter().find(|candidate| candidate.name() == topic && !candidate.partitions().is_empty());
+            let metadata =
+                self.0.fetch_metadata(Some(topic), REQUEST_TIMEOUT).map_err(|error| self.with_cause(&error))?;
+            let found = metadata
+                .topics()
+                .iter()
+                .find(|candidate| candidate.name() == topic && !candidate.partitions().is_empty());
             let found = found.ok_or_else(|| KafkaFetchError::MissingTopic(topic.clone()))?;
             partitions.extend(found.partitions().iter().map(|partition| format!("{topic}/{}", partition.id())));
         }
@@ -175,30 +182,38 @@ impl ConsumerClient {
     }
 
     /// Resolves the beginning, the end, or a timestamp to an offset. The result lacks partitions that have no such offset.
-    fn resolve_offsets<'a>(&self, queries: impl IntoIterator<Item = (&'a String, Offset)>) -> Result<PartitionOffsets, KafkaFetchError> {
+    fn resolve_offsets<'a>(
+        &self,
+        queries: impl IntoIterator<Item = (&'a String, Offset)>,
+    ) -> Result<PartitionOffsets, KafkaFetchError> {
         let queries: Vec<_> = queries.into_iter().collect();
         if queries.is_empty() {
             return Ok(PartitionOffsets::new());
         }
         let found = self.0.offsets_for_times(partition_list(queries.iter().copied()), REQUEST_TIMEOUT);
-        let found =
-            found.and_then(|list| list.elements().iter().try_for_each(|element| element.error()).map(|()| offsets_in(&list)));
+        let found = found.and_then(|list| {
+            list.elements().iter().try_for_each(|element| element.error()).map(|()| offsets_in(&list))
+        });
         match found {
             Ok(offsets) => Ok(offsets),
             Err(error) if queries.len() == 1 => Err(self.with_cause(&error)),
-            // Some brokers only answer correctly about one partition at a time, such as the mock broker of librdkafka 2.0.
+            // Some brokers only respond correctly for one partition at a time, such as the mock broker of librdkafka
+            // 2.0.
             Err(_) => {
-                let each: Result<Vec<_>, _> = queries.into_iter().map(|query| self.resolve_offsets(vec![query])).collect();
+                let each: Result<Vec<_>, _> =
+                    queries.into_iter().map(|query| self.resolve_offsets(vec![query])).collect();
                 Ok(each?.into_iter().flatten().collect())
             }
         }
     }
 
+    /// Converts an error, preferring the cause that the client has reported in the background.
     fn with_cause(&self, error: &KafkaError) -> KafkaFetchError {
         KafkaFetchError::Kafka(self.0.context().0.last_error().unwrap_or_else(|| error.to_string()))
     }
 
-    /// Before the first poll, the cause of an error still waits in the client's queue. Call it only before an assignment.
+    /// Replaces an error with its cause, which before the first poll is still in the client's event queue. It discards
+    /// polled records, so only call it before partitions are assigned.
     fn with_startup_cause(&self, error: KafkaFetchError) -> KafkaFetchError {
         while self.0.poll(Duration::from_millis(10)).is_some() {}
         match (error, self.0.context().0.last_error()) {
@@ -213,7 +228,7 @@ fn partition_list<'a>(offsets: impl IntoIterator<Item = (&'a String, Offset)>) -
     for (name, offset) in offsets {
         let parts = name.rsplit_once('/').and_then(|(topic, number)| Some((topic, number.parse().ok()?)));
         if let Some((topic, number)) = parts {
-            // It only refuses negative offsets, which then count as invalid.
+            // This only fails for negative offsets, which then stay invalid.
             let _ = list.add_partition(topic, number).set_offset(offset);
         }
     }
@@ -229,9 +244,10 @@ fn offsets_in(list: &TopicPartitionList) -> PartitionOffsets {
     known.collect()
 }
 
+/// Reads records from Kafka on its own thread, and sends them to the worker in batches.
 pub struct KafkaFetcher {
     pub topics: SourceTopics,
-    /// They are ahead of the offsets that are stored.
+    /// The read positions, which are ahead of the stored offsets.
     pub cursors: PartitionCursors,
     pub batches: mpsc::Sender<FetchedBatch>,
     pub offsets: Arc<Mutex<SharedOffsets>>,
@@ -239,7 +255,7 @@ pub struct KafkaFetcher {
 }
 
 impl KafkaFetcher {
-    /// Blocks until the receiver of the batches is dropped.
+    /// Fetches and reconnects until the receiver of the batches is dropped. This blocks.
     pub fn run(mut self) {
         let mut backoff = Backoff::default();
         let mut is_out_of_range = false;
@@ -263,7 +279,8 @@ impl KafkaFetcher {
         let partitions =
             self.initialize_cursors(&client, *is_out_of_range).map_err(|error| client.with_startup_cause(error))?;
         *is_out_of_range = false;
-        let cursors: PartitionCursors = partitions.iter().filter_map(|name| Some((name.clone(), *self.cursors.get(name)?))).collect();
+        let cursors: PartitionCursors =
+            partitions.iter().filter_map(|name| Some((name.clone(), *self.cursors.get(name)?))).collect();
         let assignment = partition_list(cursors.iter().map(|(name, cursor)| (name, Offset::Offset(cursor.next))));
         if self.batches.blocking_send(FetchedBatch { records: VecDeque::new(), cursors }).is_err() {
             return Ok(());
@@ -309,7 +326,7 @@ impl KafkaFetcher {
                 },
             }
         }
-        // The markers of transactions have offsets too, but are no records.
+        // Transaction markers have offsets too, but are not delivered as records.
         for (name, next) in client.0.position().as_ref().map(offsets_in).unwrap_or_default() {
             if let Some(cursor) = self.cursors.get_mut(&name).filter(|cursor| cursor.next < next) {
                 cursor.next = next;
@@ -336,7 +353,8 @@ impl KafkaFetcher {
     }
 }
 
-/// Does all that may block beside the polling: tokens, lag, commits, and the search for new partitions.
+/// The thread that does the blocking work other than polling: token refresh, end offsets, commits and the check for new
+/// partitions.
 struct ConsumerMonitor<'a> {
     client: &'a ConsumerClient,
     tokens: Option<TokenRefresher>,
@@ -347,7 +365,7 @@ struct ConsumerMonitor<'a> {
 }
 
 impl ConsumerMonitor<'_> {
-    /// Returns when it is stopped, or the partitions have changed.
+    /// Runs until it is stopped or the partitions have changed.
     fn run(mut self, stopped: &blocking::Receiver<()>) {
         let mut committed = PartitionOffsets::new();
         let mut metadata_read_at = Instant::now();
@@ -389,7 +407,7 @@ impl ConsumerMonitor<'_> {
     }
 }
 
-/// With the Kafka topic as its topic, the key as its publisher, and the offset as its position.
+/// Converts a Kafka record. The Kafka topic becomes the topic, the key the publisher, and the offset the position.
 fn record_of(record: &BorrowedMessage<'_>) -> SinkRecord {
     let topic = record.topic();
     let partition = record.partition().to_string();
@@ -408,7 +426,7 @@ fn record_of(record: &BorrowedMessage<'_>) -> SinkRecord {
     SinkRecord::new(format!("{offset:020}-{topic}-{partition}"), Some(offset as u64), time, Arc::new(message))
 }
 
-/// [MQTT 5.0 §1.5.4]
+/// Returns the bytes as a string if they are valid in MQTT [MQTT 5.0 §1.5.4].
 fn as_mqtt_string(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok()?;
     (text.len() <= usize::from(u16::MAX) && !text.chars().any(char::is_control)).then_some(text)

@@ -20,7 +20,7 @@ pub fn set_token(
     let texts = extensions.iter().flat_map(|(name, value)| [name, value]).map(|text| CString::new(text.as_str()));
     let (Ok(token), Ok(texts)) = (CString::new(token), texts.collect::<Result<Vec<_>, _>>()) else { return false };
     let mut pointers: Vec<*const c_char> = texts.iter().map(|text| text.as_ptr()).collect();
-    // It would quote a part of the token, so it is not used.
+    // The error text would quote part of the token, so it is discarded.
     let mut error_text = [0; 256];
     // SAFETY: The client is alive, all strings end with NUL, and both lengths are those of their buffers. The call copies what
     // it keeps.
@@ -39,7 +39,8 @@ pub fn set_token(
     result == RD_KAFKA_RESP_ERR_NO_ERROR
 }
 
-/// The names and values of a record's headers; a missing value is empty. The crate panics on a name that is not UTF-8.
+/// Returns the names and values of a record's headers, with a missing value as empty. The crate's own accessor panics
+/// on a name that is not UTF-8.
 pub fn headers<'a>(message: &'a BorrowedMessage<'_>) -> Vec<(&'a [u8], &'a [u8])> {
     let mut list = ptr::null_mut();
     // SAFETY: The message is alive. It owns the list.

@@ -1,7 +1,8 @@
-//! Sends records to Kafka with an idempotent producer and `acks=all`.
+//! The Kafka sink, which sends records with an idempotent producer and `acks=all`.
 //!
-//! librdkafka retries a record until Kafka answers for it, however long that takes. An attempt that times out leaves its records
-//! with the library, and the next one waits for the same deliveries. So neither an outage nor a quota causes duplicates.
+//! librdkafka retries a record until Kafka responds, however long that takes. An attempt that times out leaves its
+//! records with the library, and the next attempt waits for the same deliveries. So neither an outage nor a quota
+//! causes duplicates.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -16,22 +17,24 @@ use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer a
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::brokers::{KafkaClientSettings, KafkaCallbacks, KafkaClientStatus, check_topic, describe_creation_error, is_topic_byte};
+use super::brokers::{
+    KafkaCallbacks, KafkaClientSettings, KafkaClientStatus, check_topic, describe_creation_error, is_topic_byte,
+};
 use super::publisher::originates_from_topic;
 use super::token::TokenRefresher;
 use crate::cloudevents::format_rfc3339;
 use crate::definition::KafkaCompression;
-use crate::destination::{SendAttempt, BatchLimits, Destination, send_async};
-use crate::format::{RecordFormatter, FormattedRecord};
+use crate::destination::{BatchLimits, Destination, SendAttempt, send_async};
+use crate::format::{FormattedRecord, RecordFormatter};
 use crate::outcome::{SendOutcome, with_sensitive_details};
 use crate::record::SinkRecord;
 use crate::template::RecordTemplate;
 
-/// Bytes of records in one request, unless a single one has more. Kafka and Event Hubs take about 1 MiB by default.
+/// The size limit of one request, unless a single record is larger. Kafka and Event Hubs accept about 1 MiB by default.
 const MAX_BATCH_BYTES: usize = 900 << 10;
-/// The library never forgets a topic, so a client that has seen more is replaced.
+/// The library never forgets a topic, so a client that has used more topics than this is replaced.
 const MAX_TOPICS_PER_CLIENT: usize = 1_024;
-/// How long a client that has failed for good may take to report on the requests that were under way.
+/// How long a client with a fatal error may take to report on the requests that were in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const PRODUCER_SETTINGS: [(&str, &str); 7] = [
     ("acks", "all"),
@@ -49,6 +52,7 @@ const PRODUCER_SETTINGS: [(&str, &str); 7] = [
 
 const UNUSABLE_TOPIC: &str = "the Kafka topic of the message cannot be used";
 
+/// Sends a sink's records to Kafka.
 pub struct KafkaDestination {
     brokers: KafkaClientSettings,
     format: RecordFormatter,
@@ -58,7 +62,7 @@ pub struct KafkaDestination {
     is_idempotent: AtomicBool,
     /// `None` while an attempt owns the client, and when no client is open.
     client: Mutex<Option<ProducerClient>>,
-    /// Ids of records that Kafka has, although others of their batch have not arrived. They are not sent again.
+    /// The ids of delivered records whose batch is not completely delivered yet. A retry skips them.
     delivered_ids: Mutex<HashSet<String>>,
 }
 
@@ -72,7 +76,7 @@ struct ProducerClient {
     pending: HashMap<String, DeliveryFuture>,
 }
 
-/// A record that Kafka does not have yet.
+/// A record of the current attempt that Kafka has not acknowledged yet.
 struct UnsentRecord<'a> {
     record: &'a SinkRecord,
     topic: String,
@@ -80,8 +84,10 @@ struct UnsentRecord<'a> {
 }
 
 impl KafkaDestination {
+    /// Builds the producer settings and templates from the sink's definition. It does not connect yet.
+    ///
     /// # Errors
-    /// What is wrong with the sink.
+    /// Fails if a template or a connection setting is invalid.
     pub fn new(format: RecordFormatter) -> Result<Self, String> {
         let sink = &format.sink;
         let topic = RecordTemplate::new(sink.topic.as_deref().ok_or("a sink of type kafka needs a topic")?);
@@ -157,21 +163,24 @@ impl KafkaDestination {
             if unsent.iter().any(|entry| is_oversized(entry) && client.pending.contains_key(&entry.record.id))
                 && state.last_error().is_some()
             {
-                return Err(SendOutcome::Unclassified(with_sensitive_details("the connection to Kafka has failed", &reason)));
+                return Err(SendOutcome::Unclassified(with_sensitive_details(
+                    "the connection to Kafka has failed",
+                    &reason,
+                )));
             }
             *self.client.lock() = Some(client);
             return Err(SendOutcome::Unavailable(reason));
         }
         state.clear_error();
         let failure = self.first_failure(&unsent);
-        // A new client asks again about a topic that was missing.
+        // Otherwise drop the client, so that a new one fetches the metadata of a missing topic again.
         if !matches!(failure, Some(SendOutcome::Unavailable(_))) && client.topics.len() <= MAX_TOPICS_PER_CLIENT {
             *self.client.lock() = Some(client);
         }
         failure.map_or(Ok(()), Err)
     }
 
-    /// The current client or a new one, with a valid token.
+    /// Takes the current client or creates one, and refreshes its token if that is due.
     async fn take_client(&self) -> Result<ProducerClient, SendOutcome> {
         let current = self.client.lock().take();
         let mut client = match current {
@@ -179,7 +188,9 @@ impl KafkaDestination {
             None => {
                 let brokers = self.brokers.clone();
                 let is_idempotent = self.is_idempotent.load(Ordering::Relaxed);
-                spawn_blocking(move || ProducerClient::new(brokers, is_idempotent)).await.map_err(SendOutcome::unavailable)??
+                spawn_blocking(move || ProducerClient::new(brokers, is_idempotent))
+                    .await
+                    .map_err(SendOutcome::unavailable)??
             }
         };
         if let Some(mut tokens) = client.tokens.clone().filter(TokenRefresher::is_due) {
@@ -216,7 +227,7 @@ impl KafkaDestination {
         Ok(())
     }
 
-    /// If this future is dropped, the deliveries that have not ended stay pending.
+    /// Waits for the delivery reports. If this future is dropped, unfinished deliveries stay pending.
     async fn await_deliveries(&self, client: &mut ProducerClient, unsent: &mut [UnsentRecord<'_>]) {
         for entry in unsent {
             let Some(delivery) = client.pending.get_mut(&entry.record.id) else { continue };
@@ -230,7 +241,8 @@ impl KafkaDestination {
         }
     }
 
-    /// Brokers before Kafka 2.8 need a permission for idempotence, and some other brokers do not offer it.
+    /// Turns idempotence off if Kafka has refused it. Brokers before Kafka 2.8 require a permission for it, and some
+    /// other brokers do not support it.
     fn note_fatal_error(&self, code: RDKafkaErrorCode, reason: &str) {
         let is_refusal =
             matches!(code, RDKafkaErrorCode::UnsupportedFeature | RDKafkaErrorCode::ClusterAuthorizationFailed);
@@ -259,7 +271,7 @@ impl KafkaDestination {
             | Code::InvalidTopic
             | Code::TopicAuthorizationFailed => {
                 let reason = format!("Kafka has no topic {topic}, or does not allow it to be used");
-                // If clients have a say in the name, one of them must not hold up all the others.
+                // If clients influence the topic name, one of them must not block all the others.
                 if self.topic.has_variables() {
                     SendOutcome::Rejected(with_sensitive_details(UNUSABLE_TOPIC, &reason))
                 } else {
@@ -293,8 +305,11 @@ impl Destination for KafkaDestination {
 }
 
 impl ProducerClient {
-    /// This blocks.
-    fn new(KafkaClientSettings { mut config, tokens }: KafkaClientSettings, is_idempotent: bool) -> Result<Self, SendOutcome> {
+    /// Creates a librdkafka producer. This blocks.
+    fn new(
+        KafkaClientSettings { mut config, tokens }: KafkaClientSettings,
+        is_idempotent: bool,
+    ) -> Result<Self, SendOutcome> {
         if is_idempotent {
             // With the second setting, nothing overtakes a batch that Kafka has refused: the client fails instead.
             config.set("enable.idempotence", "true").set("enable.gapless.guarantee", "true");
@@ -303,7 +318,8 @@ impl ProducerClient {
         }
         let callbacks = KafkaCallbacks::default();
         let state = callbacks.0.clone();
-        let producer = config.create_with_context(callbacks).map_err(describe_creation_error).map_err(SendOutcome::Unavailable)?;
+        let producer =
+            config.create_with_context(callbacks).map_err(describe_creation_error).map_err(SendOutcome::Unavailable)?;
         Ok(ProducerClient { producer: Some(producer), state, tokens, topics: HashSet::new(), pending: HashMap::new() })
     }
 

@@ -10,7 +10,7 @@ use rollcall_proto::topic;
 use rollcall_state::roster::INTERNAL_USERNAME;
 
 use crate::definition::Sink;
-use crate::destination::{SendAttempt, BatchLimits, Destination, send_async};
+use crate::destination::{BatchLimits, Destination, SendAttempt, send_async};
 use crate::outcome::SendOutcome;
 use crate::record::SinkRecord;
 use crate::template::RecordTemplate;
@@ -18,23 +18,25 @@ use crate::template::RecordTemplate;
 /// The user property that names the Kafka topic of a message.
 pub const KAFKA_TOPIC_PROPERTY: &str = "kafka_topic";
 
-/// Whether a source has read the record from this Kafka topic. Sent back there, it would go round for ever.
+/// Returns whether a Kafka source read the record from this Kafka topic. Sending it back there would loop forever.
 pub fn originates_from_topic(record: &SinkRecord, topic: &str) -> bool {
     record.message.publisher.starts_with(INTERNAL_USERNAME) && record.property(KAFKA_TOPIC_PROPERTY) == Some(topic)
 }
 
+/// The destination of a Kafka source: publishes its records as MQTT messages.
 pub struct KafkaSourcePublisher {
     client_id: ByteString,
     topic: RecordTemplate,
     retain: bool,
     router: Arc<Router>,
-    /// Bytes that a payload may have.
     max_payload_bytes: usize,
 }
 
 impl KafkaSourcePublisher {
+    /// Creates the publisher for a source whose messages carry `client_id`.
+    ///
     /// # Errors
-    /// What is wrong with the sink.
+    /// Fails if the topic template is missing or invalid.
     pub fn new(client_id: String, sink: &Sink, router: Arc<Router>, max_payload_bytes: usize) -> Result<Self, String> {
         let topic = RecordTemplate::new(sink.topic.as_deref().ok_or("a Kafka source needs the topic to publish to")?);
         let topic = topic.and_then(|topic| check_mqtt_topic(&topic.example()).map(|()| topic));
@@ -42,7 +44,7 @@ impl KafkaSourcePublisher {
         Ok(KafkaSourcePublisher { client_id: client_id.into(), topic, retain: sink.retain, router, max_payload_bytes })
     }
 
-    /// Returns when a client would get its PUBACKs.
+    /// Publishes a batch, and returns at the point where a client would get its PUBACKs.
     async fn send_batch(&self, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
         let messages: Result<Vec<_>, _> = records.iter().map(|record| Ok((self.to_message(record)?, None))).collect();
         self.router.publish_all(messages.map_err(SendOutcome::Rejected)?).await.map_err(SendOutcome::unavailable)
@@ -53,7 +55,10 @@ impl KafkaSourcePublisher {
         let topic = String::from_utf8_lossy(&topic);
         check_mqtt_topic(&topic)?;
         if record.message.content_len() > self.max_payload_bytes {
-            return Err(format!("it is larger than the {} bytes that listeners accept (max_packet)", self.max_payload_bytes));
+            return Err(format!(
+                "it is larger than the {} bytes that listeners accept (max_packet)",
+                self.max_payload_bytes
+            ));
         }
         let topic = ByteString::from(&*topic);
         let publisher = self.client_id.clone();

@@ -20,11 +20,12 @@ use super::ffi;
 use crate::definition::{SaslMechanism, Sink};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// For tokens whose server names none, and for those of Amazon MSK.
+/// The lifetime of tokens whose server states none, and of tokens for Amazon MSK.
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(900);
 const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const MAX_LIFETIME_SECONDS: u64 = 86_400;
 
+/// A token for SASL/OAUTHBEARER cannot be obtained.
 #[derive(Debug, thiserror::Error)]
 pub enum KafkaTokenError {
     #[error(transparent)]
@@ -46,7 +47,7 @@ enum TokenSource {
     AwsMskIam { broker: String },
 }
 
-/// Keeps the token of one client fresh.
+/// Fetches SASL/OAUTHBEARER tokens for one Kafka client before they expire.
 #[derive(Clone)]
 pub struct TokenRefresher {
     source: TokenSource,
@@ -55,7 +56,8 @@ pub struct TokenRefresher {
 }
 
 impl TokenRefresher {
-    /// `None` if the sink's mechanism has no tokens. `broker` is one of its addresses.
+    /// Creates the refresher, or returns `None` if the sink's mechanism uses no tokens. `broker` is any of its
+    /// addresses.
     pub fn new(sink: &Sink, broker: &str) -> Option<Self> {
         let secret = sink.secret.clone().unwrap_or_default();
         let source = match (sink.sasl?, sink.token_url.clone()) {
@@ -74,10 +76,10 @@ impl TokenRefresher {
         self.refresh_at.is_none_or(|at| at <= Instant::now())
     }
 
-    /// Gives the client a new token if it is time for one. This blocks.
+    /// Gives the client a new token if a refresh is due. This blocks.
     ///
     /// # Errors
-    /// [`KafkaTokenError`]
+    /// Fails if no token can be fetched, or the client rejects it.
     pub fn refresh(&mut self, client: &NativeClient) -> Result<(), KafkaTokenError> {
         if !self.is_due() {
             return Ok(());
@@ -92,7 +94,7 @@ impl TokenRefresher {
 }
 
 impl TokenSource {
-    /// A token and its lifetime.
+    /// Returns a token and its lifetime.
     fn fetch(&self) -> Result<(String, Duration), KafkaTokenError> {
         match self {
             TokenSource::Fixed(token) => Ok((token.clone(), DEFAULT_LIFETIME)),
@@ -108,7 +110,7 @@ impl TokenSource {
     }
 }
 
-/// The client credentials grant [RFC 6749 §4.4].
+/// Requests a token with the OAuth client credentials grant [RFC 6749 §4.4].
 fn request_token(
     url: &SecretUrl,
     id: &str,
@@ -125,20 +127,21 @@ fn request_token(
     let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", web::encoded(id), web::encoded(secret))));
     let form = [("grant_type", "client_credentials")].into_iter().chain(scope.map(|scope| ("scope", scope)));
     let response = web::agent(REQUEST_TIMEOUT).post(url.expose()).header("authorization", basic).send_form(form);
-    let response: TokenResponse =
-        serde_json::from_slice(&web::read_ok_body(url, response)?).map_err(|_| KafkaTokenError::Missing(url.clone()))?;
+    let response: TokenResponse = serde_json::from_slice(&web::read_ok_body(url, response)?)
+        .map_err(|_| KafkaTokenError::Missing(url.clone()))?;
     let seconds = response.expires_in.as_u64().or_else(|| response.expires_in.as_str()?.parse().ok());
     let lifetime = seconds.map(|seconds| Duration::from_secs(seconds.clamp(1, MAX_LIFETIME_SECONDS)));
     Ok((response.access_token, lifetime.unwrap_or(DEFAULT_LIFETIME)))
 }
 
-/// The region in a name such as `b-1.fleet.c2.kafka.eu-central-1.amazonaws.com`.
+/// Extracts the AWS region from a host name such as `b-1.fleet.c2.kafka.eu-central-1.amazonaws.com`.
 fn region_in(broker: &str) -> Option<String> {
     let (before, _) = broker.split_once(".amazonaws.com")?;
     before.rsplit('.').next().map(str::to_owned)
 }
 
-/// A request for `kafka-cluster:Connect`, with AWS Signature Version 4 in its query. The broker passes it on to IAM.
+/// Builds the URL for the action `kafka-cluster:Connect`, presigned with AWS Signature Version 4. The broker forwards
+/// it to IAM.
 fn presigned_msk_url(credentials: &aws::AwsCredentials, region: &str, now: DateTime<Utc>) -> String {
     const ALGORITHM: &str = "AWS4-HMAC-SHA256";
     let host = format!("kafka.{region}.amazonaws.com");

@@ -7,38 +7,44 @@ use tokio::task::JoinSet;
 use tokio_postgres::{Client, Error};
 
 use super::describe_error;
-use super::statement::{InsertStatement, ArrayParameter, TableMapping};
+use super::statement::{ArrayParameter, InsertStatement, TableMapping};
 use crate::outcome::{SendOutcome, with_sensitive_details};
 use crate::record::SinkRecord;
 
-/// Classes of SQLSTATE that a row causes: bad data, a constraint, a view's check option, a limit, an exception in a trigger.
+/// SQLSTATE classes that a row causes: bad data, a constraint, a view's check option, a limit, an exception in a
+/// trigger.
 const ROW_ERROR_CLASSES: [&str; 5] = ["22", "23", "44", "54", "P0"];
-/// Classes that no row causes: the connection, a read-only server, a deadlock, resources, locks, a shutdown or timeout, I/O.
+/// SQLSTATE classes that no row causes: the connection, a read-only server, a deadlock, resources, locks, a shutdown or
+/// timeout, I/O.
 const SERVER_ERROR_CLASSES: [&str; 7] = ["08", "25", "40", "53", "55", "57", "58"];
-/// How often a batch is tried at once, if the table changes each time.
+/// How many times one attempt tries a batch if the table's columns keep changing.
 const MAX_SCHEMA_RETRIES: u32 = 3;
-/// The server's share of `sinks.timeout`. It must give up first, so that its error tells why.
+/// The server-side timeout as a fraction of `sinks.timeout`. The server must time out first, so that its error explains
+/// the cause.
 const STATEMENT_TIMEOUT_RATIO: f64 = 0.9;
 
+/// An open connection to PostgreSQL, with the INSERT for the table's current schema.
 pub struct PostgresConnection {
     client: Client,
     statement: InsertStatement,
-    /// Begins a transaction with timeouts.
+    /// The SQL that begins a transaction and sets its timeouts.
     begin_sql: String,
-    /// Serves the socket until this is dropped.
+    /// The task that drives the socket. It is aborted when this is dropped.
     _task: JoinSet<Result<(), Error>>,
 }
 
 enum InsertError {
-    /// The table is no longer as the statement assumes.
+    /// The table's columns differ from those that the statement was built for.
     SchemaChanged,
     Value(SendOutcome),
     Server(Error),
 }
 
 impl PostgresConnection {
+    /// Reads the table's schema and builds the INSERT.
+    ///
     /// # Errors
-    /// [`SendOutcome::Unavailable`]
+    /// Returns [`SendOutcome::Unavailable`] if the table cannot be read or lacks columns.
     pub async fn new(
         client: Client,
         task: JoinSet<Result<(), Error>>,
@@ -59,7 +65,8 @@ impl PostgresConnection {
         !self.client.is_closed()
     }
 
-    /// Nothing is committed if this future is dropped before the server has answered the INSERT.
+    /// Inserts a batch in one transaction. Nothing is committed if this future is dropped before the server has
+    /// responded to the INSERT.
     pub async fn insert(&mut self, mapping: &TableMapping, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
         for _ in 0..MAX_SCHEMA_RETRIES {
             let Err(error) = self.try_insert(mapping, records).await else { return Ok(()) };
@@ -82,7 +89,8 @@ impl PostgresConnection {
 
     async fn try_insert(&self, mapping: &TableMapping, records: &[Arc<SinkRecord>]) -> Result<(), InsertError> {
         let parameters = self.statement.parameters(records).map_err(InsertError::Value)?;
-        // One round trip. The INSERT locks the table, so the schema that is read after it is the one that it has met.
+        // Pipelined in one round trip. The INSERT locks the table, so the schema read after it is the one that the
+        // INSERT saw.
         let (begun, inserted, schema) = tokio::join!(
             biased;
             self.client.batch_execute(&self.begin_sql),
@@ -101,13 +109,14 @@ impl PostgresConnection {
         self.client.query_typed(statement, &parameters).await.map(drop)
     }
 
-    /// Extensions report bad input with codes of any class, so other errors are narrowed down by two experiments.
+    /// Decides whether the rows or the server caused an error. Extensions report bad input with codes of any class, so
+    /// unknown classes are narrowed down with two test statements.
     async fn classify(&self, error: &Error, records: &[Arc<SinkRecord>]) -> Result<SendOutcome, SendOutcome> {
         let reason = describe_insert_error(error);
         Ok(if has_class(error, &ROW_ERROR_CLASSES) {
             SendOutcome::Rejected(reason)
         } else if self.statement_fails(&self.statement.insert, &[]).await? {
-            // Also without rows.
+            // It fails even without rows.
             SendOutcome::Unavailable(reason)
         } else if self.statement_fails(&self.statement.convert, records).await? {
             SendOutcome::Rejected(reason)
@@ -116,7 +125,7 @@ impl PostgresConnection {
         })
     }
 
-    /// Runs a statement in a transaction that is rolled back.
+    /// Runs a statement in a transaction that is rolled back, and returns whether it failed.
     async fn statement_fails(&self, statement: &str, records: &[Arc<SinkRecord>]) -> Result<bool, SendOutcome> {
         let parameters = self.statement.parameters(records)?;
         self.client.batch_execute(&self.begin_sql).await.map_err(to_unavailable)?;
@@ -139,7 +148,9 @@ fn is_server_error(error: &Error) -> bool {
 
 fn describe_insert_error(error: &Error) -> String {
     match error.code() {
-        Some(state) => with_sensitive_details(&format!("the insert failed with SQLSTATE {}", state.code()), &describe_error(error)),
+        Some(state) => {
+            with_sensitive_details(&format!("the insert failed with SQLSTATE {}", state.code()), &describe_error(error))
+        }
         None => describe_error(error),
     }
 }

@@ -12,7 +12,7 @@ use crate::outcome::SendOutcome;
 use crate::record::SinkRecord;
 use crate::template::RecordTemplate;
 
-/// If a sink names no columns, those of its table that have these names are filled.
+/// The default column templates. If a sink defines no `columns`, those of these that its table has are filled.
 const DEFAULT_COLUMNS: [(&str, &str); 8] = [
     ("message_id", "${Id}"),
     ("position", "${Position}"),
@@ -23,18 +23,19 @@ const DEFAULT_COLUMNS: [(&str, &str); 8] = [
     ("retain", "${Retain}"),
     ("payload", "${Payload}"),
 ];
-/// The server quotes all names. Types come without their length, because a cast would silently cut a value that is too long.
+/// Lists a table's columns, with names quoted by the server. Types come without their length, because a cast would
+/// silently truncate a long value.
 const COLUMNS_QUERY: &str = "SELECT attname::text, quote_ident(attname), format_type(atttypid, -1), attrelid::regclass::text \
      FROM pg_attribute WHERE attrelid = $1::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum";
 
 /// The values of one column for all rows, and the type of that array.
 pub type ArrayParameter = (Box<dyn ToSql + Send + Sync>, Type);
 
-/// What a sink writes into which column.
+/// A sink's table, and the template for each of its columns.
 pub struct TableMapping {
     table: String,
     templates: BTreeMap<String, RecordTemplate>,
-    /// The sink names its columns, so the table must have them all.
+    /// Whether the sink defines `columns`, in which case the table must have all of them.
     has_explicit_columns: bool,
 }
 
@@ -47,13 +48,14 @@ pub struct TableColumn {
     quoted_table: String,
 }
 
+/// The SQL for inserting a batch into a table with a given schema.
 pub struct InsertStatement {
-    /// The columns of the table for which it was built.
+    /// The table columns that the statement was built for.
     pub schema: Vec<TableColumn>,
     pub insert: String,
-    /// Takes the same parameters, and only converts them.
+    /// A query that takes the same parameters and only casts them, to find out whether a value is invalid.
     pub convert: String,
-    /// In the order of the parameters.
+    /// The filled columns, in parameter order.
     columns: Vec<MappedColumn>,
 }
 
@@ -64,14 +66,20 @@ struct MappedColumn {
 }
 
 impl TableMapping {
+    /// Parses the sink's `table` and `columns`.
+    ///
     /// # Errors
-    /// What is wrong with the sink.
+    /// Fails if the table is missing or a template is invalid.
     pub fn new(sink: &Sink) -> Result<Self, String> {
         let has_explicit_columns = !sink.columns.is_empty();
         let named = sink.columns.iter().map(|(name, template)| (&**name, &**template));
-        let templates = named.chain(DEFAULT_COLUMNS.into_iter().filter(|_| !has_explicit_columns)).map(|(name, template)| {
-            Ok((name.to_owned(), RecordTemplate::new(template).map_err(|error| format!("columns: {name}: {error}"))?))
-        });
+        let templates =
+            named.chain(DEFAULT_COLUMNS.into_iter().filter(|_| !has_explicit_columns)).map(|(name, template)| {
+                Ok((
+                    name.to_owned(),
+                    RecordTemplate::new(template).map_err(|error| format!("columns: {name}: {error}"))?,
+                ))
+            });
         Ok(TableMapping {
             table: sink.table.clone().ok_or("a sink of type postgres needs a table")?,
             templates: templates.collect::<Result<_, String>>()?,
@@ -92,14 +100,17 @@ impl TableMapping {
         columns.collect()
     }
 
+    /// Builds the INSERT for a table with the columns in `schema`.
+    ///
     /// # Errors
-    /// [`SendOutcome::Unavailable`] if the table lacks columns.
+    /// Returns [`SendOutcome::Unavailable`] if the table lacks required columns.
     pub fn build_statement(&self, schema: Vec<TableColumn>) -> Result<InsertStatement, SendOutcome> {
         let is_missing = |name: &&String| schema.iter().all(|column| column.name != **name);
         if let Some(name) = self.templates.keys().find(is_missing).filter(|_| self.has_explicit_columns) {
             return Err(SendOutcome::Unavailable(format!("the table {} has no column {name}", self.table)));
         }
-        let mapped: Vec<_> = schema.iter().filter_map(|column| Some((column, self.templates.get(&column.name)?))).collect();
+        let mapped: Vec<_> =
+            schema.iter().filter_map(|column| Some((column, self.templates.get(&column.name)?))).collect();
         let Some((TableColumn { quoted_table, .. }, _)) = mapped.first() else {
             let names = DEFAULT_COLUMNS.map(|(name, _)| name).join(", ");
             let reason = format!("the table {} has none of the columns {names}: name its columns", self.table);
@@ -127,15 +138,17 @@ impl TableMapping {
 }
 
 impl InsertStatement {
+    /// Renders one array of values for each column.
+    ///
     /// # Errors
-    /// [`SendOutcome::Rejected`] if a binary value is meant for a column of another type.
+    /// Returns [`SendOutcome::Rejected`] if a value is not UTF-8 and its column is not `bytea`.
     pub fn parameters(&self, records: &[Arc<SinkRecord>]) -> Result<Vec<ArrayParameter>, SendOutcome> {
         self.columns.iter().map(|column| column.parameter(records)).collect()
     }
 }
 
 impl MappedColumn {
-    /// A variable without a value gives NULL.
+    /// Renders this column for all records. A variable without a value yields NULL.
     fn parameter(&self, records: &[Arc<SinkRecord>]) -> Result<ArrayParameter, SendOutcome> {
         let values = records.iter().map(|record| self.template.render(record).map(Cow::into_owned));
         if self.is_binary {

@@ -1,44 +1,46 @@
-//! How far the consumers of a pull sink are, and which events they have received but not acknowledged. This is a pure
-//! state machine; times are those of the roster's log.
+//! The state of a pull sink: its position, and the events that consumers have received but not acknowledged.
+//!
+//! This is a pure state machine. Times are in the roster's log time.
 
 use rollcall_proto::ids::{LogTime, Seq};
 use serde::{Deserialize, Serialize};
 
 use crate::journal::SinkPosition;
 
-/// How many events consumers may have at the same time: all of them are stored with every change.
+/// The limit on unacknowledged events, because all of them are stored again with every change.
 pub const MAX_UNACKNOWLEDGED_EVENTS: usize = 1_000;
 
+/// The position and the unacknowledged events of a pull sink, as stored in the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullCursor {
-    /// All events up to this one were received at least once, or are not for this sink.
+    /// All events up to this position were received at least once, or do not match the sink's filters.
     #[serde(flatten)]
     pub position: SinkPosition,
-    /// Sorted by `seq`.
+    /// The unacknowledged events, sorted by `seq`.
     #[serde(default)]
     pub deliveries: Vec<PullDelivery>,
-    /// The revision of the sink whose dead letters are among the deliveries.
+    /// The sink revision up to which retried dead letters have been added to `deliveries`.
     #[serde(default)]
     pub revision: u64,
 }
 
-/// An event that was received and not acknowledged.
+/// An event that a consumer has received but not acknowledged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullDelivery {
     pub seq: u64,
-    /// How often it was received.
+    /// How many times the event has been received.
     pub count: u32,
     /// When it was received for the first time.
     pub first: u64,
-    /// From then on, it can be received again.
+    /// The time from which the event can be received again.
     pub until: u64,
-    /// The consumer has given it back, so its token is no longer valid.
+    /// Whether the consumer has released the event, which invalidates its lock token.
     #[serde(default)]
     pub released: bool,
 }
 
 impl PullDelivery {
-    /// Each time an event is received, it gets another token.
+    /// Returns the lock token, which is different each time the event is received.
     pub fn lock_token(&self) -> String {
         format!("{}.{}.{}", self.seq, self.first, self.count)
     }
@@ -57,17 +59,17 @@ impl PullCursor {
         self.deliveries.binary_search_by_key(&seq.0, |delivery| delivery.seq)
     }
 
-    /// Events that can be received again.
+    /// Returns the events that can be received again.
     pub fn due_deliveries(&self, now: LogTime) -> Vec<PullDelivery> {
         self.deliveries.iter().filter(|delivery| delivery.until <= now.0).cloned().collect()
     }
 
-    /// When the next event can be received again.
+    /// Returns the earliest time at which an event can be received again.
     pub fn next_due(&self) -> Option<LogTime> {
         self.deliveries.iter().map(|delivery| LogTime(delivery.until)).min()
     }
 
-    /// A consumer receives this event, and nobody else does for `lock` milliseconds.
+    /// Records that a consumer receives this event, and locks it for `lock_ms`.
     pub fn receive(&mut self, seq: Seq, now: LogTime, lock_ms: u64) -> PullDelivery {
         let index = self.find_index(seq).unwrap_or_else(|index| {
             self.deliveries.insert(index, PullDelivery { seq: seq.0, ..PullDelivery::default() });
@@ -83,7 +85,7 @@ impl PullCursor {
         delivery.clone()
     }
 
-    /// A dead letter can be received again, as if it never had been. False if there is no room for it.
+    /// Makes a dead letter available again, with its count reset. Returns false if the cursor is full.
     pub fn requeue_dead_letter(&mut self, seq: Seq) -> bool {
         let Err(index) = self.find_index(seq) else { return true };
         if self.has_room() {
@@ -93,7 +95,7 @@ impl PullCursor {
         false
     }
 
-    /// The event that this token locks. `None` if the lock has expired, or was never there.
+    /// Finds the event that this token locks. Returns `None` if the token is unknown or its lock has expired.
     pub fn find_locked(&mut self, token: &str, now: LogTime) -> Option<&mut PullDelivery> {
         let seq = token.split('.').next()?.parse().ok()?;
         let index = self.find_index(Seq(seq)).ok()?;
@@ -101,7 +103,7 @@ impl PullCursor {
         (!delivery.released && now.0 < delivery.until && delivery.lock_token() == token).then_some(delivery)
     }
 
-    /// Nobody will receive this event again.
+    /// Removes an event, so that it is never received again.
     pub fn settle(&mut self, seq: Seq) {
         if let Ok(index) = self.find_index(seq) {
             self.deliveries.remove(index);
@@ -119,12 +121,18 @@ mod tests {
     fn event_is_redelivered_only_after_lock_expiry_or_release() {
         let mut cursor = PullCursor::default();
         let [first, second] = [Seq(7), Seq(9)].map(|seq| cursor.receive(seq, LogTime(100), LOCK_MS));
-        assert_eq!((first.count, cursor.due_deliveries(LogTime(159)).len(), cursor.next_due()), (1, 0, Some(LogTime(160))));
+        assert_eq!(
+            (first.count, cursor.due_deliveries(LogTime(159)).len(), cursor.next_due()),
+            (1, 0, Some(LogTime(160)))
+        );
 
         let released = cursor.find_locked(&second.lock_token(), LogTime(110)).expect("it is locked");
         released.released = true;
         released.until = 130;
-        assert!(cursor.find_locked(&second.lock_token(), LogTime(111)).is_none(), "whoever gave it back has it no more");
+        assert!(
+            cursor.find_locked(&second.lock_token(), LogTime(111)).is_none(),
+            "whoever gave it back has it no more"
+        );
         assert!(cursor.due_deliveries(LogTime(129)).is_empty(), "the release has a delay");
         assert_eq!(cursor.due_deliveries(LogTime(130)).iter().map(|delivery| delivery.seq).collect::<Vec<_>>(), [9]);
 

@@ -1,4 +1,4 @@
-//! A pull sink and what the registry holds of it.
+//! Access to one pull sink's definition, cursor and dead letters in the registry.
 
 use std::io;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use rollcall_access::registry::parse_value;
 use rollcall_cluster::feed::RecordedEvent;
-use rollcall_cluster::{Cluster, OperationError, ClusterError};
+use rollcall_cluster::{Cluster, ClusterError, OperationError};
 use rollcall_core::events;
 use rollcall_proto::ids::{LogTime, Seq};
 use rollcall_state::roster::Roster;
@@ -15,39 +15,48 @@ use subtle::ConstantTimeEq as _;
 
 use super::PullError;
 use super::cursor::{PullCursor, PullDelivery};
-use crate::definition::{SinkKind, Sink};
-use crate::entry::{SinkEntry, SINKS_SECTION};
-use crate::journal::{self, StoredContent, SinkJournal, StoredItem, UNDELIVERED_SECTION, POSITIONS_SECTION, event_item_key, event_item_name};
+use crate::cipher::{DecryptionError, SecretCipher};
+use crate::definition::{Sink, SinkKind};
+use crate::entry::{SINKS_SECTION, SinkEntry};
+use crate::journal::{
+    self, POSITIONS_SECTION, SinkJournal, StoredContent, StoredItem, UNDELIVERED_SECTION, event_item_key,
+    event_item_name,
+};
 use crate::queue::QueuedItem;
-use crate::cipher::{SecretCipher, DecryptionError};
 
-/// A pull sink, for a consumer that has shown its key.
+/// A handle to a pull sink, for a consumer that has presented its access key.
 pub struct PullSubscription {
     pub(super) cluster: Cluster,
     pub(super) name: String,
     pub(super) sink: Sink,
-    /// As it is stored.
+    /// The sink's raw registry entry, for detecting changes.
     definition: Bytes,
     revision: u64,
 }
 
-/// The cursor, and its entry as it is stored.
+/// A parsed cursor with its raw registry entry, which a compare-and-swap needs.
 pub(super) struct StoredCursor {
     pub entry: Option<Bytes>,
     pub cursor: PullCursor,
 }
 
 impl PullSubscription {
-    /// `None` if there is no pull sink with this name and this key.
+    /// Looks up a pull sink and verifies its access key. Returns `None` if there is no such sink or the key is wrong.
     ///
     /// # Errors
-    /// [`DecryptionError`]
-    pub fn find(cluster: &Cluster, cipher: &SecretCipher, name: &str, key: &str) -> Result<Option<Self>, DecryptionError> {
+    /// Fails if this node cannot decrypt the sink's secrets.
+    pub fn find(
+        cluster: &Cluster,
+        cipher: &SecretCipher,
+        name: &str,
+        key: &str,
+    ) -> Result<Option<Self>, DecryptionError> {
         let Some(definition) = cluster.roster().registry_entry(SINKS_SECTION, name).cloned() else { return Ok(None) };
         let entry = parse_value::<SinkEntry>(&definition).filter(|entry| entry.sink.r#type == SinkKind::Pull);
         let Some(SinkEntry { sink, revision, paused }) = entry else { return Ok(None) };
         let sink = Sink { enabled: sink.enabled && !paused, ..cipher.decrypt(sink)? };
-        let is_valid_key = sink.secret.as_ref().is_some_and(|secret| bool::from(secret.as_bytes().ct_eq(key.as_bytes())));
+        let is_valid_key =
+            sink.secret.as_ref().is_some_and(|secret| bool::from(secret.as_bytes().ct_eq(key.as_bytes())));
         let cluster = cluster.clone();
         let name = name.to_owned();
         Ok(is_valid_key.then_some(PullSubscription { cluster, name, sink, definition, revision }))
@@ -68,7 +77,7 @@ impl PullSubscription {
         if cursor.revision != self.revision {
             let items = journal::read_stored_items(&roster, &self.name).into_iter();
             let waiting = items.filter(|(_, stored)| stored.given_up_at.is_none());
-            // Those for which there is no room follow later.
+            // If the cursor is full, the revision stays behind, so that the rest are requeued later.
             if waiting.filter_map(|(seq, _)| seq.parse().ok()).all(|seq| cursor.requeue_dead_letter(Seq(seq))) {
                 cursor.revision = self.revision;
             }
@@ -76,12 +85,12 @@ impl PullSubscription {
         StoredCursor { entry, cursor }
     }
 
-    /// Replaces the cursor. False if another node has changed it meanwhile.
+    /// Replaces the cursor. Returns false if another node has changed it in the meantime.
     pub(super) async fn store_cursor(&self, before: Option<Bytes>, cursor: &PullCursor) -> Result<bool, PullError> {
-        // Plain strings and numbers: it cannot fail.
+        // Serializing plain strings and numbers cannot fail.
         let value = serde_json::to_vec(cursor).ok().map(Bytes::from);
         match self.cluster.compare_and_swap(POSITIONS_SECTION, &self.name, before, value).await {
-            // It is decided. A node that does not know it yet cannot change the cursor.
+            // The write is committed. A node that has not applied it yet cannot change the cursor.
             Ok(_) | Err(OperationError::Unavailable(ClusterError::BarrierTimeout)) => Ok(true),
             Err(OperationError::Rejected(_)) => Ok(false),
             Err(cause) => Err(cause.into()),
@@ -92,7 +101,7 @@ impl PullSubscription {
         self.cluster.replica().clock().now()
     }
 
-    /// Notes that so many events were removed from the log too early.
+    /// Counts and logs events that were removed from the log before they were acknowledged.
     pub(super) fn record_missed(&self, cursor: &mut PullCursor, missed: u64) {
         if missed > 0 {
             tracing::error!(
@@ -113,7 +122,8 @@ impl PullSubscription {
         self.stored_item(seq).is_some_and(|stored| stored.given_up_at.is_some())
     }
 
-    /// `None` if the event is no longer stored (`events.retention`).
+    /// Reads an event from the stored items or the log. Returns `None` if it is no longer retained
+    /// (`events.retention`).
     pub(super) async fn read_event(&self, seq: Seq) -> io::Result<Option<Arc<RecordedEvent>>> {
         if let Some(stored) = self.stored_item(seq) {
             return Ok(stored.event().map(RecordedEvent::new));
@@ -122,9 +132,14 @@ impl PullSubscription {
         Ok(found.into_iter().next().filter(|record| record.event.seq() == seq))
     }
 
-    /// Stores events as dead letters while there are fewer than `most`. Returns those that nobody has to receive again; an
-    /// event that is no longer in the log is among them.
-    pub(super) async fn dead_letter(&self, deliveries: &[PullDelivery], reason: &str, max_dead_letters: usize) -> Result<Vec<Seq>, PullError> {
+    /// Stores events as dead letters, up to a total of `max_dead_letters`. Returns those that need no redelivery,
+    /// including events that are no longer in the log.
+    pub(super) async fn dead_letter(
+        &self,
+        deliveries: &[PullDelivery],
+        reason: &str,
+        max_dead_letters: usize,
+    ) -> Result<Vec<Seq>, PullError> {
         if deliveries.is_empty() {
             return Ok(Vec::new());
         }
@@ -146,7 +161,7 @@ impl PullSubscription {
         Ok(dead_lettered)
     }
 
-    /// Removes what is stored of events that were dead letters once.
+    /// Removes the stored items of those events that were dead letters before they were retried.
     pub(super) async fn remove_stored_items(&self, deliveries: &[PullDelivery]) -> Result<(), PullError> {
         let seqs = deliveries.iter().map(|delivery| Seq(delivery.seq));
         let stored: Vec<Seq> = seqs.filter(|seq| self.stored_item(*seq).is_some()).collect();
@@ -158,10 +173,12 @@ impl PullSubscription {
     }
 }
 
-/// How many events the consumers of a sink have received and not acknowledged. Dead letters that were taken back are not
-/// counted: they are counted as letters.
+/// Counts the events that a sink's consumers have received but not acknowledged. Retried dead letters are excluded,
+/// because they are counted as stored items.
 pub fn count_unacknowledged(roster: &Roster, sink: &str) -> usize {
     let cursor = roster.registry_entry(POSITIONS_SECTION, sink).and_then(parse_value::<PullCursor>).unwrap_or_default();
-    let is_stored = |delivery: &&PullDelivery| roster.registry_entry(UNDELIVERED_SECTION, &event_item_key(sink, Seq(delivery.seq))).is_some();
+    let is_stored = |delivery: &&PullDelivery| {
+        roster.registry_entry(UNDELIVERED_SECTION, &event_item_key(sink, Seq(delivery.seq))).is_some()
+    };
     cursor.deliveries.len() - cursor.deliveries.iter().filter(is_stored).count()
 }

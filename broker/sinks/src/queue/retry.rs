@@ -1,59 +1,62 @@
 //! Decides, for every type of sink, whether a failed item is retried or becomes a dead letter.
 //!
-//! Destinations only classify their errors, as an [`SendOutcome`]. An error of unknown kind may be caused by the item or by the
-//! sink. To find out, a later item is sent ahead as a *probe*. If the probe succeeds and the *suspect* then fails with the
-//! same error again, the suspect is at fault.
+//! Destinations only classify their errors, as a [`SendOutcome`]. An unclassified error may be caused by the item or by
+//! the sink. To find out, a later item is sent ahead as a *probe*. If the probe succeeds and the *suspect* then fails
+//! with the same error again, the suspect is at fault.
 
 use std::collections::VecDeque;
 
 use rollcall_proto::ids::Seq;
 
-use super::{BacklogItem, MAX_PROBE_DELAY_MS, DeliveryQueue};
+use super::{BacklogItem, DeliveryQueue, MAX_PROBE_DELAY_MS};
 use crate::outcome::{SendOutcome, strip_sensitive_details};
 
 /// How often an item must fail on its own before a probe may overtake it.
 const MIN_FAILURES_BEFORE_PROBE: u32 = 4;
 /// Sinks with a retry schedule promise retries for hours, so there an item must also have failed for this long.
 const MIN_AGE_BEFORE_PROBE_MS: u64 = 300_000;
-/// For those sinks, the shortest time between two rounds of probes.
+/// For those sinks, the minimum time between two rounds of probes.
 const PROBE_INTERVAL_MS: u64 = 60_000;
 /// A round tries this many items right behind the suspect, and then one that is further away.
 const NEAR_PROBES: usize = 4;
 /// The distance of that last probe doubles in each round, this many times, to get past a long run of bad items.
 const FAR_PROBE_STEPS: u32 = 15;
 
+/// The retry schedule and the size limits of a sink's queue.
 #[derive(Debug, Clone)]
 pub struct SinkRetryPolicy {
-    /// How long to wait before each next attempt. The last one repeats.
+    /// The delay before each retry. The last one repeats.
     pub delays_ms: Vec<u64>,
-    /// By how many percent a wait may be longer, so that what has failed together is not sent again together.
+    /// The maximum by which a delay is extended, so that items that failed together are not retried together.
     pub jitter_percent: u64,
     pub max_attempts: u32,
-    /// How long after its first attempt an item is given up.
+    /// How long after its first attempt an item is dead-lettered.
     pub expiry_ms: u64,
-    /// How many items may be in the queue.
+    /// The capacity of the queue.
     pub max_items: usize,
-    /// How many bytes they may have. The last one may exceed this.
+    /// The limit on the total size of queued items. The last item may exceed it.
     pub max_bytes: usize,
-    /// All items stay in order, as if they were those of one client.
+    /// Whether all items stay in order, as if they had the same ordering key.
     pub keeps_total_order: bool,
 }
 
 impl SinkRetryPolicy {
-    /// For a sink that keeps all items in order: it retries quickly, and an outage never makes it give anything up.
+    /// Adapts the policy to a sink with total order, which retries quickly and never dead-letters because of an outage.
     pub fn with_total_order(self) -> Self {
         let delays_ms = vec![250, 500, 1_000, 2_000, 4_000, 8_000, 13_000];
         SinkRetryPolicy { delays_ms, max_attempts: u32::MAX, expiry_ms: u64::MAX, keeps_total_order: true, ..self }
     }
 
-    /// Items with the same line stay in order.
+    /// Returns the key of an item's lane. Items in one lane stay in order.
     pub(super) fn lane_key<'a>(&self, item: &'a impl BacklogItem) -> &'a str {
         if self.keeps_total_order { "" } else { item.ordering_key() }
     }
 
     fn retry_delay_ms(&self, seq: Seq, failures: u32, now_ms: u64) -> u64 {
-        let step = self.delays_ms.get(failures as usize - 1).or(self.delays_ms.last()).copied().unwrap_or(MAX_PROBE_DELAY_MS);
-        let jitter = u64::from(crc32fast::hash(&(seq.0 ^ now_ms).to_le_bytes())) % (step * self.jitter_percent / 100 + 1);
+        let step =
+            self.delays_ms.get(failures as usize - 1).or(self.delays_ms.last()).copied().unwrap_or(MAX_PROBE_DELAY_MS);
+        let jitter =
+            u64::from(crc32fast::hash(&(seq.0 ^ now_ms).to_le_bytes())) % (step * self.jitter_percent / 100 + 1);
         step + jitter
     }
 }
@@ -73,11 +76,11 @@ pub(super) struct FaultIsolation {
 struct ActiveProbe {
     suspect: Seq,
     seq: Seq,
-    /// Its index in the suspect's line.
+    /// The probe's index in the suspect's lane.
     distance: usize,
 }
 
-/// A probe that has succeeded. Earlier items of its line that still fail with this error are at fault.
+/// A probe that was delivered. Earlier items of its lane that still fail with `error` are at fault.
 #[derive(Debug)]
 struct SuccessfulProbe {
     suspect: Seq,
@@ -87,8 +90,8 @@ struct SuccessfulProbe {
 }
 
 impl<T: BacklogItem> DeliveryQueue<T> {
-    /// Handles an attempt that has failed. Returns the items to give up, which stay here until [`Self::settle`] or
-    /// [`Self::spare`].
+    /// Records a failed attempt, and returns the items to dead-letter. They stay queued until [`Self::remove`] or
+    /// [`Self::postpone`] is called.
     pub fn handle_failure(&mut self, seqs: &[Seq], outcome: &SendOutcome, now_ms: u64) -> Vec<Seq> {
         if let Some(probe) = self.isolation.probe.take_if(|probe| seqs.contains(&probe.seq)) {
             self.handle_probe_failure(probe, outcome, now_ms);
@@ -105,27 +108,34 @@ impl<T: BacklogItem> DeliveryQueue<T> {
                 self.count_attempt(seqs, reason, now_ms)
             }
             SendOutcome::Rejected(reason) => self.bisect(seqs, reason, now_ms),
-            SendOutcome::Unclassified(reason) if seqs.len() > 1 && self.policy.keeps_total_order => self.bisect(seqs, reason, now_ms),
-            SendOutcome::Unclassified(reason) | SendOutcome::RetryLater { reason, .. } if self.is_at_fault(seqs, reason) => {
+            SendOutcome::Unclassified(reason) if seqs.len() > 1 && self.policy.keeps_total_order => {
+                self.bisect(seqs, reason, now_ms)
+            }
+            SendOutcome::Unclassified(reason) | SendOutcome::RetryLater { reason, .. }
+                if self.is_at_fault(seqs, reason) =>
+            {
                 self.failures = 0;
                 self.count_attempt(seqs, reason, now_ms)
             }
             SendOutcome::Unclassified(reason) => self.schedule_retry(seqs, reason, None, now_ms),
-            SendOutcome::RetryLater { reason, retry_after_ms, .. } => self.schedule_retry(seqs, reason, Some(*retry_after_ms), now_ms),
+            SendOutcome::RetryLater { reason, retry_after_ms, .. } => {
+                self.schedule_retry(seqs, reason, Some(*retry_after_ms), now_ms)
+            }
         }
     }
 
-    /// Whether this is one item that fails with an error which a later one did not get.
+    /// Returns whether `seqs` is a single item that keeps failing with an error that a later item did not get.
     pub fn is_at_fault(&self, seqs: &[Seq], reason: &str) -> bool {
         let ([seq], Some(successful_probe)) = (seqs, &self.isolation.successful_probe) else { return false };
-        let is_in_lane = self.entries.get(seq).is_some_and(|queued| self.policy.lane_key(&queued.item) == successful_probe.lane);
+        let is_in_lane =
+            self.entries.get(seq).is_some_and(|queued| self.policy.lane_key(&queued.item) == successful_probe.lane);
         is_in_lane && *seq < successful_probe.seq && strip_sensitive_details(reason) == successful_probe.error
     }
 
-    /// If the probe is among these items, the suspect gets its last attempt now.
+    /// Updates the fault isolation after a delivery. If it included the probe, the suspect gets its last attempt now.
     pub(super) fn record_success(&mut self, seqs: &[Seq], now_ms: u64) {
         self.isolation.rounds = 0;
-        // If the suspect has arrived after all, it was the sink that failed.
+        // If the suspect was delivered after all, it was the sink that failed.
         self.isolation.successful_probe.take_if(|successful_probe| seqs.contains(&successful_probe.suspect));
         let Some(probe) = self.isolation.probe.take_if(|probe| seqs.contains(&probe.seq)) else { return };
         let Some(suspect) = self.entries.get_mut(&probe.suspect) else { return };
@@ -136,7 +146,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         self.schedule(probe.suspect);
     }
 
-    /// The sink is down. These items are next again, and the attempt does not count.
+    /// Requeues items without counting the attempt, because the sink was unavailable.
     fn requeue(&mut self, seqs: &[Seq]) {
         for seq in seqs {
             if !self.is_first_in_lane(*seq) {
@@ -164,7 +174,8 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         Vec::new()
     }
 
-    /// `wait` is how long the sink has asked to wait, or `None` after an error of unknown kind.
+    /// Schedules the retries for a failed batch, and returns the items that have exhausted theirs. `retry_after_ms` is
+    /// the delay that the sink requested, or `None` after an unclassified error.
     fn schedule_retry(&mut self, seqs: &[Seq], reason: &str, retry_after_ms: Option<u64>, now_ms: u64) -> Vec<Seq> {
         let is_unknown = retry_after_ms.is_none();
         let retry_after_ms = retry_after_ms.unwrap_or_default();
@@ -180,14 +191,15 @@ impl<T: BacklogItem> DeliveryQueue<T> {
                     exhausted.push(seq);
                     continue;
                 }
-                queued.due_at_ms = now_ms + self.policy.retry_delay_ms(seq, queued.failures, now_ms).max(retry_after_ms);
+                queued.due_at_ms =
+                    now_ms + self.policy.retry_delay_ms(seq, queued.failures, now_ms).max(retry_after_ms);
             }
             if !(seqs.len() == 1 && self.may_probe(seq, is_unknown, now_ms) && self.begin_round(seq, now_ms)) {
                 self.schedule(seq);
             }
         }
         if !exhausted.is_empty() {
-            // What comes after it may work.
+            // The next item may succeed, so do not back off.
             self.probe_at_ms = now_ms + retry_after_ms;
         }
         exhausted
@@ -200,7 +212,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         }
     }
 
-    /// Notes the attempt in these items, and returns those that are the first of their line.
+    /// Records the attempt in these items, and returns those that are first in their lane.
     fn count_attempt(&mut self, seqs: &[Seq], reason: &str, now_ms: u64) -> Vec<Seq> {
         for seq in seqs {
             let Some(queued) = self.entries.get_mut(seq) else { continue };
@@ -217,7 +229,8 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         self.lane_of(seq).and_then(VecDeque::front) == Some(&seq)
     }
 
-    /// A probe breaks the order if the sink recovers just then, so it is only sent for an item that keeps failing.
+    /// Returns whether to send a probe. A probe breaks the order if the sink recovers just then, so it is only sent for
+    /// an item that keeps failing.
     fn may_probe(&self, suspect: Seq, is_unknown: bool, now_ms: u64) -> bool {
         let Some(queued) = self.entries.get(&suspect).filter(|_| self.isolation.probe.is_none()) else { return false };
         let keeps_failing = is_unknown && queued.failures >= MIN_FAILURES_BEFORE_PROBE;
@@ -229,7 +242,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         self.remaining_capacity() == 0 || keeps_failing && is_old && now_ms >= self.isolation.next_round_at_ms
     }
 
-    /// Returns whether there is an item to probe with.
+    /// Starts a round of probes. Returns false if there is no item to probe with.
     fn begin_round(&mut self, suspect: Seq, now_ms: u64) -> bool {
         let has_begun = self.send_probe(suspect, 1, now_ms);
         if has_begun {
@@ -249,7 +262,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         true
     }
 
-    /// The probe may be bad too, so the next one is tried, unless the error shows that the whole sink fails.
+    /// Tries the next probe, because this one may be bad too, unless the error shows that the whole sink is failing.
     fn handle_probe_failure(&mut self, probe: ActiveProbe, outcome: &SendOutcome, now_ms: u64) {
         self.count_attempt(&[probe.seq], outcome.error().unwrap_or_default(), now_ms);
         if let Some(queued) = self.entries.get_mut(&probe.seq) {
@@ -277,17 +290,18 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         (probe.distance == NEAR_PROBES && far > NEAR_PROBES).then_some(far)
     }
 
-    /// When [`Self::retry_early`] returns an item, if one waits.
+    /// Returns when [`Self::retry_early`] will return an item, provided that one awaits a retry.
     pub(super) fn early_retry_at(&self) -> Option<u64> {
         let is_blocked = self.fresh.is_empty() && self.remaining_capacity() == 0 && self.isolation.probe.is_none();
         (is_blocked && !self.policy.keeps_total_order).then_some(self.isolation.next_round_at_ms)
     }
 
-    /// A queue that is full of items which wait for others accepts nothing. So the item that holds up the most is retried
-    /// before its time, once a minute, which leads to a round of probes.
+    /// Unblocks a queue that is full of items waiting behind others. Once a minute, the item with the longest lane is
+    /// retried early, which starts a round of probes.
     pub(super) fn retry_early(&mut self, now_ms: u64) -> Option<Seq> {
         self.early_retry_at().filter(|at| *at <= now_ms)?;
-        let worst = self.scheduled.iter().copied().max_by_key(|(_, seq)| self.lane_of(*seq).map_or(0, VecDeque::len))?;
+        let worst =
+            self.scheduled.iter().copied().max_by_key(|(_, seq)| self.lane_of(*seq).map_or(0, VecDeque::len))?;
         self.isolation.next_round_at_ms = now_ms + PROBE_INTERVAL_MS;
         self.scheduled.remove(&worst);
         Some(worst.1)

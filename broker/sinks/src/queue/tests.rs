@@ -1,3 +1,5 @@
+//! Tests of the ordering, retries and fault isolation of the delivery queue.
+
 use std::sync::Arc;
 
 use rollcall_cluster::feed::RecordedEvent;
@@ -32,9 +34,14 @@ fn next(queue: &mut DeliveryQueue<Arc<RecordedEvent>>, now: u64, max_items: usiz
     queue.next_batch(now, max_items).iter().map(|record| record.event.seq).collect()
 }
 
-/// The entries that go from the registry when these have arrived.
+/// Marks the items as delivered, and returns those that must be removed from the registry.
 fn mark_delivered(queue: &mut DeliveryQueue<Arc<RecordedEvent>>, seqs: &[Seq], now: u64) -> Vec<Seq> {
-    queue.mark_delivered(seqs, now).iter().filter(|queued| queued.is_stored()).map(|queued| queued.item.event.seq()).collect()
+    queue
+        .mark_delivered(seqs, now)
+        .iter()
+        .filter(|queued| queued.is_stored())
+        .map(|queued| queued.item.event.seq())
+        .collect()
 }
 
 #[test]
@@ -166,7 +173,11 @@ fn position_advances_only_past_delivered_or_stored_items() {
     queue.handle_failure(&[Seq(1)], &SendOutcome::retry_later("500"), 0);
     assert_eq!(next(&mut queue, 0, 1), [2]);
     queue.mark_delivered(&[Seq(2)], 0);
-    assert_eq!((queue.items_to_store(), queue.position()), (vec![Seq(1), Seq(3)], Seq(0)), "with the later one of its client");
+    assert_eq!(
+        (queue.items_to_store(), queue.position()),
+        (vec![Seq(1), Seq(3)], Seq(0)),
+        "with the later one of its client"
+    );
     queue.mark_stored(Seq(1));
     queue.mark_stored(Seq(3));
     assert_eq!((queue.items_to_store(), queue.position()), (vec![], Seq(3)));
@@ -183,10 +194,16 @@ fn position_advances_only_past_delivered_or_stored_items() {
     assert_eq!(next(&mut again, 10, 9), [3, 4]);
 }
 
-/// Runs a queue of 100 events for a simulated hour. `fails` says whether a request with these events fails at this time, with
-/// an error of unknown kind. Returns what has arrived, in order, and the dead letters.
+/// Runs a queue of 100 events for a simulated hour. `fails` decides whether a request with these events fails at this
+/// time, with an unclassified error. Returns the delivered events in order, and the dead letters.
 fn run_for_an_hour(keeps_total_order: bool, fails: impl Fn(&[u64], u64) -> bool) -> (Vec<u64>, Vec<u64>) {
-    let policy = SinkRetryPolicy { delays_ms: vec![60_000], max_attempts: 100, expiry_ms: u64::MAX, max_items: 200, ..queue(&[]).policy };
+    let policy = SinkRetryPolicy {
+        delays_ms: vec![60_000],
+        max_attempts: 100,
+        expiry_ms: u64::MAX,
+        max_items: 200,
+        ..queue(&[]).policy
+    };
     let mut queue = DeliveryQueue::new(if keeps_total_order { policy.with_total_order() } else { policy }, Seq(0));
     (1..=100).for_each(|seq| queue.push(record(seq, "a"), true));
     let mut delivered = Vec::new();

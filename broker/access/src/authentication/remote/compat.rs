@@ -1,4 +1,4 @@
-//! The answers of servers that were written for EMQX 5 or for mosquitto-go-auth.
+//! Parses the responses of authentication servers that were written for EMQX 5 or mosquitto-go-auth.
 
 use percent_encoding::percent_decode_str;
 use rollcall_config::access::GoAuthResponseMode;
@@ -7,11 +7,11 @@ use serde_json::{Map, Value};
 
 use super::server::AuthServerResponse;
 use crate::emqx::RuleTopics;
-use crate::{PolicyAction, PolicyEffect, Policy, Proof};
+use crate::{Policy, PolicyAction, PolicyEffect, Proof};
 
 type ResponseFields = Map<String, Value>;
 
-/// Whether a server for mosquitto-go-auth says yes.
+/// Returns whether the response of a mosquitto-go-auth server allows the request.
 pub fn parse_go_auth_response(reply: &AuthServerResponse, response: GoAuthResponseMode) -> Result<bool, String> {
     if !(200..300).contains(&reply.status) {
         return Ok(false);
@@ -19,14 +19,14 @@ pub fn parse_go_auth_response(reply: &AuthServerResponse, response: GoAuthRespon
     Ok(match response {
         GoAuthResponseMode::Status => true,
         GoAuthResponseMode::Text => reply.body == b"ok",
-        // Go ignores the case of names, and many of these servers write `Ok`.
-        GoAuthResponseMode::Json => {
-            parse_json_object(&reply.body)?.iter().any(|(name, value)| name.eq_ignore_ascii_case("ok") && *value == true)
-        }
+        // Go matches JSON field names case-insensitively, and many of these servers write `Ok`.
+        GoAuthResponseMode::Json => parse_json_object(&reply.body)?
+            .iter()
+            .any(|(name, value)| name.eq_ignore_ascii_case("ok") && *value == true),
     })
 }
 
-/// Whether a server for EMQX allows it, or `None` for `ignore`; and all fields of its answer.
+/// Parses the response of an EMQX server into its verdict (allow, deny, or `None` for `ignore`) and all of its fields.
 pub fn parse_emqx_response(reply: &AuthServerResponse) -> Result<(Option<bool>, ResponseFields), String> {
     let fields = match reply.status {
         200 if reply.is_form => parse_json_object(&reply.body).unwrap_or_else(|_| parse_form(&reply.body)),
@@ -52,18 +52,18 @@ fn parse_form(body: &[u8]) -> ResponseFields {
     pairs.map(|(name, value)| (decode(name), decode(value).into())).collect()
 }
 
-/// What EMQX's fields say about a client that is allowed.
+/// The fields in which an EMQX server describes a client that it allows.
 #[derive(Deserialize)]
 struct EmqxClientFields {
     #[serde(default)]
     is_superuser: Value,
     client_attrs: Option<ResponseFields>,
-    /// Seconds since 1970.
+    /// When the login expires, in seconds since the Unix epoch.
     expire_at: Option<u64>,
     acl: Option<Vec<EmqxAclRule>>,
 }
 
-/// EMQX ignores other fields.
+/// One rule in the `acl` field of an EMQX response. Unknown fields are ignored, as in EMQX.
 #[derive(Deserialize)]
 struct EmqxAclRule {
     permission: PolicyEffect,
@@ -77,11 +77,14 @@ struct EmqxAclRule {
     retain: Value,
 }
 
+/// Converts the fields of an allowing EMQX response into a [`Proof`] with attributes and policies.
+///
 /// # Errors
-/// If a field cannot be used.
+/// Fails if a field or an ACL rule is invalid.
 pub fn build_proof(fields: ResponseFields) -> Result<Proof, String> {
     let allowed: EmqxClientFields = serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string())?;
-    // These brokers have no permission to connect, so `access.default` is only about topics for such a client.
+    // EMQX and Mosquitto have no separate permission to connect, so for such a client `access.default` only applies to
+    // topics.
     let mut policies = vec![Policy::new(PolicyEffect::Allow, PolicyAction::Connect, Vec::new())];
     for rule in allowed.acl.unwrap_or_default() {
         policies.extend(rule.to_policies()?);
@@ -98,7 +101,7 @@ pub fn build_proof(fields: ResponseFields) -> Result<Proof, String> {
     })
 }
 
-/// A number, also if it is written as a string.
+/// Returns the value as an integer, also if it is written as a string.
 fn as_integer(value: &Value) -> Option<u64> {
     value.as_u64().or_else(|| value.as_str()?.parse().ok())
 }
@@ -108,7 +111,7 @@ fn is_true(value: &Value) -> bool {
 }
 
 impl EmqxAclRule {
-    /// One level, a list, or levels with commas between them. Empty stands for all.
+    /// Parses `qos`, which is one level, a list, or comma-separated levels. An empty result matches all levels.
     fn qos(&self) -> Result<Vec<u8>, String> {
         let levels = match &self.qos {
             Value::Null => Vec::new(),
@@ -180,7 +183,11 @@ mod tests {
 
     #[test]
     fn form_encoded_response_is_parsed() {
-        let reply = AuthServerResponse { status: 200, is_form: true, body: b"result=allow&is_superuser=2&note=a+b%21".to_vec() };
+        let reply = AuthServerResponse {
+            status: 200,
+            is_form: true,
+            body: b"result=allow&is_superuser=2&note=a+b%21".to_vec(),
+        };
         let (result, fields) = parse_emqx_response(&reply).expect("a form");
         assert_eq!((result, &fields["note"]), (Some(true), &json!("a b!")));
         assert!(build_proof(fields).expect("a proof").is_superuser);

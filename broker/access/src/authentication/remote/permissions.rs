@@ -1,4 +1,4 @@
-//! Asks the operator's server what a client may do (`access.http.acl_url`), and remembers the answers for a while.
+//! Authorization by the operator's own HTTP server (`access.http.acl_url`), with a cache for each connection.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -13,27 +13,28 @@ use sha2::{Digest as _, Sha256};
 
 use super::compat;
 use super::server::AuthServerClient;
-use super::template::{RequestTemplateConfig, RequestTemplate};
+use super::template::{RequestTemplate, RequestTemplateConfig};
 use crate::certificate::SUBJECT_ATTRIBUTE;
 use crate::rules::strip_share_prefix;
-use crate::{ClientAttributes, Authorizer, ClientAuthorizer, Refusal, Principal, AccessRequest};
+use crate::{AccessRequest, Authorizer, ClientAttributes, ClientAuthorizer, Principal, Refusal};
 
-/// Answers that one connection remembers. When there are more, it forgets them all.
+/// The capacity of each connection's cache of decisions.
 const MAX_CACHED_DECISIONS: usize = 4_096;
 
+/// Authorizes publishes, subscriptions and deliveries by sending a request to an HTTP server.
 pub struct HttpAuthorizer {
     server: AuthServerClient,
     template: RequestTemplate,
-    /// `None`: the server answers as for EMQX.
+    /// The response format of a mosquitto-go-auth server, or `None` for EMQX's format.
     go_auth: Option<GoAuthResponseMode>,
     cache_ttl: Duration,
 }
 
 impl HttpAuthorizer {
-    /// `None` if no URL is configured.
+    /// Creates the authorizer, or returns `None` if `access.http.acl_url` is not set.
     ///
     /// # Errors
-    /// What is wrong with the settings.
+    /// Fails if the request template is invalid.
     pub fn new(config: &config::HttpAuthSection) -> Result<Option<Arc<Self>>, String> {
         let Some(url) = &config.acl_url else { return Ok(None) };
         let go_auth = (config.format == HttpFormat::GoAuth).then_some(config.response_mode);
@@ -62,14 +63,14 @@ impl Authorizer for HttpAuthorizer {
     }
 }
 
-/// What the server says about one connection.
+/// Requests and caches the server's decisions for one connection.
 struct HttpClientAuthorizer {
     authorizer: Arc<HttpAuthorizer>,
-    /// The values of placeholders.
+    /// The values of the template placeholders that describe the client.
     placeholders: ClientAttributes,
-    /// Decides where the server answers `ignore`.
+    /// The decision to use when the server responds with `ignore`.
     allows_by_default: bool,
-    /// By a digest, as topics may be long.
+    /// Decisions and when they were made. The key is a hash, because topics can be long.
     cache: Mutex<HashMap<[u8; 32], (Instant, bool)>>,
 }
 
@@ -79,8 +80,9 @@ impl HttpClientAuthorizer {
             ("clientid".into(), principal.client_id.into()),
             ("peerhost".into(), principal.address.to_canonical().to_string()),
         ]);
-        // The server would believe any name.
-        placeholders.extend(principal.username.filter(|_| principal.is_proven).map(|name| ("username".into(), name.into())));
+        // Only send a proven username, because the server would trust any name.
+        placeholders
+            .extend(principal.username.filter(|_| principal.is_proven).map(|name| ("username".into(), name.into())));
         for (name, value) in principal.attributes.into_iter().flatten() {
             if let Some(name) = name.strip_prefix("Claim.") {
                 placeholders.insert(format!("client_attrs.{name}"), value.clone());
@@ -93,8 +95,10 @@ impl HttpClientAuthorizer {
         HttpClientAuthorizer { authorizer, placeholders, allows_by_default, cache: Mutex::default() }
     }
 
+    /// Requests a decision from the server and caches it.
+    ///
     /// # Errors
-    /// [`Refusal::Busy`] if the server does not answer.
+    /// Returns [`Refusal::Busy`] if the server is unavailable.
     async fn request_decision(&self, access_request: AccessRequest<'_>) -> Result<bool, Refusal> {
         let HttpAuthorizer { server, template, go_auth, .. } = &*self.authorizer;
         let Some(values) = self.request_placeholders(access_request) else { return Ok(true) };
@@ -102,8 +106,9 @@ impl HttpClientAuthorizer {
             let of_request = values.iter().find(|(candidate, _)| *candidate == name).map(|(_, value)| *value);
             of_request.or_else(|| self.placeholders.get(name).map(String::as_str))
         };
-        // Servers for go-auth are never asked about a client without a username.
-        let request = template.render(&value).filter(|_| go_auth.is_none() || self.placeholders.contains_key("username"));
+        // mosquitto-go-auth never sends a request for a client without a username.
+        let request =
+            template.render(&value).filter(|_| go_auth.is_none() || self.placeholders.contains_key("username"));
         let Some(request) = request else { return Ok(false) };
         let pending = server.request(template.config_key, request, |reply| match go_auth {
             Some(response) => compat::parse_go_auth_response(&reply, *response),
@@ -118,12 +123,13 @@ impl HttpClientAuthorizer {
         Ok(is_allowed)
     }
 
-    /// The placeholders of a wish; `None` if the server is not asked about such wishes.
+    /// Returns the placeholder values that describe `access_request`, or `None` if the server is not consulted for this
+    /// kind of request.
     fn request_placeholders<'a>(&self, access_request: AccessRequest<'a>) -> Option<[(&'static str, &'a str); 6]> {
         let is_go_auth = self.authorizer.go_auth.is_some();
         let (action, access, acc, topic, qos, retain) = match access_request {
             AccessRequest::Publish { topic, qos, retain } => ("publish", "2", "2", topic, qos, retain),
-            // Mosquitto asks with the group of a shared subscription, EMQX without it.
+            // Mosquitto sends a shared subscription with its `$share/GROUP/` prefix, EMQX without it.
             AccessRequest::Subscribe { filter, qos } => {
                 ("subscribe", "1", "4", if is_go_auth { filter } else { strip_share_prefix(filter) }, qos, false)
             }
@@ -147,7 +153,7 @@ impl ClientAuthorizer for HttpClientAuthorizer {
         Box::pin(self.request_decision(request))
     }
 
-    /// The server would get the same requests for both.
+    /// Two connections are equivalent if they would send the same requests to the server.
     fn is_equivalent(&self, newer: &dyn ClientAuthorizer) -> bool {
         (newer as &dyn Any).downcast_ref::<Self>().is_some_and(|newer| newer.placeholders == self.placeholders)
     }

@@ -1,4 +1,4 @@
-//! Requests to the operator's server: a limited number at once, and none for a while after it has failed too often.
+//! The HTTP client for the operator's authentication server, with a concurrency limit and a circuit breaker.
 
 use std::time::{Duration, Instant};
 
@@ -14,32 +14,35 @@ use ureq::http::{HeaderValue, Method, Request};
 
 use crate::Refusal;
 
-/// After so many failures in a row, the server is not asked for a while.
+/// The number of consecutive failures that opens the circuit breaker.
 pub const MAX_CONSECUTIVE_FAILURES: u32 = 5;
 /// Servers and proxies commonly refuse request lines and headers from about this size on.
 const MAX_ORDINARY_REQUEST_BYTES: usize = 4 << 10;
 /// Errors that a client can cause are logged at most this often.
 const CLIENT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Sends requests to the operator's authentication or authorization server.
 pub struct AuthServerClient {
     agent: Agent,
     timeout: Duration,
+    /// How long the circuit breaker stays open.
     open_duration: Duration,
     request_permits: Semaphore,
     breaker: Mutex<CircuitBreaker>,
     client_error_logged_at: Mutex<Option<Instant>>,
 }
 
+/// Counts consecutive failures. While it is open, requests fail without being sent.
 #[derive(Default)]
 struct CircuitBreaker {
     failures: u32,
     open_until: Option<Instant>,
 }
 
-/// What the server has answered.
+/// The server's HTTP response.
 pub struct AuthServerResponse {
     pub status: u16,
-    /// Whether its content type is that of a form.
+    /// Whether the content type is `application/x-www-form-urlencoded`.
     pub is_form: bool,
     pub body: Vec<u8>,
 }
@@ -47,7 +50,11 @@ pub struct AuthServerResponse {
 impl AuthServerClient {
     pub fn new(config: &config::HttpAuthSection, follows_redirects: bool) -> Self {
         AuthServerClient {
-            agent: if follows_redirects { web::agent(config.timeout) } else { web::custom_agent(config.timeout, None, 0) },
+            agent: if follows_redirects {
+                web::agent(config.timeout)
+            } else {
+                web::custom_agent(config.timeout, None, 0)
+            },
             timeout: config.timeout,
             open_duration: config.circuit_breaker_timeout,
             request_permits: Semaphore::new(config.max_concurrent_requests),
@@ -56,10 +63,11 @@ impl AuthServerClient {
         }
     }
 
-    /// `key` stands for the URL in the log, as the URL itself may hold a password.
+    /// Sends `request` and converts the response with `parse`. Logs show `config_key` instead of the URL, which may
+    /// contain a password.
     ///
     /// # Errors
-    /// [`Refusal::Busy`] if there is no answer, or none that `read` understands.
+    /// Returns [`Refusal::Busy`] if the server is unavailable or `parse` fails.
     pub async fn request<T>(
         &self,
         config_key: &'static str,
@@ -69,8 +77,10 @@ impl AuthServerClient {
         if self.breaker.lock().open_until.is_some_and(|until| Instant::now() < until) {
             return Err(Refusal::Busy);
         }
-        // Never closed.
-        let Ok(Ok(_permit)) = timeout(self.timeout, self.request_permits.acquire()).await else { return Err(Refusal::Busy) };
+        // The semaphore is never closed.
+        let Ok(Ok(_permit)) = timeout(self.timeout, self.request_permits.acquire()).await else {
+            return Err(Refusal::Busy);
+        };
         let agent = self.agent.clone();
         let is_unusual = is_unusual(&request);
         let result = match spawn_blocking(move || send_blocking(&agent, config_key, request)).await {
@@ -87,7 +97,8 @@ impl AuthServerClient {
                 *self.breaker.lock() = CircuitBreaker::default();
                 Ok(parsed)
             }
-            // A stranger must not be able to pause the server for everybody by sending what it cannot handle.
+            // An unauthenticated client must not be able to open the circuit breaker for everyone by sending input that
+            // the server cannot handle.
             Err(error) if is_unusual => {
                 self.log_client_error(config_key, &error);
                 Err(Refusal::Busy)
@@ -105,11 +116,12 @@ impl AuthServerClient {
         }
     }
 
+    /// Logs a failure of the server and counts it towards the circuit breaker. Returns the refusal for the client.
     pub fn record_failure(&self, error: &str) -> Refusal {
         let mut breaker = self.breaker.lock();
         breaker.failures += 1;
         if breaker.failures >= MAX_CONSECUTIVE_FAILURES {
-            // The count stays: after the pause, a single failure begins the next one.
+            // The count is not reset, so a single failure after this period opens the breaker again.
             breaker.open_until = Some(Instant::now() + self.open_duration);
             tracing::warn!(error, pause = ?self.open_duration, "clients are refused for a while: the server of access.http has failed too often");
         } else {
@@ -119,12 +131,12 @@ impl AuthServerClient {
     }
 }
 
-/// Whether a client's values make the request very large, or put control characters or invalid UTF-8 into it.
+/// Returns whether a client's values make the request very large, or put control characters or invalid UTF-8 into it.
 fn is_unusual(request: &Request<Vec<u8>>) -> bool {
     let uri = request.uri().to_string();
     let headers = request.headers().values().map(HeaderValue::as_bytes);
     let parts: Vec<&[u8]> = [uri.as_bytes(), request.body()].into_iter().chain(headers).collect();
-    // As they appear in JSON, and percent-encoded.
+    // Such characters as they appear in JSON and in percent-encoding.
     const ESCAPES: [&str; 10] = ["\\u00", "\\n", "\\r", "\\t", "\\b", "\\f", "\u{fffd}", "%0", "%1", "%EF%BF%BD"];
     let has_escape = |part: &&[u8]| ESCAPES.iter().any(|escape| String::from_utf8_lossy(part).contains(escape));
     parts.iter().map(|part| part.len()).sum::<usize>() > MAX_ORDINARY_REQUEST_BYTES || parts.iter().any(has_escape)
@@ -136,7 +148,8 @@ fn send_blocking(agent: &Agent, config_key: &str, request: Request<Vec<u8>>) -> 
     let is_form = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/x-www-form-urlencoded"));
     let name = SecretUrl::from(config_key);
     let (status, body) = web::read_status_and_body(&name, response)?;
-    // None of these says anything about the client. A redirect often leads to a page for signing in, which answers 200.
+    // These statuses are failures of the server, not decisions about the client. A redirect often leads to a login
+    // page, which responds with 200.
     if matches!(status, 300..400 | 500..) {
         return Err(WebError::Status { url: name, status });
     }

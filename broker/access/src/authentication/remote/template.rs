@@ -1,4 +1,5 @@
-//! A request with placeholders such as `${username}` in its URL, its headers and its fields, as EMQX has them.
+//! Templates for HTTP requests, with EMQX-style placeholders such as `${username}` in the URL, the headers and the body
+//! fields.
 
 use rollcall_config::SecretString;
 use rollcall_config::access::HttpMethod;
@@ -9,27 +10,28 @@ use ureq::http::{HeaderName, Method, Request};
 
 use crate::policy::expand_variables;
 
-/// Placeholders of all requests.
+/// The placeholders that every template may use.
 const COMMON_PLACEHOLDERS: [&str; 8] =
     ["username", "clientid", "peerhost", "cert_common_name", "cert_subject", "proto_name", "mountpoint", "token"];
 const FORM_CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
 
-/// A request as the configuration describes it.
+/// The configuration from which a [`RequestTemplate`] is built.
 #[derive(Clone, Copy)]
 pub struct RequestTemplateConfig<'a> {
-    /// The key of the URL.
+    /// The configuration key of the URL, for logs and errors.
     pub config_key: &'static str,
     pub url: &'a str,
     pub method: HttpMethod,
     pub headers: &'a [String],
     pub body: &'a [String],
     pub token: Option<&'a SecretString>,
-    /// Placeholders that are sent as fields if the configuration names none.
+    /// The placeholders that are sent as body fields if the configuration names none.
     pub default_fields: &'a [&'a str],
-    /// Placeholders that only this request has. One that ends in a dot is followed by any name.
+    /// Placeholders in addition to the common ones. One that ends in a dot is a prefix for any name.
     pub extra_placeholders: &'a [&'a str],
 }
 
+/// A validated template from which the HTTP request for a client is rendered.
 pub struct RequestTemplate {
     pub config_key: &'static str,
     url: String,
@@ -40,10 +42,13 @@ pub struct RequestTemplate {
 }
 
 impl RequestTemplate {
+    /// Parses and validates a template.
+    ///
     /// # Errors
-    /// What is wrong with the settings.
+    /// Fails if a header, a field or a placeholder is invalid.
     pub fn new(settings: RequestTemplateConfig<'_>) -> Result<Self, String> {
-        let RequestTemplateConfig { config_key, url, method, headers, body, token, default_fields, extra_placeholders } = settings;
+        let RequestTemplateConfig { config_key, url, method, headers, body, token, default_fields, extra_placeholders } =
+            settings;
         let wrong = |why: &str| format!("the request to {config_key}: {why}");
         let header = |line: &String| {
             let (name, value) = line.split_once(':')?;
@@ -58,7 +63,8 @@ impl RequestTemplate {
         if fields.is_empty() && !url.contains("${") {
             fields.extend(default_fields.iter().map(|name| ((*name).to_owned(), format!("${{{name}}}"))));
         }
-        let mut template = RequestTemplate { config_key, url: url.to_owned(), method, headers, fields, token: token.cloned() };
+        let mut template =
+            RequestTemplate { config_key, url: url.to_owned(), method, headers, fields, token: token.cloned() };
         if token.is_some() && !template.uses("token") && template.header(&AUTHORIZATION).is_none() {
             template.headers.push((AUTHORIZATION, "Bearer ${token}".into()));
         }
@@ -70,8 +76,12 @@ impl RequestTemplate {
     }
 
     fn check(&self, known: &[&str]) -> Result<(), String> {
-        let is_known =
-            |name: &str| name == "$" || known.iter().any(|candidate| *candidate == name || candidate.ends_with('.') && name.starts_with(candidate));
+        let is_known = |name: &str| {
+            name == "$"
+                || known
+                    .iter()
+                    .any(|candidate| *candidate == name || candidate.ends_with('.') && name.starts_with(candidate))
+        };
         let mut names = self.texts().flat_map(|text| text.split("${").skip(1)).filter_map(|rest| rest.split_once('}'));
         if let Some((name, _)) = names.find(|(name, _)| !is_known(name)) {
             return Err(format!("there is no placeholder ${{{name}}}, only {}", known.join(", ")));
@@ -93,12 +103,15 @@ impl RequestTemplate {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
+    /// Returns whether the placeholder appears anywhere in the request.
     pub fn uses(&self, placeholder: &str) -> bool {
         let written = format!("${{{placeholder}}}");
         self.texts().any(|text| text.contains(&written))
     }
 
-    /// A placeholder without a value is empty. `None` if a value cannot stand in its place, such as a line break in a header.
+    /// Builds the request, with the empty string for placeholders without a value.
+    ///
+    /// Returns `None` if a value is not allowed in its position, such as a line break in a header.
     pub fn render<'a>(&'a self, values: &dyn Fn(&str) -> Option<&'a str>) -> Option<Request<Vec<u8>>> {
         let value = |name: &str| match name {
             "token" => self.token.as_ref().map_or("", |token| token),
@@ -116,7 +129,7 @@ impl RequestTemplate {
             let name = filled(name)?;
             let text = filled(template)?;
             form.push(format!("{}={}", encoded(&name), encoded(&text)));
-            // This is the only number: EMQX sends all values as texts.
+            // `${acc}` is the only value that is sent as a number: EMQX sends all values as strings.
             let number = text.parse::<u8>().ok().filter(|_| template == "${acc}");
             object.insert(name, number.map_or(Value::String(text), Value::from));
         }
@@ -127,7 +140,9 @@ impl RequestTemplate {
                 }
                 (Method::GET, String::new())
             }
-            HttpMethod::Post if self.header(&CONTENT_TYPE)?.starts_with(FORM_CONTENT_TYPE) => (Method::POST, form.join("&")),
+            HttpMethod::Post if self.header(&CONTENT_TYPE)?.starts_with(FORM_CONTENT_TYPE) => {
+                (Method::POST, form.join("&"))
+            }
             HttpMethod::Post => (Method::POST, Value::Object(object).to_string()),
         };
         let mut request = Request::builder().method(method).uri(url);

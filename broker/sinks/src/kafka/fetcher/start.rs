@@ -1,11 +1,12 @@
-//! Where a Kafka source begins to read each partition.
+//! Determines the offset at which a Kafka source starts or resumes each partition.
 
 use rdkafka::Offset;
 
-use super::{ConsumerClient, PartitionCursor, KafkaFetchError, KafkaFetcher};
+use super::{ConsumerClient, KafkaFetchError, KafkaFetcher, PartitionCursor};
 
 impl KafkaFetcher {
-    /// Gives every partition a cursor, and returns the partitions. `is_out_of_range`: Kafka has refused one of the cursors.
+    /// Gives every partition a cursor, and returns the partitions. If Kafka has rejected an offset (`is_out_of_range`),
+    /// the cursors are repaired first.
     pub(super) fn initialize_cursors(
         &mut self,
         client: &ConsumerClient,
@@ -16,7 +17,7 @@ impl KafkaFetcher {
             self.repair_cursors(client, &partitions)?;
         }
         let start_of = |name: &String| {
-            // All that is in a partition which was added later is new.
+            // A partition that was added to a known topic contains only new records, so read it from the beginning.
             let first = name.rsplit_once('/').map(|(topic, _)| format!("{topic}/0"));
             if first.is_some_and(|first| self.cursors.contains_key(&first)) {
                 Offset::Beginning
@@ -26,16 +27,19 @@ impl KafkaFetcher {
         };
         let new = partitions.iter().filter(|name| !self.cursors.contains_key(*name));
         let starts = client.resolve_offsets(new.map(|name| (name, start_of(name))))?;
-        self.cursors.extend(starts.into_iter().map(|(name, next)| (name, PartitionCursor { next, max_timestamp: None })));
+        self.cursors
+            .extend(starts.into_iter().map(|(name, next)| (name, PartitionCursor { next, max_timestamp: None })));
         match partitions.iter().find(|name| !self.cursors.contains_key(*name)) {
             Some(name) => Err(KafkaFetchError::Kafka(format!("Kafka names no offset for {name}"))),
             None => Ok(partitions),
         }
     }
 
-    /// A cursor is before the beginning if retention has removed records. It is behind the end if the partition was truncated
-    /// or its topic was created anew: then the source goes on with the first record that is newer than all that it has read,
-    /// so that it neither replays old commands nor skips new ones.
+    /// Moves cursors that Kafka no longer has back into range.
+    ///
+    /// A cursor is before the beginning if retention has removed records. It is past the end if the partition was
+    /// truncated or its topic recreated. The source then resumes at the first record that is newer than all that it has
+    /// read, so that it neither replays old commands nor skips new ones.
     fn repair_cursors(&mut self, client: &ConsumerClient, partitions: &[String]) -> Result<(), KafkaFetchError> {
         let known = || partitions.iter().filter_map(|name| Some((name, *self.cursors.get(name)?)));
         let beginnings = client.resolve_offsets(known().map(|(name, _)| (name, Offset::Beginning)))?;
@@ -44,9 +48,11 @@ impl KafkaFetcher {
         let timestamps =
             known().filter_map(|(name, cursor)| Some((name, Offset::Offset(cursor.max_timestamp?.saturating_add(1)))));
         let newer = client.resolve_offsets(timestamps)?;
-        let ranges = known().filter_map(|(name, cursor)| Some((name, cursor.next, *beginnings.get(name)?, *ends.get(name)?)));
+        let ranges =
+            known().filter_map(|(name, cursor)| Some((name, cursor.next, *beginnings.get(name)?, *ends.get(name)?)));
         let ranges: Vec<_> = ranges.collect();
-        // Then the library has noticed a truncation by the leader's epoch, and the partition has grown again since.
+        // If all are in range, the library has detected a truncation by the leader epoch, and the partition has grown
+        // again since.
         let are_all_in_range = ranges.iter().all(|(_, next, beginning, end)| (beginning..=end).contains(&next));
         for (name, next, beginning, end) in ranges {
             let repaired = if next < beginning {
