@@ -10,6 +10,8 @@ use rollcall_proto::time::BootTime;
 
 /// The maximum number of source addresses that have a bucket.
 const MAX_TRACKED_SOURCES: usize = 65_536;
+/// The number of buckets that an eviction keeps at most. The headroom spreads its cost over many new sources.
+const SOURCES_AFTER_EVICTION: usize = MAX_TRACKED_SOURCES / 4 * 3;
 
 /// The capacity and refill rate of a token bucket.
 #[derive(Debug, Clone, Copy)]
@@ -95,7 +97,7 @@ impl SourceRateLimiter {
         let mut sources = self.sources.lock();
         let source = network_of(source);
         if sources.len() >= MAX_TRACKED_SOURCES && !sources.contains_key(&source) {
-            make_room(&mut sources, rate, now);
+            evict_fullest_buckets(&mut sources, rate, now);
         }
         let bucket = sources.entry(source).or_insert_with(|| TokenBucket::full(rate, now));
         bucket.refill(rate, now);
@@ -114,13 +116,23 @@ impl SourceRateLimiter {
     }
 }
 
-fn make_room(sources: &mut HashMap<IpAddr, TokenBucket>, rate: BucketRate, now: BootTime) {
+/// Makes room for new sources.
+///
+/// An evicted source starts again with a full bucket. With an LRU cache, a throttled client could therefore reset its
+/// limit by sending from many other addresses. Instead, the fullest buckets are evicted first: an empty one only goes
+/// if [`SOURCES_AFTER_EVICTION`] others are just as empty.
+fn evict_fullest_buckets(sources: &mut HashMap<IpAddr, TokenBucket>, rate: BucketRate, now: BootTime) {
     sources.retain(|_, bucket| {
         bucket.refill(rate, now);
         !bucket.is_full(rate)
     });
-    if sources.len() >= MAX_TRACKED_SOURCES {
-        sources.clear();
+    if sources.len() <= SOURCES_AFTER_EVICTION {
+        return;
+    }
+    let mut balances: Vec<_> = sources.iter().map(|(source, bucket)| (bucket.millitokens, *source)).collect();
+    balances.select_nth_unstable(SOURCES_AFTER_EVICTION);
+    for (_, source) in &balances[SOURCES_AFTER_EVICTION..] {
+        sources.remove(source);
     }
 }
 
@@ -191,5 +203,17 @@ mod tests {
             assert!(buckets.try_acquire(IpAddr::from(host.to_be_bytes()), BootTime::from_millis(0)));
         }
         assert!(buckets.sources.lock().len() <= MAX_TRACKED_SOURCES);
+    }
+
+    #[test]
+    fn throttled_source_stays_throttled_when_other_sources_are_evicted() {
+        let limiter = SourceRateLimiter::per_source_only(BucketRate { burst: 2, per_second: 0 });
+        let now = BootTime::from_millis(0);
+        let throttled = address("192.0.2.1");
+        assert_eq!([now; 3].map(|now| limiter.try_acquire(throttled, now)), [true, true, false]);
+        for host in 0..2 * MAX_TRACKED_SOURCES as u32 {
+            assert!(limiter.try_acquire(IpAddr::from(host.to_be_bytes()), now));
+        }
+        assert!(!limiter.has_token(throttled, now));
     }
 }
