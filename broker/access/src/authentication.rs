@@ -25,7 +25,7 @@ use super::{
 use password::PasswordVerifier;
 use rehash::PasswordRehasher;
 use remote::permissions::HttpAuthorizer;
-use remote::{HttpAuthenticator, HttpLoginRequest};
+use remote::{HttpAuthConfigError, HttpAuthenticator, HttpLoginRequest};
 use scram::ScramExchange;
 use signature::SasVerifier;
 use token::{JwtKeyError, JwtVerifier};
@@ -35,8 +35,8 @@ use token::{JwtKeyError, JwtVerifier};
 pub enum AuthenticationSetupError {
     #[error("access.jwt: {0}")]
     Jwt(#[from] JwtKeyError),
-    #[error("{0}")]
-    Http(String),
+    #[error(transparent)]
+    Http(#[from] HttpAuthConfigError),
 }
 
 /// The state of all configured authentication methods, shared by all listeners of a node.
@@ -61,8 +61,8 @@ impl AuthenticationBackends {
             passwords,
             tokens: JwtVerifier::new(&config.jwt)?,
             signatures: SasVerifier::new(&config.sas),
-            remote: HttpAuthenticator::new(&config.http).map_err(AuthenticationSetupError::Http)?,
-            authorizer: HttpAuthorizer::new(&config.http).map_err(AuthenticationSetupError::Http)?,
+            remote: HttpAuthenticator::new(&config.http)?,
+            authorizer: HttpAuthorizer::new(&config.http)?,
         }))
     }
 
@@ -71,8 +71,8 @@ impl AuthenticationBackends {
     /// # Errors
     /// Returns [`AuthenticationSetupError::Http`] if a template is invalid.
     pub fn check_http(config: &config::HttpAuthSection) -> Result<(), AuthenticationSetupError> {
-        HttpAuthenticator::new(config).map_err(AuthenticationSetupError::Http)?;
-        HttpAuthorizer::new(config).map_err(AuthenticationSetupError::Http)?;
+        HttpAuthenticator::new(config)?;
+        HttpAuthorizer::new(config)?;
         Ok(())
     }
 
@@ -288,14 +288,14 @@ impl ListenerAccessControl {
         &self,
         principal: Principal<'_>,
     ) -> Result<(ClientPermissions, Option<Arc<dyn ClientAuthorizer>>), Refusal> {
-        let rights = self.directory.admit(principal, self.allows_by_default)?;
+        let permissions = self.directory.admit(principal, self.allows_by_default)?;
         let Some(authorizer) = self.authorizer.clone().filter(|_| !principal.is_superuser) else {
-            return Ok((rights, None));
+            return Ok((permissions, None));
         };
-        Ok((rights.with_default_allow(), Some(authorizer.for_client(principal, self.allows_by_default))))
+        Ok((permissions.with_default_allow(), Some(authorizer.for_client(principal, self.allows_by_default))))
     }
 
-    /// Handles a will that the client may not publish: removes it from `request` if `access.forbidden` is `drop`.
+    /// Handles a will that the client may not publish: removes it from `request` if `access.deny_action` is `drop`.
     ///
     /// # Errors
     /// Returns [`Refusal::Will`] if the client must be refused instead.
@@ -303,7 +303,7 @@ impl ListenerAccessControl {
         if !self.drops_forbidden_wills {
             return Err(Refusal::Will);
         }
-        tracing::info!(client_id = %request.client_id, "a will that is not allowed is left out");
+        tracing::info!(client_id = %request.client_id, "dropping unauthorized will");
         request.will = None;
         Ok(())
     }

@@ -7,12 +7,21 @@ use serde::{Deserialize, Serialize};
 use super::Principal;
 use super::principal::{RuleSubject, matches_name_pattern};
 
+/// Why a block rule is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum BlockRuleError {
+    #[error("give one of client_id, username and ip")]
+    NotOneCriterion,
+    #[error("ip: {0}")]
+    InvalidIp(Box<dyn std::error::Error + Send + Sync>),
+}
+
 /// A rule that bans clients. Set exactly one of `client_id`, `username` and `ip`. Each may contain the wildcards `*`
 /// and `?`, and `ip` may also be a network such as `10.0.0.0/8`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[schema(as = Block)]
+#[cfg_attr(feature = "openapi", schema(as = Block))]
 pub struct BlockRule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     client_id: Option<String>,
@@ -46,12 +55,15 @@ impl BlockRule {
     ///
     /// # Errors
     /// Fails unless exactly one criterion is set and it is valid.
-    pub fn check(&self) -> Result<(), String> {
-        let exact_subject = [self.client_id.is_some(), self.username.is_some(), self.ip.is_some()];
-        if exact_subject.into_iter().filter(|is_named| *is_named).count() != 1 {
-            return Err("give one of client_id, username and ip".into());
+    pub fn check(&self) -> Result<(), BlockRuleError> {
+        let criteria = [self.client_id.is_some(), self.username.is_some(), self.ip.is_some()];
+        if criteria.into_iter().filter(|is_set| *is_set).count() != 1 {
+            return Err(BlockRuleError::NotOneCriterion);
         }
-        self.ip.as_ref().map_or(Ok(()), |ip| ip.validate().map_err(|error| format!("ip: {error}")))
+        if let Some(ip) = &self.ip {
+            ip.validate().map_err(|error| BlockRuleError::InvalidIp(error.into()))?;
+        }
+        Ok(())
     }
 
     /// Returns the single user or client that the rule names, if it uses no wildcards.
@@ -86,8 +98,8 @@ mod tests {
 
     #[test]
     fn rule_has_exactly_one_criterion_and_expires() {
-        let rule = |text: &str| serde_json::from_str::<BlockRule>(text).expect("a rule");
-        let address = "::ffff:10.0.0.9".parse().expect("an address");
+        let rule = |text: &str| serde_json::from_str::<BlockRule>(text).expect("invalid block rule");
+        let address = "::ffff:10.0.0.9".parse().expect("invalid address");
         let attributes = [&crate::NO_ATTRIBUTES; 3];
         let principal = Principal {
             client_id: "pump-7",

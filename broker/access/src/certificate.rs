@@ -12,12 +12,12 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 
 use rollcall_outbound::web;
-use rollcall_util::text::hex;
 use rollcall_x509::distinguished_name;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use x509_parser::error::{PEMError, X509Error};
 use x509_parser::prelude::{
     CertificateRevocationList, FromDer as _, GeneralName, ParsedExtension, X509Certificate, X509Name,
 };
@@ -33,7 +33,7 @@ const OCSP_ACCESS_METHOD_OID: &str = "1.3.6.1.5.5.7.48.1";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-#[schema(as = Status)]
+#[cfg_attr(feature = "openapi", schema(as = Status))]
 pub enum CertificateStatus {
     Active,
     Inactive,
@@ -57,7 +57,7 @@ impl CertificateStatus {
 /// A certificate authority that issues device certificates. It is stored in the registry under its serial number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = Authority)]
+#[cfg_attr(feature = "openapi", schema(as = Authority))]
 pub struct CaCertificateEntry {
     /// The authority's certificate, as PEM.
     pub certificate: String,
@@ -76,7 +76,7 @@ pub struct CaCertificateEntry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Source)]
+#[cfg_attr(feature = "openapi", schema(as = Source))]
 pub enum RegistrationSource {
     Api,
     /// Just-in-time provisioning: it was registered when a device first presented it.
@@ -86,7 +86,7 @@ pub enum RegistrationSource {
 /// A device certificate. It is stored in the registry under its serial number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = Device)]
+#[cfg_attr(feature = "openapi", schema(as = Device))]
 pub struct DeviceCertificateEntry {
     /// SHA-256 of the certificate, in hexadecimal.
     pub fingerprint: String,
@@ -136,10 +136,21 @@ pub struct OcspResponder {
 /// A certificate cannot be parsed.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
-    #[error("it is no certificate in PEM")]
+    #[error("not a PEM certificate")]
     Pem,
-    #[error("it is no X.509 certificate: {0}")]
-    Unreadable(String),
+    #[error("not a valid X.509 certificate: {0}")]
+    Unreadable(x509_parser::nom::Err<X509Error>),
+}
+
+/// An authority's certificate revocation list is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum CrlError {
+    #[error(transparent)]
+    Pem(#[from] x509_parser::nom::Err<PEMError>),
+    #[error(transparent)]
+    Malformed(#[from] x509_parser::nom::Err<X509Error>),
+    #[error("that authority has not signed it")]
+    BadSignature,
 }
 
 /// Decodes the first certificate in a PEM text.
@@ -156,7 +167,7 @@ pub fn from_pem(text: &str) -> Result<CertificateDer<'static>, CertificateError>
 /// Returns [`CertificateError::Unreadable`] if it is malformed.
 pub fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
     let parsed = X509Certificate::from_der(der);
-    parsed.map(|(_, parsed)| parsed).map_err(|error| CertificateError::Unreadable(error.to_string()))
+    parsed.map(|(_, parsed)| parsed).map_err(CertificateError::Unreadable)
 }
 
 /// Returns the serial number in lowercase hexadecimal, without the leading zero byte that keeps it positive in DER.
@@ -166,12 +177,12 @@ pub fn serial(certificate: &X509Certificate<'_>) -> String {
 
 fn hex_serial(raw: &[u8]) -> String {
     let bytes = raw.strip_prefix(&[0]).filter(|rest| !rest.is_empty()).unwrap_or(raw);
-    hex(bytes)
+    hex::encode(bytes)
 }
 
 /// Returns the SHA-256 hash of `der` in lowercase hexadecimal.
 pub fn fingerprint(der: &[u8]) -> String {
-    hex(&Sha256::digest(der))
+    hex::encode(Sha256::digest(der))
 }
 
 /// Returns the first common name (CN) in `name`, or an empty string.
@@ -188,10 +199,10 @@ pub fn expires_at_ms(certificate: &X509Certificate<'_>) -> u64 {
 ///
 /// # Errors
 /// Fails if the list is malformed or has another signer.
-pub fn parse_revoked_serials(crl: &str, authority: &X509Certificate<'_>) -> Result<HashSet<String>, String> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(crl.as_bytes()).map_err(|error| error.to_string())?;
-    let (_, list) = CertificateRevocationList::from_der(&pem.contents).map_err(|error| error.to_string())?;
-    list.verify_signature(authority.public_key()).map_err(|_| "that authority has not signed it".to_owned())?;
+pub fn parse_revoked_serials(crl: &str, authority: &X509Certificate<'_>) -> Result<HashSet<String>, CrlError> {
+    let (_, pem) = x509_parser::pem::parse_x509_pem(crl.as_bytes())?;
+    let (_, list) = CertificateRevocationList::from_der(&pem.contents)?;
+    list.verify_signature(authority.public_key()).map_err(|_| CrlError::BadSignature)?;
     Ok(list.iter_revoked_certificates().map(|revoked| hex_serial(revoked.raw_serial())).collect())
 }
 

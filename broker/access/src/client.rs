@@ -28,7 +28,7 @@ impl ClientState {
 /// Which part of a client's certificate must match its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = Scheme)]
+#[cfg_attr(feature = "openapi", schema(as = Scheme))]
 pub enum ValidationScheme {
     SubjectMatchesAuthenticationName,
     DnsMatchesAuthenticationName,
@@ -43,7 +43,7 @@ pub enum ValidationScheme {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[schema(as = ClientCertificate)]
+#[cfg_attr(feature = "openapi", schema(as = ClientCertificate))]
 pub struct CertificateRequirement {
     pub validation_scheme: ValidationScheme,
     /// SHA-256 hashes of the allowed certificates, in hexadecimal. Up to two, so that a certificate can be rotated.
@@ -55,7 +55,7 @@ pub struct CertificateRequirement {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[schema(as = Client)]
+#[cfg_attr(feature = "openapi", schema(as = Client))]
 pub struct ClientDefinition {
     #[serde(default)]
     pub state: ClientState,
@@ -84,6 +84,19 @@ pub struct ClientEntry {
 const MAX_ATTRIBUTES_BYTES: usize = 4 << 10;
 const MAX_THUMBPRINTS: usize = 2;
 
+/// Why the definition of a registered client is invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClientDefinitionError {
+    #[error(
+        "attributes: {name:?}: a name has letters, digits, _ and -, a value is a text, a whole number or a list of texts"
+    )]
+    InvalidAttribute { name: String },
+    #[error("attributes: they have {size_bytes} bytes, and may have {MAX_ATTRIBUTES_BYTES}")]
+    AttributesTooLarge { size_bytes: usize },
+    #[error("certificate: allowed_thumbprints go with ThumbprintMatch: one or two SHA-256 in hexadecimal")]
+    InvalidThumbprints,
+}
+
 /// Returns the registry key of a client. Client names are case-insensitive.
 pub fn client_key(name: &str) -> String {
     name.to_lowercase()
@@ -94,7 +107,7 @@ impl ClientDefinition {
     ///
     /// # Errors
     /// Returns the first problem found.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), ClientDefinitionError> {
         let is_name =
             |name: &str| !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || c == '_' || c == '-');
         let is_value = |value: &Value| match value {
@@ -104,13 +117,11 @@ impl ClientDefinition {
             Value::Null | Value::Bool(_) | Value::Object(_) => false,
         };
         if let Some((name, _)) = self.attributes.iter().find(|(name, value)| !is_name(name) || !is_value(value)) {
-            return Err(format!(
-                "attributes: {name:?}: a name has letters, digits, _ and -, a value is a text, a whole number or a list of texts"
-            ));
+            return Err(ClientDefinitionError::InvalidAttribute { name: name.clone() });
         }
-        let size = serde_json::to_vec(&self.attributes).map_or(usize::MAX, |text| text.len());
-        if size > MAX_ATTRIBUTES_BYTES {
-            return Err(format!("attributes: they have {size} bytes, and may have {MAX_ATTRIBUTES_BYTES}"));
+        let size_bytes = serde_json::to_vec(&self.attributes).map_or(usize::MAX, |text| text.len());
+        if size_bytes > MAX_ATTRIBUTES_BYTES {
+            return Err(ClientDefinitionError::AttributesTooLarge { size_bytes });
         }
         let Some(certificate) = &self.certificate else { return Ok(()) };
         let thumbprints = &certificate.allowed_thumbprints;
@@ -120,9 +131,7 @@ impl ClientDefinition {
             || thumbprints.len() > MAX_THUMBPRINTS
             || !thumbprints.iter().all(is_hash)
         {
-            return Err(
-                "certificate: allowed_thumbprints go with ThumbprintMatch: one or two SHA-256 in hexadecimal".into()
-            );
+            return Err(ClientDefinitionError::InvalidThumbprints);
         }
         Ok(())
     }
@@ -132,7 +141,7 @@ impl CertificateRequirement {
     /// Returns whether `certificate` identifies the client called `name` under this validation scheme.
     pub(super) fn is_satisfied_by(&self, name: &str, certificate: &PeerCertificate) -> bool {
         let has = |kind: &str| {
-            certificate.alternative_names.iter().any(|(of, found)| *of == kind && found.eq_ignore_ascii_case(name))
+            certificate.alternative_names.iter().any(|(of, actual)| *of == kind && actual.eq_ignore_ascii_case(name))
         };
         match self.validation_scheme {
             ValidationScheme::SubjectMatchesAuthenticationName => certificate.common_name.eq_ignore_ascii_case(name),
@@ -167,16 +176,12 @@ mod tests {
 
     #[test]
     fn attributes_and_thumbprints_are_validated() {
-        let check =
-            |text: Value| serde_json::from_value::<ClientDefinition>(text).map_err(|error| error.to_string())?.check();
+        let is_valid =
+            |json: Value| serde_json::from_value::<ClientDefinition>(json).is_ok_and(|client| client.check().is_ok());
         let hash = "0".repeat(64);
-        assert_eq!(check(json!({ "attributes": { "type": "pump", "floor": 3, "tags": ["a"] } })), Ok(()));
-        assert_eq!(
-            check(
-                json!({ "state": "Disabled", "certificate": { "validation_scheme": "ThumbprintMatch", "allowed_thumbprints": [hash] } })
-            ),
-            Ok(())
-        );
+        assert!(is_valid(json!({ "attributes": { "type": "pump", "floor": 3, "tags": ["a"] } })));
+        let certificate = json!({ "validation_scheme": "ThumbprintMatch", "allowed_thumbprints": [hash] });
+        assert!(is_valid(json!({ "state": "Disabled", "certificate": certificate })));
         for bad in [
             json!({ "attributes": { "a.b": 1 } }),
             json!({ "attributes": { "a": { "b": 1 } } }),
@@ -185,7 +190,7 @@ mod tests {
             json!({ "certificate": { "validation_scheme": "ThumbprintMatch" } }),
             json!({ "certificate": { "validation_scheme": "DnsMatchesAuthenticationName", "allowed_thumbprints": [hash] } }),
         ] {
-            assert!(check(bad.clone()).is_err(), "{bad}");
+            assert!(!is_valid(bad.clone()), "{bad}");
         }
     }
 }

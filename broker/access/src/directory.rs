@@ -117,24 +117,24 @@ impl AccessDirectory {
     }
 
     /// Records that a registry entry was written or removed.
-    pub fn on_entry_changed(&self, on_entry_changed: &RegistryChange) {
-        if &*on_entry_changed.section == FILES_SECTION {
+    pub fn on_entry_changed(&self, change: &RegistryChange) {
+        if &*change.section == FILES_SECTION {
             return self.on_files_changed();
         }
         {
             let mut changes = self.changes.lock();
-            let values = [&on_entry_changed.before, &on_entry_changed.after].into_iter().flatten();
-            match &*on_entry_changed.section {
-                USERS_SECTION => drop(changes.users.insert(on_entry_changed.name.clone())),
+            let values = [&change.before, &change.after].into_iter().flatten();
+            match &*change.section {
+                USERS_SECTION => drop(changes.users.insert(change.name.clone())),
                 CLIENTS_SECTION => {
-                    changes.registered.insert(on_entry_changed.name.clone());
+                    changes.registered.insert(change.name.clone());
                     *self.thumbprints.lock() = None;
                 }
                 CLIENT_GROUPS_SECTION | TOPIC_SPACES_SECTION | PERMISSION_BINDINGS_SECTION => {
                     self.mark_rules_outdated();
                     changes.affects_all = true;
                 }
-                DEVICE_CERTIFICATES_SECTION => drop(changes.certificates.insert(on_entry_changed.name.clone())),
+                DEVICE_CERTIFICATES_SECTION => drop(changes.certificates.insert(change.name.clone())),
                 POLICIES_SECTION => {
                     self.mark_rules_outdated();
                     values.for_each(|rule| {
@@ -152,7 +152,7 @@ impl AccessDirectory {
                     changes.affects_all = true;
                 }
                 _ => {
-                    let device = self.devices.as_ref().and_then(|devices| devices.on_entry_changed(on_entry_changed));
+                    let device = self.devices.as_ref().and_then(|devices| devices.on_entry_changed(change));
                     let Some(username) = device else { return };
                     changes.devices.insert(username);
                 }

@@ -32,7 +32,7 @@ pub struct ProposedChange {
 /// The clients that a change would disconnect.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = Disconnects)]
+#[cfg_attr(feature = "openapi", schema(as = Disconnects))]
 pub struct DisconnectEstimate {
     /// The number of clients that would be disconnected.
     pub count: u64,
@@ -266,10 +266,10 @@ impl RegistrySnapshot {
             .map_or((&NO_ATTRIBUTES, &[][..]), |(device_attributes, policies)| (device_attributes, &**policies));
         let attributes = [&variables, device_attributes, &NO_ATTRIBUTES];
         let principal = Principal { attributes, client: client.as_ref(), policies, ..principal };
-        let Ok(rights) = self.rules.admit(principal, allows_by_default, wall_ms()) else { return false };
+        let Ok(permissions) = self.rules.admit(principal, allows_by_default, wall_ms()) else { return false };
         let may_subscribe =
-            |qos: u32, filter| rights.may_subscribe(filter, QoS::from_bits(qos as u8).unwrap_or_default());
-        rights.is_unrestricted()
+            |qos: u32, filter| permissions.may_subscribe(filter, QoS::from_bits(qos as u8).unwrap_or_default());
+        permissions.is_unrestricted()
             || session.subscriptions.iter().all(|(filter, options)| may_subscribe(options.qos, filter))
     }
 }

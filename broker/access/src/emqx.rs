@@ -5,6 +5,7 @@
 
 use crate::mosquitto::literal_resource;
 use crate::policy::{PolicyEffect, ResourceMatch};
+use rollcall_util::template::{Segment, segments};
 
 /// EMQX's variable names, each with Rollcall's equivalent.
 const VARIABLE_TRANSLATIONS: [(&str, &str); 4] =
@@ -69,10 +70,14 @@ impl RuleTopics {
     /// Translates the variables in a topic. From the level with an unknown variable on, a deny rule denies everything,
     /// and an allow rule allows nothing.
     fn translate_topic(&mut self, topic: &str) -> Option<String> {
-        let mut parts = topic.split("${");
-        let mut resource = parts.next()?.to_owned();
-        for part in parts {
-            let Some(translated) = self.translate_variable(part) else {
+        let mut resource = String::new();
+        for segment in segments(topic) {
+            let translated = match segment {
+                Ok(Segment::Literal(text)) => Some(text.to_owned()),
+                Ok(Segment::Variable(name)) => self.translate_variable(name),
+                Err(_) => None,
+            };
+            let Some(translated) = translated else {
                 self.is_lossless = false;
                 resource.truncate(resource.rfind('/').map_or(0, |slash| slash + 1));
                 return (self.effect == PolicyEffect::Deny).then(|| resource + "#");
@@ -82,13 +87,15 @@ impl RuleTopics {
         Some(resource)
     }
 
-    /// Translates what follows a `${`.
-    fn translate_variable(&self, text: &str) -> Option<String> {
-        let (name, rest) = text.split_once('}')?;
-        if let Some(attribute) = name.strip_prefix("client_attrs.").filter(|_| self.has_attributes) {
-            return Some(format!("${{Claim.{attribute}}}{rest}"));
+    /// Returns Rollcall's `${…}` for the EMQX variable called `name`, if there is an equivalent.
+    fn translate_variable(&self, name: &str) -> Option<String> {
+        // A name that contains `${` follows a variable that was never closed.
+        if let Some(attribute) =
+            name.strip_prefix("client_attrs.").filter(|_| self.has_attributes && !name.contains("${"))
+        {
+            return Some(format!("${{Claim.{attribute}}}"));
         }
         let (_, native_name) = VARIABLE_TRANSLATIONS.iter().find(|(emqx_name, _)| *emqx_name == name)?;
-        Some(format!("${{{native_name}}}{rest}"))
+        Some(format!("${{{native_name}}}"))
     }
 }

@@ -35,8 +35,30 @@ const ATTRIBUTE_PREFIX: &str = "attributes.";
 /// The maximum nesting depth of parentheses.
 const MAX_NESTING_DEPTH: usize = 32;
 
+/// A syntax error in a client group query.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum QueryError {
+    #[error("{0:?} comes where the query could end: join comparisons by and, or")]
+    TrailingToken(QueryToken),
+    #[error("more than {MAX_NESTING_DEPTH} parentheses within each other")]
+    TooDeep,
+    #[error("a ) is missing")]
+    UnclosedParenthesis,
+    #[error("a comparison begins with {ATTRIBUTE_PREFIX}NAME, not with {0:?}")]
+    ExpectedAttribute(Option<QueryToken>),
+    #[error("{ATTRIBUTE_PREFIX}{name} is compared by {found:?}: give an operator, and a number or \"text\"")]
+    ExpectedComparison { name: String, found: Box<(Option<QueryToken>, Option<QueryToken>)> },
+    #[error("IN takes [\"a\", \"b\"]")]
+    MalformedList,
+    #[error("a quote is not closed")]
+    UnclosedQuote,
+    #[error("unexpected character {0:?}")]
+    UnexpectedCharacter(char),
+}
+
+/// A lexical token of a query. Its `Debug` form appears in error messages.
 #[derive(Clone, Debug, PartialEq)]
-enum QueryToken {
+pub enum QueryToken {
     Word(String),
     Literal(Value),
     Operator(ComparisonOperator),
@@ -49,12 +71,12 @@ impl GroupQuery {
     ///
     /// # Errors
     /// Returns the first syntax error.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, QueryError> {
         let mut parser = QueryParser { tokens: tokenize(text)?, position: 0 };
         let query = parser.parse_or(0)?;
         match parser.peek() {
             None => Ok(query),
-            Some(token) => Err(format!("{token:?} comes where the query could end: join comparisons by and, or")),
+            Some(token) => Err(QueryError::TrailingToken(token.clone())),
         }
     }
 
@@ -113,7 +135,7 @@ impl QueryParser {
     }
 
     /// Parses terms joined by `or`, which binds less tightly than `and`.
-    fn parse_or(&mut self, depth: usize) -> Result<GroupQuery, String> {
+    fn parse_or(&mut self, depth: usize) -> Result<GroupQuery, QueryError> {
         let mut queries = vec![self.parse_and(depth)?];
         while self.consume_if(&QueryToken::Word("or".into())) {
             queries.push(self.parse_and(depth)?);
@@ -121,7 +143,7 @@ impl QueryParser {
         Ok(GroupQuery::Any(queries))
     }
 
-    fn parse_and(&mut self, depth: usize) -> Result<GroupQuery, String> {
+    fn parse_and(&mut self, depth: usize) -> Result<GroupQuery, QueryError> {
         let mut queries = vec![self.parse_term(depth)?];
         while self.consume_if(&QueryToken::Word("and".into())) {
             queries.push(self.parse_term(depth)?);
@@ -129,13 +151,17 @@ impl QueryParser {
         Ok(GroupQuery::All(queries))
     }
 
-    fn parse_term(&mut self, depth: usize) -> Result<GroupQuery, String> {
+    fn parse_term(&mut self, depth: usize) -> Result<GroupQuery, QueryError> {
         if self.consume_if(&QueryToken::Sign('(')) {
             if depth >= MAX_NESTING_DEPTH {
-                return Err(format!("more than {MAX_NESTING_DEPTH} parentheses within each other"));
+                return Err(QueryError::TooDeep);
             }
             let inner = self.parse_or(depth + 1)?;
-            return if self.consume_if(&QueryToken::Sign(')')) { Ok(inner) } else { Err("a ) is missing".into()) };
+            return if self.consume_if(&QueryToken::Sign(')')) {
+                Ok(inner)
+            } else {
+                Err(QueryError::UnclosedParenthesis)
+            };
         }
         let name = match self.next() {
             Some(QueryToken::Word(word))
@@ -143,7 +169,7 @@ impl QueryParser {
             {
                 word[ATTRIBUTE_PREFIX.len()..].to_owned()
             }
-            other => return Err(format!("a comparison begins with {ATTRIBUTE_PREFIX}NAME, not with {other:?}")),
+            other => return Err(QueryError::ExpectedAttribute(other)),
         };
         if self.consume_if(&QueryToken::Word("in".into())) {
             return Ok(GroupQuery::Compare(name, ComparisonOperator::In, self.parse_list()?));
@@ -152,32 +178,29 @@ impl QueryParser {
             (Some(QueryToken::Operator(operator)), Some(QueryToken::Literal(value))) => {
                 Ok(GroupQuery::Compare(name, operator, vec![value]))
             }
-            other => Err(format!(
-                "{ATTRIBUTE_PREFIX}{name} is compared by {other:?}: give an operator, and a number or \"text\""
-            )),
+            found => Err(QueryError::ExpectedComparison { name, found: Box::new(found) }),
         }
     }
 
-    fn parse_list(&mut self) -> Result<Vec<Value>, String> {
-        let list = "IN takes [\"a\", \"b\"]";
+    fn parse_list(&mut self) -> Result<Vec<Value>, QueryError> {
         if !self.consume_if(&QueryToken::Sign('[')) {
-            return Err(list.into());
+            return Err(QueryError::MalformedList);
         }
         let mut values = Vec::new();
         loop {
-            let Some(QueryToken::Literal(value)) = self.next() else { return Err(list.into()) };
+            let Some(QueryToken::Literal(value)) = self.next() else { return Err(QueryError::MalformedList) };
             values.push(value);
             if self.consume_if(&QueryToken::Sign(']')) {
                 return Ok(values);
             }
             if !self.consume_if(&QueryToken::Sign(',')) {
-                return Err(list.into());
+                return Err(QueryError::MalformedList);
             }
         }
     }
 }
 
-fn tokenize(text: &str) -> Result<Vec<QueryToken>, String> {
+fn tokenize(text: &str) -> Result<Vec<QueryToken>, QueryError> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
@@ -189,14 +212,14 @@ fn tokenize(text: &str) -> Result<Vec<QueryToken>, String> {
             tokens.push(QueryToken::Sign(first));
             length = 1;
         } else if first == '"' || first == '\'' {
-            let end = rest[1..].find(first).ok_or("a quote is not closed")?;
+            let end = rest[1..].find(first).ok_or(QueryError::UnclosedQuote)?;
             tokens.push(QueryToken::Literal(rest[1..=end].into()));
             length = end + 2;
         } else {
             let ends = |c: char| !(c.is_alphanumeric() || "._-".contains(c));
             length = rest.find(ends).unwrap_or(rest.len());
             if length == 0 {
-                return Err(format!("{first:?} is nothing that a query can have"));
+                return Err(QueryError::UnexpectedCharacter(first));
             }
             let word = &rest[..length];
             tokens.push(match word.parse::<i64>() {
@@ -218,7 +241,7 @@ mod tests {
     #[test]
     fn query_compares_attributes_and_respects_precedence() {
         let attributes = json!({ "type": "sensor", "floor": 7, "tags": ["a", "b"] });
-        let attributes = attributes.as_object().expect("an object");
+        let attributes = attributes.as_object().expect("expected a JSON object");
         for (text, expected) in [
             ("attributes.type = \"sensor\"", true),
             ("attributes.floor > 6 and attributes.floor <= 7", true),

@@ -66,11 +66,46 @@ enum ParsedHash {
     Salted { function: &'static HashFunction, mixing: SaltScheme, salt: Vec<u8>, hash: Vec<u8> },
 }
 
+const ARGON2_FORMAT_HINT: &str = "give argon2id as a PHC string, as $argon2id$v=19$m=19456,t=2,p=1$SALT$HASH";
+
+/// Why a password hash is not accepted. The message never quotes the hash.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HashError {
+    #[error("a hash has at most {MAX_HASH_TEXT_BYTES} characters")]
+    TooLong,
+    #[error("this is not a complete hash of a known kind; these begin with {}", HASH_PREFIXES.join(" "))]
+    UnknownFormat,
+    #[error("the cost of bcrypt must be from {} to {}", BCRYPT_COSTS.start(), BCRYPT_COSTS.end())]
+    BcryptCostOutOfRange,
+    #[error("this bcrypt hash is damaged or cut off: it should have 60 characters")]
+    MalformedBcrypt,
+    #[error("{0}; {ARGON2_FORMAT_HINT}")]
+    MalformedArgon2(argon2::password_hash::phc::Error),
+    #[error("{0}; {ARGON2_FORMAT_HINT}")]
+    InvalidArgon2Parameters(argon2::password_hash::Error),
+    #[error("{ARGON2_FORMAT_HINT}")]
+    IncompleteArgon2,
+    #[error("m is at most {MAX_ARGON2_MEMORY_KIB} (KiB) and t at most {MAX_ARGON2_PASSES}: each login costs as much")]
+    Argon2TooExpensive,
+    #[error("the hash function is none of md5, sha1, sha224, sha256, sha384 and sha512")]
+    UnknownFunction,
+    #[error("the salt or the hash is cut off, or is not base64")]
+    InvalidBase64,
+    #[error("the hash has {actual_bytes} bytes, but {function} gives {expected_bytes}")]
+    LengthMismatch { function: &'static str, expected_bytes: usize, actual_bytes: usize },
+    #[error("the hash must have {} to {} bytes", PBKDF2_BYTES.start(), PBKDF2_BYTES.end())]
+    Pbkdf2LengthOutOfRange,
+    #[error("the iterations of PBKDF2 must be a number")]
+    MalformedIterations,
+    #[error("the iterations must be from 1 to {max_iterations}: each login costs as much")]
+    IterationsOutOfRange { max_iterations: u32 },
+}
+
 /// Checks that `text` is a supported hash whose cost is acceptable for every login.
 ///
 /// # Errors
 /// Returns why it is not. The error never quotes the hash.
-pub fn check(text: &str) -> Result<(), String> {
+pub fn check(text: &str) -> Result<(), HashError> {
     parse(text).map(drop)
 }
 
@@ -119,9 +154,9 @@ pub(super) fn verify(text: &str, password: &[u8]) -> bool {
     }
 }
 
-fn parse(text: &str) -> Result<ParsedHash, String> {
+fn parse(text: &str) -> Result<ParsedHash, HashError> {
     if text.len() > MAX_HASH_TEXT_BYTES {
-        return Err(format!("a hash has at most {MAX_HASH_TEXT_BYTES} characters"));
+        return Err(HashError::TooLong);
     }
     let name = algorithm(text);
     let (scheme, function) = name.split_once('-').unwrap_or((name, ""));
@@ -130,32 +165,29 @@ fn parse(text: &str) -> Result<ParsedHash, String> {
         ("argon2id", ["", ..]) => parse_argon2(text),
         ("bcrypt", ["", ..]) => match text.parse::<bcrypt::HashParts>() {
             Ok(parts) if BCRYPT_COSTS.contains(&parts.get_cost()) => Ok(ParsedHash::Bcrypt),
-            Ok(_) => Err(format!("the cost of bcrypt must be from {} to {}", BCRYPT_COSTS.start(), BCRYPT_COSTS.end())),
-            Err(_) => Err("this bcrypt hash is damaged or cut off: it should have 60 characters".into()),
+            Ok(_) => Err(HashError::BcryptCostOutOfRange),
+            Err(_) => Err(HashError::MalformedBcrypt),
         },
         ("salted", ["", "6", salt, hash] | ["", _, "suffix", salt, hash]) => {
             parse_salted(function, SaltScheme::SaltLast, salt, hash, true)
         }
         ("salted", ["", _, "prefix", salt, hash]) => parse_salted(function, SaltScheme::SaltFirst, salt, hash, true),
         ("pbkdf2", ["", id, iterations, salt, hash]) => {
-            let iterations = iterations.parse().map_err(|_| "the iterations of PBKDF2 must be a number")?;
+            let iterations = iterations.parse().map_err(|_| HashError::MalformedIterations)?;
             parse_salted(function, SaltScheme::Pbkdf2(iterations), salt, hash, *id == "7")
         }
-        _ => Err(format!("this is not a complete hash of a known kind; these begin with {}", HASH_PREFIXES.join(" "))),
+        _ => Err(HashError::UnknownFormat),
     }
 }
 
-fn parse_argon2(text: &str) -> Result<ParsedHash, String> {
-    let form = "give argon2id as a PHC string, as $argon2id$v=19$m=19456,t=2,p=1$SALT$HASH";
-    let hash = PasswordHash::new(text).map_err(|error| format!("{error}; {form}"))?;
+fn parse_argon2(text: &str) -> Result<ParsedHash, HashError> {
+    let hash = PasswordHash::new(text).map_err(HashError::MalformedArgon2)?;
     if !is_argon2id(text) || hash.salt.is_none() || hash.hash.is_none() {
-        return Err(form.into());
+        return Err(HashError::IncompleteArgon2);
     }
-    let params = Params::try_from(&hash).map_err(|error| format!("{error}; {form}"))?;
+    let params = Params::try_from(&hash).map_err(HashError::InvalidArgon2Parameters)?;
     if params.m_cost() > MAX_ARGON2_MEMORY_KIB || params.t_cost() > MAX_ARGON2_PASSES {
-        return Err(format!(
-            "m is at most {MAX_ARGON2_MEMORY_KIB} (KiB) and t at most {MAX_ARGON2_PASSES}: each login costs as much"
-        ));
+        return Err(HashError::Argon2TooExpensive);
     }
     Ok(ParsedHash::Argon2(Box::new(hash)))
 }
@@ -168,25 +200,29 @@ fn parse_salted(
     salt: &str,
     hash: &str,
     is_one_block: bool,
-) -> Result<ParsedHash, String> {
+) -> Result<ParsedHash, HashError> {
     let function = HASH_FUNCTIONS.iter().find(|function| function.name == name);
-    let function = function.ok_or("the hash function is none of md5, sha1, sha224, sha256, sha384 and sha512")?;
+    let function = function.ok_or(HashError::UnknownFunction)?;
     let decoded = |text: &str| {
         let bytes = BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('='));
-        bytes.map_err(|_| "the salt or the hash is cut off, or is not base64")
+        bytes.map_err(|_| HashError::InvalidBase64)
     };
     let salt = decoded(salt)?;
     let hash = decoded(hash)?;
     if is_one_block && hash.len() != function.bytes {
-        return Err(format!("the hash has {} bytes, but {name} gives {}", hash.len(), function.bytes));
+        return Err(HashError::LengthMismatch {
+            function: function.name,
+            expected_bytes: function.bytes,
+            actual_bytes: hash.len(),
+        });
     }
     if let SaltScheme::Pbkdf2(iterations) = mixing {
         if !PBKDF2_BYTES.contains(&hash.len()) {
-            return Err(format!("the hash must have {} to {} bytes", PBKDF2_BYTES.start(), PBKDF2_BYTES.end()));
+            return Err(HashError::Pbkdf2LengthOutOfRange);
         }
         let max_iterations = MAX_PBKDF2_ITERATIONS / hash.len().div_ceil(function.bytes) as u32;
         if !(1..=max_iterations).contains(&iterations) {
-            return Err(format!("the iterations must be from 1 to {max_iterations}: each login costs as much"));
+            return Err(HashError::IterationsOutOfRange { max_iterations });
         }
     }
     Ok(ParsedHash::Salted { function, mixing, salt, hash })
@@ -221,7 +257,7 @@ mod tests {
             format!("$2b$15${}", ".".repeat(53)),
         ];
         for invalid in prefixes.map(|prefix| format!("{prefix}${parts}")).into_iter().chain(others) {
-            assert!(!check(&invalid).expect_err(&invalid).contains("c2Fsd"));
+            assert!(!check(&invalid).expect_err(&invalid).to_string().contains("c2Fsd"));
         }
     }
 }

@@ -42,7 +42,7 @@ pub mod space;
 pub use authentication::password::Account;
 pub use authentication::scram::ScramExchange;
 pub use authentication::{AuthenticationBackends, AuthenticationSetupError, EnhancedAuthStep, ListenerAccessControl};
-pub use block::BlockRule;
+pub use block::{BlockRule, BlockRuleError};
 pub use certificate::PeerCertificate;
 pub use certificate::verification::{
     CertificateVerdict, RejectedCertificate, registration_command, verdict_from_listener_ca,
@@ -50,9 +50,9 @@ pub use certificate::verification::{
 pub use directory::AccessDirectory;
 pub use directory::changes::AccessChanges;
 pub use dry_run::{DisconnectEstimate, ProposedChange};
-pub use mosquitto::LineError;
+pub use mosquitto::{LineError, LineErrorKind};
 pub use plugin::{AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, DeviceIdentity, DeviceRegistry, Login};
-pub use policy::{ClientAttributes, NO_ATTRIBUTES, Policy, PolicyAction, PolicyEffect};
+pub use policy::{ClientAttributes, NO_ATTRIBUTES, Policy, PolicyAction, PolicyEffect, PolicyError};
 pub use principal::Principal;
 pub use proof::Proof;
 pub use refusal::Refusal;

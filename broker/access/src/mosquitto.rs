@@ -2,18 +2,49 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use rollcall_proto::topic;
+use rollcall_proto::topic::{self, TopicError};
 use rollcall_util::glob;
 
 use super::certificate::fingerprint;
-use super::{Account, Policy, PolicyAction, PolicyEffect};
+use super::hash::HashError;
+use super::{Account, Policy, PolicyAction, PolicyEffect, PolicyError};
 
 /// An error in one line of a users file or an ACL file.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 #[error("line {line}: {reason}")]
 pub struct LineError {
     pub line: usize,
-    pub reason: String,
+    pub reason: LineErrorKind,
+}
+
+/// Why a line of a users file or an ACL file is invalid. The message never quotes a password or a hash.
+#[derive(Debug, thiserror::Error)]
+pub enum LineErrorKind {
+    #[error("this is not username:hash")]
+    MissingColon,
+    #[error("the username is missing")]
+    MissingUsername,
+    #[error("the user {0:?} is in the file twice")]
+    DuplicateUser(String),
+    #[error("a hash must follow the colon; mosquitto_passwd -U FILE hashes plain passwords")]
+    PlainPassword,
+    #[error(transparent)]
+    InvalidHash(#[from] HashError),
+    #[error("write user NAME, topic [ACCESS] TOPIC or pattern [ACCESS] TOPIC")]
+    UnknownDirective,
+    #[error("{0:?} is none of read, write, readwrite and deny")]
+    UnknownAccessKeyword(String),
+    #[error("{filter:?}: {source}")]
+    InvalidFilter { filter: String, source: TopicError },
+    /// Only the parser's message is kept, because its full error quotes the line.
+    #[error("{message}")]
+    TomlSyntax { message: String },
+    #[error("each user is a table [users.NAME] with password_hash = \"…\", and maybe superuser = true")]
+    MalformedTomlUser,
+    #[error("{name}: {source}")]
+    InvalidUser { name: String, source: HashError },
+    #[error("{name}: {source}")]
+    InvalidPolicy { name: String, source: PolicyError },
 }
 
 // Policy priorities that reproduce Mosquitto's order of evaluation. Among topics and among patterns, `deny` comes first
@@ -45,22 +76,22 @@ pub fn content_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 /// Reports the first invalid line. The line is not quoted, because it may contain a password.
 pub fn parse_password_file(text: &str) -> Result<Vec<(String, Account)>, LineError> {
     let mut known = HashSet::new();
-    let mut user = |text: &str| {
-        let (name, hash) = text.split_once(':').ok_or("this is not username:hash")?;
+    let mut parse_user = |text: &str| {
+        let (name, hash) = text.split_once(':').ok_or(LineErrorKind::MissingColon)?;
         let name = name.trim_ascii();
         let hash = hash.trim_ascii();
         if name.is_empty() {
-            return Err("the username is missing".to_owned());
+            return Err(LineErrorKind::MissingUsername);
         }
         if !known.insert(name.to_owned()) {
-            return Err(format!("the user {name:?} is in the file twice"));
+            return Err(LineErrorKind::DuplicateUser(name.to_owned()));
         }
         if !hash.starts_with('$') {
-            return Err("a hash must follow the colon; mosquitto_passwd -U FILE hashes plain passwords".to_owned());
+            return Err(LineErrorKind::PlainPassword);
         }
         Ok((name.to_owned(), Account::with_hash(hash)?))
     };
-    content_lines(text).map(|(line, text)| user(text).map_err(|reason| LineError { line, reason })).collect()
+    content_lines(text).map(|(line, text)| parse_user(text).map_err(|reason| LineError { line, reason })).collect()
 }
 
 /// Converts a topic filter into a policy resource, escaping anything that looks like a variable.
@@ -85,7 +116,7 @@ pub fn parse_acl_file(text: &str) -> Result<Vec<(String, Policy)>, LineError> {
     let mut user = None;
     let mut has_patterns = false;
     for (line, text) in content_lines(text) {
-        let line_error = |reason: String| LineError { line, reason };
+        let line_error = |reason| LineError { line, reason };
         let (scope, rest) = match split_first_word(text) {
             Some(("user", name)) => {
                 user = Some(name);
@@ -96,7 +127,7 @@ pub fn parse_acl_file(text: &str) -> Result<Vec<(String, Policy)>, LineError> {
                 has_patterns = true;
                 (AclScope::Pattern, rest)
             }
-            _ => return Err(line_error("write user NAME, topic [ACCESS] TOPIC or pattern [ACCESS] TOPIC".into())),
+            _ => return Err(line_error(LineErrorKind::UnknownDirective)),
         };
         add_acl_line(&mut policies, scope, rest).map_err(line_error)?;
     }
@@ -129,11 +160,12 @@ enum AclScope<'a> {
 }
 
 /// Adds an `[ACCESS] TOPIC` rule to the policy for this scope and access keyword.
-fn add_acl_line(policies: &mut BTreeMap<String, Policy>, scope: AclScope<'_>, text: &str) -> Result<(), String> {
+fn add_acl_line(policies: &mut BTreeMap<String, Policy>, scope: AclScope<'_>, text: &str) -> Result<(), LineErrorKind> {
     let (word, filter) = split_first_word(text).unwrap_or(("readwrite", text));
-    let right = ACCESS_KEYWORDS.into_iter().find(|(known, ..)| *known == word);
-    let (_, effect, actions) = right.ok_or_else(|| format!("{word:?} is none of read, write, readwrite and deny"))?;
-    topic::validate_filter(filter).map_err(|error| format!("{filter:?}: {error}"))?;
+    let keyword = ACCESS_KEYWORDS.into_iter().find(|(known, ..)| *known == word);
+    let (_, effect, actions) = keyword.ok_or_else(|| LineErrorKind::UnknownAccessKeyword(word.to_owned()))?;
+    topic::validate_filter(filter)
+        .map_err(|source| LineErrorKind::InvalidFilter { filter: filter.to_owned(), source })?;
     let policy_at =
         |priority: u32| policy_for_all_topics(priority + u32::from(effect == PolicyEffect::Allow), effect, actions);
     let (clients, policy, resource) = match scope {
@@ -178,12 +210,12 @@ mod tests {
     fn errors_name_the_line_and_never_quote_a_password() {
         for invalid in ["user", "topic", "topic reed a", "pattern read a/#/b", "eve:s3cret"] {
             let error = parse_acl_file(&format!("# rules\n\n{invalid}\n")).expect_err(invalid);
-            assert!(error.line == 3 && !error.reason.contains("s3cret"), "{error}");
+            assert!(error.line == 3 && !error.to_string().contains("s3cret"), "{error}");
         }
         let good = format!("bob:$6$c2FsdA==${}==", "A".repeat(86));
         for invalid in ["s3cret", "eve:s3cret", "eve:$s3cret", "eve:", &good[3..], &good, &good[1..60]] {
             let error = parse_password_file(&format!("{good}\n\n{invalid}\n")).expect_err(invalid);
-            assert!(error.line == 3 && !error.reason.contains("s3cret"), "{error}");
+            assert!(error.line == 3 && !error.to_string().contains("s3cret"), "{error}");
         }
     }
 }

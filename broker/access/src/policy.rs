@@ -5,9 +5,10 @@ pub(super) mod resolved;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rollcall_proto::topic;
+use rollcall_proto::topic::{self, TopicError};
 use rollcall_state::roster::level::{LISTENER_POLICIES, MIGRATION};
 use rollcall_util::addresses::AddressMatcher;
+use rollcall_util::template::{Segment, segments};
 use serde::{Deserialize, Serialize};
 
 use crate::files::PolicyFile;
@@ -21,7 +22,7 @@ pub static NO_ATTRIBUTES: ClientAttributes = ClientAttributes::new();
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Effect)]
+#[cfg_attr(feature = "openapi", schema(as = Effect))]
 pub enum PolicyEffect {
     Allow,
     Deny,
@@ -30,7 +31,7 @@ pub enum PolicyEffect {
 /// An operation that a policy allows or denies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = Action)]
+#[cfg_attr(feature = "openapi", schema(as = Action))]
 pub enum PolicyAction {
     #[serde(rename = "connect")]
     Connect,
@@ -47,7 +48,7 @@ pub enum PolicyAction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Match)]
+#[cfg_attr(feature = "openapi", schema(as = Match))]
 pub enum ResourceMatch {
     /// It must equal a resource. Wildcards match only themselves.
     Exact,
@@ -113,6 +114,33 @@ const CLIENT_ID_VARIABLE: &str = "ClientId";
 /// The prefixes of all variables other than `Username` and `ClientId`.
 const ATTRIBUTE_PREFIXES: [&str; 4] = ["Certificate.Subject.", "Claim.", "client.", "Device."];
 
+/// Why a policy is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum PolicyError {
+    #[error("actions: give at least one of connect, pub, sub and receive")]
+    NoActions,
+    #[error("qos: {0} is none of 0, 1 and 2")]
+    InvalidQos(u8),
+    #[error("listeners: {0:?} is not the name of a listener")]
+    InvalidListenerName(String),
+    #[error("ip: {0}")]
+    InvalidIp(Box<dyn std::error::Error + Send + Sync>),
+    #[error("resources: {0}")]
+    InvalidResource(#[from] ResourceError),
+}
+
+/// Why a topic filter with variables is invalid, in a policy or a topic space.
+#[derive(Debug, thiserror::Error)]
+pub enum ResourceError {
+    #[error(
+        "{resource:?} has a variable that is none of ${{{USERNAME_VARIABLE}}}, ${{{CLIENT_ID_VARIABLE}}}, \
+         ${{Certificate.Subject.…}}, ${{Claim.…}}, ${{client.…}} and ${{Device.…}}"
+    )]
+    UnknownVariable { resource: String },
+    #[error("{resource:?}: {source}")]
+    InvalidFilter { resource: String, source: TopicError },
+}
+
 impl Policy {
     /// Creates a policy that allows `actions` on `resources`, without further conditions.
     pub fn allowing(actions: &[PolicyAction], resources: Vec<String>) -> Self {
@@ -165,50 +193,48 @@ impl Policy {
     ///
     /// # Errors
     /// Returns the first invalid field.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), PolicyError> {
         if self.actions.is_empty() {
-            return Err("actions: give at least one of connect, pub, sub and receive".into());
+            return Err(PolicyError::NoActions);
         }
         if let Some(qos) = self.qos.iter().find(|qos| **qos > 2) {
-            return Err(format!("qos: {qos} is none of 0, 1 and 2"));
+            return Err(PolicyError::InvalidQos(*qos));
         }
         if let Some(name) = self.listeners.iter().find(|name| !rollcall_config::is_valid_name(name)) {
-            return Err(format!("listeners: {name:?} is not the name of a listener"));
+            return Err(PolicyError::InvalidListenerName(name.clone()));
         }
         if let Some(ip) = &self.ip {
-            ip.validate().map_err(|error| format!("ip: {error}"))?;
+            ip.validate().map_err(|error| PolicyError::InvalidIp(error.into()))?;
         }
         for resource in &self.resources {
-            let is_known = |name: &str| {
-                [USERNAME_VARIABLE, CLIENT_ID_VARIABLE].contains(&name)
-                    || ATTRIBUTE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-            };
-            let plain = expand_variables(resource, |name| is_known(name).then_some("x")).ok_or_else(|| {
-                format!(
-                    "resources: {resource:?} has a variable that is none of ${{{USERNAME_VARIABLE}}}, ${{{CLIENT_ID_VARIABLE}}}, \
-                     ${{Certificate.Subject.…}}, ${{Claim.…}}, ${{client.…}} and ${{Device.…}}"
-                )
-            })?;
-            topic::validate_filter(&plain).map_err(|error| format!("resources: {resource:?}: {error}"))?;
+            check_resource(resource)?;
         }
         Ok(())
     }
+}
+
+/// Checks that `resource` has only known variables, and is a valid topic filter once they are replaced.
+pub(super) fn check_resource(resource: &str) -> Result<(), ResourceError> {
+    let is_known = |name: &str| {
+        [USERNAME_VARIABLE, CLIENT_ID_VARIABLE].contains(&name)
+            || ATTRIBUTE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    };
+    let example = expand_variables(resource, |name| is_known(name).then_some("x"))
+        .ok_or_else(|| ResourceError::UnknownVariable { resource: resource.to_owned() })?;
+    topic::validate_filter(&example)
+        .map_err(|source| ResourceError::InvalidFilter { resource: resource.to_owned(), source })
 }
 
 /// Replaces each `${name}` in `resource` with `value(name)`, and `${$}` with `$`. Returns `None` if a variable has no
 /// value or is not closed.
 pub(super) fn expand_variables<T: AsRef<str>>(resource: &str, value: impl Fn(&str) -> Option<T>) -> Option<String> {
     let mut text = String::with_capacity(resource.len());
-    let mut rest = resource;
-    while let Some((before, variable)) = rest.split_once("${") {
-        let (name, after) = variable.split_once('}')?;
-        text.push_str(before);
-        match name {
-            "$" => text.push('$'),
-            name => text.push_str(value(name)?.as_ref()),
+    for segment in segments(resource) {
+        match segment.ok()? {
+            Segment::Literal(literal) => text.push_str(literal),
+            Segment::Variable("$") => text.push('$'),
+            Segment::Variable(name) => text.push_str(value(name)?.as_ref()),
         }
-        rest = after;
     }
-    text.push_str(rest);
     Some(text)
 }

@@ -118,7 +118,7 @@ mod tests {
         let mut allowance = DebtBucket::new(10, BootTime::from_millis(0));
         assert_eq!([4, 6].map(|amount| allowance.take(amount, BootTime::from_millis(0))), [0, 0]);
         assert_eq!(allowance.take(5, BootTime::from_millis(0)), 500);
-        assert_eq!(allowance.take(1, BootTime::from_millis(500)), 100, "the debt is paid, and made anew");
+        assert_eq!(allowance.take(1, BootTime::from_millis(500)), 100, "the old debt is repaid before the new one");
         assert_eq!(allowance.take(10, BootTime::from_millis(1_000_000)), 0, "no more than a second's worth is kept");
         assert_eq!(allowance.take(1, BootTime::from_millis(1_000_000)), 100);
     }

@@ -6,51 +6,51 @@ use rollcall_proto::reason::{DisconnectReason, ReasonCode};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The credentials are invalid, or missing where anonymous clients are not allowed.
-    #[error("its credentials are not good, or it has none where anonymous clients are not allowed (access.anonymous)")]
+    #[error("invalid credentials, or none where anonymous clients are not allowed (access.anonymous)")]
     NotAuthenticated,
     /// The credentials cannot be checked right now. The client should retry later.
-    #[error("it cannot be found out now who it is")]
+    #[error("authentication is temporarily unavailable")]
     Busy,
     /// The password was not checked, because the client's address has had too many failed logins.
-    #[error("too many wrong passwords have come from its address (access.wrong_burst): its own was not checked")]
+    #[error("too many failed logins from this address (access.failed_login_burst): the password was not checked")]
     Unchecked,
-    #[error("its token, signature or certificate has expired")]
+    #[error("the token, signature or certificate has expired")]
     Expired,
     /// The listener does not offer the requested enhanced authentication method.
     #[error("no such authentication method")]
     Method,
     /// The connection rate limit is exceeded.
-    #[error("more clients come than may in a second (connect_rate)")]
+    #[error("connection rate limit exceeded (connect_rate)")]
     TooFast,
-    #[error("a block rule names the client")]
+    #[error("a block rule matches the client")]
     Blocked,
-    #[error("a block rule names its address")]
+    #[error("a block rule matches the client's address")]
     AddressBlocked,
-    #[error("the registry has it disabled")]
+    #[error("the client is disabled in the registry")]
     Disabled,
     /// The client's entry was removed from the registry.
-    #[error("the registry has it no longer")]
+    #[error("the client was removed from the registry")]
     Removed,
     /// The login of an Alibaba device is malformed.
-    #[error("it gives no username DEVICE&PRODUCT, no password, or a sign method that there is not")]
+    #[error("malformed device login: expected the username DEVICE&PRODUCT, a password and a known sign method")]
     Malformed,
     /// The device is unknown, or its signature is invalid.
-    #[error("there is no such device, or the signature is not by its secret")]
+    #[error("unknown device or invalid signature")]
     Device,
-    #[error("the registry has the device disabled")]
+    #[error("the device is disabled in the registry")]
     DeviceDisabled,
     /// The device's `iotId` and `iotToken` are invalid or expired.
-    #[error("its iotId and iotToken are not good, or no longer")]
+    #[error("invalid or expired iotId and iotToken")]
     Ticket,
-    #[error("it has asked for the host of another product")]
+    #[error("the requested host belongs to another product")]
     OtherProduct,
     /// The login would send a device secret over a connection without TLS.
-    #[error("a secret is given over TLS alone")]
+    #[error("a device secret is only sent over TLS")]
     NotPrivate,
-    #[error("no policy allows it")]
+    #[error("no policy allows the client to connect")]
     NotAuthorized,
     /// The client may not publish its will.
-    #[error("no policy allows its will")]
+    #[error("no policy allows the client's will")]
     Will,
 }
 

@@ -58,7 +58,7 @@ impl RefusalReporter {
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
         if let Err(error) = cluster.record_rejected_connection(event).await {
-            tracing::debug!(%error, "a refused connection has no event");
+            tracing::debug!(%error, "failed to emit the event for a refused connection");
             self.dropped.increment(1);
         }
     }
@@ -71,7 +71,7 @@ impl RefusalReporter {
         }
         let _permit = self.permits.acquire().await;
         if let Err(error) = cluster.record_rejected_certificate(rejected.to_event(source.to_string())).await {
-            tracing::debug!(%error, "a rejected certificate has no event");
+            tracing::debug!(%error, "failed to emit the event for a rejected certificate");
             self.dropped.increment(1);
         }
     }

@@ -13,7 +13,7 @@ pub fn parse_value<T: DeserializeOwned>(value: &Bytes) -> Option<T> {
 pub fn parse_entry<T: DeserializeOwned>(section: &str, name: &str, value: &Bytes) -> Option<T> {
     let read = serde_json::from_slice(value);
     read.inspect_err(|error| {
-        tracing::error!(section, name, %error, "an entry of the registry cannot be read: enter it again");
+        tracing::error!(section, name, %error, "failed to parse registry entry; store it again");
     })
     .ok()
 }

@@ -228,7 +228,7 @@ impl CompiledRules {
                 client_id = principal.client_id,
                 username = principal.username,
                 resource,
-                "a policy has a variable without a usable value for this client, and maybe for others: the value is missing, or contains /, + or #. Such a policy allows nothing, or denies all values"
+                "unresolved policy variable: its value is missing or contains /, + or #, so the resource allows nothing or denies all values; logged once for all clients"
             );
         }
         let receives_all = !policies.iter().any(|policy| policy.receive && policy.effect == PolicyEffect::Deny);

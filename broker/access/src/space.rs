@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 
 use super::client::ClientEntry;
-use super::group::GroupQuery;
-use super::policy::PolicyAction;
+use super::group::{GroupQuery, QueryError};
+use super::policy::{PolicyAction, ResourceError, check_resource};
 use super::{Policy, PolicyEffect};
 
 /// The built-in group that contains all registered clients.
@@ -36,7 +36,7 @@ pub struct TopicSpace {
 /// What a permission binding allows in its topic space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = Permission)]
+#[cfg_attr(feature = "openapi", schema(as = Permission))]
 pub enum TopicSpacePermission {
     Publisher,
     Subscriber,
@@ -53,13 +53,28 @@ pub struct PermissionBinding {
     pub permission: TopicSpacePermission,
 }
 
+/// The query of a client group is invalid.
+#[derive(Debug, thiserror::Error)]
+#[error("query: {0}")]
+pub struct ClientGroupError(#[from] QueryError);
+
+/// Why a topic space is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum TopicSpaceError {
+    #[error("templates: give 1 to {MAX_TEMPLATES}")]
+    TemplateCountOutOfRange,
+    #[error("templates: {0}")]
+    InvalidTemplate(#[from] ResourceError),
+}
+
 impl ClientGroup {
     /// Validates the query.
     ///
     /// # Errors
     /// Returns its first syntax error.
-    pub fn check(&self) -> Result<(), String> {
-        GroupQuery::parse(&self.query).map(drop).map_err(|error| format!("query: {error}"))
+    pub fn check(&self) -> Result<(), ClientGroupError> {
+        GroupQuery::parse(&self.query)?;
+        Ok(())
     }
 }
 
@@ -68,13 +83,14 @@ impl TopicSpace {
     ///
     /// # Errors
     /// Fails if there are none or too many, or one is not a valid topic filter.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), TopicSpaceError> {
         if self.templates.is_empty() || self.templates.len() > MAX_TEMPLATES {
-            return Err(format!("templates: give 1 to {MAX_TEMPLATES}"));
+            return Err(TopicSpaceError::TemplateCountOutOfRange);
         }
-        self.to_policy(TopicSpacePermission::Publisher)
-            .check()
-            .map_err(|error| error.replacen("resources", "templates", 1))
+        for template in &self.templates {
+            check_resource(template)?;
+        }
+        Ok(())
     }
 
     fn to_policy(&self, permission: TopicSpacePermission) -> Policy {

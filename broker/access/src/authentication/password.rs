@@ -3,7 +3,6 @@
 //! Only hashes are stored. Hashing is expensive, so it is limited in concurrency and per source address: a flood of
 //! failed logins must not lock other clients out.
 
-use std::collections::HashSet;
 use std::net::IpAddr;
 use std::num::NonZero;
 use std::sync::LazyLock;
@@ -13,6 +12,7 @@ use argon2::Argon2;
 use argon2::password_hash::{Error, PasswordHasher as _};
 use parking_lot::Mutex;
 use rollcall_config as config;
+use rollcall_util::cache::{LruCache, lru_cache};
 use rollcall_util::clock::boottime;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -22,6 +22,7 @@ use tokio::task::spawn_blocking;
 use super::scram::ScramVerifier;
 use crate::buckets::{BucketRate, SourceRateLimiter};
 use crate::certificate::fingerprint;
+use crate::hash::HashError;
 use crate::{Refusal, hash};
 
 /// The capacity of the cache of verified passwords, which saves hashing on later logins.
@@ -71,7 +72,7 @@ impl Account {
     ///
     /// # Errors
     /// See [`hash::check`].
-    pub fn with_hash(password_hash: &str) -> Result<Self, String> {
+    pub fn with_hash(password_hash: &str) -> Result<Self, HashError> {
         hash::check(password_hash)?;
         Ok(Account { password_hash: password_hash.to_owned(), scram: None, superuser: false, replaced: None })
     }
@@ -118,7 +119,8 @@ impl Account {
 pub struct PasswordVerifier {
     /// Keys the cache. It is random for each run, so cache entries are useless outside this process.
     cache_secret: [u8; 32],
-    verified: Mutex<HashSet<[u8; 32]>>,
+    /// The cache keys of the account and password pairs that have been verified.
+    verified: Mutex<LruCache<[u8; 32], ()>>,
     /// Limits concurrent hashing to half of the CPUs.
     hash_permits: Semaphore,
     /// The number of logins that are being hashed or wait for a permit.
@@ -133,7 +135,7 @@ impl PasswordVerifier {
         let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
         PasswordVerifier {
             cache_secret: rand::random(),
-            verified: Mutex::default(),
+            verified: Mutex::new(lru_cache(MAX_CACHED_PASSWORDS)),
             hash_permits: Semaphore::new(processors.div_ceil(2)),
             waiting: AtomicUsize::new(0),
             max_waiting: config.max_pending_password_checks,
@@ -146,7 +148,8 @@ impl PasswordVerifier {
 
     /// Returns whether this password has already been verified for this account.
     fn is_cached(&self, account: &[u8], password: &[u8]) -> bool {
-        self.verified.lock().contains(&self.cache_key(account, password))
+        let cache_key = self.cache_key(account, password);
+        self.verified.lock().get(&cache_key).is_some()
     }
 
     fn cache_key(&self, account: &[u8], password: &[u8]) -> [u8; 32] {
@@ -165,7 +168,7 @@ impl PasswordVerifier {
             return Ok(());
         }
         let Ok(Account { password_hash, .. }) = serde_json::from_slice(account) else {
-            tracing::error!("a user's entry cannot be read: set the password again");
+            tracing::error!("failed to parse user entry; set the password again");
             return Err(Refusal::NotAuthenticated);
         };
         self.verify_hash(password_hash, password.to_vec(), source).await?;
@@ -175,11 +178,7 @@ impl PasswordVerifier {
 
     fn insert_into_cache(&self, account: &[u8], password: &[u8]) {
         let cache_key = self.cache_key(account, password);
-        let mut verified = self.verified.lock();
-        if verified.len() >= MAX_CACHED_PASSWORDS {
-            verified.clear();
-        }
-        verified.insert(cache_key);
+        self.verified.lock().put(cache_key, ());
     }
 
     /// Rehashes `password` with argon2id and returns the new serialized account, for which the password is cached as
@@ -261,12 +260,14 @@ mod tests {
     #[tokio::test]
     async fn valid_password_is_cached_and_failing_source_is_rate_limited() {
         let sources = config::ConfigSources {
-            set: vec!["access.wrong_burst=3".into(), "access.wrong_rate=1".into()],
+            set: vec!["access.failed_login_burst=3".into(), "access.failed_login_rate=1".into()],
             ..config::ConfigSources::default()
         };
-        let passwords =
-            PasswordVerifier::new(&config::EffectiveConfig::load(&sources).expect("it is good").config.access);
-        let account = serde_json::to_vec(&Account::with_password("right", false).expect("a hash")).expect("JSON");
+        let passwords = PasswordVerifier::new(
+            &config::EffectiveConfig::load(&sources).expect("input should be valid").config.access,
+        );
+        let account = serde_json::to_vec(&Account::with_password("right", false).expect("failed to hash password"))
+            .expect("JSON conversion failed");
         let trusted_source = IpAddr::from([10, 0, 0, 1]);
         let failing_source = IpAddr::from([10, 0, 0, 2]);
         assert!(!passwords.is_cached(&account, b"right"));
@@ -277,7 +278,7 @@ mod tests {
         assert_eq!(
             passwords.check(&account, b"right", failing_source).await,
             Err(Refusal::Unchecked),
-            "it may be right"
+            "even a valid password is not checked"
         );
         assert_eq!(passwords.check(&account, b"right", trusted_source).await, Ok(()));
         assert!(passwords.is_cached(&account, b"right") && !passwords.is_cached(&account, b"wrong"));

@@ -1,5 +1,5 @@
 //! Upgrades password hashes that were imported from other brokers to argon2id after a successful login
-//! (`access.rehash`).
+//! (`access.rehash_passwords`).
 //!
 //! This runs in a background task, so no client waits for it.
 
@@ -72,7 +72,9 @@ async fn replace_hash(
     }
     let Some(rehashed) = passwords.rehash(account, password).await else { return };
     match cluster.compare_and_swap(USERS_SECTION, &username, Some(stored), Some(rehashed.into())).await {
-        Ok(_) => tracing::info!(username, "the hash of a password was replaced by argon2id"),
-        Err(error) => tracing::debug!(username, %error, "the hash of a password stays until the next login"),
+        Ok(_) => tracing::info!(username, "rehashed password with argon2id"),
+        Err(error) => {
+            tracing::debug!(username, %error, "failed to store rehashed password; retrying at the next login")
+        }
     }
 }

@@ -7,7 +7,6 @@ pub mod permissions;
 mod server;
 mod template;
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -15,6 +14,7 @@ use parking_lot::Mutex;
 use rollcall_config as config;
 use rollcall_config::access::{GoAuthResponseMode, HttpFormat, HttpMethod};
 use rollcall_outbound::SecretUrl;
+use rollcall_util::cache::{LruCache, lru_cache};
 use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
@@ -22,12 +22,24 @@ use sha2::{Digest as _, Sha256};
 use ureq::http::Request;
 
 use crate::{ClientAttributes, Policy, Proof, Refusal};
-use server::AuthServerClient;
-use template::{RequestTemplate, RequestTemplateConfig};
+use compat::ClientFieldsError;
+use server::{AuthServerClient, AuthServerError, ResponseError};
+use template::{RequestTemplate, RequestTemplateConfig, RequestTemplateError};
 
 const URL_CONFIG_KEY: &str = "access.http.url";
 /// The capacity of the cache of login results.
 const MAX_CACHED_LOGINS: usize = 1 << 16;
+
+/// The settings under `access.http` are invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpAuthConfigError {
+    #[error("access.http.superuser_url and response_mode need access.http.format = go-auth")]
+    RequiresGoAuthFormat,
+    #[error("access.http.method, headers and body need access.http.format = emqx or go-auth")]
+    RequiresTemplateFormat,
+    #[error("the request to {config_key}: {source}")]
+    Template { config_key: &'static str, source: RequestTemplateError },
+}
 
 /// A client's credentials as sent to the server. In the native format, this is the JSON body of the request.
 #[derive(Clone, Debug, Serialize)]
@@ -80,7 +92,7 @@ enum RequestFormat {
 }
 
 impl RequestFormat {
-    fn new(config: &config::HttpAuthSection, url: &SecretUrl) -> Result<Self, String> {
+    fn new(config: &config::HttpAuthSection, url: &SecretUrl) -> Result<Self, HttpAuthConfigError> {
         let settings = RequestTemplateConfig {
             config_key: URL_CONFIG_KEY,
             url: url.expose(),
@@ -94,13 +106,11 @@ impl RequestFormat {
         if config.format != HttpFormat::GoAuth
             && (config.superuser_url.is_some() || config.response_mode != GoAuthResponseMode::Status)
         {
-            return Err("access.http.superuser_url and response need access.http.format = go-auth".into());
+            return Err(HttpAuthConfigError::RequiresGoAuthFormat);
         }
         let has_template = config.method != HttpMethod::Post || !config.headers.is_empty() || !config.body.is_empty();
         match config.format {
-            HttpFormat::Rollcall if has_template => {
-                Err("access.http.method, headers and body need access.http.format = emqx or go-auth".into())
-            }
+            HttpFormat::Rollcall if has_template => Err(HttpAuthConfigError::RequiresTemplateFormat),
             HttpFormat::Rollcall => Ok(RequestFormat::Native { url: url.clone(), token: config.token.clone() }),
             HttpFormat::Emqx => RequestTemplate::new(settings).map(RequestFormat::Emqx),
             HttpFormat::GoAuth => {
@@ -130,7 +140,7 @@ pub struct HttpAuthenticator {
     cache_ttl: Duration,
     /// Keys the cache, which holds hashes instead of passwords. It is random for each run.
     cache_secret: [u8; 32],
-    cache: Mutex<HashMap<[u8; 32], (Instant, HttpLoginResult)>>,
+    cache: Mutex<LruCache<[u8; 32], (Instant, HttpLoginResult)>>,
 }
 
 impl HttpAuthenticator {
@@ -138,14 +148,14 @@ impl HttpAuthenticator {
     ///
     /// # Errors
     /// Fails if the settings of `access.http` contradict each other or a request template is invalid.
-    pub fn new(config: &config::HttpAuthSection) -> Result<Option<Self>, String> {
+    pub fn new(config: &config::HttpAuthSection) -> Result<Option<Self>, HttpAuthConfigError> {
         let Some(url) = &config.url else { return Ok(None) };
         Ok(Some(HttpAuthenticator {
             server: AuthServerClient::new(config, config.format == HttpFormat::Rollcall),
             format: RequestFormat::new(config, url)?,
             cache_ttl: config.cache_ttl,
             cache_secret: rand::random(),
-            cache: Mutex::default(),
+            cache: Mutex::new(lru_cache(MAX_CACHED_LOGINS)),
         }))
     }
 
@@ -171,11 +181,7 @@ impl HttpAuthenticator {
         if matches!(decision, Err(Refusal::Busy)) {
             return decision;
         }
-        let mut cache = self.cache.lock();
-        if cache.len() >= MAX_CACHED_LOGINS {
-            cache.clear();
-        }
-        cache.insert(key, (Instant::now(), decision.clone()));
+        self.cache.lock().put(key, (Instant::now(), decision.clone()));
         decision
     }
 
@@ -204,26 +210,22 @@ impl HttpAuthenticator {
             request = request.header("authorization", format!("Bearer {}", &**token));
         }
         let request = request.body(serde_json::to_vec(login).unwrap_or_default());
-        let request = request.map_err(|error| self.server.record_failure(&format!("{URL_CONFIG_KEY}: {error}")))?;
+        let request = request.map_err(|error| self.server.record_failure(URL_CONFIG_KEY, &error.into()))?;
         let pending = self.server.request(URL_CONFIG_KEY, request, |reply| match reply.status {
-            200 => serde_json::from_slice(&reply.body)
-                .map(Some)
-                .map_err(|error| format!("the answer is not understood: {error}")),
+            200 => serde_json::from_slice(&reply.body).map(Some).map_err(ResponseError::InvalidJson),
             status @ 400..500 => {
-                self.server.log_client_error(URL_CONFIG_KEY, &format!("it answers {status}"));
+                let error = AuthServerError::Response(ResponseError::Status(status));
+                self.server.log_client_error(URL_CONFIG_KEY, &error);
                 Ok(None)
             }
-            status => Err(format!("it answers {status}")),
+            status => Err(ResponseError::Status(status)),
         });
         to_login_result(pending.await?.ok_or(Refusal::NotAuthenticated)?)
     }
 
     async fn request_emqx(&self, template: &RequestTemplate, login: &HttpLoginRequest) -> HttpLoginResult {
-        match self
-            .server
-            .request(URL_CONFIG_KEY, login.to_http_request(template)?, |reply| compat::parse_emqx_response(&reply))
-            .await?
-        {
+        let request = login.to_http_request(template)?;
+        match self.server.request(URL_CONFIG_KEY, request, |reply| compat::parse_emqx_response(&reply)).await? {
             (Some(true), fields) => login.accept_proof(template, compat::build_proof(fields)),
             (Some(false), _) => Err(Refusal::NotAuthenticated),
             (None, _) => Ok(None),
@@ -268,9 +270,9 @@ impl HttpLoginRequest {
 
     /// Turns the proof from an allowing response into a login result. The username only counts as proven if the request
     /// contained it.
-    fn accept_proof(&self, template: &RequestTemplate, proof: Result<Proof, String>) -> HttpLoginResult {
+    fn accept_proof(&self, template: &RequestTemplate, proof: Result<Proof, ClientFieldsError>) -> HttpLoginResult {
         let proof = proof.map_err(|error| {
-            tracing::warn!(error, "a client is refused: what the server of access.http says about it cannot be used");
+            tracing::warn!(%error, "refusing client: invalid fields in the access.http response");
             Refusal::NotAuthenticated
         })?;
         if proof.expires_at.is_some_and(|expires_at_ms| expires_at_ms <= wall_ms()) {
@@ -286,10 +288,7 @@ fn to_login_result(response: HttpLoginResponse) -> HttpLoginResult {
         LoginVerdict::Deny => Err(Refusal::NotAuthenticated),
         LoginVerdict::Allow => {
             if let Err(error) = response.policies.iter().try_for_each(Policy::check) {
-                tracing::warn!(
-                    error,
-                    "a client is refused: the server of access.http gave it policies that cannot be used"
-                );
+                tracing::warn!(%error, "refusing client: invalid policies in the access.http response");
                 return Err(Refusal::NotAuthenticated);
             }
             let attributes =
@@ -316,17 +315,17 @@ mod tests {
 
     /// Starts a server that responds according to the username. Returns its URL and a counter of requests.
     fn start_mock_server() -> (String, Arc<AtomicUsize>) {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let url = format!("http://{}/", listener.local_addr().expect("an address"));
+        let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind");
+        let url = format!("http://{}/", listener.local_addr().expect("invalid address"));
         let request_count = Arc::new(AtomicUsize::new(0));
         let counter = request_count.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming() {
-                let mut stream = stream.expect("a client");
+                let mut stream = stream.expect("failed to accept");
                 let mut text = String::new();
                 let mut buffer = [0; 4096];
                 while !text.ends_with('}') {
-                    let read = stream.read(&mut buffer).expect("a request");
+                    let read = stream.read(&mut buffer).expect("failed to read request");
                     text.push_str(&String::from_utf8_lossy(&buffer[..read]));
                 }
                 counter.fetch_add(1, Ordering::SeqCst);
@@ -337,7 +336,7 @@ mod tests {
                     _ => ("500 Broken", ""),
                 };
                 let head = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len());
-                stream.write_all((head + body).as_bytes()).expect("an answer");
+                stream.write_all((head + body).as_bytes()).expect("failed to get or send a response");
             }
         });
         (url, request_count)
@@ -358,21 +357,28 @@ mod tests {
     #[tokio::test]
     async fn responses_are_cached_and_failures_open_the_circuit_breaker() {
         let (url, request_count) = start_mock_server();
-        let set = ["timeout=5s", "cache=1m", "pause=1m", &format!("url={url}")].map(|key| format!("access.http.{key}"));
+        let set = ["timeout=5s", "cache_ttl=1m", "circuit_breaker_timeout=1m", &format!("url={url}")]
+            .map(|key| format!("access.http.{key}"));
         let sources = config::ConfigSources { set: set.into(), ..config::ConfigSources::default() };
-        let config = config::EffectiveConfig::load(&sources).expect("it is good").config.access.http;
-        let remote = HttpAuthenticator::new(&config).expect("good settings").expect("a URL");
+        let config = config::EffectiveConfig::load(&sources).expect("input should be valid").config.access.http;
+        let remote = HttpAuthenticator::new(&config).expect("invalid settings").expect("a URL is configured");
         for _ in 0..3 {
-            let proof = remote.authenticate(login_request("good")).await.expect("an answer").expect("it is known");
+            let proof = remote
+                .authenticate(login_request("good"))
+                .await
+                .expect("failed to get or send a response")
+                .expect("client should be authenticated");
             assert_eq!(proof.attributes["Claim.site"], "a");
             assert_eq!(remote.authenticate(login_request("bad")).await.err(), Some(Refusal::NotAuthenticated));
-            assert!(remote.authenticate(login_request("other")).await.expect("an answer").is_none());
+            assert!(
+                remote.authenticate(login_request("other")).await.expect("failed to get or send a response").is_none()
+            );
         }
         assert_eq!(request_count.load(Ordering::SeqCst), 3);
         for _ in 0..10 {
             assert_eq!(remote.authenticate(login_request("broken")).await.err(), Some(Refusal::Busy));
         }
         assert_eq!(request_count.load(Ordering::SeqCst), 3 + server::MAX_CONSECUTIVE_FAILURES as usize);
-        assert!(remote.authenticate(login_request("good")).await.is_ok(), "what is known is known");
+        assert!(remote.authenticate(login_request("good")).await.is_ok(), "cached results stay usable");
     }
 }

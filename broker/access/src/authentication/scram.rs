@@ -20,7 +20,7 @@ use crate::Refusal;
 pub const METHOD_NAME: &str = "SCRAM-SHA-256";
 
 /// The minimum that RFC 7677 allows, because small devices have to compute the same number of iterations.
-const PBKDF2_ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("not zero");
+const PBKDF2_ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("4096 is not zero");
 /// The length of a salt or a nonce.
 const RANDOM_BYTES: usize = 18;
 

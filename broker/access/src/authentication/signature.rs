@@ -89,8 +89,8 @@ mod tests {
         const GROUP_KEY: &str =
             "8isrFI1sGsIlvvFSSFRiMfCNzv21fjbE/+ah/lSh3lF8e2YG1Te7w1KpZhJFFXJrqYKi9yegxkqIChbqOS9Egw==";
         const DEVICE_ID: &str = "sn-007-888-abc-mac-a1-b2-c3-d4-e5-f6";
-        let signatures =
-            SasVerifier::new(&config::SasSection { key: Some(GROUP_KEY.into()), secondary_key: None }).expect("keys");
+        let signatures = SasVerifier::new(&config::SasSection { key: Some(GROUP_KEY.into()), secondary_key: None })
+            .expect("a key is configured");
         for (path, signed) in [
             ("hub.example.org%2Fdevices", "Zy%2FXRGvpHw663iVAEhheMUrQc563g7OwdZ66g9oSOlk%3D"),
             ("0ne00000000%2Fregistrations", "%2B3SFx%2Fv7pYFHK4paMCpw4h%2FLmOO0MCuVj%2BYXXq2wLzE%3D"),
@@ -100,19 +100,23 @@ mod tests {
         }
         // Device keys that were derived from the text of the group key remain valid.
         let earlier = token(GROUP_KEY, DEVICE_ID, 4_000_000_000);
-        assert!(signatures.verify(signatures.find(Some(earlier.as_bytes())).expect("a signature"), DEVICE_ID).is_ok());
+        assert!(
+            signatures
+                .verify(signatures.find(Some(earlier.as_bytes())).expect("password should be a signature"), DEVICE_ID)
+                .is_ok()
+        );
     }
 
     #[test]
     fn signature_must_use_the_key_derived_from_the_client_id() {
         let config = config::SasSection { key: Some("new".into()), secondary_key: Some("old".into()) };
-        let signatures = SasVerifier::new(&config).expect("keys");
+        let signatures = SasVerifier::new(&config).expect("a key is configured");
         let verify = |token: &str, client: &str| {
-            signatures.verify(signatures.find(Some(token.as_bytes())).expect("a signature"), client)
+            signatures.verify(signatures.find(Some(token.as_bytes())).expect("password should be a signature"), client)
         };
         const FUTURE_EXPIRY_SECS: u64 = 4_000_000_000;
         for key in ["new", "old"] {
-            let proof = verify(&token(key, "pump", FUTURE_EXPIRY_SECS), "pump").expect("it is good");
+            let proof = verify(&token(key, "pump", FUTURE_EXPIRY_SECS), "pump").expect("input should be valid");
             assert_eq!((proof.username.as_deref(), proof.expires_at), (Some("pump"), Some(FUTURE_EXPIRY_SECS * 1000)));
         }
         assert_eq!(verify(&token("new", "pump", FUTURE_EXPIRY_SECS), "valve").err(), Some(Refusal::NotAuthenticated));

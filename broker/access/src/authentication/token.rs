@@ -15,7 +15,7 @@ use rollcall_outbound::{SecretUrl, web};
 use rollcall_util::clock::wall_ms;
 use rollcall_util::text;
 use serde_json::{Map, Value};
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::sleep;
 
 use crate::keys::{
@@ -31,7 +31,7 @@ pub enum JwtKeyError {
     #[error("{path} holds no public key (PEM: RSA, EC or Ed25519)", path = .path.display())]
     PublicKey { path: PathBuf },
     #[error(
-        "{path} holds a private key, which is for who signs tokens: give the public one, as `openssl pkey -in {path} -pubout` prints it",
+        "{path} holds a private key, which only the token issuer may have: give the public one, as `openssl pkey -in {path} -pubout` prints it",
         path = .path.display()
     )]
     PrivateKey { path: PathBuf },
@@ -41,6 +41,8 @@ pub enum JwtKeyError {
     NoUsableKey { from: SecretUrl, unusable: String },
     #[error(transparent)]
     Web(#[from] WebError),
+    #[error(transparent)]
+    Task(JoinError),
 }
 
 #[derive(Default)]
@@ -80,7 +82,7 @@ impl JwtVerifier {
         let is_new = !keys.skipped.is_empty() && keys.skipped != self.keys.load().skipped;
         if is_new {
             let skipped = keys.skipped.join(", ");
-            tracing::warn!(skipped, "access.jwt.jwks has keys of types that are not known: tokens by them are refused");
+            tracing::warn!(skipped, "skipping unsupported keys in access.jwt.jwks; their tokens are refused");
         }
         self.keys.store(Arc::new(keys));
         is_new
@@ -93,18 +95,18 @@ impl JwtVerifier {
         }
         loop {
             let config = self.config.clone();
-            let read = spawn_blocking(move || load_keys(&config)).await.map_err(|error| error.to_string());
-            let wait = match read.and_then(|keys| keys.map_err(|error| error.to_string())) {
+            let loaded = spawn_blocking(move || load_keys(&config)).await;
+            let delay = match loaded.unwrap_or_else(|error| Err(JwtKeyError::Task(error))) {
                 Ok(keys) => {
                     self.replace_keys(keys);
                     self.config.refresh_interval
                 }
                 Err(error) => {
-                    tracing::error!(error, "the keys for tokens could not be read: the earlier ones stay in use");
+                    tracing::error!(%error, "failed to reload JWT keys; keeping the previous ones");
                     KEY_RETRY_INTERVAL.min(self.config.refresh_interval)
                 }
             };
-            sleep(wait).await;
+            sleep(delay).await;
         }
     }
 
@@ -130,7 +132,7 @@ impl JwtVerifier {
         let claims = self.decode_claims(token)?;
         let text = |name: &Option<String>| name.as_ref().and_then(|name| claims.get(name)).and_then(Value::as_str);
         if self.config.client_id_claim.is_some() && text(&self.config.client_id_claim) != Some(client_id) {
-            tracing::debug!(client_id, "a token belongs to another client");
+            tracing::debug!(client_id, "refusing JWT that was issued for another client id");
             return Err(Refusal::NotAuthenticated);
         }
         let leeway = self.config.leeway.as_secs() * 1000;
@@ -156,13 +158,13 @@ impl JwtVerifier {
     fn decode_claims(&self, token: &str) -> Result<Map<String, Value>, Refusal> {
         let header = decode_header(token).map_err(|_| Refusal::NotAuthenticated)?;
         let keys = self.keys.load();
-        let fits = |key: &&VerificationKey| key.matches_header(&header);
+        let matches_header = |key: &&VerificationKey| key.matches_header(&header);
         let mut refusal = Refusal::NotAuthenticated;
-        for key in keys.usable.iter().filter(fits) {
+        for key in keys.usable.iter().filter(matches_header) {
             match decode(token, &key.key, &self.validation(key.algorithms)) {
                 Ok(decoded) => return Ok(decoded.claims),
                 Err(error) if *error.kind() == ErrorKind::ExpiredSignature => refusal = Refusal::Expired,
-                Err(error) => tracing::debug!(%error, "a token is not valid"),
+                Err(error) => tracing::debug!(%error, "invalid JWT"),
             }
         }
         Err(refusal)
@@ -245,27 +247,27 @@ fn read_key_file(path: &Path) -> Result<Vec<u8>, JwtKeyError> {
 
 /// Returns the values for `${Claim.…}` in policies: all claims that are strings, numbers or booleans.
 fn claim_attributes(claims: &Map<String, Value>) -> ClientAttributes {
-    let words = claims.iter().filter_map(|(name, value)| {
-        let word = match value {
+    let attributes = claims.iter().filter_map(|(name, value)| {
+        let text = match value {
             Value::String(text) => text.clone(),
             Value::Number(number) => number.to_string(),
             Value::Bool(value) => value.to_string(),
             Value::Null | Value::Array(_) | Value::Object(_) => return None,
         };
-        Some((format!("Claim.{name}"), word))
+        Some((format!("Claim.{name}"), text))
     });
-    words.collect()
+    attributes.collect()
 }
 
 /// Parses the `policies` claim. A token with invalid policies is refused, because they might deny something.
 fn parse_policies_claim(claim: &Value) -> Result<Vec<Policy>, Refusal> {
-    let policies: Result<Vec<Policy>, _> = serde_json::from_value(claim.clone());
-    let policies = policies.map_err(|error| error.to_string());
-    let checked = policies.and_then(|policies| policies.iter().try_for_each(Policy::check).map(|()| policies));
-    checked.map_err(|error| {
-        tracing::warn!(error, "a token has policies that cannot be read: it is refused");
+    let refuse = |error: &dyn std::error::Error| {
+        tracing::warn!(%error, "refusing JWT with an invalid policies claim");
         Refusal::NotAuthenticated
-    })
+    };
+    let policies: Vec<Policy> = serde_json::from_value(claim.clone()).map_err(|error| refuse(&error))?;
+    policies.iter().try_for_each(Policy::check).map_err(|error| refuse(&error))?;
+    Ok(policies)
 }
 
 #[cfg(test)]
@@ -296,11 +298,11 @@ mod tests {
     }
 
     fn tokens(config: config::JwtSection) -> Arc<JwtVerifier> {
-        JwtVerifier::new(&config).expect("good keys").expect("some")
+        JwtVerifier::new(&config).expect("failed to load keys").expect("a key is configured")
     }
 
     fn sign_token(claims: &Value) -> String {
-        encode(&Header::default(), claims, &EncodingKey::from_secret(b"secret")).expect("a token")
+        encode(&Header::default(), claims, &EncodingKey::from_secret(b"secret")).expect("failed to encode token")
     }
 
     #[test]
@@ -309,7 +311,7 @@ mod tests {
             "sub": "eve", "exp": 4_000_000_000_u64, "tenant": 7, "groups": ["a"],
             "policies": [{ "effect": "allow", "actions": ["pub"], "resources": ["${Claim.tenant}/#"] }],
         });
-        let proof = tokens(config()).verify(&sign_token(&claims), "c").expect("it is good");
+        let proof = tokens(config()).verify(&sign_token(&claims), "c").expect("input should be valid");
         assert_eq!((proof.username.as_deref(), proof.expires_at), (Some("eve"), Some(4_000_000_060_000)));
         assert_eq!((&*proof.attributes["Claim.tenant"], proof.policies.len()), ("7", 1));
         assert!(!proof.attributes.contains_key("Claim.groups"));
@@ -336,7 +338,7 @@ mod tests {
                 "{name}"
             );
         }
-        assert!(tokens(strict).verify(&sign_token(&json!({})), "c").is_err(), "it must say what is asked for");
+        assert!(tokens(strict).verify(&sign_token(&json!({})), "c").is_err(), "required claims must be present");
         let old = sign_token(&json!({ "exp": 1_000_000_000 }));
         assert_eq!(tokens(config()).verify(&old, "c").err(), Some(Refusal::Expired));
         let forged = format!("{}x", sign_token(&json!({})));
@@ -347,17 +349,17 @@ mod tests {
 
     #[test]
     fn public_key_is_not_accepted_as_hmac_secret() {
-        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
-        let file = tempfile::NamedTempFile::new().expect("a file");
-        std::fs::write(file.path(), key.public_key_pem()).expect("it is written");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("failed to create key");
+        let file = tempfile::NamedTempFile::new().expect("failed to create temp file");
+        std::fs::write(file.path(), key.public_key_pem()).expect("failed to write file");
         let public = config::JwtSection { secret: None, public_key: Some(file.path().into()), ..config() };
         let tokens = tokens(public);
         let header = Header::new(Algorithm::ES256);
         let signer = EncodingKey::from_ec_der(key.serialized_der());
-        let good = encode(&header, &json!({ "sub": "eve" }), &signer).expect("a token");
+        let good = encode(&header, &json!({ "sub": "eve" }), &signer).expect("failed to encode token");
         assert!(tokens.verify(&good, "c").is_ok());
         let forger = EncodingKey::from_secret(key.public_key_pem().as_bytes());
-        let forged = encode(&Header::default(), &json!({ "sub": "eve" }), &forger).expect("a token");
+        let forged = encode(&Header::default(), &json!({ "sub": "eve" }), &forger).expect("failed to encode token");
         assert_eq!(tokens.verify(&forged, "c").err(), Some(Refusal::NotAuthenticated));
     }
     #[test]
@@ -377,8 +379,10 @@ mod tests {
 
     #[test]
     fn unsupported_key_is_skipped_and_logged_once() {
-        let file = tempfile::NamedTempFile::new().expect("a file");
-        let write = |keys: Value| std::fs::write(file.path(), json!({ "keys": keys }).to_string()).expect("written");
+        let file = tempfile::NamedTempFile::new().expect("failed to create temp file");
+        let write = |keys: Value| {
+            std::fs::write(file.path(), json!({ "keys": keys }).to_string()).expect("failed to write file")
+        };
         let of_set =
             config::JwtSection { secret: None, jwks: Some(file.path().display().to_string().into()), ..config() };
         // "secret" in base64url. The others are as of RFC 9964, RFC 8037 and a provider that signs by secp256k1.
@@ -389,12 +393,12 @@ mod tests {
         let tokens = tokens(of_set.clone());
         assert!(tokens.verify(&sign_token(&json!({ "sub": "eve" })), "c").is_ok());
         assert_eq!(tokens.keys.load().skipped, ["kid=new kty=AKP alg=ML-DSA-65", "kty=OKP crv=X25519"]);
-        let read = || tokens.replace_keys(load_keys(&of_set).expect("one is known"));
-        assert!(!read(), "it was logged at the first time");
+        let read = || tokens.replace_keys(load_keys(&of_set).expect("one key should be usable"));
+        assert!(!read(), "the skipped keys were already logged");
         write(json!([known, { "kty": "EC", "crv": "secp256k1", "x": "AAAA", "y": "AAAA" }]));
         assert!(read() && !read());
         write(json!([newest]));
-        let none = load_keys(&of_set).err().expect("there is no key").to_string();
+        let none = load_keys(&of_set).err().expect("key set should be unusable").to_string();
         assert!(none.ends_with("only kid=new kty=AKP alg=ML-DSA-65"), "{none}");
     }
 }

@@ -1,12 +1,12 @@
 //! An OCSP client [RFC 6960], which checks with the responder named in a certificate whether it has been revoked.
 
-use std::collections::HashMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use rollcall_config as config;
 use rollcall_outbound::web::{self, WebError};
+use rollcall_util::cache::{LruCache, lru_cache};
 use tokio::task::spawn_blocking;
 use ureq::Agent;
 use x509_cert::der::asn1::{ObjectIdentifier, OctetString};
@@ -32,15 +32,17 @@ const DEFAULT_RESPONSE_TTL: Duration = Duration::from_secs(300);
 pub enum OcspError {
     #[error(transparent)]
     Web(#[from] WebError),
-    #[error("the responder's answer is not understood: {0}")]
+    #[error("malformed OCSP response: {0}")]
     Der(#[from] DerError),
-    #[error("the responder does not answer the question")]
+    #[error("the OCSP response has no current status for the certificate")]
     NoStatus,
-    #[error("the answer is not signed by the certificate's authority, or by whom it has asked to")]
+    #[error("the OCSP response is not signed by the certificate's authority or its delegate")]
     Unsigned,
     #[error("the certificate's authority is not known")]
     NoIssuer,
-    #[error("the question was dropped")]
+    #[error("the serial number is not hexadecimal: {0}")]
+    InvalidSerial(#[from] hex::FromHexError),
+    #[error("the OCSP request was cancelled")]
     Cancelled,
 }
 
@@ -49,12 +51,13 @@ pub struct OcspClient {
     pub mode: config::OcspMode,
     agent: Agent,
     /// Maps a certificate's fingerprint to whether it is revoked and when that response expires.
-    cache: Mutex<HashMap<String, (bool, Instant)>>,
+    cache: Mutex<LruCache<String, (bool, Instant)>>,
 }
 
 impl OcspClient {
     pub fn new(config: &config::AccessSection) -> Self {
-        OcspClient { mode: config.ocsp, agent: web::agent(config.ocsp_timeout), cache: Mutex::default() }
+        let cache = Mutex::new(lru_cache(MAX_CACHED_RESPONSES));
+        OcspClient { mode: config.ocsp, agent: web::agent(config.ocsp_timeout), cache }
     }
 
     /// Returns whether the certificate is revoked. `issuer` is the DER certificate of its CA.
@@ -77,11 +80,7 @@ impl OcspClient {
         let sn = certificate.sn.clone();
         let result = spawn_blocking(move || request_status(&agent, &url, &sn, &issuer)).await;
         let (revoked, ttl) = result.unwrap_or(Err(OcspError::Cancelled))?;
-        let mut cache = self.cache.lock();
-        if cache.len() >= MAX_CACHED_RESPONSES {
-            cache.clear();
-        }
-        cache.insert(certificate.fingerprint.clone(), (revoked, Instant::now() + ttl));
+        self.cache.lock().put(certificate.fingerprint.clone(), (revoked, Instant::now() + ttl));
         Ok(revoked)
     }
 }
@@ -102,12 +101,11 @@ fn request_status(agent: &Agent, url: &str, sn: &str, issuer: &[u8]) -> Result<(
 
 fn build_cert_id(sn: &str, issuer: &X509Certificate<'_>) -> Result<CertId, OcspError> {
     let hash = |bytes: &[u8]| OctetString::new(digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref());
-    let serial = (0..sn.len()).step_by(2).filter_map(|at| u8::from_str_radix(sn.get(at..at + 2)?, 16).ok());
     Ok(CertId {
         hash_algorithm: AlgorithmIdentifierOwned { oid: SHA1_OID, parameters: None },
         issuer_name_hash: hash(issuer.subject().as_raw())?,
         issuer_key_hash: hash(&issuer.public_key().subject_public_key.data)?,
-        serial_number: SerialNumber::new(&serial.collect::<Vec<u8>>())?,
+        serial_number: SerialNumber::new(&hex::decode(sn)?)?,
     })
 }
 

@@ -10,9 +10,22 @@ use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 
-use super::{CaCertificateEntry, CertificateStatus, from_pem, parse, parse_revoked_serials};
+use super::{
+    CaCertificateEntry, CertificateError, CertificateStatus, CrlError, from_pem, parse, parse_revoked_serials,
+};
 use crate::CA_CERTIFICATES_SECTION;
 use crate::registry::parse_section;
+
+/// Why a certificate authority in the registry cannot be trusted.
+#[derive(Debug, thiserror::Error)]
+enum InvalidAuthority {
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error(transparent)]
+    Crl(#[from] CrlError),
+    #[error(transparent)]
+    TrustAnchor(#[from] rustls::Error),
+}
 
 /// An active certificate authority from the registry.
 pub struct TrustedAuthority {
@@ -42,14 +55,14 @@ impl TrustStore {
             }
             match TrustedAuthority::new(&authority, &mut roots) {
                 Ok(trusted) => drop(trust.by_sn.insert(sn, trusted)),
-                Err(error) => tracing::error!(sn, error, "an authority in the registry cannot be used: enter it again"),
+                Err(error) => tracing::error!(sn, %error, "invalid CA certificate in the registry; register it again"),
             }
         }
         if !roots.is_empty() {
             let provider = Arc::new(ring::default_provider());
             let built = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
             trust.verifier = built
-                .inspect_err(|error| tracing::error!(%error, "the certificates of clients cannot be verified"))
+                .inspect_err(|error| tracing::error!(%error, "failed to build the client certificate verifier"))
                 .ok();
         }
         trust
@@ -71,14 +84,14 @@ impl TrustStore {
 }
 
 impl TrustedAuthority {
-    fn new(authority: &CaCertificateEntry, roots: &mut RootCertStore) -> Result<Self, String> {
-        let der = from_pem(&authority.certificate).map_err(|error| error.to_string())?;
-        let parsed = parse(&der).map_err(|error| error.to_string())?;
+    fn new(authority: &CaCertificateEntry, roots: &mut RootCertStore) -> Result<Self, InvalidAuthority> {
+        let der = from_pem(&authority.certificate)?;
+        let parsed = parse(&der)?;
         let revoked_serials = match &authority.crl {
             Some(crl) => parse_revoked_serials(crl, &parsed)?,
             None => HashSet::new(),
         };
-        roots.add(der.clone()).map_err(|error| error.to_string())?;
+        roots.add(der.clone())?;
         let automatic_activation = authority.automatic_activation;
         Ok(TrustedAuthority { certificate: der.to_vec(), automatic_activation, revoked_serials })
     }

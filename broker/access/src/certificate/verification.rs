@@ -201,7 +201,7 @@ impl AccessDirectory {
                 (CertificateStatus::Inactive, error.to_string())
             }
             Err(error) => {
-                tracing::warn!(sn = peer_certificate.sn, %error, "a certificate is accepted although its authority cannot say whether it was revoked");
+                tracing::warn!(sn = peer_certificate.sn, %error, "OCSP check failed; accepting the certificate");
                 return Ok(peer_certificate);
             }
         };

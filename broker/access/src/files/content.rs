@@ -9,7 +9,18 @@ use sha2::{Digest as _, Sha256};
 use toml::Spanned;
 
 use super::id::AccessFileKind;
-use crate::{Account, LineError, Policy, hash, mosquitto};
+use crate::{Account, LineError, LineErrorKind, Policy, hash, mosquitto};
+
+/// The text of a users file or an ACL file is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum FileContentError {
+    #[error("it is empty, as if it were half written; if that is meant, put a comment into it")]
+    Empty,
+    #[error(transparent)]
+    Line(#[from] LineError),
+    #[error(transparent)]
+    Serialize(#[from] serde_json::Error),
+}
 
 /// The parsed content of a users file or an ACL file.
 pub struct FileContent {
@@ -36,20 +47,18 @@ struct AclFile {
 }
 
 impl FileContent {
-    pub fn parse(kind: AccessFileKind, text: &str, modified_at_ms: u64) -> Result<Self, String> {
+    pub fn parse(kind: AccessFileKind, text: &str, modified_at_ms: u64) -> Result<Self, FileContentError> {
         if text.trim().is_empty() {
-            return Err("it is empty, as if it were half written; if that is meant, put a comment into it".into());
+            return Err(FileContentError::Empty);
         }
         let first = mosquitto::content_lines(text).next().map(|(_, line)| line).unwrap_or_default();
         let is_toml = ["[users", "[policies"].iter().any(|table| first.starts_with(table));
         let entries = match (kind, is_toml) {
-            (AccessFileKind::Users, false) => to_json(mosquitto::parse_password_file(text)),
-            (AccessFileKind::Users, true) => to_json(parse_toml_users(text)),
-            (AccessFileKind::Acl, false) => to_json(mosquitto::parse_acl_file(text)),
-            (AccessFileKind::Acl, true) => {
-                to_json(parse_toml(text).and_then(|AclFile { policies }| check_entries(text, policies, Policy::check)))
-            }
-        }?;
+            (AccessFileKind::Users, false) => to_json(&mosquitto::parse_password_file(text)?)?,
+            (AccessFileKind::Users, true) => to_json(&parse_toml_users(text)?)?,
+            (AccessFileKind::Acl, false) => to_json(&mosquitto::parse_acl_file(text)?)?,
+            (AccessFileKind::Acl, true) => to_json(&parse_toml_policies(text)?)?,
+        };
         let version = hash_lines(text.lines().map(str::trim_ascii).filter(|line| !line.is_empty()));
         Ok(FileContent { version, login_hashes: login_hashes(kind, &entries), entries, modified_at_ms })
     }
@@ -69,34 +78,46 @@ fn hash_lines<'a>(lines: impl IntoIterator<Item = &'a str>) -> u64 {
     digest.finalize().first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
-fn to_json(entries: Result<impl Serialize, LineError>) -> Result<Bytes, String> {
-    let entries = entries.map_err(|error| error.to_string())?;
-    serde_json::to_vec(&entries).map(Bytes::from).map_err(|error| error.to_string())
+fn to_json(entries: &impl Serialize) -> serde_json::Result<Bytes> {
+    serde_json::to_vec(entries).map(Bytes::from)
 }
 
 fn parse_toml_users(text: &str) -> Result<Vec<(String, Account)>, LineError> {
     // Replace the parser's message, because it may quote a password hash.
-    let form = "each user is a table [users.NAME] with password_hash = \"…\", and maybe superuser = true";
-    let UsersFile { users } = parse_toml(text).map_err(|error| LineError { reason: form.into(), ..error })?;
-    check_entries(text, users, |account| hash::check(account.password_hash()))
+    let UsersFile { users } =
+        parse_toml(text).map_err(|error| LineError { reason: LineErrorKind::MalformedTomlUser, ..error })?;
+    check_entries(text, users, |name, account| {
+        hash::check(account.password_hash())
+            .map_err(|source| LineErrorKind::InvalidUser { name: name.to_owned(), source })
+    })
+}
+
+fn parse_toml_policies(text: &str) -> Result<Vec<(String, Policy)>, LineError> {
+    let AclFile { policies } = parse_toml(text)?;
+    check_entries(text, policies, |name, policy| {
+        policy.check().map_err(|source| LineErrorKind::InvalidPolicy { name: name.to_owned(), source })
+    })
 }
 
 fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, LineError> {
-    toml::from_str(text).map_err(|error| error_at(text, error.span().unwrap_or_default().start, error.message().into()))
+    toml::from_str(text).map_err(|error| {
+        let offset = error.span().unwrap_or_default().start;
+        error_at(text, offset, LineErrorKind::TomlSyntax { message: error.message().into() })
+    })
 }
 
 fn check_entries<T>(
     text: &str,
     entries: BTreeMap<String, Spanned<T>>,
-    check: impl Fn(&T) -> Result<(), String>,
+    check: impl Fn(&str, &T) -> Result<(), LineErrorKind>,
 ) -> Result<Vec<(String, T)>, LineError> {
-    let each = |(name, entry): (String, Spanned<T>)| match check(entry.get_ref()) {
+    let check_entry = |(name, entry): (String, Spanned<T>)| match check(&name, entry.get_ref()) {
         Ok(()) => Ok((name, entry.into_inner())),
-        Err(why) => Err(error_at(text, entry.span().start, format!("{name}: {why}"))),
+        Err(reason) => Err(error_at(text, entry.span().start, reason)),
     };
-    entries.into_iter().map(each).collect()
+    entries.into_iter().map(check_entry).collect()
 }
 
-fn error_at(text: &str, offset: usize, reason: String) -> LineError {
+fn error_at(text: &str, offset: usize, reason: LineErrorKind) -> LineError {
     LineError { line: 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count(), reason }
 }

@@ -1,15 +1,16 @@
 //! Polls a file on disk, and reads it once it has changed and its writer has finished.
 
 use std::fs::{self, Metadata};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
 use rollcall_platform::WriteWatcher;
 use rollcall_util::clock::wall_ms;
-use rollcall_util::text;
+use rollcall_util::text::{self, TextEncodingError};
 
-use super::content::FileContent;
+use super::content::{FileContent, FileContentError};
 use super::id::AccessFileKind;
 
 /// The size limit of a file, whose content becomes one entry of the replicated log. It is enough for about 60,000
@@ -19,6 +20,28 @@ const MAX_FILE_MIB: u64 = 8;
 /// The inode, size and change time (seconds, nanoseconds) of a file, or `None` if it is missing. It also changes when
 /// Kubernetes points a symlink at another file.
 type FileStamp = Option<(u64, u64, i64, i64)>;
+
+/// A polled file cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{path}: {kind}", path = .path.display())]
+pub struct PollError {
+    path: PathBuf,
+    kind: PollErrorKind,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum PollErrorKind {
+    #[error("a program is still writing it")]
+    BeingWritten,
+    #[error("it must be a file of at most {MAX_FILE_MIB} MiB")]
+    NotFileOrTooLarge,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Encoding(#[from] TextEncodingError),
+    #[error(transparent)]
+    Content(#[from] FileContentError),
+}
 
 /// Detects changes of one users file or ACL file, and parses it.
 pub struct FilePoller {
@@ -33,24 +56,25 @@ pub struct FilePoller {
 
 impl FilePoller {
     pub fn new(kind: AccessFileKind, path: PathBuf) -> Self {
-        let mut source = FilePoller { kind, path, stamp: None, is_read: false, writers: WriteWatcher::default() };
-        source.has_changed();
-        source
+        let mut poller = FilePoller { kind, path, stamp: None, is_read: false, writers: WriteWatcher::default() };
+        poller.has_changed();
+        poller
     }
 
     /// Returns the parsed file once after each change, as soon as it is unchanged between two polls. Otherwise returns
     /// `None`.
-    pub fn poll(&mut self) -> Option<Result<FileContent, String>> {
+    pub fn poll(&mut self) -> Option<Result<FileContent, PollError>> {
         if self.has_changed() || self.is_read {
             return None;
         }
         let read = if self.writers.is_being_written() {
-            Err("a program is still writing it".to_owned())
+            Err(PollErrorKind::BeingWritten)
         } else {
             self.is_read = true;
             self.read()
         };
-        (!self.has_changed()).then(|| read.map_err(|error| format!("{}: {error}", self.path.display())))
+        // Discard the result if the file changed while it was being read.
+        (!self.has_changed()).then(|| read.map_err(|kind| PollError { path: self.path.clone(), kind }))
     }
 
     fn has_changed(&mut self) -> bool {
@@ -65,16 +89,16 @@ impl FilePoller {
         true
     }
 
-    fn read(&mut self) -> Result<FileContent, String> {
-        let file = fs::metadata(&self.path).map_err(|error| error.to_string())?;
+    fn read(&mut self) -> Result<FileContent, PollErrorKind> {
+        let file = fs::metadata(&self.path)?;
         if !file.is_file() || file.len() > MAX_FILE_MIB << 20 {
-            return Err(format!("it must be a file of at most {MAX_FILE_MIB} MiB"));
+            return Err(PollErrorKind::NotFileOrTooLarge);
         }
         let bytes = fs::read(&self.path);
         // Retry after an I/O error, which may be temporary, for example if the node has too many open files.
         self.is_read = bytes.is_ok();
-        let text = text::decode(&bytes.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
+        let text = text::decode(&bytes?)?;
         let modified = file.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
-        FileContent::parse(self.kind, &text, wall_ms().min(modified.as_millis() as u64))
+        Ok(FileContent::parse(self.kind, &text, wall_ms().min(modified.as_millis() as u64))?)
     }
 }

@@ -8,12 +8,13 @@ use bytes::Bytes;
 use rollcall_cluster::{Cluster, OperationError};
 use rollcall_config::Config;
 use rollcall_state::roster::level::MIGRATION;
+use rollcall_util::retry::{retry_until_ok, wait_until};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::content::FileContent;
 use super::id::AccessFileId;
-use super::source::FilePoller;
+use super::source::{FilePoller, PollError};
 use super::stored::{FILES_SECTION, FileHistory, FileReport, REPORTS_SECTION, known_files, report_name, reports};
 use crate::AccessDirectory;
 use crate::registry::parse_value;
@@ -26,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(150);
 #[error("{key}: {reason}")]
 pub struct AccessFileError {
     key: String,
-    reason: String,
+    reason: Box<PollError>,
 }
 
 /// Keeps the registry's copy of one users file or ACL file in sync with this node's copy.
@@ -66,7 +67,9 @@ impl AccessFileWatcher {
             directory.files.set_local(&id, None);
             let mut poller = FilePoller::new(id.kind, path);
             let read = match poller.poll() {
-                Some(Err(reason)) if !has_run() => return Err(AccessFileError { key: id.to_string(), reason }),
+                Some(Err(reason)) if !has_run() => {
+                    return Err(AccessFileError { key: id.to_string(), reason: reason.into() });
+                }
                 read => read,
             };
             let mut watcher = AccessFileWatcher {
@@ -93,7 +96,7 @@ impl AccessFileWatcher {
         loop {
             let may_sync = is_connected_to_cluster(&cluster) && cluster.roster().level() >= MIGRATION;
             if may_sync && let Err(error) = self.sync_with_registry(&cluster).await {
-                tracing::debug!(key = self.key, %error, "could not share this file with the cluster; trying again");
+                tracing::debug!(key = self.key, %error, "failed to sync access file with the registry; retrying");
             }
             sleep(POLL_INTERVAL).await;
             // This fails only when the node stops.
@@ -103,12 +106,13 @@ impl AccessFileWatcher {
         }
     }
 
-    fn apply_poll_result(&mut self, read: Option<Result<FileContent, String>>) {
+    fn apply_poll_result(&mut self, read: Option<Result<FileContent, PollError>>) {
         match read {
             None => {}
             Some(Err(error)) => {
+                let error = error.to_string();
                 if self.error.as_ref() != Some(&error) {
-                    tracing::warn!(key = self.key, error, "a file cannot be used, and changes nothing");
+                    tracing::warn!(key = self.key, error, "failed to load access file; keeping the previous content");
                 }
                 self.error = Some(error);
             }
@@ -137,7 +141,7 @@ impl AccessFileWatcher {
         let value = self.history.next_entry(self.id.kind, self.stored.as_ref(), file, &cluster.config().node_name);
         let exchanged = cluster.compare_and_swap(FILES_SECTION, &self.key, self.stored.clone(), Some(value)).await;
         self.refresh_from_registry(cluster);
-        exchanged.map(|_| tracing::info!(key = self.key, "this node's file is now in force on all nodes"))
+        exchanged.map(|_| tracing::info!(key = self.key, "activated this node's access file on all nodes"))
     }
 
     fn refresh_from_registry(&mut self, cluster: &Cluster) {
@@ -157,12 +161,12 @@ impl AccessFileWatcher {
     /// Returns whether the local `file` should replace the content in the registry.
     fn may_replace(&self, cluster: &Cluster, file: &FileContent) -> bool {
         let FileHistory { generation, version, .. } = self.history;
-        let all_have_changed_to_it = || {
+        let all_nodes_have_file = || {
             let has_changed = |report: FileReport| report.version == Some(file.version) && report.since == generation;
             reports(&cluster.roster(), &self.id).filter_map(|(_, report)| report).all(has_changed)
         };
         let is_later = || {
-            self.followed_generation == Some(generation) || self.history.is_older_than(file) || all_have_changed_to_it()
+            self.followed_generation == Some(generation) || self.history.is_older_than(file) || all_nodes_have_file()
         };
         generation == 0 || file.version != version && !self.was_active && is_later()
     }
@@ -170,15 +174,15 @@ impl AccessFileWatcher {
     async fn publish_report(&self, cluster: &Cluster) -> Result<(), OperationError> {
         let name = report_name(&self.id, &cluster.config().node_name);
         let before = cluster.roster().registry_entry(REPORTS_SECTION, &name).cloned();
-        let known = before.as_ref().and_then(parse_value::<FileReport>);
-        let version = self.file.as_ref().map(|file| file.version).or(known.as_ref().and_then(|known| known.version));
-        let same = known.as_ref().filter(|known| known.version == version);
-        let since = same.map_or(self.history.generation, |known| known.since);
+        let previous = before.as_ref().and_then(parse_value::<FileReport>);
+        let version =
+            self.file.as_ref().map(|file| file.version).or(previous.as_ref().and_then(|previous| previous.version));
+        let same = previous.as_ref().filter(|previous| previous.version == version);
+        let since = same.map_or(self.history.generation, |previous| previous.since);
         let report = FileReport { version, since, error: self.error.clone() };
-        if known.as_ref() != Some(&report) {
-            cluster
-                .compare_and_swap(REPORTS_SECTION, &name, before, serde_json::to_vec(&report).ok().map(Bytes::from))
-                .await?;
+        if previous.as_ref() != Some(&report) {
+            let after = serde_json::to_vec(&report).ok().map(Bytes::from);
+            cluster.compare_and_swap(REPORTS_SECTION, &name, before, after).await?;
         }
         Ok(())
     }
@@ -191,7 +195,7 @@ impl AccessFileWatcher {
 pub fn check_files(config: &Config) -> Result<(), AccessFileError> {
     for (id, path) in AccessFileId::configured(config) {
         if let Some(Err(reason)) = FilePoller::new(id.kind, path).poll() {
-            return Err(AccessFileError { key: id.to_string(), reason });
+            return Err(AccessFileError { key: id.to_string(), reason: reason.into() });
         }
     }
     Ok(())
@@ -200,15 +204,16 @@ pub fn check_files(config: &Config) -> Result<(), AccessFileError> {
 /// Withdraws this node's reports about files that it no longer has configured. A file's content is deactivated once no
 /// node reports it.
 pub async fn withdraw_unconfigured(directory: Arc<AccessDirectory>, cluster: Cluster) {
-    while !is_connected_to_cluster(&cluster) {
-        sleep(POLL_INTERVAL).await;
-    }
+    let connected = || wait_until(POLL_INTERVAL, || is_connected_to_cluster(&cluster));
+    connected().await;
     let mut files = known_files(&cluster.roster());
     files.retain(|id| !directory.files.is_configured(id));
     for id in files {
-        while !is_connected_to_cluster(&cluster) || withdraw(&cluster, &id).await.is_err() {
-            sleep(POLL_INTERVAL).await;
-        }
+        retry_until_ok(POLL_INTERVAL, || async {
+            connected().await;
+            withdraw(&cluster, &id).await
+        })
+        .await;
     }
 }
 
@@ -222,7 +227,7 @@ async fn withdraw(cluster: &Cluster, id: &AccessFileId) -> Result<(), OperationE
     let stored = cluster.roster().registry_entry(FILES_SECTION, &key).cloned();
     if stored.is_some() && reports(&cluster.roster(), id).all(|(_, report)| report.is_none()) {
         cluster.compare_and_swap(FILES_SECTION, &key, stored, None).await?;
-        tracing::info!(key, "no node has this file any more: its content is no longer in force");
+        tracing::info!(key, "deactivated access file that no node has configured any more");
     }
     Ok(())
 }

@@ -5,8 +5,8 @@ use crate::{ClientAttributes, NO_ATTRIBUTES};
 
 fn rules(policies: &[(&str, &str)]) -> CompiledRules {
     let policies = policies.iter().map(|(name, text)| {
-        let policy: Policy = serde_json::from_str(text).expect("a policy");
-        policy.check().expect("a good one");
+        let policy: Policy = serde_json::from_str(text).expect("failed to parse policy");
+        policy.check().expect("invalid policy");
         ((*name).to_owned(), policy)
     });
     CompiledRules::new(policies.collect(), Vec::new(), Vec::new())
@@ -36,18 +36,22 @@ fn first_matching_policy_decides_by_priority_then_name() {
         ("a", r#"{"priority":2,"effect":"allow","actions":["pub"],"resources":["+/${ClientId}"],"qos":[0,1]}"#),
         ("named", r#"{"effect":"allow","actions":["pub"],"username":"root"}"#),
     ]);
-    let rights = rules.admit(principal("c", Some("eve")), true, 0).expect("it may connect");
-    assert!(rights.may_publish("x/c", QoS::AtLeastOnce, false));
+    let permissions = rules.admit(principal("c", Some("eve")), true, 0).expect("client should be admitted");
+    assert!(permissions.may_publish("x/c", QoS::AtLeastOnce, false));
     for (topic, qos) in [("a/c", QoS::AtMostOnce), ("x/d", QoS::AtMostOnce), ("x/c", QoS::ExactlyOnce)] {
-        assert!(!rights.may_publish(topic, qos, false), "{topic} {qos:?}");
+        assert!(!permissions.may_publish(topic, qos, false), "{topic} {qos:?}");
     }
-    assert!(rules.admit(principal("c", Some("root")), true, 0).expect("too").may_publish("a/c", QoS::AtMostOnce, true));
+    assert!(rules.admit(principal("c", Some("root")), true, 0).expect("client should be admitted").may_publish(
+        "a/c",
+        QoS::AtMostOnce,
+        true
+    ));
 }
 
 #[test]
 fn decision_names_the_deciding_rule() {
     let policies = [("own", r#"{"effect":"allow","actions":["pub","sub"],"resources":["home/${ClientId}/#"]}"#)];
-    let block = serde_json::from_str(r#"{"client_id":"bad"}"#).expect("a block rule");
+    let block = serde_json::from_str(r#"{"client_id":"bad"}"#).expect("invalid block rule");
     let rules = CompiledRules { blocks: vec![("noisy".to_owned(), block)], ..rules(&policies) };
     let decide = |client_id, allows_by_default, request| {
         let RuleDecision { is_allowed, deciding_rule, .. } =
@@ -76,22 +80,24 @@ fn decision_names_the_deciding_rule() {
 fn default_applies_if_no_policy_matches() {
     let rules =
         rules(&[("a", r#"{"effect":"allow","actions":["connect","sub"],"ip":"10.1.0.0/16","resources":["t/#"]}"#)]);
-    let rights = rules.admit(principal("c", None), false, 0).expect("its network may connect");
-    assert!(rights.may_subscribe("t/+", QoS::AtMostOnce) && rights.may_subscribe("$share/g/t", QoS::AtMostOnce));
-    assert!(!rights.may_subscribe("#", QoS::AtMostOnce) && !rights.may_publish("t", QoS::AtMostOnce, false));
+    let permissions = rules.admit(principal("c", None), false, 0).expect("client should be admitted by its network");
+    assert!(
+        permissions.may_subscribe("t/+", QoS::AtMostOnce) && permissions.may_subscribe("$share/g/t", QoS::AtMostOnce)
+    );
+    assert!(!permissions.may_subscribe("#", QoS::AtMostOnce) && !permissions.may_publish("t", QoS::AtMostOnce, false));
     let elsewhere = Principal { address: [10, 2, 0, 1].into(), ..principal("c", None) };
     assert_eq!(rules.admit(elsewhere, false, 0).err(), Some(Refusal::NotAuthorized));
-    assert!(rules.admit(elsewhere, true, 0).is_ok_and(|rights| rights.is_unrestricted()));
+    assert!(rules.admit(elsewhere, true, 0).is_ok_and(|permissions| permissions.is_unrestricted()));
 }
 
 #[test]
 fn filter_overlapping_a_denied_resource_is_denied() {
     let rules = rules(&[("a", r#"{"effect":"deny","actions":["sub"],"resources":["secret/#"]}"#)]);
-    let rights = rules.admit(principal("c", None), true, 0).expect("it may connect");
+    let permissions = rules.admit(principal("c", None), true, 0).expect("client should be admitted");
     for filter in ["#", "+/x", "secret", "$share/g/secret/a"] {
-        assert!(!rights.may_subscribe(filter, QoS::AtMostOnce), "{filter}");
+        assert!(!permissions.may_subscribe(filter, QoS::AtMostOnce), "{filter}");
     }
-    assert!(rights.may_subscribe("open/#", QoS::AtMostOnce));
+    assert!(permissions.may_subscribe("open/#", QoS::AtMostOnce));
 }
 
 #[test]
@@ -102,12 +108,12 @@ fn unproven_username_matches_only_deny_policies() {
         ("c", r#"{"effect":"deny","actions":["sub"],"username":"root"}"#),
         ("d", r#"{"effect":"allow","actions":["connect"]}"#),
     ]);
-    let proven = rules.admit(principal("c", Some("root")), false, 0).expect("it may connect");
+    let proven = rules.admit(principal("c", Some("root")), false, 0).expect("client should be admitted");
     let claimed = Principal { is_proven: false, ..principal("c", Some("root")) };
-    let claimed = rules.admit(claimed, true, 0).expect("it may connect");
+    let claimed = rules.admit(claimed, true, 0).expect("client should be admitted");
     assert!(proven.may_publish("x", QoS::AtMostOnce, false) && !claimed.may_subscribe("x", QoS::AtMostOnce));
     let unknown = Principal { is_proven: false, ..principal("c", Some("root")) };
-    let unknown = rules.admit(unknown, false, 0).expect("it may connect");
+    let unknown = rules.admit(unknown, false, 0).expect("client should be admitted");
     assert!(
         !unknown.may_publish("x", QoS::AtMostOnce, false) && !unknown.may_publish("of/root", QoS::AtMostOnce, false)
     );
@@ -122,17 +128,21 @@ fn certificate_and_token_supply_variables_and_token_policies_come_last() {
     let subject = ClientAttributes::from([("Certificate.Subject.O".to_owned(), "plant".to_owned())]);
     let claims = ClientAttributes::from([("Claim.line".to_owned(), "7".to_owned())]);
     let token_policies = r#"[{"effect":"allow","actions":["connect"]},{"effect":"allow","actions":["pub"]}]"#;
-    let token_policies: Vec<Policy> = serde_json::from_str(token_policies).expect("policies");
+    let token_policies: Vec<Policy> = serde_json::from_str(token_policies).expect("invalid policies");
     let known = Principal {
         attributes: [&subject, &claims, &NO_ATTRIBUTES],
         policies: &token_policies,
         ..principal("c", None)
     };
-    let rights = rules.admit(known, false, 0).expect("its own say so");
-    let may = |topic| rights.may_publish(topic, QoS::AtMostOnce, false);
+    let permissions = rules.admit(known, false, 0).expect("token policy should admit the client");
+    let may = |topic| permissions.may_publish(topic, QoS::AtMostOnce, false);
     assert_eq!(["site/plant/7", "site/plant/8", "else"].map(may), [true, false, true]);
     let unknown = Principal { policies: &token_policies, ..principal("c", None) };
-    assert!(!rules.admit(unknown, false, 0).expect("too").may_publish("site/plant/7", QoS::AtMostOnce, false));
+    assert!(!rules.admit(unknown, false, 0).expect("client should be admitted").may_publish(
+        "site/plant/7",
+        QoS::AtMostOnce,
+        false
+    ));
 }
 
 #[test]
@@ -145,10 +155,10 @@ fn deny_policy_with_unresolved_variable_denies_all_values() {
         ),
     ]);
     for (client_id, topic) in [("a/b", "secret/a/b"), ("a#", "secret/a"), ("+", "secret/x"), ("plain", "plant/keys")] {
-        let rights = rules.admit(principal(client_id, None), true, 0).expect("it may connect");
-        assert!(!rights.may_publish(topic, QoS::AtMostOnce, false), "{client_id} and {topic}");
-        assert!(!rights.may_subscribe("secret/#", QoS::AtMostOnce), "{client_id}");
-        assert!(rights.may_publish("x/y", QoS::AtMostOnce, false), "{client_id}");
+        let permissions = rules.admit(principal(client_id, None), true, 0).expect("client should be admitted");
+        assert!(!permissions.may_publish(topic, QoS::AtMostOnce, false), "{client_id} and {topic}");
+        assert!(!permissions.may_subscribe("secret/#", QoS::AtMostOnce), "{client_id}");
+        assert!(permissions.may_publish("x/y", QoS::AtMostOnce, false), "{client_id}");
     }
 }
 
@@ -158,8 +168,8 @@ fn dollar_in_client_id_grants_no_reserved_topics() {
         ("a", r#"{"effect":"allow","actions":["connect"]}"#),
         ("b", r#"{"effect":"allow","actions":["pub"],"resources":["home/${ClientId}/#","${ClientId}/x"]}"#),
     ]);
-    let rights = rules.admit(principal("$SYS", None), false, 0).expect("it may connect");
-    let may = |topic| rights.may_publish(topic, QoS::AtMostOnce, false);
+    let permissions = rules.admit(principal("$SYS", None), false, 0).expect("client should be admitted");
+    let may = |topic| permissions.may_publish(topic, QoS::AtMostOnce, false);
     assert_eq!(["home/$SYS/x", "$SYS/x"].map(may), [true, false]);
 }
 
@@ -170,7 +180,7 @@ fn wildcards_in_client_id_grant_nothing() {
         ("b", r#"{"effect":"allow","actions":["sub"],"resources":["home/${ClientId}/#"]}"#),
     ]);
     for (client_id, filter) in [("+", "home/+/#"), ("#", "home/x"), ("a/b", "home/a/b/c")] {
-        let rights = rules.admit(principal(client_id, None), false, 0).expect("it may connect");
-        assert!(!rights.may_subscribe(filter, QoS::AtMostOnce), "{client_id}");
+        let permissions = rules.admit(principal(client_id, None), false, 0).expect("client should be admitted");
+        assert!(!permissions.may_subscribe(filter, QoS::AtMostOnce), "{client_id}");
     }
 }

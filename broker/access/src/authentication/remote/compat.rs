@@ -1,18 +1,33 @@
 //! Parses the responses of authentication servers that were written for EMQX 5 or mosquitto-go-auth.
 
-use percent_encoding::percent_decode_str;
 use rollcall_config::access::GoAuthResponseMode;
+use rollcall_util::percent;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::server::AuthServerResponse;
+use super::server::{AuthServerResponse, ResponseError};
 use crate::emqx::RuleTopics;
-use crate::{Policy, PolicyAction, PolicyEffect, Proof};
+use crate::{Policy, PolicyAction, PolicyEffect, PolicyError, Proof};
 
 type ResponseFields = Map<String, Value>;
 
+/// The fields that describe an allowed client in an EMQX response are invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientFieldsError {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("acl: qos: {0} is not a list of 0, 1 and 2")]
+    InvalidQos(Value),
+    #[error("acl: retain: {0} is none of true, false and \"all\"")]
+    InvalidRetain(Value),
+    #[error("acl: {0:?} is none of publish, subscribe and all")]
+    UnknownAction(String),
+    #[error(transparent)]
+    Policy(#[from] PolicyError),
+}
+
 /// Returns whether the response of a mosquitto-go-auth server allows the request.
-pub fn parse_go_auth_response(reply: &AuthServerResponse, response: GoAuthResponseMode) -> Result<bool, String> {
+pub fn parse_go_auth_response(reply: &AuthServerResponse, response: GoAuthResponseMode) -> Result<bool, ResponseError> {
     if !(200..300).contains(&reply.status) {
         return Ok(false);
     }
@@ -27,7 +42,7 @@ pub fn parse_go_auth_response(reply: &AuthServerResponse, response: GoAuthRespon
 }
 
 /// Parses the response of an EMQX server into its verdict (allow, deny, or `None` for `ignore`) and all of its fields.
-pub fn parse_emqx_response(reply: &AuthServerResponse) -> Result<(Option<bool>, ResponseFields), String> {
+pub fn parse_emqx_response(reply: &AuthServerResponse) -> Result<(Option<bool>, ResponseFields), ResponseError> {
     let fields = match reply.status {
         200 if reply.is_form => parse_json_object(&reply.body).unwrap_or_else(|_| parse_form(&reply.body)),
         200 => parse_json_object(&reply.body)?,
@@ -41,12 +56,12 @@ pub fn parse_emqx_response(reply: &AuthServerResponse) -> Result<(Option<bool>, 
     Ok((result, fields))
 }
 
-fn parse_json_object(body: &[u8]) -> Result<ResponseFields, String> {
-    serde_json::from_slice(body).map_err(|_| "the answer is not a JSON object".into())
+fn parse_json_object(body: &[u8]) -> Result<ResponseFields, ResponseError> {
+    serde_json::from_slice(body).map_err(|_| ResponseError::NotJsonObject)
 }
 
 fn parse_form(body: &[u8]) -> ResponseFields {
-    let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned();
+    let decode = |text: &str| percent::decode_lossy(&text.replace('+', " "));
     let body = String::from_utf8_lossy(body);
     let pairs = body.trim().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     pairs.map(|(name, value)| (decode(name), decode(value).into())).collect()
@@ -81,8 +96,8 @@ struct EmqxAclRule {
 ///
 /// # Errors
 /// Fails if a field or an ACL rule is invalid.
-pub fn build_proof(fields: ResponseFields) -> Result<Proof, String> {
-    let allowed: EmqxClientFields = serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string())?;
+pub fn build_proof(fields: ResponseFields) -> Result<Proof, ClientFieldsError> {
+    let allowed: EmqxClientFields = serde_json::from_value(Value::Object(fields))?;
     // EMQX and Mosquitto have no separate permission to connect, so for such a client `access.default` only applies to
     // topics.
     let mut policies = vec![Policy::new(PolicyEffect::Allow, PolicyAction::Connect, Vec::new())];
@@ -112,7 +127,7 @@ fn is_true(value: &Value) -> bool {
 
 impl EmqxAclRule {
     /// Parses `qos`, which is one level, a list, or comma-separated levels. An empty result matches all levels.
-    fn qos(&self) -> Result<Vec<u8>, String> {
+    fn qos(&self) -> Result<Vec<u8>, ClientFieldsError> {
         let levels = match &self.qos {
             Value::Null => Vec::new(),
             Value::String(text) => text.split(',').map(Value::from).collect(),
@@ -120,24 +135,24 @@ impl EmqxAclRule {
             level => vec![level.clone()],
         };
         let levels = levels.iter().map(|level| u8::try_from(as_integer(level)?).ok()).collect::<Option<_>>();
-        levels.ok_or_else(|| format!("acl: qos: {} is not a list of 0, 1 and 2", self.qos))
+        levels.ok_or_else(|| ClientFieldsError::InvalidQos(self.qos.clone()))
     }
 
-    fn retain(&self) -> Result<Option<bool>, String> {
+    fn retain(&self) -> Result<Option<bool>, ClientFieldsError> {
         match (&self.retain, self.retain.as_str(), as_integer(&self.retain)) {
             (Value::Null, ..) | (_, Some("all"), _) => Ok(None),
             (Value::Bool(true), ..) | (_, Some("true"), _) | (.., Some(1)) => Ok(Some(true)),
             (Value::Bool(false), ..) | (_, Some("false"), _) | (.., Some(0)) => Ok(Some(false)),
-            (other, ..) => Err(format!("acl: retain: {other} is none of true, false and \"all\"")),
+            (other, ..) => Err(ClientFieldsError::InvalidRetain(other.clone())),
         }
     }
 
-    fn to_policies(&self) -> Result<Vec<Policy>, String> {
+    fn to_policies(&self) -> Result<Vec<Policy>, ClientFieldsError> {
         let actions = match self.action.as_str() {
             "publish" | "pub" => vec![PolicyAction::Publish],
             "subscribe" | "sub" => vec![PolicyAction::Subscribe],
             "all" => vec![PolicyAction::Publish, PolicyAction::Subscribe],
-            other => return Err(format!("acl: {other:?} is none of publish, subscribe and all")),
+            other => return Err(ClientFieldsError::UnknownAction(other.to_owned())),
         };
         if self.qos.as_array().is_some_and(Vec::is_empty) {
             // In EMQX, such a rule matches nothing.
@@ -150,7 +165,8 @@ impl EmqxAclRule {
         let policies = topics.into_policies().into_iter().map(|(matching, resources)| {
             let plain = Policy::new(self.permission, PolicyAction::Publish, resources);
             let policy = Policy { actions: actions.clone(), matching, qos: qos.clone(), retain, ..plain };
-            policy.check().map(|()| policy)
+            policy.check()?;
+            Ok(policy)
         });
         policies.collect()
     }
@@ -162,9 +178,11 @@ mod tests {
 
     use super::*;
 
-    fn parse_conditions(extra: Value) -> Result<(Vec<u8>, Option<bool>), String> {
+    fn parse_conditions(extra: Value) -> Result<(Vec<u8>, Option<bool>), ClientFieldsError> {
         let mut rule = json!({ "permission": "allow", "action": "publish", "topic": "a/#" });
-        rule.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
+        rule.as_object_mut()
+            .expect("expected a JSON object")
+            .extend(extra.as_object().expect("expected a JSON object").clone());
         let proof = build_proof(ResponseFields::from_iter([("acl".to_owned(), json!([rule]))]))?;
         Ok((proof.policies[1].qos.clone(), proof.policies[1].retain))
     }
@@ -172,10 +190,11 @@ mod tests {
     /// The forms are those of `emqx_authz_rule_raw.erl` in EMQX 5.8.9.
     #[test]
     fn acl_rules_parse_in_every_form_that_emqx_accepts() {
-        assert_eq!(parse_conditions(json!({ "qos": 1, "retain": "all", "id": 7 })), Ok((vec![1], None)));
-        assert_eq!(parse_conditions(json!({ "qos": "0,1", "retain": 0 })), Ok((vec![0, 1], Some(false))));
-        assert_eq!(parse_conditions(json!({ "qos": ["1", 2], "retain": "true" })), Ok((vec![1, 2], Some(true))));
-        assert_eq!(parse_conditions(json!({ "qos": null, "retain": "1" })), Ok((vec![], Some(true))));
+        let parse = |extra| parse_conditions(extra).expect("rule should be valid");
+        assert_eq!(parse(json!({ "qos": 1, "retain": "all", "id": 7 })), (vec![1], None));
+        assert_eq!(parse(json!({ "qos": "0,1", "retain": 0 })), (vec![0, 1], Some(false)));
+        assert_eq!(parse(json!({ "qos": ["1", 2], "retain": "true" })), (vec![1, 2], Some(true)));
+        assert_eq!(parse(json!({ "qos": null, "retain": "1" })), (vec![], Some(true)));
         for bad in [json!({ "qos": 3 }), json!({ "qos": "one" }), json!({ "retain": 2 })] {
             assert!(parse_conditions(bad.clone()).is_err(), "{bad}");
         }
@@ -188,8 +207,8 @@ mod tests {
             is_form: true,
             body: b"result=allow&is_superuser=2&note=a+b%21".to_vec(),
         };
-        let (result, fields) = parse_emqx_response(&reply).expect("a form");
+        let (result, fields) = parse_emqx_response(&reply).expect("failed to parse form");
         assert_eq!((result, &fields["note"]), (Some(true), &json!("a b!")));
-        assert!(build_proof(fields).expect("a proof").is_superuser);
+        assert!(build_proof(fields).expect("invalid client fields").is_superuser);
     }
 }

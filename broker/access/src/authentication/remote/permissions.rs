@@ -1,7 +1,6 @@
 //! Authorization by the operator's own HTTP server (`access.http.acl_url`), with a cache for each connection.
 
 use std::any::Any;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,11 +8,12 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rollcall_config as config;
 use rollcall_config::access::{GoAuthResponseMode, HttpFormat};
+use rollcall_util::cache::{LruCache, lru_cache};
 use sha2::{Digest as _, Sha256};
 
-use super::compat;
 use super::server::AuthServerClient;
 use super::template::{RequestTemplate, RequestTemplateConfig};
+use super::{HttpAuthConfigError, compat};
 use crate::certificate::SUBJECT_ATTRIBUTE;
 use crate::rules::strip_share_prefix;
 use crate::{AccessRequest, Authorizer, ClientAttributes, ClientAuthorizer, Principal, Refusal};
@@ -35,7 +35,7 @@ impl HttpAuthorizer {
     ///
     /// # Errors
     /// Fails if the request template is invalid.
-    pub fn new(config: &config::HttpAuthSection) -> Result<Option<Arc<Self>>, String> {
+    pub fn new(config: &config::HttpAuthSection) -> Result<Option<Arc<Self>>, HttpAuthConfigError> {
         let Some(url) = &config.acl_url else { return Ok(None) };
         let go_auth = (config.format == HttpFormat::GoAuth).then_some(config.response_mode);
         let template = RequestTemplate::new(RequestTemplateConfig {
@@ -71,7 +71,7 @@ struct HttpClientAuthorizer {
     /// The decision to use when the server responds with `ignore`.
     allows_by_default: bool,
     /// Decisions and when they were made. The key is a hash, because topics can be long.
-    cache: Mutex<HashMap<[u8; 32], (Instant, bool)>>,
+    cache: Mutex<LruCache<[u8; 32], (Instant, bool)>>,
 }
 
 impl HttpClientAuthorizer {
@@ -81,8 +81,9 @@ impl HttpClientAuthorizer {
             ("peerhost".into(), principal.address.to_canonical().to_string()),
         ]);
         // Only send a proven username, because the server would trust any name.
-        placeholders
-            .extend(principal.username.filter(|_| principal.is_proven).map(|name| ("username".into(), name.into())));
+        if let Some(username) = principal.username.filter(|_| principal.is_proven) {
+            placeholders.insert("username".into(), username.into());
+        }
         for (name, value) in principal.attributes.into_iter().flatten() {
             if let Some(name) = name.strip_prefix("Claim.") {
                 placeholders.insert(format!("client_attrs.{name}"), value.clone());
@@ -92,7 +93,8 @@ impl HttpClientAuthorizer {
                 placeholders.insert("cert_subject".into(), value.clone());
             }
         }
-        HttpClientAuthorizer { authorizer, placeholders, allows_by_default, cache: Mutex::default() }
+        let cache = Mutex::new(lru_cache(MAX_CACHED_DECISIONS));
+        HttpClientAuthorizer { authorizer, placeholders, allows_by_default, cache }
     }
 
     /// Requests a decision from the server and caches it.
@@ -115,11 +117,7 @@ impl HttpClientAuthorizer {
             None => compat::parse_emqx_response(&reply).map(|(result, _)| result.unwrap_or(self.allows_by_default)),
         });
         let is_allowed = pending.await?;
-        let mut cache = self.cache.lock();
-        if cache.len() >= MAX_CACHED_DECISIONS {
-            cache.clear();
-        }
-        cache.insert(cache_key(&values), (Instant::now(), is_allowed));
+        self.cache.lock().put(cache_key(&values), (Instant::now(), is_allowed));
         Ok(is_allowed)
     }
 

@@ -7,7 +7,7 @@ use rollcall_config as config;
 use rollcall_outbound::SecretUrl;
 use rollcall_outbound::web::{self, WebError};
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::timeout;
 use ureq::Agent;
 use ureq::http::{HeaderValue, Method, Request};
@@ -20,6 +20,30 @@ pub const MAX_CONSECUTIVE_FAILURES: u32 = 5;
 const MAX_ORDINARY_REQUEST_BYTES: usize = 4 << 10;
 /// Errors that a client can cause are logged at most this often.
 const CLIENT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The server responded, but not with a decision.
+#[derive(Debug, thiserror::Error)]
+pub enum ResponseError {
+    #[error("unexpected status {0}")]
+    Status(u16),
+    #[error("invalid response body: {0}")]
+    InvalidJson(serde_json::Error),
+    #[error("the response body is not a JSON object")]
+    NotJsonObject,
+}
+
+/// A request to the server has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum AuthServerError {
+    #[error("failed to build the request: {0}")]
+    InvalidRequest(#[from] ureq::http::Error),
+    #[error(transparent)]
+    Web(WebError),
+    #[error(transparent)]
+    Response(ResponseError),
+    #[error(transparent)]
+    Task(JoinError),
+}
 
 /// Sends requests to the operator's authentication or authorization server.
 pub struct AuthServerClient {
@@ -72,7 +96,7 @@ impl AuthServerClient {
         &self,
         config_key: &'static str,
         request: Request<Vec<u8>>,
-        parse: impl FnOnce(AuthServerResponse) -> Result<T, String>,
+        parse: impl FnOnce(AuthServerResponse) -> Result<T, ResponseError>,
     ) -> Result<T, Refusal> {
         if self.breaker.lock().open_until.is_some_and(|until| Instant::now() < until) {
             return Err(Refusal::Busy);
@@ -85,12 +109,12 @@ impl AuthServerClient {
         let is_unusual = is_unusual(&request);
         let result = match spawn_blocking(move || send_blocking(&agent, config_key, request)).await {
             Ok(Ok(AuthServerResponse { status: 429, .. })) => {
-                self.log_client_error(config_key, "it answers 429");
+                self.log_client_error(config_key, &AuthServerError::Response(ResponseError::Status(429)));
                 return Err(Refusal::Busy);
             }
-            Ok(Ok(reply)) => parse(reply).map_err(|error| format!("{config_key}: {error}")),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(error) => Err(error.to_string()),
+            Ok(Ok(reply)) => parse(reply).map_err(AuthServerError::Response),
+            Ok(Err(error)) => Err(AuthServerError::Web(error)),
+            Err(error) => Err(AuthServerError::Task(error)),
         };
         match result {
             Ok(parsed) => {
@@ -103,29 +127,34 @@ impl AuthServerClient {
                 self.log_client_error(config_key, &error);
                 Err(Refusal::Busy)
             }
-            Err(error) => Err(self.record_failure(&error)),
+            Err(error) => Err(self.record_failure(config_key, &error)),
         }
     }
 
     /// Logs an error that concerns only one client. It does not count as a failure of the server.
-    pub fn log_client_error(&self, config_key: &str, error: &str) {
+    pub fn log_client_error(&self, config_key: &str, error: &AuthServerError) {
         let mut logged_at = self.client_error_logged_at.lock();
         if logged_at.is_none_or(|at| at.elapsed() >= CLIENT_ERROR_LOG_INTERVAL) {
             *logged_at = Some(Instant::now());
-            tracing::warn!(config_key, error, "the server of access.http rejected the request about a client");
+            tracing::warn!(key = config_key, %error, "access.http server rejected the request for a client");
         }
     }
 
     /// Logs a failure of the server and counts it towards the circuit breaker. Returns the refusal for the client.
-    pub fn record_failure(&self, error: &str) -> Refusal {
+    pub fn record_failure(&self, config_key: &str, error: &AuthServerError) -> Refusal {
         let mut breaker = self.breaker.lock();
         breaker.failures += 1;
         if breaker.failures >= MAX_CONSECUTIVE_FAILURES {
             // The count is not reset, so a single failure after this period opens the breaker again.
             breaker.open_until = Some(Instant::now() + self.open_duration);
-            tracing::warn!(error, pause = ?self.open_duration, "clients are refused for a while: the server of access.http has failed too often");
+            tracing::warn!(
+            key = config_key,
+            %error,
+            pause = ?self.open_duration,
+            "access.http server keeps failing; opening the circuit breaker and refusing clients"
+            );
         } else {
-            tracing::warn!(error, "the server of access.http could not be asked about a client");
+            tracing::warn!(key = config_key, %error, "access.http request failed");
         }
         Refusal::Busy
     }

@@ -3,17 +3,34 @@
 
 use rollcall_config::SecretString;
 use rollcall_config::access::HttpMethod;
-use rollcall_outbound::web::encoded;
+use rollcall_util::percent;
+use rollcall_util::template::{Segment, segments};
 use serde_json::{Map, Value};
 use ureq::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use ureq::http::{HeaderName, Method, Request};
 
+use super::HttpAuthConfigError;
 use crate::policy::expand_variables;
 
 /// The placeholders that every template may use.
 const COMMON_PLACEHOLDERS: [&str; 8] =
     ["username", "clientid", "peerhost", "cert_common_name", "cert_subject", "proto_name", "mountpoint", "token"];
 const FORM_CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
+
+/// Why a request template is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestTemplateError {
+    #[error("write each header as \"name: value\"")]
+    MalformedHeader,
+    #[error("write each field of the body as \"name=value\"")]
+    MalformedField,
+    #[error("there is no placeholder ${{{name}}}, only {}", known.join(", "))]
+    UnknownPlaceholder { name: String, known: Vec<String> },
+    #[error("the host must not have a placeholder, or clients could choose the server")]
+    PlaceholderInHost,
+    #[error("the URL or a header is not valid, or a }} is missing")]
+    InvalidRequest,
+}
 
 /// The configuration from which a [`RequestTemplate`] is built.
 #[derive(Clone, Copy)]
@@ -46,20 +63,20 @@ impl RequestTemplate {
     ///
     /// # Errors
     /// Fails if a header, a field or a placeholder is invalid.
-    pub fn new(settings: RequestTemplateConfig<'_>) -> Result<Self, String> {
+    pub fn new(settings: RequestTemplateConfig<'_>) -> Result<Self, HttpAuthConfigError> {
         let RequestTemplateConfig { config_key, url, method, headers, body, token, default_fields, extra_placeholders } =
             settings;
-        let wrong = |why: &str| format!("the request to {config_key}: {why}");
+        let invalid = |source| HttpAuthConfigError::Template { config_key, source };
         let header = |line: &String| {
             let (name, value) = line.split_once(':')?;
             Some((name.trim().parse().ok()?, value.trim().to_owned()))
         };
         let headers = headers.iter().map(header).collect::<Option<_>>();
-        let headers = headers.ok_or_else(|| wrong("write each header as \"name: value\""))?;
+        let headers = headers.ok_or_else(|| invalid(RequestTemplateError::MalformedHeader))?;
         let field =
             |line: &String| line.split_once('=').map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()));
         let fields = body.iter().map(field).collect::<Option<Vec<_>>>();
-        let mut fields = fields.ok_or_else(|| wrong("write each field of the body as \"name=value\""))?;
+        let mut fields = fields.ok_or_else(|| invalid(RequestTemplateError::MalformedField))?;
         if fields.is_empty() && !url.contains("${") {
             fields.extend(default_fields.iter().map(|name| ((*name).to_owned(), format!("${{{name}}}"))));
         }
@@ -71,27 +88,29 @@ impl RequestTemplate {
         if method == HttpMethod::Post && template.header(&CONTENT_TYPE).is_none() {
             template.headers.push((CONTENT_TYPE, "application/json".into()));
         }
-        template.check(&[&COMMON_PLACEHOLDERS[..], extra_placeholders].concat()).map_err(|why| wrong(&why))?;
+        template.check(&[&COMMON_PLACEHOLDERS[..], extra_placeholders].concat()).map_err(invalid)?;
         Ok(template)
     }
 
-    fn check(&self, known: &[&str]) -> Result<(), String> {
+    fn check(&self, known: &[&str]) -> Result<(), RequestTemplateError> {
         let is_known = |name: &str| {
             name == "$"
                 || known
                     .iter()
                     .any(|candidate| *candidate == name || candidate.ends_with('.') && name.starts_with(candidate))
         };
-        let mut names = self.texts().flat_map(|text| text.split("${").skip(1)).filter_map(|rest| rest.split_once('}'));
-        if let Some((name, _)) = names.find(|(name, _)| !is_known(name)) {
-            return Err(format!("there is no placeholder ${{{name}}}, only {}", known.join(", ")));
+        for segment in self.texts().flat_map(|text| segments(text)) {
+            if let Ok(Segment::Variable(name)) = segment
+                && !is_known(name)
+            {
+                let known = known.iter().map(ToString::to_string).collect();
+                return Err(RequestTemplateError::UnknownPlaceholder { name: name.to_owned(), known });
+            }
         }
         if self.url.split(['/', '?']).nth(2).is_some_and(|host| host.contains("${")) {
-            return Err("the host must not have a placeholder, or clients could choose the server".into());
+            return Err(RequestTemplateError::PlaceholderInHost);
         }
-        self.render(&|_| Some("x"))
-            .map(drop)
-            .ok_or_else(|| "the URL or a header is not valid, or a } is missing".into())
+        self.render(&|_| Some("x")).map(drop).ok_or(RequestTemplateError::InvalidRequest)
     }
 
     fn texts(&self) -> impl Iterator<Item = &String> {
@@ -118,17 +137,17 @@ impl RequestTemplate {
             "proto_name" => "MQTT",
             other => values(other).unwrap_or_default(),
         };
-        let filled = |text: &str| expand_variables(text, |name| Some(value(name)));
-        let mut url = expand_variables(&self.url, |name| Some(encoded(value(name))))?;
+        let expand = |text: &str| expand_variables(text, |name| Some(value(name)));
+        let mut url = expand_variables(&self.url, |name| Some(percent::encode(value(name))))?;
         if url.split('?').next()?.split('/').any(|part| matches!(part, "." | "..")) {
             return None;
         }
         let mut form = Vec::new();
         let mut object = Map::new();
         for (name, template) in &self.fields {
-            let name = filled(name)?;
-            let text = filled(template)?;
-            form.push(format!("{}={}", encoded(&name), encoded(&text)));
+            let name = expand(name)?;
+            let text = expand(template)?;
+            form.push(format!("{}={}", percent::encode(&name), percent::encode(&text)));
             // `${acc}` is the only value that is sent as a number: EMQX sends all values as strings.
             let number = text.parse::<u8>().ok().filter(|_| template == "${acc}");
             object.insert(name, number.map_or(Value::String(text), Value::from));
@@ -147,7 +166,7 @@ impl RequestTemplate {
         };
         let mut request = Request::builder().method(method).uri(url);
         for (name, template) in &self.headers {
-            request = request.header(name, filled(template)?);
+            request = request.header(name, expand(template)?);
         }
         request.body(body.into_bytes()).ok()
     }
@@ -157,7 +176,7 @@ impl RequestTemplate {
 mod tests {
     use super::*;
 
-    fn template(url: &str, header: &str) -> Result<RequestTemplate, String> {
+    fn template(url: &str, header: &str) -> Result<RequestTemplate, HttpAuthConfigError> {
         let headers = &[header.to_owned()];
         let body = &["name=${username}".to_owned()];
         RequestTemplate::new(RequestTemplateConfig {
@@ -174,7 +193,8 @@ mod tests {
 
     #[test]
     fn client_values_cannot_escape_their_placeholder() {
-        let template = template("http://localhost/users/${username}?v=1", "x-user: ${username}").expect("it is good");
+        let template =
+            template("http://localhost/users/${username}?v=1", "x-user: ${username}").expect("input should be valid");
         let url = |name: &'static str| template.render(&|_| Some(name)).map(|request| request.uri().to_string());
         assert_eq!(url("a/b&c=").as_deref(), Some("http://localhost/users/a%2Fb%26c%3D?v=1&name=a%2Fb%26c%3D"));
         assert_eq!([url(".."), url("a\r\nb")], [None, None]);
