@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use ureq::http::{Response, Uri};
@@ -22,7 +21,7 @@ pub enum WebError {
     Status { url: SecretUrl, status: u16 },
     #[error("{url} has no readable answer: {source}")]
     Unreadable { url: SecretUrl, source: Box<ureq::Error> },
-    #[error("{url} answers what is not understood: {source}")]
+    #[error("{url} returned invalid JSON: {source}")]
     InvalidJson { url: SecretUrl, source: serde_json::Error },
 }
 
@@ -38,7 +37,7 @@ const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 pub static SYSTEM_AUTHORITIES: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
     let found = rustls_native_certs::load_native_certs();
     for error in &found.errors {
-        tracing::warn!(%error, "the system's certificates cannot all be read");
+        tracing::warn!(%error, "failed to load some of the system's root certificates");
     }
     found.certs
 });
@@ -113,12 +112,6 @@ pub fn read_ok_body(url: &SecretUrl, response: RequestResult) -> Result<Vec<u8>,
 pub fn read_status_and_body(url: &SecretUrl, response: RequestResult) -> Result<(u16, Vec<u8>), WebError> {
     let response = require_response(url, response)?;
     Ok((response.status().as_u16(), read_body(url, response)?))
-}
-
-/// The text as a part of a URL or a form.
-pub fn encoded(text: &str) -> String {
-    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
-    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 fn require_response(url: &SecretUrl, response: RequestResult) -> Result<Response<Body>, WebError> {

@@ -10,6 +10,7 @@
 
 mod configured;
 mod connector;
+mod error;
 mod incoming;
 mod link;
 pub mod mapping;
@@ -40,8 +41,9 @@ use super::record::SinkRecord;
 use crate::destination::{BatchLimits, Destination, SendAttempt, send_async};
 use crate::journal::SinkPosition;
 use crate::messages::InboxAddress;
-pub use configured::sink_from_config;
+pub use configured::{BridgeConfigError, BridgeConfigErrorKind, sink_from_config};
 use connector::{BridgeConnector, LinkSlot};
+pub use error::BridgeDefinitionError;
 use incoming::InboundForwarder;
 use outgoing::OutboundForwarder;
 use receipts::BridgeQos2Store;
@@ -101,6 +103,7 @@ impl BridgeDestination {
             system_topics: local.system_topics.clone(),
             has_connected_before: local.position.delivered + local.position.received > 0,
         };
+        // The connector inherits the `sink` span of the task that serves this bridge.
         let task = JoinSet::from_iter([connector.run(incoming).in_current_span()]);
         BridgeDestination {
             outgoing: OutboundForwarder::new(remote, Some(receipts)),
@@ -129,12 +132,12 @@ impl BridgeDestination {
     /// Tests a bridge: connects with a separate clean session, and sends `record` if its topic is mapped outwards.
     pub async fn test(remote: RemoteBroker, record: Arc<SinkRecord>) -> Result<(), SendOutcome> {
         let remote = Arc::new(remote.for_test());
-        let (mut link, running) = link::open(remote.connect().await.map_err(SendOutcome::Unavailable)?, None);
+        let (mut link, running) = link::open(remote.connect().await.map_err(SendOutcome::unavailable)?, None);
         let outgoing = OutboundForwarder::new(remote, None);
         let records = [record];
         tokio::select! {
             sent = outgoing.send(&mut link, &records) => sent,
-            reason = running => Err(SendOutcome::Unavailable(reason)),
+            reason = running => Err(SendOutcome::unavailable(reason)),
         }
     }
 }

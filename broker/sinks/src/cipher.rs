@@ -162,11 +162,11 @@ mod tests {
     fn secrets_decrypt_only_with_the_same_key() {
         let text =
             r#"{"type":"webhook","url":"https://a/b?code=1","secret":"hush","headers":{"authorization":"Bearer 1"}}"#;
-        let sink: Sink = serde_json::from_str(text).expect("a sink");
+        let sink: Sink = serde_json::from_str(text).expect("invalid sink definition");
         let encrypted = SecretCipher::with_key("one").encrypt(sink.clone(), ORDERED_TAKEOVER);
-        let stored = serde_json::to_string(&encrypted).expect("JSON");
+        let stored = serde_json::to_string(&encrypted).expect("JSON conversion failed");
         assert!(!["code=1", "hush", "Bearer"].iter().any(|secret| stored.contains(secret)), "{stored}");
-        assert_eq!(SecretCipher::with_key("one").decrypt(encrypted.clone()).expect("it has the key"), sink);
+        assert_eq!(SecretCipher::with_key("one").decrypt(encrypted.clone()).expect("failed to decrypt"), sink);
         assert!(
             SecretCipher::with_key("other").decrypt(encrypted.clone()).is_err()
                 && SecretCipher(None).decrypt(encrypted.clone()).is_err()

@@ -153,16 +153,16 @@ impl CloudEventSource {
         CloudEventSource { path, namespace, cluster_id, node }
     }
 
-    pub fn to_cloud_event<'a>(&'a self, to_cloud_event: &'a LifecycleEvent) -> CloudEvent<'a> {
+    pub fn to_cloud_event<'a>(&'a self, event: &'a LifecycleEvent) -> CloudEvent<'a> {
         CloudEvent {
             specversion: "1.0",
-            id: self.id(to_cloud_event),
-            time: format_rfc3339(to_cloud_event.time_ms),
-            r#type: type_of(to_cloud_event).unwrap_or("Rollcall.Unknown"),
+            id: self.id(event),
+            time: format_rfc3339(event.time_ms),
+            r#type: type_of(event).unwrap_or("Rollcall.Unknown"),
             source: &self.path,
-            subject: subject_of(to_cloud_event),
-            sequence: format!("{:020}", to_cloud_event.seq),
-            data: self.data(to_cloud_event),
+            subject: subject_of(event),
+            sequence: format!("{:020}", event.seq),
+            data: self.data(event),
         }
     }
 
@@ -301,7 +301,7 @@ mod tests {
             0x0123_4567_89ab_cdef,
             EventNodeFormat::Name,
         );
-        serde_json::to_value(source.to_cloud_event(event)).expect("JSON")
+        serde_json::to_value(source.to_cloud_event(event)).expect("JSON conversion failed")
     }
 
     fn session_event(body: lifecycle_event::Body) -> LifecycleEvent {

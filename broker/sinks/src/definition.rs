@@ -4,6 +4,7 @@ mod check;
 
 use std::collections::BTreeMap;
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rollcall_outbound::SecretUrl;
 use rollcall_proto::schema::roster::LifecycleEvent;
 use rollcall_state::roster::level::{BRIDGES, SINK_PLACEMENT};
@@ -12,6 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 use super::cloudevents::{subject_of, type_of};
+pub use check::SinkDefinitionError;
 
 /// The type of a sink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -286,7 +288,7 @@ pub struct Sink {
     pub notifications_local_only: bool,
     /// Accepted and ignored. The API returns a sink's node next to its fields, and older programs send it back.
     #[serde(default, rename = "node", skip_serializing, deserialize_with = "discard")]
-    pub shown_node: (),
+    pub ignored_node: (),
 }
 
 fn discard<'de, D: Deserializer<'de>>(deserializer: D) -> Result<(), D::Error> {
@@ -397,9 +399,16 @@ const CLIENT_ID_VARIABLE: &str = "${ClientId}";
 /// Replaces `${ClientId}` in a topic template. The client id always forms one level, because characters with a meaning
 /// in topics are percent-encoded.
 pub fn topic_for_client(template: &str, client_id: &str) -> String {
-    let plain = |c: char| !c.is_control() && !"/+#%".contains(c);
-    let encode = |c: char| c.to_string().bytes().map(|b| format!("%{b:02X}")).collect::<String>();
-    let level: String = client_id.chars().map(|c| if plain(c) { c.to_string() } else { encode(c) }).collect();
+    // Unlike in a URL, non-ASCII letters stay as they are, so each character is encoded on its own.
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'+').add(b'#').add(b'%');
+    let mut level = String::with_capacity(client_id.len());
+    for character in client_id.chars() {
+        if character.is_ascii() || character.is_control() {
+            level.extend(utf8_percent_encode(character.encode_utf8(&mut [0; 4]), ESCAPED));
+        } else {
+            level.push(character);
+        }
+    }
     template.replace(CLIENT_ID_VARIABLE, &level)
 }
 

@@ -5,7 +5,7 @@ use rollcall_access::registry::parse_value;
 use serde::{Deserialize, Serialize};
 
 use super::cipher::SecretCipher;
-use super::definition::{Sink, SinkKind};
+use super::definition::{Sink, SinkDefinitionError, SinkKind};
 
 /// The registry section with all sinks, by name.
 pub const SINKS_SECTION: &str = "sinks";
@@ -70,16 +70,12 @@ impl SinkEntry {
     ///
     /// # Errors
     /// Fails if the type would change from or to one of those.
-    pub fn check_type_change(before: Option<&Bytes>, sink: &Sink) -> Result<(), String> {
+    pub fn check_type_change(before: Option<&Bytes>, sink: &Sink) -> Result<(), SinkDefinitionError> {
         let fixed = |sink: &Sink| {
             Some(sink.r#type).filter(|kind| [SinkKind::Pull, SinkKind::Bridge, SinkKind::KafkaSource].contains(kind))
         };
         match before.and_then(parse_value::<SinkEntry>) {
-            Some(before) if fixed(&before.sink) != fixed(sink) => Err(
-                "type: no sink can become one of the type pull, bridge or kafka_source, or stop being one: remove it \
-                     first, or take another name"
-                    .into(),
-            ),
+            Some(before) if fixed(&before.sink) != fixed(sink) => Err(SinkDefinitionError::TypeChange),
             _ => Ok(()),
         }
     }
@@ -121,33 +117,33 @@ mod tests {
 
     #[test]
     fn pull_sink_is_stored_as_a_disabled_file_sink_for_older_versions() {
-        let sink: Sink = toml::from_str("type = \"pull\"\nsecret = \"k\"").expect("a sink");
+        let sink: Sink = toml::from_str("type = \"pull\"\nsecret = \"k\"").expect("invalid sink definition");
         let stored = SinkEntry { sink: sink.clone(), revision: 2, paused: false }
             .to_value(&SecretCipher::without_key(), 1)
-            .expect("JSON");
-        let json: serde_json::Value = serde_json::from_slice(&stored).expect("JSON");
+            .expect("JSON conversion failed");
+        let json: serde_json::Value = serde_json::from_slice(&stored).expect("JSON conversion failed");
         assert_eq!((&json["sink"]["type"], &json["sink"]["enabled"]), (&"file".into(), &false.into()));
-        let entry: SinkEntry = parse_value(&stored).expect("an entry");
+        let entry: SinkEntry = parse_value(&stored).expect("failed to parse entry");
         assert_eq!((&entry.sink, entry.revision), (&sink, 2));
         let file = Sink { r#type: SinkKind::File, secret: None, ..sink.clone() };
         assert!(
             SinkEntry::check_type_change(Some(&stored), &sink).is_ok()
                 && SinkEntry::check_type_change(None, &sink).is_ok()
         );
-        assert!(
-            SinkEntry::check_type_change(Some(&stored), &file).is_err(),
-            "what consumers have received would be lost"
-        );
+        assert!(SinkEntry::check_type_change(Some(&stored), &file).is_err(), "unacknowledged events would be lost");
     }
 
     #[test]
     fn updated_sink_keeps_its_start_position() {
-        let sink: Sink = toml::from_str("type = \"file\"").expect("a sink");
+        let sink: Sink = toml::from_str("type = \"file\"").expect("invalid sink definition");
         let cipher = SecretCipher::without_key();
-        let first = SinkEntry::for_update(None, sink.clone(), 7, &cipher).expect("it is new").to_value(&cipher, 1);
+        let first = SinkEntry::for_update(None, sink.clone(), 7, &cipher)
+            .expect("a new sink should produce an entry")
+            .to_value(&cipher, 1);
         assert!(SinkEntry::for_update(first.as_ref(), sink.clone(), 99, &cipher).is_none());
         let changed = Sink { enabled: false, ..sink };
-        let second = SinkEntry::for_update(first.as_ref(), changed, 99, &cipher).expect("it has changed");
+        let second = SinkEntry::for_update(first.as_ref(), changed, 99, &cipher)
+            .expect("a changed sink should produce an entry");
         assert_eq!(second.sink.after, Some(7));
     }
 }

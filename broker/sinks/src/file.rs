@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn full_file_is_rotated_and_old_files_are_limited() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to access temp dir");
         let source = Arc::new(CloudEventSource::new(None, "rollcall", 1, EventNodeFormat::Name));
         let format =
             RecordFormatter { sink: Sink { mode: SinkOutputMode::Native, ..Sink::default() }, source, status: None };
@@ -102,10 +102,10 @@ mod tests {
             assert!(matches!(file.send_batch(&[record.into()]), SendOutcome::Delivered));
         }
         let seq = |name: &str| {
-            let text = fs::read_to_string(dir.path().join(name)).expect("it is there");
-            serde_json::from_str::<serde_json::Value>(&text).expect("one line")["seq"].as_u64()
+            let text = fs::read_to_string(dir.path().join(name)).expect("failed to read file");
+            serde_json::from_str::<serde_json::Value>(&text).expect("file should hold one JSON line")["seq"].as_u64()
         };
         assert_eq!(["a.ndjson", "a.ndjson.1", "a.ndjson.2"].map(seq), [Some(5), Some(4), Some(3)]);
-        assert_eq!(fs::read_dir(dir.path()).expect("a folder").count(), 3);
+        assert_eq!(fs::read_dir(dir.path()).expect("failed to access temp dir").count(), 3);
     }
 }

@@ -265,7 +265,7 @@ impl SinkBacklog for InboxBacklog {
         match self.enqueue_persisted(queue) {
             Ok(outdated) => journal.remove_items(outdated).await?,
             Err(error) => {
-                tracing::warn!(inbox = self.session.client_id, %error, "an inbox cannot be read");
+                tracing::warn!(inbox = self.session.client_id, %error, "failed to read inbox");
                 return Err(ClusterError::MessageUnreadable.into());
             }
         }
@@ -311,9 +311,9 @@ impl SinkBacklog for InboxBacklog {
         journal: &mut SinkJournal,
     ) -> Result<(), OperationError> {
         // Items that only wait behind others are safe in the inbox, and need not be stored.
-        let waits = |seq: &Seq| queue.queued(*seq).is_some_and(|queued| !queued.is_fresh());
+        let waits = |seq: &Seq| queue.get(*seq).is_some_and(|queued| !queued.is_fresh());
         let seqs: Vec<Seq> = queue.items_to_store().into_iter().filter(waits).collect();
-        let queued_items = seqs.iter().filter_map(|seq| queue.queued(*seq));
+        let queued_items = seqs.iter().filter_map(|seq| queue.get(*seq));
         journal
             .store_items(queued_items.map(|queued| self.to_stored_item(queued, queued.item.record.position)).collect())
             .await?;

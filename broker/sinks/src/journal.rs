@@ -43,7 +43,7 @@ pub type PartitionOffsets = BTreeMap<String, i64>;
 pub struct SinkPosition {
     /// All events up to this `seq` are delivered, await a retry, or are dead letters.
     pub after: u64,
-    /// The number of events that were removed from the log before they were sent (`events.retention`), plus messages
+    /// The number of events that were removed from the log before they were sent (`events.max_stored`), plus messages
     /// that were dropped because too many were queued (`sinks.max_messages`) or that could not be received.
     #[serde(default)]
     pub missed: u64,

@@ -6,6 +6,7 @@
 
 mod brokers;
 mod consumer;
+mod error;
 mod fetcher;
 mod ffi;
 mod producer;
@@ -13,6 +14,7 @@ mod publisher;
 mod token;
 
 pub use consumer::KafkaBacklog;
+pub use error::KafkaDefinitionError;
 pub use fetcher::SourceTopics;
 pub use producer::KafkaDestination;
 pub use publisher::KafkaSourcePublisher;

@@ -90,7 +90,7 @@ impl SinkBacklog for EventLogBacklog {
         let records = match events::read(&self.cluster, after.0, room).await {
             Ok(records) => records,
             Err(error) => {
-                tracing::error!(sink = journal.sink(), %error, "the event log cannot be read");
+                tracing::error!(sink = journal.sink(), %error, "failed to read the event log");
                 sleep(READ_RETRY_INTERVAL).await;
                 return Ok(());
             }
@@ -101,7 +101,7 @@ impl SinkBacklog for EventLogBacklog {
             tracing::error!(
                 sink = journal.sink(),
                 missed,
-                "a sink was too slow: events were removed from the log before it got them (events.retention)"
+                "sink missed events that were removed from the log before delivery (events.max_stored)"
             );
             journal.position.missed += missed;
         }
@@ -150,7 +150,7 @@ impl SinkBacklog for EventLogBacklog {
         journal: &mut SinkJournal,
     ) -> Result<(), OperationError> {
         let seqs = queue.items_to_store();
-        journal.store_items(seqs.iter().filter_map(|seq| queue.queued(*seq).map(to_stored_item)).collect()).await?;
+        journal.store_items(seqs.iter().filter_map(|seq| queue.get(*seq).map(to_stored_item)).collect()).await?;
         seqs.iter().for_each(|seq| queue.mark_stored(*seq));
         journal.position.after = queue.position().0;
         journal.save().await

@@ -26,7 +26,7 @@ use super::entry::{SINKS_SECTION, SinkEntry};
 use super::journal::SinkJournal;
 use super::placement::{self, SinkDuty};
 use super::progress::{self, StallDetector};
-use super::setup::SinkFactory;
+use super::setup::{InvalidSinkError, SinkFactory, SinkTestError};
 use super::worker::StopSignal;
 
 /// How often a node compares its running sinks with the registry.
@@ -47,8 +47,8 @@ pub struct SinkManager {
 /// A sink cannot be created or updated.
 #[derive(Debug, thiserror::Error)]
 pub enum PutSinkError {
-    #[error("{0}")]
-    Invalid(String),
+    #[error(transparent)]
+    Invalid(#[from] InvalidSinkError),
     #[error(transparent)]
     Refused(#[from] OperationError),
 }
@@ -106,18 +106,14 @@ impl SinkManager {
         let cluster = &self.factory.cluster;
         let before = cluster.roster().registry_entry(SINKS_SECTION, name).cloned();
         // If the stored secrets cannot be decrypted, the operator must supply all of them again.
-        let sink = match before
-            .as_ref()
-            .and_then(parse_value::<SinkEntry>)
-            .and_then(|known| self.cipher.decrypt(known.sink).ok())
-        {
-            Some(known) => sink.with_secrets_from(&known),
+        let stored = before.as_ref().and_then(parse_value::<SinkEntry>);
+        let sink = match stored.and_then(|entry| self.cipher.decrypt(entry.sink).ok()) {
+            Some(previous) => sink.with_secrets_from(&previous),
             None => sink,
         };
-        sink.check()
-            .and_then(|()| SinkEntry::check_type_change(before.as_ref(), &sink))
-            .map_err(PutSinkError::Invalid)?;
-        self.factory.plan(name, &sink).map_err(PutSinkError::Invalid)?;
+        sink.check().map_err(InvalidSinkError::from)?;
+        SinkEntry::check_type_change(before.as_ref(), &sink).map_err(InvalidSinkError::from)?;
+        self.factory.plan(name, &sink)?;
         if let Some(level) = sink.required_level() {
             self.require_level(level).await?;
         }
@@ -151,9 +147,9 @@ impl SinkManager {
     ///
     /// # Errors
     /// Returns why the message was not delivered.
-    pub async fn test(&self, name: &str, entry: SinkEntry, message: Message) -> Result<(), String> {
-        let sink = self.cipher.decrypt(entry.sink).map_err(|error| error.to_string())?;
-        self.factory.test(name, &sink, message).await
+    pub async fn test(&self, name: &str, entry: SinkEntry, message: Message) -> Result<(), SinkTestError> {
+        let sink = self.cipher.decrypt(entry.sink).map_err(InvalidSinkError::from)?;
+        self.factory.test(name, &sink, message).instrument(tracing::info_span!("sink_test", sink = name)).await
     }
 
     pub(crate) fn supervisor(&self) -> &Supervisor {
@@ -201,7 +197,9 @@ impl SinkManager {
         let (stop_sender, is_requested) = watch::channel(duty != SinkDuty::Serve);
         let cluster = self.factory.cluster.clone();
         let stop = StopSignal { cluster, sink: name.to_owned(), definition: definition.clone(), is_requested };
-        let task = tokio::spawn(self.clone().serve(stop).instrument(tracing::info_span!("sink", sink = name)));
+        // The worker, the bridge's connector, the Kafka threads and the PostgreSQL socket all inherit this span.
+        let span = tracing::info_span!("sink", sink = name);
+        let task = tokio::spawn(self.clone().serve(stop).instrument(span));
         SinkTask { definition: definition.clone(), task, stop: stop_sender }
     }
 
@@ -217,14 +215,14 @@ impl SinkManager {
             () = overdue => {}
         }
         if let Err(error) = placement::complete_handover(&self.factory.cluster, &stop.sink).await {
-            tracing::debug!(%error, "failed to hand a sink over");
+            tracing::debug!(%error, "failed to hand over sink");
         }
     }
 
     async fn serve_with_restarts(&self, mut stop: StopSignal) {
         while !*stop.is_requested.borrow() {
-            if let Err(reason) = self.try_to_serve(&stop.sink, stop.definition.clone(), stop.clone()).await {
-                tracing::info!(%reason, "this node has stopped sending to a sink");
+            if let Err(error) = self.try_to_serve(&stop.sink, stop.definition.clone(), stop.clone()).await {
+                tracing::info!(%error, "sink worker stopped");
             }
             let _ = timeout(RESTART_DELAY, stop.requested()).await;
         }
@@ -244,12 +242,12 @@ impl SinkManager {
         }
         let after = entry.sink.after.unwrap_or_else(|| cluster.events().last().0);
         let mut journal = SinkJournal::open(cluster.clone(), name.to_owned(), after);
-        let sink = self.cipher.decrypt(entry.sink).map_err(|error| error.to_string());
+        let sink = self.cipher.decrypt(entry.sink).map_err(InvalidSinkError::from);
         match sink.and_then(|sink| Ok((self.factory.plan(name, &sink)?, sink))) {
             Ok((plan, sink)) => self.factory.serve(name, &sink, plan, journal, stop).await,
-            Err(reason) => {
-                tracing::error!(sink = name, reason, "a sink cannot be used");
-                journal.position.record_failure(&reason);
+            Err(error) => {
+                tracing::error!(sink = name, %error, "failed to start sink");
+                journal.position.record_failure(&error.to_string());
                 journal.save().await?;
                 stop.requested().await;
                 Ok(())

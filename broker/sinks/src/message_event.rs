@@ -194,23 +194,27 @@ mod tests {
             retained_index: 0,
             recipient: None,
         };
-        let sink: Sink = toml::from_str(sink).expect("a sink");
+        let sink: Sink = toml::from_str(sink).expect("invalid sink definition");
         let source = CloudEventSource::new(None, "ns", 1, EventNodeFormat::Name);
         let event = MessageEvent::new(&SinkRecord::without_position(message.clone().into()), &sink, &source);
         assert_eq!(*event.clone().with_head_of(&message).to_record().message, message);
-        let stored = serde_json::to_string(&event).expect("JSON");
-        let again: MessageEvent = serde_json::from_str(&stored).expect("what was stored");
+        let stored = serde_json::to_string(&event).expect("JSON conversion failed");
+        let again: MessageEvent = serde_json::from_str(&stored).expect("failed to parse stored event");
         let text = serde_json::to_string(&MessageEvent::new(&again.to_record(), &sink, &source).to_structured())
-            .expect("JSON");
-        assert_eq!(text, serde_json::to_string(&event.to_structured()).expect("JSON"), "a dead letter without a head");
-        let (_, data) = text.split_once(r#""subject":"campus/17","#).expect("a subject");
+            .expect("JSON conversion failed");
+        assert_eq!(
+            text,
+            serde_json::to_string(&event.to_structured()).expect("JSON conversion failed"),
+            "a dead letter without a head"
+        );
+        let (_, data) = text.split_once(r#""subject":"campus/17","#).expect("event should have a subject");
         data.trim_end_matches('}').to_owned()
     }
 
     #[test]
     fn payload_is_encoded_like_azure_and_preserved_exactly() {
         let json = Some("application/json; charset=utf-8");
-        assert_eq!(data(b"[1]", None, false), r#""data_base64":"WzFd""#, "as of all clients of MQTT 3");
+        assert_eq!(data(b"[1]", None, false), r#""data_base64":"WzFd""#, "MQTT 3 clients cannot declare a format");
         assert_eq!(data(b"[9007199254740993, 1.10]", None, true), r#""data":[9007199254740993, 1.10]"#);
         let large = br#"[123456789012345678901234567890,1e400]"#;
         assert!(data(large, json, false).ends_with(r#","data":[123456789012345678901234567890,1e400]"#));

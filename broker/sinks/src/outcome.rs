@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rollcall_util::retry::Backoff;
 
 use crate::definition::SinkKind;
 
 /// The delay after the first failure to reach a destination. It doubles with each further failure.
 const INITIAL_RECONNECT_DELAY: Duration = Duration::from_millis(250);
 const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(15);
+/// The initial backoff for a destination or a source that is unreachable. Use it with jitter.
+pub const RECONNECT_BACKOFF: Backoff = Backoff::new(INITIAL_RECONNECT_DELAY, MAX_RECONNECT_DELAY);
 
 /// The result of an attempt to send events or messages.
 #[derive(Debug)]
@@ -39,6 +42,9 @@ impl SendOutcome {
         SendOutcome::Unavailable(reason.to_string())
     }
 
+    pub fn rejected(reason: impl ToString) -> Self {
+        SendOutcome::Rejected(reason.to_string())
+    }
     pub fn unclassified(reason: impl ToString) -> Self {
         SendOutcome::Unclassified(reason.to_string())
     }
@@ -77,19 +83,6 @@ pub fn redact_stored_outcome(kind: SinkKind, outcome: &str) -> &str {
     if may_be_unmarked { "the row was not inserted" } else { strip_sensitive_details(outcome) }
 }
 
-/// Counts failures in a row.
-#[derive(Debug, Default)]
-pub struct Backoff(u32);
-
-impl Backoff {
-    /// How long to wait after one more failure. With jitter, so that not everybody comes back at the same moment.
-    pub fn fail(&mut self) -> Duration {
-        let wait = INITIAL_RECONNECT_DELAY.saturating_mul(2_u32.saturating_pow(self.0)).min(MAX_RECONNECT_DELAY);
-        self.0 = self.0.saturating_add(1);
-        wait.mul_f32(rand::random_range(0.5..=1.0))
-    }
-}
-
 /// The status of a connection that brings messages in (a bridge or a Kafka source). The sink's worker stores it with
 /// its position.
 #[derive(Debug, Default)]
@@ -112,8 +105,8 @@ mod tests {
 
     #[test]
     fn reconnect_delays_grow_to_a_maximum_with_jitter() {
-        let mut backoff = Backoff::default();
-        let waits: Vec<Duration> = (0..100).map(|_| backoff.fail()).collect();
+        let mut backoff = RECONNECT_BACKOFF;
+        let waits: Vec<Duration> = (0..100).map(|_| backoff.next_delay_with_jitter()).collect();
         assert!(waits[0] <= INITIAL_RECONNECT_DELAY);
         assert!(waits[10..].iter().all(|wait| (MAX_RECONNECT_DELAY / 2..=MAX_RECONNECT_DELAY).contains(wait)));
         assert!(waits[10..].iter().any(|wait| *wait != waits[10]));

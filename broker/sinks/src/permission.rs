@@ -9,10 +9,11 @@ use bytes::Bytes;
 use ring::digest::{SHA256, digest};
 use rollcall_access::registry::parse_value;
 use rollcall_cluster::{Cluster, OperationError};
+use rollcall_util::retry::wait_until;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq as _;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::webhook::{ValidationFailure, WebhookDestination};
 
@@ -40,7 +41,7 @@ pub struct WebhookPermission {
 
 impl WebhookPermission {
     fn new(url: Vec<u8>) -> Self {
-        WebhookPermission { code: format!("{:032x}", rand::random::<u128>()), url, is_given: false, rate: None }
+        WebhookPermission { code: hex::encode(rand::random::<[u8; 16]>()), url, is_given: false, rate: None }
     }
 
     /// Marks the permission as granted. Returns `None` if `code` is not the link's code.
@@ -84,16 +85,13 @@ impl WebhookValidator {
         let code = permission.code;
         let link = format!("{}/api/v1/sinks/{}/validate?code={code}", self.base_url, self.name);
         let result = spawn_blocking(move || webhook.validate(&code, &link)).await;
-        Ok(result.unwrap_or_else(|error| Err(ValidationFailure::new(error))).map(min_request_interval))
+        Ok(result.unwrap_or_else(|error| Err(ValidationFailure::Task(error))).map(min_request_interval))
     }
 
     /// Waits until validation should be retried, or the link has been opened.
-    pub async fn wait_before_retry(&self, awaits_manual_validation: bool) {
-        let opened = async {
-            while !self.read_entry().1.is_some_and(|permission| permission.is_given) {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
+    pub async fn wait_before_retry(&self, failure: &ValidationFailure) {
+        let awaits_manual_validation = matches!(failure, ValidationFailure::AwaitingManualValidation);
+        let opened = wait_until(POLL_INTERVAL, || self.read_entry().1.is_some_and(|permission| permission.is_given));
         // The caller retries in both cases.
         let _ = timeout(
             if awaits_manual_validation { MANUAL_VALIDATION_TIMEOUT } else { VALIDATION_RETRY_INTERVAL },

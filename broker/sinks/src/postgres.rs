@@ -18,11 +18,13 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, Error};
 use tokio_postgres_rustls::MakeRustlsConnect;
+use tracing::Instrument as _;
 
 use super::definition::Sink;
 use super::outcome::SendOutcome;
 use super::record::SinkRecord;
-use super::tls;
+use super::template::RecordTemplateError;
+use super::tls::{self, ServerSettingsError};
 use crate::destination::{BatchLimits, Destination, SendAttempt, send_async, with_timeout};
 use connection::PostgresConnection;
 use statement::TableMapping;
@@ -32,6 +34,23 @@ const MAX_ERROR_CHARS: usize = 200;
 /// Values of `sslmode` that the library does not support, with their replacements. Here, `require` also verifies the
 /// certificate.
 const SSL_MODE_ALIASES: [(&str, &str); 3] = [("verify-full", "require"), ("verify-ca", "require"), ("allow", "prefer")];
+
+/// Why the definition of a PostgreSQL sink is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum PostgresDefinitionError {
+    #[error("url: write it as postgres://USER@HOST:PORT/DATABASE")]
+    InvalidScheme,
+    #[error("url: {}", describe_error(.0))]
+    InvalidUrl(Error),
+    #[error("url: give the password as the secret, where nobody sees it again")]
+    PasswordInUrl,
+    #[error(transparent)]
+    Tls(#[from] ServerSettingsError),
+    #[error("a sink of type postgres needs a table")]
+    MissingTable,
+    #[error("columns: {name}: {source}")]
+    InvalidColumn { name: String, source: RecordTemplateError },
+}
 
 /// Inserts a sink's records into a PostgreSQL table.
 pub struct PostgresDestination {
@@ -47,16 +66,16 @@ impl PostgresDestination {
     ///
     /// # Errors
     /// Fails if the URL, the certificates or a column template is invalid.
-    pub fn new(sink: &Sink) -> Result<Self, String> {
+    pub fn new(sink: &Sink) -> Result<Self, PostgresDefinitionError> {
         let url = sink.url.as_ref().map(SecretUrl::expose);
         let url = url.filter(|url| url.starts_with("postgres://") || url.starts_with("postgresql://"));
-        let mut url = url.ok_or("url: write it as postgres://USER@HOST:PORT/DATABASE")?.to_owned();
+        let mut url = url.ok_or(PostgresDefinitionError::InvalidScheme)?.to_owned();
         for (alias, mode) in SSL_MODE_ALIASES {
             url = url.replace(&format!("sslmode={alias}"), &format!("sslmode={mode}"));
         }
-        let mut config: Config = url.parse().map_err(|error| format!("url: {}", describe_error(&error)))?;
+        let mut config: Config = url.parse().map_err(PostgresDefinitionError::InvalidUrl)?;
         if config.get_password().is_some() {
-            return Err("url: give the password as the secret, where nobody sees it again".into());
+            return Err(PostgresDefinitionError::PasswordInUrl);
         }
         if sink.ca.is_some() || sink.cert.is_some() {
             config.ssl_mode(SslMode::Require);
@@ -105,7 +124,7 @@ impl PostgresDestination {
             }
             connected => connected?,
         };
-        Ok((client, JoinSet::from_iter([socket])))
+        Ok((client, JoinSet::from_iter([socket.in_current_span()])))
     }
 }
 

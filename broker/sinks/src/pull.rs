@@ -322,7 +322,10 @@ impl PullService {
             };
             match action {
                 SettleAction::Renew => delivery.until = now.after(self.visibility_timeout_ms).0,
-                SettleAction::Release(delay) => (delivery.released, delivery.until) = (true, now.after(delay).0),
+                SettleAction::Release(delay_ms) => {
+                    delivery.released = true;
+                    delivery.until = now.after(delay_ms).0;
+                }
                 SettleAction::Acknowledge | SettleAction::Reject => done.push(delivery.clone()),
             }
             settled.succeeded.push(token.clone());

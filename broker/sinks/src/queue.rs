@@ -308,7 +308,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         self.entries.values().map(|queued| &queued.item)
     }
 
-    pub fn queued(&self, seq: Seq) -> Option<&QueuedItem<T>> {
+    pub fn get(&self, seq: Seq) -> Option<&QueuedItem<T>> {
         self.entries.get(&seq)
     }
 

@@ -38,7 +38,7 @@ mod tests {
         // The secret of the specification's example.
         let with = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
         let without = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
-        let decoded = by(&BASE64_STANDARD.decode(without).expect("base64"));
+        let decoded = by(&BASE64_STANDARD.decode(without).expect("invalid base64"));
         assert_eq!(signatures(without), [by(without.as_bytes()), decoded.clone()]);
         assert_eq!(signatures(with), [decoded]);
         for plain in ["password", "no base64!", "whsec_no base64!"] {

@@ -13,30 +13,66 @@ use rollcall_core::system_topics::SystemTopics;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::Message;
 
-use super::bridge::{BridgeDestination, LocalEndpoint, RemoteBroker};
+use super::bridge::{BridgeDefinitionError, BridgeDestination, LocalEndpoint, RemoteBroker};
+use super::cipher::DecryptionError;
 use super::cloudevents::CloudEventSource;
-use super::definition::{Sink, SinkKind};
+use super::definition::{Sink, SinkDefinitionError, SinkKind};
 use super::destination::{BatchLimits, Destination, SendAttempt, with_timeout};
 use super::file::FileDestination;
 use super::format::RecordFormatter;
 use super::inbox::InboxBacklog;
 use super::journal::SinkJournal;
 #[cfg(feature = "kafka")]
-use super::kafka::{KafkaBacklog, KafkaDestination, KafkaSourcePublisher, SourceTopics};
+use super::kafka::{KafkaBacklog, KafkaDefinitionError, KafkaDestination, KafkaSourcePublisher, SourceTopics};
 use super::log::EventLogBacklog;
 use super::messages;
 use super::outcome::{SendOutcome, SharedIngressStatus};
 use super::permission::WebhookValidator;
 #[cfg(feature = "postgres")]
-use super::postgres::PostgresDestination;
+use super::postgres::{PostgresDefinitionError, PostgresDestination};
 use super::queue::{BacklogItem, DeliveryQueue, SinkRetryPolicy};
 use super::record::SinkRecord;
 use super::topic::TopicDestination;
-use super::webhook::WebhookDestination;
+use super::webhook::{ValidationFailure, WebhookDestination};
 use super::worker::{SinkBacklog, SinkWorker, StopSignal, WorkerParts};
 
-/// The maximum by which a delay from `sinks.retry` is extended.
+/// The maximum by which a delay from `sinks.retry_delays` is extended.
 const RETRY_JITTER_PERCENT: u64 = 10;
+
+/// Why a sink cannot be run as it is defined.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidSinkError {
+    #[error(transparent)]
+    Definition(#[from] SinkDefinitionError),
+    #[error(transparent)]
+    Bridge(#[from] BridgeDefinitionError),
+    #[cfg(feature = "kafka")]
+    #[error(transparent)]
+    Kafka(#[from] KafkaDefinitionError),
+    #[cfg(feature = "postgres")]
+    #[error(transparent)]
+    Postgres(#[from] PostgresDefinitionError),
+    #[error("this program was built without the feature {0}")]
+    MissingFeature(&'static str),
+    #[error(transparent)]
+    Decryption(#[from] DecryptionError),
+}
+
+/// Why a test message was not delivered to a sink.
+#[derive(Debug, thiserror::Error)]
+pub enum SinkTestError {
+    #[error(transparent)]
+    Invalid(#[from] InvalidSinkError),
+    #[error("nothing is sent to a sink of type pull: its consumers fetch the events")]
+    PullSink,
+    #[error(transparent)]
+    Cluster(#[from] OperationError),
+    #[error(transparent)]
+    Validation(#[from] ValidationFailure),
+    /// The attempt has failed with this outcome.
+    #[error("{}", .0.error().unwrap_or_default())]
+    NotDelivered(SendOutcome),
+}
 
 /// Builds and runs sinks, and holds the configuration and services that they share on this node.
 pub struct SinkFactory {
@@ -53,7 +89,7 @@ pub struct SinkFactory {
     status: Option<Arc<dyn StatusFormat>>,
     /// The limits for messages that are queued in memory.
     limits: MailboxLimits,
-    /// The size limit for messages from bridges and Kafka sources: the largest `max_packet` of any listener.
+    /// The size limit for messages from bridges and Kafka sources: the largest `max_packet_size` of any listener.
     max_payload_bytes: usize,
 }
 
@@ -115,7 +151,7 @@ impl SinkFactory {
     ///
     /// # Errors
     /// Fails if its addresses, certificates or templates are invalid, or this build lacks its type.
-    pub fn plan(&self, name: &str, sink: &Sink) -> Result<SinkPlan, String> {
+    pub fn plan(&self, name: &str, sink: &Sink) -> Result<SinkPlan, InvalidSinkError> {
         let format = self.formatter(sink);
         let router = self.router.clone();
         let config = &self.config;
@@ -148,12 +184,12 @@ impl SinkFactory {
             }
             #[cfg(not(feature = "kafka"))]
             SinkKind::Kafka | SinkKind::KafkaSource => {
-                return Err("this program was built without the feature kafka".into());
+                return Err(InvalidSinkError::MissingFeature("kafka"));
             }
             #[cfg(feature = "postgres")]
             SinkKind::Postgres => SinkPlan::Send(SendTarget::new(PostgresDestination::new(sink)?)),
             #[cfg(not(feature = "postgres"))]
-            SinkKind::Postgres => return Err("this program was built without the feature postgres".into()),
+            SinkKind::Postgres => return Err(InvalidSinkError::MissingFeature("postgres")),
         })
     }
 
@@ -226,26 +262,27 @@ impl SinkFactory {
     ///
     /// # Errors
     /// Returns why the message was not delivered.
-    pub async fn test(&self, name: &str, sink: &Sink, message: Message) -> Result<(), String> {
+    pub async fn test(&self, name: &str, sink: &Sink, message: Message) -> Result<(), SinkTestError> {
         let record = Arc::new(SinkRecord::without_position(message.into()));
         let limit = self.config.timeout;
-        let failure = match self.plan(name, sink)? {
-            SinkPlan::Pull => return Err("nothing is sent to a sink of type pull: its consumers ask".into()),
+        let outcome = match self.plan(name, sink)? {
+            SinkPlan::Pull => return Err(SinkTestError::PullSink),
             #[cfg(feature = "kafka")]
-            SinkPlan::KafkaSource(topics, _) => with_timeout(limit, topics.test()).await.err(),
-            SinkPlan::Bridge(remote) => with_timeout(limit, BridgeDestination::test(*remote, record)).await.err(),
+            SinkPlan::KafkaSource(topics, _) => {
+                return with_timeout(limit, topics.test()).await.map_err(SinkTestError::NotDelivered);
+            }
+            SinkPlan::Bridge(remote) => {
+                let testing = BridgeDestination::test(*remote, record);
+                return with_timeout(limit, testing).await.map_err(SinkTestError::NotDelivered);
+            }
             SinkPlan::Send(SendTarget { destination, validator }) => {
                 if let Some(validator) = validator {
-                    validator
-                        .request_permission()
-                        .await
-                        .map_err(|error| error.to_string())?
-                        .map_err(|refusal| refusal.reason)?;
+                    validator.request_permission().await??;
                 }
-                Some(destination.send(SendAttempt { records: vec![record], earlier_attempts: 0, timeout: limit }).await)
+                destination.send(SendAttempt { records: vec![record], earlier_attempts: 0, timeout: limit }).await
             }
         };
-        failure.as_ref().and_then(SendOutcome::error).map_or(Ok(()), |reason| Err(reason.to_owned()))
+        if outcome.error().is_some() { Err(SinkTestError::NotDelivered(outcome)) } else { Ok(()) }
     }
 
     fn cluster_id(&self) -> u64 {

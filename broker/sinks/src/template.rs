@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
 
+use rollcall_util::template::{Segment, segments};
 use serde_json::value::RawValue;
 
 use super::cloudevents::format_rfc3339;
@@ -12,6 +13,15 @@ use super::record::SinkRecord;
 
 const KNOWN_VARIABLES: &str = "${Id}, ${Position}, ${Time}, ${ClientId}, ${Key}, ${QoS}, ${Retain}, ${Topic}, ${Topic.1}, \
                          ${Payload}, ${Payload.FIELD} and ${Property.NAME}";
+
+/// Why a template for a topic, a key or a column is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum RecordTemplateError {
+    #[error("{template:?} lacks a closing brace")]
+    UnclosedVariable { template: String },
+    #[error("${{{name}}} is none of {KNOWN_VARIABLES}")]
+    UnknownVariable { name: String },
+}
 
 /// A parsed template that renders a record into bytes.
 #[derive(Clone, Debug)]
@@ -40,19 +50,14 @@ impl RecordTemplate {
     ///
     /// # Errors
     /// Fails if a variable is unknown or not closed.
-    pub fn new(text: &str) -> Result<Self, String> {
-        let mut parts = Vec::new();
-        let mut rest = text;
-        while let Some((before, variable)) = rest.split_once("${") {
-            let (name, after) = variable.split_once('}').ok_or_else(|| format!("{text:?} lacks a closing brace"))?;
-            let part =
-                TemplatePart::from_variable(name).ok_or_else(|| format!("${{{name}}} is none of {KNOWN_VARIABLES}"))?;
-            parts.extend([TemplatePart::Text(before.into()), part]);
-            rest = after;
-        }
-        parts.push(TemplatePart::Text(rest.into()));
-        parts.retain(|part| !matches!(part, TemplatePart::Text(text) if text.is_empty()));
-        Ok(RecordTemplate(parts))
+    pub fn new(text: &str) -> Result<Self, RecordTemplateError> {
+        let parts = segments(text).map(|segment| match segment {
+            Ok(Segment::Literal(literal)) => Ok(TemplatePart::Text(literal.into())),
+            Ok(Segment::Variable(name)) => TemplatePart::from_variable(name)
+                .ok_or_else(|| RecordTemplateError::UnknownVariable { name: name.into() }),
+            Err(_) => Err(RecordTemplateError::UnclosedVariable { template: text.into() }),
+        });
+        parts.collect::<Result<_, _>>().map(RecordTemplate)
     }
 
     pub fn has_variables(&self) -> bool {
@@ -160,7 +165,7 @@ mod tests {
             ("a${Topic.4}", None),
             ("${Property.unit}", None),
         ] {
-            let parsed = RecordTemplate::new(template).expect("a template");
+            let parsed = RecordTemplate::new(template).expect("invalid template");
             assert_eq!(parsed.render(&record).as_deref(), expected.map(str::as_bytes), "{template}");
         }
         for bad in ["${topic}", "${Topic.0}", "${Payload.}", "${Topic"] {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rollcall_outbound::SecretUrl;
 use rollcall_outbound::web::SYSTEM_AUTHORITIES;
-use rollcall_util::pem::PemFile;
+use rollcall_util::pem::{PemError, PemFile};
 use rollcall_x509::{CertificateProfile, ChainVerifier, RevocationLists, ServerVerifier};
 use rustls::crypto::ring;
 use rustls::sign::SingleCertAndKey;
@@ -18,20 +18,37 @@ use super::definition::Sink;
 /// RFC 7301, section 3.1.
 const MAX_ALPN_BYTES: usize = 255;
 
+/// Why the URL or the TLS settings of a sink are invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerSettingsError {
+    #[error("url: write it as {scheme}://HOST:PORT, or {scheme}s://HOST:PORT for TLS, without a user")]
+    InvalidUrl { scheme: &'static str },
+    #[error("url: certificates are only used with {scheme}s://")]
+    CertificatesWithoutTls { scheme: &'static str },
+    #[error("a client certificate needs both the certificate and its key")]
+    IncompleteClientCertificate,
+    #[error("alpn: a protocol has 1 to {MAX_ALPN_BYTES} bytes")]
+    InvalidAlpn,
+    #[error(transparent)]
+    Pem(#[from] PemError),
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+}
+
 /// Builds the TLS client configuration from a sink's `ca`, `cert`, `cert_key` and TLS options.
 ///
 /// # Errors
 /// Fails if any of them is invalid.
-pub fn client_config(sink: &Sink) -> Result<ClientConfig, String> {
+pub fn client_config(sink: &Sink) -> Result<ClientConfig, ServerSettingsError> {
     let authorities = if let Some(ca) = sink.ca.as_deref() {
-        PemFile::new("ca", ca).root_store().map_err(|error| error.to_string())?
+        PemFile::new("ca", ca).root_store()?
     } else {
         let mut authorities = RootCertStore::empty();
         authorities.add_parsable_certificates(SYSTEM_AUTHORITIES.iter().cloned());
         authorities
     };
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+    let builder = builder.with_safe_default_protocol_versions()?;
     let profile = CertificateProfile::from_setting(sink.legacy_certificates);
     let verifier = ServerVerifier {
         chain: ChainVerifier::new(authorities, RevocationLists::default(), profile),
@@ -42,14 +59,14 @@ pub fn client_config(sink: &Sink) -> Result<ClientConfig, String> {
         (None, None) => builder.with_no_client_auth(),
         (Some(cert), Some(key)) => {
             let pair = PemFile::new("cert", cert).certified_key(&PemFile::new("cert_key", key));
-            let pair = SingleCertAndKey::from(pair.map_err(|error| error.to_string())?);
+            let pair = SingleCertAndKey::from(pair?);
             builder.with_client_cert_resolver(Arc::new(pair))
         }
-        _ => return Err("a client certificate needs both the certificate and its key".into()),
+        _ => return Err(ServerSettingsError::IncompleteClientCertificate),
     };
     if let Some(protocol) = &sink.alpn {
         if !(1..=MAX_ALPN_BYTES).contains(&protocol.len()) {
-            return Err(format!("alpn: a protocol has 1 to {MAX_ALPN_BYTES} bytes"));
+            return Err(ServerSettingsError::InvalidAlpn);
         }
         config.alpn_protocols = vec![protocol.clone().into_bytes()];
     }
@@ -69,11 +86,10 @@ pub fn accept_any_certificate(config: &mut ClientConfig) {
 /// Fails if the URL or the certificates are invalid.
 pub fn parse_server_url(
     sink: &Sink,
-    scheme: &str,
+    scheme: &'static str,
     ports: [u16; 2],
-) -> Result<(Vec<String>, Option<Arc<ClientConfig>>), String> {
-    let invalid_url =
-        || format!("url: write it as {scheme}://HOST:PORT, or {scheme}s://HOST:PORT for TLS, without a user");
+) -> Result<(Vec<String>, Option<Arc<ClientConfig>>), ServerSettingsError> {
+    let invalid_url = || ServerSettingsError::InvalidUrl { scheme };
     let (is_tls, hosts) =
         match sink.url.as_ref().map(SecretUrl::expose).and_then(|url| url.strip_prefix(scheme)?.split_once("://")) {
             Some(("", hosts)) => (false, hosts),
@@ -81,7 +97,7 @@ pub fn parse_server_url(
             _ => return Err(invalid_url()),
         };
     if !is_tls && (sink.ca.is_some() || sink.cert.is_some() || sink.cert_key.is_some() || sink.has_tls_options()) {
-        return Err(format!("url: certificates are only used with {scheme}s://"));
+        return Err(ServerSettingsError::CertificatesWithoutTls { scheme });
     }
     let address = |written: &str| {
         let (host, port) = match written.rsplit_once(':').filter(|_| !written.ends_with(']')) {
@@ -92,5 +108,7 @@ pub fn parse_server_url(
         is_host.then(|| format!("{host}:{port}"))
     };
     let addresses: Option<_> = hosts.trim_end_matches('/').split(',').map(str::trim).map(address).collect();
-    Ok((addresses.ok_or_else(invalid_url)?, is_tls.then(|| client_config(sink).map(Arc::new)).transpose()?))
+    let addresses = addresses.ok_or_else(invalid_url)?;
+    let tls = if is_tls { Some(Arc::new(client_config(sink)?)) } else { None };
+    Ok((addresses, tls))
 }

@@ -10,9 +10,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use chrono::DateTime;
 use futures_util::future::BoxFuture;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use ring::hmac;
 use rollcall_outbound::{SecretUrl, web};
 use rollcall_util::clock::wall_ms;
+use tokio::task::JoinError;
 use ureq::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use ureq::http::{Response, StatusCode};
 use ureq::typestate::WithBody;
@@ -28,16 +30,26 @@ use super::secret;
 use crate::destination::{BatchLimits, Destination, SendAttempt, send_blocking};
 
 /// Why a webhook has not granted permission to be called.
-#[derive(Debug)]
-pub struct ValidationFailure {
-    pub reason: String,
-    /// Whether the webhook accepted the validation request, so that an operator may still open the link in it.
-    pub awaits_manual_validation: bool,
+#[derive(Debug, thiserror::Error)]
+pub enum ValidationFailure {
+    #[error(transparent)]
+    Request(ureq::Error),
+    #[error("it allows other origins, but not {origin}, to call it")]
+    OriginNotAllowed { origin: String },
+    #[error("it does not say that it may be called (WebHook-Allowed-Origin)")]
+    MissingAllowedOrigin,
+    #[error("it answered {0} to the validation event")]
+    Status(StatusCode),
+    /// The webhook accepted the validation event, so an operator may still open the link in it.
+    #[error("it did not send back the validation code, and nobody has opened the validation URL")]
+    AwaitingManualValidation,
+    #[error(transparent)]
+    Task(JoinError),
 }
 
 impl ValidationFailure {
-    pub fn new(reason: impl ToString) -> Self {
-        ValidationFailure { reason: reason.to_string(), awaits_manual_validation: false }
+    fn from_request_error(error: ureq::Error) -> Self {
+        ValidationFailure::Request(web::redact_url(error))
     }
 }
 
@@ -101,17 +113,17 @@ impl WebhookDestination {
         let request = self.agent.options(self.url.expose()).header(ORIGIN_HEADER, &self.origin);
         let response = match request.header("webhook-request-callback", link).call() {
             Ok(response) => response,
-            Err(error) if is_required => return Err(ValidationFailure::new(web::redact_url(error))),
+            Err(error) if is_required => return Err(ValidationFailure::from_request_error(error)),
             Err(_) => return Ok(None),
         };
         let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::trim);
         match header("webhook-allowed-origin") {
             Some(allowed) if allowed == "*" || allowed.eq_ignore_ascii_case(&self.origin) => {}
             Some(_) => {
-                return Err(ValidationFailure::new(format!("it allows others, and not {}, to call it", self.origin)));
+                return Err(ValidationFailure::OriginNotAllowed { origin: self.origin.clone() });
             }
             None if is_required => {
-                return Err(ValidationFailure::new("it does not say that it may be called (WebHook-Allowed-Origin)"));
+                return Err(ValidationFailure::MissingAllowedOrigin);
             }
             None => return Ok(None),
         }
@@ -125,18 +137,16 @@ impl WebhookDestination {
         let mut response = self
             .new_request(EVENT_GRID_CONTENT_TYPE, "SubscriptionValidation", 0)
             .send(event.as_bytes())
-            .map_err(web::redact_url)
-            .map_err(ValidationFailure::new)?;
+            .map_err(ValidationFailure::from_request_error)?;
         let status = response.status();
         let body = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES).read_to_vec();
         if status != StatusCode::OK {
-            return Err(ValidationFailure::new(format!("it answered {status} to the validation event")));
+            return Err(ValidationFailure::Status(status));
         }
         if eventgrid::echoes_validation_code(&body.unwrap_or_default(), code) {
             return Ok(());
         }
-        let reason = "it did not send back the validation code, and nobody has opened the validation URL".into();
-        Err(ValidationFailure { reason, awaits_manual_validation: true })
+        Err(ValidationFailure::AwaitingManualValidation)
     }
 
     /// Sends a batch whose first record has been sent `attempts` times before. This blocks.
@@ -169,11 +179,12 @@ impl WebhookDestination {
             ("aeg-data-version", if self.format.sink.mode == SinkOutputMode::EventGrid { DATA_VERSION } else { "" }),
             ("aeg-metadata-version", METADATA_VERSION),
         ];
-        let is_replaced = |name: &str| self.format.sink.headers.keys().any(|given| given.eq_ignore_ascii_case(name));
+        let is_replaced =
+            |name: &str| self.format.sink.headers.keys().any(|configured| configured.eq_ignore_ascii_case(name));
         let own = own.into_iter().filter(|(name, _)| !is_replaced(name));
-        let given = self.format.sink.headers.iter().map(|(name, value)| (&**name, &**value));
+        let configured = self.format.sink.headers.iter().map(|(name, value)| (&**name, &**value));
         let request = self.agent.post(self.url.expose()).header(CONTENT_TYPE, content_type);
-        own.chain(given).fold(request, |request, (name, value)| request.header(name, value))
+        own.chain(configured).fold(request, |request, (name, value)| request.header(name, value))
     }
 
     fn post<'a>(
@@ -269,8 +280,8 @@ fn sign_request(key: &hmac::Key, id: &str, timestamp: u64, body: &[u8]) -> Strin
 
 /// Percent-encodes the characters that a header value cannot contain [CloudEvents HTTP binding 3.1.3.2].
 fn encode_header_value(value: &str) -> String {
-    let plain = |byte: u8| (b'!'..=b'~').contains(&byte) && !b"\"%".contains(&byte);
-    value.bytes().map(|b| if plain(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
+    utf8_percent_encode(value, ESCAPED).to_string()
 }
 
 #[cfg(test)]
@@ -280,7 +291,7 @@ mod tests {
     #[test]
     fn signature_matches_the_standard_webhooks_example() {
         // The example of its specification.
-        let key = BASE64_STANDARD.decode("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").expect("a key");
+        let key = BASE64_STANDARD.decode("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").expect("failed to create key");
         let key = hmac::Key::new(hmac::HMAC_SHA256, &key);
         let signed = sign_request(&key, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, br#"{"test": 2432232314}"#);
         assert_eq!(signed, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
@@ -291,7 +302,7 @@ mod tests {
         let now_ms = 784_111_777_000;
         assert_eq!(parse_retry_after_ms("120", now_ms), Some(120_000));
         assert_eq!(parse_retry_after_ms("Sun, 06 Nov 1994 08:50:37 GMT", now_ms), Some(60_000));
-        assert_eq!(parse_retry_after_ms("Sun, 06 Nov 1994 08:48:37 GMT", now_ms), Some(0), "it is past");
+        assert_eq!(parse_retry_after_ms("Sun, 06 Nov 1994 08:48:37 GMT", now_ms), Some(0), "the date is in the past");
         assert_eq!(
             [parse_retry_after_ms("86400", now_ms), parse_retry_after_ms("Mon, 07 Nov 1994 08:49:37 GMT", now_ms)],
             [Some(MAX_RETRY_AFTER_MS); 2]

@@ -13,6 +13,7 @@ use rollcall_cluster::{Cluster, OperationError};
 use rollcall_proto::ids::Seq;
 use rollcall_telemetry::table;
 use rollcall_util::clock::wall_ms;
+use rollcall_util::retry::Backoff;
 use tokio::sync::Notify;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
@@ -20,7 +21,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use super::destination::{Destination, SendAttempt};
 use super::entry::SINKS_SECTION;
 use super::journal::SinkJournal;
-use super::outcome::{Backoff, SendOutcome, SharedIngressStatus};
+use super::outcome::{RECONNECT_BACKOFF, SendOutcome, SharedIngressStatus};
 use super::permission::WebhookValidator;
 use super::queue::{BacklogItem, DeliveryQueue, QueuedItem};
 use super::record::SinkRecord;
@@ -30,7 +31,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between two warnings about a failing sink.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-const DEAD_LETTERS_FULL: &str = "no more dead letters are kept (sinks.dead_letters, or 32 MiB): retry or discard them";
+const DEAD_LETTERS_FULL: &str =
+    "no more dead letters are kept (sinks.max_dead_letters, or 32 MiB): retry or discard them";
 
 /// The source of a sink's events or messages, which also keeps them until they are delivered.
 pub trait SinkBacklog {
@@ -151,7 +153,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
             parts,
             sending: FuturesUnordered::new(),
             metrics,
-            backoff: Backoff::default(),
+            backoff: RECONNECT_BACKOFF,
             next_request_at: Instant::now(),
             logged_at: None,
             send_error: None,
@@ -223,10 +225,10 @@ impl<B: SinkBacklog> SinkWorker<B> {
                     self.parts.min_request_interval = min_request_interval;
                     return Ok(());
                 }
-                Err(refusal) => {
-                    self.record_failure(&format!("it does not want to be called: {}", refusal.reason));
+                Err(failure) => {
+                    self.record_failure(&format!("webhook validation failed: {failure}"));
                     self.parts.journal.save().await?;
-                    validator.wait_before_retry(refusal.awaits_manual_validation).await;
+                    validator.wait_before_retry(&failure).await;
                 }
             }
         }
@@ -237,7 +239,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
             let WorkerParts { backlog, queue, destination, max_batch_size, timeout, .. } = &mut self.parts;
             let items = queue.next_batch(wall_ms(), *max_batch_size);
             let Some(first) = items.first() else { return };
-            let attempts = queue.queued(first.seq()).map_or(0, |queued| queued.attempts);
+            let attempts = queue.get(first.seq()).map_or(0, |queued| queued.attempts);
             let seqs = items.iter().map(BacklogItem::seq).collect();
             let records = items.into_iter().map(|item| backlog.to_record(item)).collect();
             let sending =
@@ -261,7 +263,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
     fn record_failure(&mut self, reason: &str) {
         self.parts.journal.position.record_failure(reason);
         if self.logged_at.is_none_or(|at| at.elapsed() >= FAILURE_LOG_INTERVAL) {
-            tracing::warn!(sink = self.parts.journal.sink(), reason, "a sink takes nothing: what it should get waits");
+            tracing::warn!(sink = self.parts.journal.sink(), reason, "sink is failing; its records stay queued");
             self.logged_at = Some(Instant::now());
         }
     }
@@ -318,10 +320,10 @@ impl<B: SinkBacklog> SinkWorker<B> {
 
     fn delay_next_request(&mut self, outcome: &SendOutcome) {
         if let SendOutcome::Unavailable(_) = outcome {
-            self.next_request_at = Instant::now() + self.backoff.fail();
+            self.next_request_at = Instant::now() + self.backoff.next_delay_with_jitter();
             return;
         }
-        self.backoff = Backoff::default();
+        self.backoff.reset();
         if let SendOutcome::RetryLater { retry_after_ms, is_busy: true, .. } = outcome {
             self.next_request_at = self.next_request_at.max(Instant::now() + Duration::from_millis(*retry_after_ms));
         }
@@ -329,7 +331,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
 
     async fn dead_letter(&mut self, seq: Seq) -> Result<(), OperationError> {
         let WorkerParts { backlog, queue, journal, max_dead_letters, .. } = &mut self.parts;
-        let Some(queued) = queue.queued(seq) else { return Ok(()) };
+        let Some(queued) = queue.get(seq) else { return Ok(()) };
         if !journal.has_room_for_dead_letter(*max_dead_letters) {
             queue.postpone(seq, wall_ms());
             self.send_error = Some(DEAD_LETTERS_FULL.to_owned());
@@ -338,7 +340,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
         }
         let attempts = queued.attempts;
         let outcome = &queued.last_error;
-        tracing::warn!(sink = journal.sink(), seq = seq.0, attempts, outcome, "an event or a message is given up");
+        tracing::warn!(sink = journal.sink(), seq = seq.0, attempts, outcome, "dead-lettering record");
         backlog.dead_letter(queued, journal).await?;
         queue.remove(&[seq]);
         Ok(())

@@ -1,6 +1,5 @@
 //! Formats X.509 distinguished names as text.
 
-use rollcall_util::text::hex;
 use x509_parser::asn1_rs::{Tag, ToDer as _};
 use x509_parser::prelude::{AttributeTypeAndValue, X509Name};
 
@@ -50,7 +49,7 @@ fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
         return format!("{name}={}", escape(&text));
     }
     let der = attribute.attr_value().to_der_vec().unwrap_or_default();
-    format!("{}=#{}", short_name.unwrap_or(&oid), hex(&der).to_uppercase())
+    format!("{}=#{}", short_name.unwrap_or(&oid), hex::encode_upper(der))
 }
 
 fn decode(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {

@@ -1,20 +1,41 @@
 //! Converts the bridges in the configuration (`[bridges.NAME]`) into ordinary sink definitions.
 
+use std::io;
 use std::path::PathBuf;
 
 use rollcall_config as config;
 use rollcall_util::text;
 
+use super::error::BridgeDefinitionError;
 use super::remote::RemoteBroker;
 use crate::definition::{BridgeProtocolVersion, Sink, SinkKind};
+
+/// A bridge in the configuration is invalid.
+#[derive(Debug, thiserror::Error)]
+#[error("bridges.{name}: {kind}")]
+pub struct BridgeConfigError {
+    pub name: String,
+    pub kind: Box<BridgeConfigErrorKind>,
+}
+
+/// Why a bridge in the configuration is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum BridgeConfigErrorKind {
+    #[error("{path}: {source}", path = .path.display())]
+    UnreadableFile { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Definition(BridgeDefinitionError),
+}
 
 /// Builds and validates the sink definition for a configured bridge. This blocks, because it reads certificate files.
 ///
 /// # Errors
 /// Fails if a file is unreadable or a setting is invalid.
-pub fn sink_from_config(name: &str, bridge: &config::BridgeSection) -> Result<Sink, String> {
-    let wrong = |error| format!("bridges.{name}: {error}");
-    let read = |path: &PathBuf| text::read(path).map_err(|error| wrong(format!("{}: {error}", path.display())));
+pub fn sink_from_config(name: &str, bridge: &config::BridgeSection) -> Result<Sink, BridgeConfigError> {
+    let invalid = |kind| BridgeConfigError { name: name.to_owned(), kind: Box::new(kind) };
+    let read = |path: &PathBuf| {
+        text::read(path).map_err(|source| invalid(BridgeConfigErrorKind::UnreadableFile { path: path.clone(), source }))
+    };
     let config::BridgeSection { url, topics, version, client_id, username, password, remote_name, tls, .. } =
         bridge.clone();
     let sink = Sink {
@@ -39,6 +60,6 @@ pub fn sink_from_config(name: &str, bridge: &config::BridgeSection) -> Result<Si
         enabled: true,
         ..Sink::default()
     };
-    RemoteBroker::new(name, &sink, 0).map_err(wrong)?;
+    RemoteBroker::new(name, &sink, 0).map_err(|error| invalid(BridgeConfigErrorKind::Definition(error)))?;
     Ok(sink)
 }

@@ -15,13 +15,14 @@ use rollcall_proto::packet::{RetainHandling, SubscribeOptions, Version};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
+use super::error::BridgeLinkError;
 use super::incoming::{InboundForwarder, subscribe_packets};
 use super::link::{self, BridgeLink};
 use super::notification::LocalNotifier;
 use super::remote::{RemoteBroker, RemoteConnection};
 use super::retained::RetainedSync;
 use crate::messages::{InboxAddress, queue_retained};
-use crate::outcome::{Backoff, SharedIngressStatus};
+use crate::outcome::{RECONNECT_BACKOFF, SharedIngressStatus};
 
 /// How long a connection must last to reset the reconnect backoff.
 const MIN_STABLE_CONNECTION_DURATION: Duration = Duration::from_secs(10);
@@ -86,7 +87,7 @@ impl BridgeConnector {
         let notification = self.remote.notification.as_ref();
         let mut notifier = notification
             .map(|notification| LocalNotifier::new(notification, incoming.router.clone(), &self.inbox.client_id));
-        let mut backoff = Backoff::default();
+        let mut backoff = RECONNECT_BACKOFF;
         loop {
             if let Some(notifier) = &mut notifier {
                 notifier.set_connected(false).await;
@@ -99,24 +100,24 @@ impl BridgeConnector {
                     let began = Instant::now();
                     let reason = self.serve(connected, &mut incoming).await;
                     if began.elapsed() > MIN_STABLE_CONNECTION_DURATION {
-                        backoff = Backoff::default();
+                        backoff.reset();
                     }
                     if let Some(notifier) = &mut notifier {
                         notifier.set_connected(false).await;
                     }
-                    reason
+                    reason.to_string()
                 }
-                Err(reason) => reason,
+                Err(error) => error.to_string(),
             };
             self.ingress.lock().error = Some(reason);
             // If a message has caused the disconnect, the worker paces the retries, and other messages must get through.
             let was_sending = self.slot.is_sending.swap(false, Ordering::Relaxed);
-            sleep(if was_sending { QUICK_RECONNECT_DELAY } else { backoff.fail() }).await;
+            sleep(if was_sending { QUICK_RECONNECT_DELAY } else { backoff.next_delay_with_jitter() }).await;
         }
     }
 
     /// Serves one connection, and returns why it ended.
-    async fn serve(&mut self, connected: RemoteConnection, incoming: &mut InboundForwarder) -> String {
+    async fn serve(&mut self, connected: RemoteConnection, incoming: &mut InboundForwarder) -> BridgeLinkError {
         let is_resumed = connected.ack.session_present;
         let sends_retained = self.remote.outgoing_retain && connected.ack.properties.retain_available != Some(false);
         let has_lost_session = std::mem::replace(&mut self.has_connected_before, true) && !is_resumed;
@@ -137,7 +138,7 @@ impl BridgeConnector {
         tokio::select! {
             reason = running => reason,
             reason = setting_up => reason,
-            Err(error) = self.forward_system_topics() => format!("failed to read events for $SYS: {error}"),
+            Err(error) = self.forward_system_topics() => BridgeLinkError::SystemTopics(error),
         }
     }
 

@@ -147,7 +147,7 @@ impl InboundForwarder {
                     bridge,
                     topic = &*topic,
                     bytes,
-                    "a message is dropped: it is too large, or its topic is not allowed"
+                    "dropping bridged message that is too large or has a forbidden topic"
                 );
             }
             ingress.missed += 1;
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn subscribe_packets_respect_the_aws_filter_limit() {
         let lines: Vec<_> = (0..17).map(|number| format!("commands/{number} in")).collect();
-        let packets = subscribe_packets(&TopicMapping::new(&lines).expect("good lines"), RetainHandling::Send);
+        let packets = subscribe_packets(&TopicMapping::new(&lines).expect("invalid mapping"), RetainHandling::Send);
         let shapes = packets.iter().filter_map(|packet| match packet {
             Packet::Subscribe(subscribe) => Some((subscribe.packet_id.get(), subscribe.filters.len())),
             _ => None,

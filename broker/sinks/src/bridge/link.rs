@@ -1,7 +1,6 @@
 //! One connection of a bridge. It reads and writes independently, so that neither direction can block the other.
 
 use std::convert::Infallible;
-use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -13,6 +12,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use super::error::BridgeLinkError;
 use super::incoming::InboundForwarder;
 use super::path::BridgeHop;
 use super::remote::{KEEP_ALIVE_SECS, RemoteConnection};
@@ -27,7 +27,6 @@ const MAX_QUEUED_WRITES: usize = 64;
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// How long an acknowledgement may take while the connection is alive. Large messages on a slow line need minutes.
 const ACK_TIMEOUT: Duration = Duration::from_secs(300);
-const CLOSED: &str = "the other broker has closed the connection";
 
 /// The sending half of a bridge connection. Dropping it closes the connection.
 pub struct BridgeLink {
@@ -55,17 +54,18 @@ impl BridgeLink {
         self.server_properties.receive_maximum.unwrap_or(limit).min(limit).into()
     }
 
-    pub async fn send(&self, packets: Vec<Packet>) -> Result<(), &'static str> {
-        self.packets.send(packets).await.map_err(|_| CLOSED)
+    pub async fn send(&self, packets: Vec<Packet>) -> Result<(), BridgeLinkError> {
+        self.packets.send(packets).await.map_err(|_| BridgeLinkError::Closed)
     }
 
-    pub async fn next_ack(&mut self) -> Result<Ack, &'static str> {
+    /// Waits for the next PUBACK, PUBREC or PUBCOMP. A timeout closes the connection.
+    pub async fn next_ack(&mut self) -> Result<Ack, BridgeLinkError> {
         let Ok(ack) = timeout(ACK_TIMEOUT, self.acks.recv()).await else {
             // This ends the connection.
             self.acks.close();
-            return Err("the other broker does not acknowledge a message");
+            return Err(BridgeLinkError::AckTimeout);
         };
-        ack.ok_or(CLOSED)
+        ack.ok_or(BridgeLinkError::Closed)
     }
 }
 
@@ -74,7 +74,7 @@ impl BridgeLink {
 pub fn open(
     connected: RemoteConnection,
     incoming: Option<&mut InboundForwarder>,
-) -> (BridgeLink, impl Future<Output = String>) {
+) -> (BridgeLink, impl Future<Output = BridgeLinkError>) {
     let RemoteConnection { stream, decoder, unread, version, ack, remote_hop } = connected;
     let keep_alive = ack.properties.server_keep_alive.filter(|seconds| *seconds > 0).unwrap_or(KEEP_ALIVE_SECS);
     let keep_alive = Duration::from_secs(keep_alive.min(KEEP_ALIVE_SECS).into());
@@ -93,9 +93,9 @@ pub fn open(
     };
     let running = async move {
         tokio::select! {
-            Err(error) = reader.run(incoming, is_resumed) => error.to_string(),
-            Err(error) = write_packets(writer, unwritten, version, keep_alive) => error.to_string(),
-            () = acked.closed() => "messages could not be sent".to_owned(),
+            Err(error) = reader.run(incoming, is_resumed) => error,
+            Err(error) = write_packets(writer, unwritten, version, keep_alive) => error,
+            () = acked.closed() => BridgeLinkError::SenderClosed,
         }
     };
     (BridgeLink { packets, acks, version, server_properties: ack.properties, remote_hop }, running)
@@ -106,7 +106,7 @@ async fn write_packets(
     mut unwritten: mpsc::Receiver<Vec<Packet>>,
     version: Version,
     keep_alive: Duration,
-) -> io::Result<Infallible> {
+) -> Result<Infallible, BridgeLinkError> {
     let mut pings = interval(keep_alive);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -115,7 +115,7 @@ async fn write_packets(
             _ = pings.tick() => vec![Packet::PingReq],
         };
         let mut bytes = BytesMut::new();
-        packets.iter().try_for_each(|packet| codec::encode(packet, version, &mut bytes)).map_err(io::Error::other)?;
+        packets.iter().try_for_each(|packet| codec::encode(packet, version, &mut bytes))?;
         socket.write_all_buf(&mut bytes).await?;
         socket.flush().await?;
     }
@@ -131,33 +131,37 @@ struct LinkReader {
 }
 
 impl LinkReader {
-    async fn run(mut self, mut incoming: Option<&mut InboundForwarder>, is_resumed: bool) -> io::Result<Infallible> {
+    async fn run(
+        mut self,
+        mut incoming: Option<&mut InboundForwarder>,
+        is_resumed: bool,
+    ) -> Result<Infallible, BridgeLinkError> {
         if let Some(incoming) = &mut incoming {
-            incoming.begin(is_resumed).await.map_err(io::Error::other)?;
+            incoming.begin(is_resumed).await?;
         }
         loop {
             let packets = self.decode()?;
             if let Some(incoming) = incoming.as_mut().filter(|_| !packets.is_empty()) {
-                let responses = incoming.handle_packets(packets, &self.remote_hop).await.map_err(io::Error::other)?;
-                self.responses.send(responses).await.map_err(io::Error::other)?;
+                let responses = incoming.handle_packets(packets, &self.remote_hop).await?;
+                self.responses.send(responses).await.map_err(|_| BridgeLinkError::Closed)?;
             }
             self.unread.reserve(READ_BUFFER_BYTES);
             let read =
                 timeout(Duration::from_secs(KEEP_ALIVE_SECS.into()) * 2, self.socket.read_buf(&mut self.unread)).await;
-            if read.map_err(|_| io::Error::other("the other broker does not answer pings"))?? == 0 {
-                return Err(io::Error::other(CLOSED));
+            if read.map_err(|_| BridgeLinkError::PingTimeout)?? == 0 {
+                return Err(BridgeLinkError::Closed);
             }
         }
     }
 
     /// Decodes the buffered packets. Acknowledgements go to the [`BridgeLink`], and all other packets are returned.
-    fn decode(&mut self) -> io::Result<Vec<Packet>> {
+    fn decode(&mut self) -> Result<Vec<Packet>, BridgeLinkError> {
         let mut others = Vec::new();
-        while let Some(packet) = self.decoder.decode(&mut self.unread).map_err(io::Error::other)? {
+        while let Some(packet) = self.decoder.decode(&mut self.unread)? {
             if let Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubComp(ack) = packet {
-                self.acked.try_send(ack).map_err(|_| io::Error::other("it acknowledges more than it was sent"))?;
+                self.acked.try_send(ack).map_err(|_| BridgeLinkError::UnexpectedAck)?;
             } else if let Packet::Disconnect(disconnect) = packet {
-                return Err(io::Error::other(format!("{CLOSED}: {:?}", disconnect.reason)));
+                return Err(BridgeLinkError::Disconnected(disconnect.reason));
             } else {
                 others.push(packet);
             }

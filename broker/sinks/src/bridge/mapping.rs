@@ -4,9 +4,29 @@
 use std::collections::BTreeMap;
 
 use rollcall_proto::packet::QoS;
-use rollcall_proto::topic;
+use rollcall_proto::topic::{self, TopicError};
 
-const SHAPE: &str = "write PATTERN, then in, out or both, then the QoS, the local prefix and the remote prefix";
+/// Why the `topics` of a bridge are invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum MappingError {
+    #[error("a bridge needs topics, such as \"sensors/# out 1\"")]
+    Empty,
+    #[error("topics: {line:?}: {source}")]
+    InvalidLine { line: String, source: MappingLineError },
+}
+
+/// Why one line in the `topics` of a bridge is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum MappingLineError {
+    #[error("write PATTERN, then in, out or both, then the QoS, the local prefix and the remote prefix")]
+    Malformed,
+    #[error("the QoS is 0, 1 or 2")]
+    InvalidQos,
+    #[error(transparent)]
+    InvalidTopic(#[from] TopicError),
+    #[error("to bridge events, let a sink of type topic publish them to another topic")]
+    EventTopic,
+}
 
 /// The rules that select and rename the topics of a bridge, for both directions.
 #[derive(Debug, Default)]
@@ -34,12 +54,15 @@ impl TopicMapping {
     ///
     /// # Errors
     /// Fails if there are no lines, or one is invalid.
-    pub fn new(lines: &[String]) -> Result<Self, String> {
+    pub fn new(lines: &[String]) -> Result<Self, MappingError> {
+        if lines.is_empty() {
+            return Err(MappingError::Empty);
+        }
         let mut mapping = TopicMapping::default();
-        lines
-            .iter()
-            .try_for_each(|line| mapping.add_line(line).map_err(|error| format!("topics: {line:?}: {error}")))?;
-        if lines.is_empty() { Err("a bridge needs topics, such as \"sensors/# out 1\"".into()) } else { Ok(mapping) }
+        for line in lines {
+            mapping.add_line(line).map_err(|source| MappingError::InvalidLine { line: line.clone(), source })?;
+        }
+        Ok(mapping)
     }
 
     /// Returns whether any local topic is forwarded in both directions.
@@ -48,19 +71,20 @@ impl TopicMapping {
         self.incoming.0.iter().any(|rule| goes_out(&rule.target_filter()))
     }
 
-    fn add_line(&mut self, line: &str) -> Result<(), String> {
-        let words = split_words(line).filter(|words| (1..=5).contains(&words.len())).ok_or(SHAPE)?;
+    fn add_line(&mut self, line: &str) -> Result<(), MappingLineError> {
+        let words =
+            split_words(line).filter(|words| (1..=5).contains(&words.len())).ok_or(MappingLineError::Malformed)?;
         let word = |index: usize, default| words.get(index).copied().unwrap_or(default);
         let pattern = word(0, "");
         let local = word(3, "");
         let remote = word(4, "");
-        let qos = word(2, "1").parse().ok().and_then(QoS::from_bits).ok_or("the QoS is 0, 1 or 2")?;
+        let qos = word(2, "1").parse().ok().and_then(QoS::from_bits).ok_or(MappingLineError::InvalidQos)?;
         for prefix in [local, remote] {
-            topic::validate_name(&format!("{prefix}x")).map_err(|error| error.to_string())?;
-            topic::validate_filter(&format!("{prefix}{pattern}")).map_err(|error| error.to_string())?;
+            topic::validate_name(&format!("{prefix}x"))?;
+            topic::validate_filter(&format!("{prefix}{pattern}"))?;
         }
         if topic::is_event_topic(&format!("{local}{pattern}")) {
-            return Err("to bridge events, let a sink of type topic publish them to another topic".into());
+            return Err(MappingLineError::EventTopic);
         }
         let rule = |source_prefix: &str, target_prefix: &str| MappingRule {
             filter: format!("{source_prefix}{pattern}"),
@@ -72,7 +96,7 @@ impl TopicMapping {
             "in" => (true, false),
             "out" => (false, true),
             "both" => (true, true),
-            _ => return Err(SHAPE.into()),
+            _ => return Err(MappingLineError::Malformed),
         };
         self.incoming.0.extend(goes_in.then(|| rule(remote, local)));
         self.outgoing.0.extend(goes_out.then(|| rule(local, remote)));
@@ -133,7 +157,7 @@ mod tests {
     #[test]
     fn topics_are_remapped_only_in_the_configured_direction() {
         let lines = ["# both 2 here/ there/", "\"living room/+\" in 0 \"\" far/", "\"\" out 1 old new", "plain/#"];
-        let TopicMapping { outgoing, incoming } = TopicMapping::new(&lines.map(String::from)).expect("good lines");
+        let TopicMapping { outgoing, incoming } = TopicMapping::new(&lines.map(String::from)).expect("invalid mapping");
         assert_eq!(outgoing.map("here/a/b"), Some(("there/a/b".into(), QoS::ExactlyOnce)));
         assert_eq!(incoming.map("there/a"), Some(("here/a".into(), QoS::ExactlyOnce)));
         assert_eq!(incoming.map("far/living room/1"), Some(("living room/1".into(), QoS::AtMostOnce)));

@@ -11,6 +11,7 @@ use rollcall_proto::properties::WillProperties;
 use rollcall_proto::topic;
 use tokio::time::timeout;
 
+use super::error::BridgeDefinitionError;
 use super::link::BridgeLink;
 use crate::definition::Sink;
 
@@ -34,15 +35,17 @@ impl StateNotification {
     ///
     /// # Errors
     /// Fails if the topic is invalid.
-    pub fn new(sink: &Sink, client_id: &str) -> Result<Option<Self>, String> {
+    pub fn new(sink: &Sink, client_id: &str) -> Result<Option<Self>, BridgeDefinitionError> {
         let topic = match &sink.notification_topic {
             Some(topic) => topic.clone(),
             None if sink.notifications => format!("$SYS/broker/connection/{client_id}/state"),
             None => return Ok(None),
         };
-        topic::validate_name(&topic).map_err(|error| format!("notification_topic: {topic:?}: {error}"))?;
+        if let Err(source) = topic::validate_name(&topic) {
+            return Err(BridgeDefinitionError::InvalidNotificationTopic { topic, source });
+        }
         if topic::is_event_topic(&topic) {
-            return Err(format!("notification_topic: {topic:?}: only the cluster itself publishes there"));
+            return Err(BridgeDefinitionError::ReservedNotificationTopic { topic });
         }
         Ok(Some(StateNotification {
             topic: topic.into(),

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rollcall_proto::codec;
+use rollcall_proto::codec::{self, EncodeError};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Ack, Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
@@ -21,6 +21,15 @@ use super::receipts::BridgeQos2Store;
 use super::remote::RemoteBroker;
 use crate::outcome::SendOutcome;
 use crate::record::SinkRecord;
+
+/// Why a PUBLISH can never be sent to the remote broker.
+#[derive(Debug, thiserror::Error)]
+enum UnsendablePacket {
+    #[error(transparent)]
+    Encode(#[from] EncodeError),
+    #[error("the other broker only takes {max_bytes} bytes")]
+    TooLarge { max_bytes: u32 },
+}
 
 /// How far the MQTT handshake for a record has progressed.
 #[derive(Clone, Copy, PartialEq)]
@@ -86,8 +95,8 @@ impl OutboundForwarder {
             let Some(publish) = self.build_publish(link, *id, record) else { continue };
             let qos = publish.qos;
             let packet = Packet::Publish(publish);
-            if let Err(description) = check_packet_size(link, &packet) {
-                refusal = Some(SendOutcome::Rejected(description));
+            if let Err(error) = check_packet_size(link, &packet) {
+                refusal = Some(SendOutcome::rejected(error));
                 break;
             }
             packets.push(packet);
@@ -185,10 +194,10 @@ fn assign_packet_ids(records: &[Arc<SinkRecord>], max_records: usize) -> Vec<(Pa
 
 /// Checks that the remote broker accepts a packet of this size. Otherwise it would close every connection on which the
 /// packet is sent.
-fn check_packet_size(link: &BridgeLink, packet: &Packet) -> Result<(), String> {
-    let length = codec::encoded_len(packet, link.version).map_err(|error| error.to_string())?;
+fn check_packet_size(link: &BridgeLink, packet: &Packet) -> Result<(), UnsendablePacket> {
+    let length = codec::encoded_len(packet, link.version)?;
     match link.server_properties.maximum_packet_size {
-        Some(max_bytes) if length > max_bytes as usize => Err(format!("the other broker only takes {max_bytes} bytes")),
+        Some(max_bytes) if length > max_bytes as usize => Err(UnsendablePacket::TooLarge { max_bytes }),
         Some(_) | None => Ok(()),
     }
 }

@@ -9,7 +9,6 @@ use rollcall_cluster::Cluster;
 use rollcall_core::plugin::LoopDetector;
 use rollcall_proto::message::Message;
 use rollcall_proto::session::ConnectRequest;
-use rollcall_util::text::hex;
 use sha2::{Digest as _, Sha256};
 
 const PATH_PROPERTY: &str = "rollcall-trail";
@@ -42,7 +41,7 @@ pub fn cluster_name(id: u64) -> ByteString {
 
 /// Returns the first 12 hexadecimal digits of the text's SHA-256 hash.
 fn short_hash(text: &str) -> String {
-    hex(&Sha256::digest(text)[..6])
+    hex::encode(&Sha256::digest(text)[..6])
 }
 
 /// Hashes a message's payload and last topic level. The other levels are left out, because bridges change topic
@@ -122,8 +121,8 @@ mod tests {
     fn path_survives_a_prefix_change_but_is_ignored_in_a_response() {
         let mut message = Message::from_server("lamp/set", "ON", QoS::AtLeastOnce);
         BridgePath(vec![BridgeHop::from_cluster_id(1)]).write_to(&mut message);
-        let path =
-            BridgePath::from_message(&Message { topic: "site/lamp/set".into(), ..message.clone() }).expect("a trail");
+        let path = BridgePath::from_message(&Message { topic: "site/lamp/set".into(), ..message.clone() })
+            .expect("message should have a bridge path");
         assert!(path.would_loop(&BridgeHop::from_cluster_id(1)) && !path.would_loop(&BridgeHop::from_cluster_id(2)));
         assert!(BridgePath::from_message(&Message { topic: "lamp/state".into(), ..message.clone() }).is_none());
         assert!(BridgePath::from_message(&Message { payload: "OFF".into(), ..message }).is_none());

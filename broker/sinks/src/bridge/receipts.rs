@@ -42,12 +42,12 @@ impl BridgeQos2Store {
     }
 
     /// Records that the remote broker has sent a PUBREC for the messages at these positions.
-    pub async fn record_pubrec(&self, record_pubrec: Vec<u64>) -> Result<(), ClusterError> {
+    pub async fn record_pubrec(&self, positions: Vec<u64>) -> Result<(), ClusterError> {
         let client_id = self.client_id.clone();
         let incarnation = self.incarnation.0;
         let epoch = self.epoch.0;
         let record =
-            Acknowledge { client_id, incarnation, epoch, pubrec_received: record_pubrec, ..Acknowledge::default() };
+            Acknowledge { client_id, incarnation, epoch, pubrec_received: positions, ..Acknowledge::default() };
         self.cluster.acknowledge(self.shard, record).await.map(drop)
     }
 

@@ -14,6 +14,7 @@ use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
+use super::error::{BridgeConnectError, BridgeDefinitionError};
 use super::mapping::TopicMapping;
 use super::notification::StateNotification;
 use super::path::{self, BridgeHop};
@@ -60,7 +61,7 @@ impl RemoteBroker {
     ///
     /// # Errors
     /// Fails if the URL, the certificates or the topics are invalid.
-    pub fn new(name: &str, sink: &Sink, cluster_id: u64) -> Result<Self, String> {
+    pub fn new(name: &str, sink: &Sink, cluster_id: u64) -> Result<Self, BridgeDefinitionError> {
         let (addresses, tls) = tls::parse_server_url(sink, "mqtt", [1883, 8883])?;
         let version = if sink.version == Some(BridgeProtocolVersion::V311) { Version::V311 } else { Version::V5 };
         let cluster = path::cluster_name(cluster_id);
@@ -81,7 +82,7 @@ impl RemoteBroker {
                 ..ConnectProperties::default()
             },
         };
-        codec::encoded_len(&Packet::Connect(Box::new(connect.clone())), version).map_err(|error| error.to_string())?;
+        codec::encoded_len(&Packet::Connect(Box::new(connect.clone())), version)?;
         let remote_hop = BridgeHop::from_name(sink.remote_name.as_ref().unwrap_or(&addresses[0]));
         Ok(RemoteBroker {
             addresses,
@@ -108,16 +109,16 @@ impl RemoteBroker {
     ///
     /// # Errors
     /// Returns the error of each address.
-    pub(super) async fn connect(&self) -> Result<RemoteConnection, String> {
+    pub(super) async fn connect(&self) -> Result<RemoteConnection, BridgeConnectError> {
         let mut errors = Vec::new();
         for address in &self.addresses {
             let connected = timeout(CONNECT_TIMEOUT, self.connect_to(address)).await;
             match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(connected) => return Ok(connected),
-                Err(error) => errors.push(format!("{address}: {error}")),
+                Err(error) => errors.push((address.clone(), error)),
             }
         }
-        Err(errors.join("; "))
+        Err(BridgeConnectError(errors))
     }
 
     async fn connect_to(&self, address: &str) -> io::Result<RemoteConnection> {
@@ -142,8 +143,12 @@ impl RemoteBroker {
         stream.write_all_buf(&mut buffer).await?;
         stream.flush().await?;
         let mut decoder = Decoder::with_version(version, MAX_PACKET_BYTES).allowing_any_ack_error();
-        let unsupported =
-            || io::Error::new(io::ErrorKind::Unsupported, format!("it does not speak MQTT {}", version.name()));
+        let unsupported = || {
+            io::Error::new(
+                io::ErrorKind::Unsupported,
+                format!("the other broker does not support MQTT {}", version.name()),
+            )
+        };
         let ack = loop {
             match decoder.decode(&mut buffer) {
                 Ok(Some(Packet::ConnAck(ack))) if ack.reason != ReasonCode::UnsupportedProtocolVersion => break ack,
@@ -151,7 +156,10 @@ impl RemoteBroker {
                 Ok(None) => {}
             }
             if stream.read_buf(&mut buffer).await? == 0 {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it hung up without a CONNACK"));
+                return Err(io::Error::new(
+                    io::ErrorKind::UnexpectedEof,
+                    "the connection was closed before the CONNACK",
+                ));
             }
         };
         if ack.reason.is_error() {

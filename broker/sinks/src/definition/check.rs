@@ -1,7 +1,7 @@
 //! Validates that the fields of a sink definition are consistent with each other and with its type.
 
 use rollcall_outbound::{SecretUrl, web};
-use rollcall_proto::topic;
+use rollcall_proto::topic::{self, TopicError};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
@@ -17,78 +17,128 @@ const RESERVED_HEADERS: [&str; 6] =
 /// The upper limit of `keep`. A node that takes over a sink has to read all kept messages.
 const MAX_KEPT_MESSAGES: usize = 100_000;
 
+/// Why the definition of a sink is invalid, as far as that can be told without its type's client.
+#[derive(Debug, thiserror::Error)]
+pub enum SinkDefinitionError {
+    #[error("a webhook needs a url that begins with https:// or http://, and no topic")]
+    InvalidWebhookTarget,
+    #[error("a sink of type topic needs a topic, and no url")]
+    InvalidTopicTarget,
+    #[error("a sink of type file writes to a file with the sink's name: it takes no url and no topic")]
+    FileWithTarget,
+    #[error("a sink of type pull is read by its consumers: it takes no url and no topic")]
+    PullWithTarget,
+    #[error("a sink of type pull needs a secret: the access key that its consumers send")]
+    PullWithoutSecret,
+    #[error("mode: consumers of a sink of type pull get structured events")]
+    PullNotStructured,
+    #[error("{field}: a sink of type {} does not have this field", serde_json::json!(kind))]
+    UnsupportedField { field: &'static str, kind: SinkKind },
+    #[error("url: give names and passwords in headers (authorization), where nobody sees them again")]
+    CredentialsInUrl,
+    #[error("secret: this is the placeholder for a hidden secret: enter the secret itself")]
+    PlaceholderAsSecret,
+    #[error("mode: batch and eventgrid are for webhooks")]
+    ModeRequiresWebhook,
+    #[error("mode: status and eventgrid are for events, not for messages")]
+    ModeRequiresEvents,
+    #[error("mode: a file has one JSON object on each line, so it cannot be binary or raw")]
+    FileModeNotJson,
+    #[error("origin: it is the name of a host, such as eventgrid.azure.net")]
+    InvalidOrigin,
+    #[error("types: {0:?} is none of {types}", types = EVENT_TYPES.join(", "))]
+    UnknownEventType(String),
+    #[error("ca: not a PEM certificate")]
+    InvalidCa,
+    #[error("keep and enrichments are for messages")]
+    FieldRequiresMessages,
+    #[error("keep: at most {MAX_KEPT_MESSAGES} messages can be kept")]
+    KeepTooLarge,
+    #[error("messages: {filter:?}: {source}")]
+    InvalidMessageFilter { filter: String, source: TopicError },
+    #[error("messages: {filter:?}: to receive events, omit messages")]
+    MessageFilterMatchesEvents { filter: String },
+    #[error("enrichments: {name:?}: a name has only a-z and 0-9, and is none of {}", RESERVED_ATTRIBUTES.join(", "))]
+    InvalidEnrichment { name: String },
+    #[error("headers: {name:?} is not a valid header, or is set by the broker")]
+    InvalidHeader { name: String },
+    #[error("topic: {topic:?}: {source}")]
+    InvalidTopic { topic: String, source: TopicError },
+    #[error("topic: {topic:?}: only the cluster itself publishes there")]
+    ReservedTopic { topic: String },
+    #[error(
+        "type: no sink can become one of the type pull, bridge or kafka_source, or stop being one: remove it first, or \
+         take another name"
+    )]
+    TypeChange,
+}
+
 impl Sink {
     /// Validates the definition. The addresses and templates of Kafka, PostgreSQL and bridges are validated later, by
     /// their clients.
     ///
     /// # Errors
     /// Returns the first problem found.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), SinkDefinitionError> {
         match (self.r#type, &self.url, &self.topic) {
             (SinkKind::Webhook, Some(url), None) if web::is_url(url.expose()) => {}
-            (SinkKind::Webhook, ..) => {
-                return Err("a webhook needs a url that begins with https:// or http://, and no topic".into());
-            }
+            (SinkKind::Webhook, ..) => return Err(SinkDefinitionError::InvalidWebhookTarget),
             (SinkKind::Topic, None, Some(name)) => self.check_topic(name)?,
-            (SinkKind::Topic, ..) => return Err("a sink of type topic needs a topic, and no url".into()),
+            (SinkKind::Topic, ..) => return Err(SinkDefinitionError::InvalidTopicTarget),
             (SinkKind::File, None, None) => {}
-            (SinkKind::File, ..) => {
-                return Err("a sink of type file is called as the file: it takes no url and no topic".into());
-            }
+            (SinkKind::File, ..) => return Err(SinkDefinitionError::FileWithTarget),
             (SinkKind::Pull, None, None) => self.check_pull()?,
-            (SinkKind::Pull, ..) => {
-                return Err("consumers ask a sink of type pull: it takes no url and no topic".into());
-            }
+            (SinkKind::Pull, ..) => return Err(SinkDefinitionError::PullWithTarget),
             // Their clients check addresses and templates.
             (SinkKind::Kafka | SinkKind::Postgres | SinkKind::Bridge | SinkKind::KafkaSource, ..) => {}
         }
         self.check_fields()?;
         let authority = self.url.as_ref().map(SecretUrl::expose).and_then(|url| url.split('/').nth(2));
         if self.r#type == SinkKind::Webhook && authority.is_some_and(|authority| authority.contains('@')) {
-            return Err("url: give names and passwords in headers (authorization), where nobody sees them again".into());
+            return Err(SinkDefinitionError::CredentialsInUrl);
         }
         if self.secret.as_deref() == Some(REDACTED_PLACEHOLDER) {
-            return Err("secret: this is what stands for one that is hidden: enter the secret itself".into());
+            return Err(SinkDefinitionError::PlaceholderAsSecret);
         }
         if matches!(self.mode, SinkOutputMode::Batch | SinkOutputMode::EventGrid) && self.r#type != SinkKind::Webhook {
-            return Err("mode: batch and eventgrid are for webhooks".into());
+            return Err(SinkDefinitionError::ModeRequiresWebhook);
         }
         if matches!(self.mode, SinkOutputMode::Status | SinkOutputMode::EventGrid) && !self.messages.is_empty() {
-            return Err("mode: status and eventgrid are for events, and messages are none".into());
+            return Err(SinkDefinitionError::ModeRequiresEvents);
         }
         if matches!(self.mode, SinkOutputMode::Binary | SinkOutputMode::Raw) && self.r#type == SinkKind::File {
-            return Err("mode: a file has one JSON object on each line, so it cannot be binary or raw".into());
+            return Err(SinkDefinitionError::FileModeNotJson);
         }
         let is_host = |b: u8| b.is_ascii_alphanumeric() || b"-._:".contains(&b);
         if self.origin.as_ref().is_some_and(|origin| origin.is_empty() || !origin.bytes().all(is_host)) {
-            return Err("origin: it is the name of a host, such as eventgrid.azure.net".into());
+            return Err(SinkDefinitionError::InvalidOrigin);
         }
         self.check_messages()?;
         if let Some(unknown) = self.types.iter().find(|name| !EVENT_TYPES.contains(&name.as_str())) {
-            return Err(format!("types: {unknown:?} is none of {}", EVENT_TYPES.join(", ")));
+            return Err(SinkDefinitionError::UnknownEventType(unknown.clone()));
         }
         self.check_headers()?;
         if self.ca.as_ref().is_some_and(|ca| CertificateDer::from_pem_slice(ca.as_bytes()).is_err()) {
-            return Err("ca: it is no certificate in PEM".into());
+            return Err(SinkDefinitionError::InvalidCa);
         }
         Ok(())
     }
 
-    fn check_pull(&self) -> Result<(), String> {
+    fn check_pull(&self) -> Result<(), SinkDefinitionError> {
         if self.secret.as_ref().is_none_or(|secret| secret.is_empty() || secret == REDACTED_PLACEHOLDER) {
-            return Err("a sink of type pull needs a secret: the access key that its consumers send".into());
+            return Err(SinkDefinitionError::PullWithoutSecret);
         }
         if self.mode != SinkOutputMode::Structured {
-            return Err("mode: consumers of a sink of type pull get structured events".into());
+            return Err(SinkDefinitionError::PullNotStructured);
         }
         Ok(())
     }
 
     /// Rejects fields that this type of sink would ignore, because setting one is a mistake.
-    fn check_fields(&self) -> Result<(), String> {
+    fn check_fields(&self) -> Result<(), SinkDefinitionError> {
         use SinkKind::{Bridge, File, Kafka, KafkaSource, Postgres, Pull, Topic, Webhook};
         const CLIENT_KINDS: &[SinkKind] = &[Kafka, KafkaSource, Postgres, Bridge];
-        let fields: [(&[&str], &[SinkKind]); 17] = [
+        let fields: [(&[&'static str], &[SinkKind]); 17] = [
             (&["secret"], &[Webhook, Pull, Kafka, KafkaSource, Postgres, Bridge]),
             (&["ca"], &[Webhook, Kafka, KafkaSource, Postgres, Bridge]),
             (&["headers", "origin"], &[Webhook]),
@@ -110,27 +160,28 @@ impl Sink {
             (&["legacy_certificates", "verify_hostname", "alpn"], &[Bridge]),
             (&["notifications", "notification_topic", "notifications_local_only"], &[Bridge]),
         ];
-        let given = serde_json::json!(self);
+        let actual = serde_json::json!(self);
         let unset = serde_json::json!(Sink::default());
         let mut unsupported =
             fields.iter().filter(|(_, kinds)| !kinds.contains(&self.r#type)).flat_map(|(names, _)| *names);
-        match unsupported.find(|name| given[name] != unset[name]) {
-            Some(name) => Err(format!("{name}: a sink of type {} does not have this field", given["type"])),
+        match unsupported.find(|name| actual[name] != unset[name]) {
+            Some(field) => Err(SinkDefinitionError::UnsupportedField { field, kind: self.r#type }),
             None => Ok(()),
         }
     }
 
-    fn check_messages(&self) -> Result<(), String> {
+    fn check_messages(&self) -> Result<(), SinkDefinitionError> {
         if self.receives_events() && (self.keep > 0 || !self.enrichments.is_empty()) {
-            return Err("keep and enrichments are for messages".into());
+            return Err(SinkDefinitionError::FieldRequiresMessages);
         }
         if self.keep > MAX_KEPT_MESSAGES {
-            return Err(format!("keep: at most {MAX_KEPT_MESSAGES} messages can be kept"));
+            return Err(SinkDefinitionError::KeepTooLarge);
         }
         for filter in &self.messages {
-            topic::validate_filter(filter).map_err(|error| format!("messages: {filter:?}: {error}"))?;
+            topic::validate_filter(filter)
+                .map_err(|source| SinkDefinitionError::InvalidMessageFilter { filter: filter.clone(), source })?;
             if topic::overlap(filter, "$events/#") {
-                return Err(format!("messages: {filter:?}: events come to a sink without messages"));
+                return Err(SinkDefinitionError::MessageFilterMatchesEvents { filter: filter.clone() });
             }
         }
         let is_attribute = |name: &String| {
@@ -139,15 +190,12 @@ impl Sink {
                 && !RESERVED_ATTRIBUTES.contains(&name.as_str())
         };
         if let Some(name) = self.enrichments.keys().find(|name| !is_attribute(name)) {
-            return Err(format!(
-                "enrichments: {name:?}: a name has a-z and 0-9 alone, and is none of {}",
-                RESERVED_ATTRIBUTES.join(", ")
-            ));
+            return Err(SinkDefinitionError::InvalidEnrichment { name: name.clone() });
         }
         Ok(())
     }
 
-    fn check_headers(&self) -> Result<(), String> {
+    fn check_headers(&self) -> Result<(), SinkDefinitionError> {
         let is_header = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         let is_value = |text: &str| text.bytes().all(|b| (b' '..=b'~').contains(&b));
         let bad = self.headers.iter().find(|(name, value)| {
@@ -157,16 +205,17 @@ impl Sink {
                 || name.to_lowercase().starts_with("ce-")
         });
         if let Some((name, _)) = bad {
-            return Err(format!("headers: {name:?} is none that can be sent, or is the sender's own"));
+            return Err(SinkDefinitionError::InvalidHeader { name: name.clone() });
         }
         Ok(())
     }
 
-    fn check_topic(&self, name: &str) -> Result<(), String> {
+    fn check_topic(&self, name: &str) -> Result<(), SinkDefinitionError> {
         let example = topic_for_client(name, "x");
-        topic::validate_name(&example).map_err(|error| format!("topic: {name:?}: {error}"))?;
+        topic::validate_name(&example)
+            .map_err(|source| SinkDefinitionError::InvalidTopic { topic: name.to_owned(), source })?;
         if topic::is_event_topic(&example) {
-            return Err(format!("topic: {name:?}: only the cluster itself publishes there"));
+            return Err(SinkDefinitionError::ReservedTopic { topic: name.to_owned() });
         }
         Ok(())
     }

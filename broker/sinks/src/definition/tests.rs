@@ -4,9 +4,10 @@ use rollcall_proto::schema::roster::{ConnectedEvent, lifecycle_event};
 
 use super::*;
 
-fn parse_and_check(text: &str) -> Result<Sink, String> {
-    let sink: Sink = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    sink.check().map(|()| sink)
+fn parse_and_check(text: &str) -> Result<Sink, Box<dyn std::error::Error>> {
+    let sink: Sink = serde_json::from_str(text)?;
+    sink.check()?;
+    Ok(sink)
 }
 
 #[test]
@@ -43,7 +44,7 @@ fn invalid_definitions_are_rejected_with_the_field_name() {
         (r##"{"type":"webhook","url":"http://a","messages":["$events/#"]}"##, "messages"),
         (r##"{"type":"webhook","url":"http://a","messages":["#"],"enrichments":{"id":"1"}}"##, "enrichments"),
     ] {
-        assert!(parse_and_check(bad).is_err_and(|error| error.contains(expected)), "{bad}");
+        assert!(parse_and_check(bad).is_err_and(|error| error.to_string().contains(expected)), "{bad}");
     }
 }
 
@@ -51,10 +52,10 @@ fn invalid_definitions_are_rejected_with_the_field_name() {
 fn secrets_are_redacted_and_restored_on_resubmission() {
     let original =
         r#"{"type":"webhook","url":"https://a/b?code=1","secret":"s","headers":{"authorization":"Bearer 1"}}"#;
-    let original = parse_and_check(original).expect("a sink");
-    let shown = serde_json::to_string(&original.redacted()).expect("JSON");
-    assert!(!["code", "\"s\"", "Bearer"].iter().any(|secret| shown.contains(secret)), "{shown}");
-    let again: Sink = serde_json::from_str(&shown).expect("a sink");
+    let original = parse_and_check(original).expect("invalid sink definition");
+    let redacted = serde_json::to_string(&original.redacted()).expect("JSON conversion failed");
+    assert!(!["code", "\"s\"", "Bearer"].iter().any(|secret| redacted.contains(secret)), "{redacted}");
+    let again: Sink = serde_json::from_str(&redacted).expect("invalid sink definition");
     assert_eq!(again.with_secrets_from(&original), original);
 }
 
@@ -69,7 +70,9 @@ fn filters_match_on_type_client_id_and_subject() {
         ..LifecycleEvent::default()
     };
     let wants = |filter: &str| {
-        parse_and_check(&format!(r#"{{"type":"file",{filter}}}"#)).expect("a sink").matches_filters(&event)
+        parse_and_check(&format!(r#"{{"type":"file",{filter}}}"#))
+            .expect("invalid sink definition")
+            .matches_filters(&event)
     };
     assert!(wants(r#""types":["Microsoft.EventGrid.MQTTClientSessionConnected"],"client_id_prefix":"pump-""#));
     assert!(wants(r#""subject_begins_with":"clients/ann/","subject_ends_with":"-7""#));
@@ -85,4 +88,5 @@ fn filters_match_on_type_client_id_and_subject() {
 #[test]
 fn client_id_is_encoded_as_one_topic_level() {
     assert_eq!(topic_for_client("presence/${ClientId}/now", "a/b+c#100%"), "presence/a%2Fb%2Bc%23100%25/now");
+    assert_eq!(topic_for_client("${ClientId}", "\u{e4} \n\u{85}"), "\u{e4} %0A%C2%85");
 }

@@ -14,12 +14,13 @@ use rollcall_util::pem::{PemError, PemFile};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::Notify;
 
+use super::error::{InvalidKafkaTopic, KafkaDefinitionError};
 use super::token::TokenRefresher;
 use crate::definition::{SaslMechanism, Sink};
 use crate::tls;
 
 /// Kafka's limit on the length of a topic name.
-const MAX_TOPIC_CHARS: usize = 249;
+pub const MAX_TOPIC_CHARS: usize = 249;
 const COMMON_SETTINGS: [(&str, &str); 6] = [
     ("client.id", "rollcall"),
     ("reconnect.backoff.max.ms", "5000"),
@@ -44,7 +45,7 @@ impl KafkaClientSettings {
     ///
     /// # Errors
     /// Fails if the URL, the certificates or the SASL fields are invalid.
-    pub fn new(sink: &Sink) -> Result<Self, String> {
+    pub fn new(sink: &Sink) -> Result<Self, KafkaDefinitionError> {
         let (addresses, tls) = tls::parse_server_url(sink, "kafka", [9092, 9093])?;
         check_sasl(sink, tls.is_some())?;
         let protocol = match (sink.sasl.is_some(), tls.is_some()) {
@@ -57,7 +58,7 @@ impl KafkaClientSettings {
             COMMON_SETTINGS.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
         config.set("bootstrap.servers", addresses.join(",")).set("security.protocol", protocol);
         if tls.is_some() {
-            set_certificates(&mut config, sink).map_err(|error| error.to_string())?;
+            set_certificates(&mut config, sink)?;
         }
         let tokens = TokenRefresher::new(sink, &addresses[0]);
         if let Some(sasl) = sink.sasl {
@@ -79,24 +80,24 @@ fn mechanism_name(sasl: SaslMechanism) -> &'static str {
     }
 }
 
-fn check_sasl(sink: &Sink, is_tls: bool) -> Result<(), &'static str> {
+fn check_sasl(sink: &Sink, is_tls: bool) -> Result<(), KafkaDefinitionError> {
     let is_oauth = sink.sasl == Some(SaslMechanism::OAuthBearer);
     let is_protected = |url: &str| web::is_url(url) && web::is_confidential(url);
     if sink.token_url.as_ref().is_some_and(|url| !is_oauth || !is_protected(url.expose())) {
-        return Err("token_url: it is for the sasl mechanism oauthbearer, and begins with https://");
+        return Err(KafkaDefinitionError::InvalidTokenUrl);
     }
     // [RFC 7628 §3.1]
     let is_name = |name: &String| !name.is_empty() && name != "auth" && name.bytes().all(|b| b.is_ascii_alphabetic());
     if !sink.sasl_extensions.keys().all(|name| is_oauth && is_name(name)) {
-        return Err("sasl_extensions: they are for the sasl mechanism oauthbearer, and their names have only letters");
+        return Err(KafkaDefinitionError::InvalidSaslExtensions);
     }
     if sink.sasl == Some(SaslMechanism::AwsMskIam) {
         let is_valid = is_tls && sink.username.is_none() && sink.secret.is_none();
-        return is_valid.then_some(()).ok_or("sasl: aws-msk-iam needs kafkas://, and takes no username and no secret");
+        return is_valid.then_some(()).ok_or(KafkaDefinitionError::InvalidMskIamSettings);
     }
     let needs_username = sink.sasl.is_some() && (!is_oauth || sink.token_url.is_some());
     if sink.sasl.is_some() != sink.secret.is_some() || needs_username != sink.username.is_some() {
-        return Err("to sign in, give sasl, username and secret; for a fixed token, only sasl and secret");
+        return Err(KafkaDefinitionError::IncompleteCredentials);
     }
     Ok(())
 }
@@ -198,9 +199,9 @@ pub fn is_topic_byte(byte: u8) -> bool {
 ///
 /// # Errors
 /// Fails if it is empty, too long or has other characters than Kafka allows.
-pub fn check_topic(name: &str) -> Result<(), String> {
+pub fn check_topic(name: &str) -> Result<(), InvalidKafkaTopic> {
     if name.len() <= MAX_TOPIC_CHARS && name.bytes().all(is_topic_byte) && !["", ".", ".."].contains(&name) {
         return Ok(());
     }
-    Err(format!("the name of a Kafka topic has 1 to {MAX_TOPIC_CHARS} of the characters a-z A-Z 0-9 . _ -"))
+    Err(InvalidKafkaTopic)
 }

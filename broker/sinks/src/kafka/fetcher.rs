@@ -23,12 +23,13 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::brokers::{KafkaCallbacks, KafkaClientSettings, check_topic, describe_creation_error};
+use super::error::KafkaDefinitionError;
 use super::ffi;
 use super::publisher::KAFKA_TOPIC_PROPERTY;
 use super::token::{KafkaTokenError, TokenRefresher};
 use crate::definition::{KafkaStartOffset, Sink};
 use crate::journal::PartitionOffsets;
-use crate::outcome::{Backoff, SendOutcome, SharedIngressStatus};
+use crate::outcome::{RECONNECT_BACKOFF, SendOutcome, SharedIngressStatus};
 use crate::record::SinkRecord;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -121,16 +122,18 @@ impl SourceTopics {
     ///
     /// # Errors
     /// Fails if the topics, the group or the connection settings are invalid.
-    pub fn new(sink: &Sink, default_group: String) -> Result<Self, String> {
+    pub fn new(sink: &Sink, default_group: String) -> Result<Self, KafkaDefinitionError> {
         let mut names = sink.topics.clone();
         names.sort();
         names.dedup();
         if names.is_empty() {
-            return Err("a Kafka source needs topics: the Kafka topics to read".into());
+            return Err(KafkaDefinitionError::MissingSourceTopics);
         }
-        names.iter().try_for_each(|name| check_topic(name).map_err(|error| format!("topics: {name:?}: {error}")))?;
+        for name in &names {
+            check_topic(name).map_err(|source| KafkaDefinitionError::SourceTopic { name: name.clone(), source })?;
+        }
         if sink.group.as_ref().is_some_and(String::is_empty) {
-            return Err("group: it must not be empty".into());
+            return Err(KafkaDefinitionError::EmptyGroup);
         }
         let mut brokers = KafkaClientSettings::new(sink)?;
         brokers.config.extend(CONSUMER_SETTINGS.map(|(key, value)| (key.into(), value.into())));
@@ -257,7 +260,7 @@ pub struct KafkaFetcher {
 impl KafkaFetcher {
     /// Fetches and reconnects until the receiver of the batches is dropped. This blocks.
     pub fn run(mut self) {
-        let mut backoff = Backoff::default();
+        let mut backoff = RECONNECT_BACKOFF;
         let mut is_out_of_range = false;
         while !self.batches.is_closed() {
             match self.run_client(&mut is_out_of_range) {
@@ -265,9 +268,9 @@ impl KafkaFetcher {
                 Err(error) => {
                     is_out_of_range |= matches!(error, KafkaFetchError::OffsetOutOfRange);
                     if self.ingress.lock().error.replace(error.to_string()).is_none() {
-                        backoff = Backoff::default();
+                        backoff.reset();
                     }
-                    thread::sleep(backoff.fail());
+                    thread::sleep(backoff.next_delay_with_jitter());
                 }
             }
         }

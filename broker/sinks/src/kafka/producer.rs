@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::brokers::{
     KafkaCallbacks, KafkaClientSettings, KafkaClientStatus, check_topic, describe_creation_error, is_topic_byte,
 };
+use super::error::{KafkaDefinitionError, KafkaRecordError};
 use super::publisher::originates_from_topic;
 use super::token::TokenRefresher;
 use crate::cloudevents::format_rfc3339;
@@ -49,8 +50,6 @@ const PRODUCER_SETTINGS: [(&str, &str); 7] = [
     // How long Kafka has to create a missing topic.
     ("topic.metadata.propagation.max.ms", "3000"),
 ];
-
-const UNUSABLE_TOPIC: &str = "the Kafka topic of the message cannot be used";
 
 /// Sends a sink's records to Kafka.
 pub struct KafkaDestination {
@@ -88,11 +87,10 @@ impl KafkaDestination {
     ///
     /// # Errors
     /// Fails if a template or a connection setting is invalid.
-    pub fn new(format: RecordFormatter) -> Result<Self, String> {
+    pub fn new(format: RecordFormatter) -> Result<Self, KafkaDefinitionError> {
         let sink = &format.sink;
-        let topic = RecordTemplate::new(sink.topic.as_deref().ok_or("a sink of type kafka needs a topic")?);
-        let topic = topic.and_then(|topic| check_topic(&topic.example()).map(|()| topic));
-        let key = RecordTemplate::new(sink.key.as_deref().unwrap_or("${ClientId}"));
+        let topic = sink.topic.as_deref().ok_or(KafkaDefinitionError::MissingKafkaTopic)?;
+        let key = sink.key.as_deref().unwrap_or("${ClientId}");
         let compression = match sink.compression {
             Some(KafkaCompression::None) => "none",
             Some(KafkaCompression::Gzip) => "gzip",
@@ -103,10 +101,13 @@ impl KafkaDestination {
         let mut brokers = KafkaClientSettings::new(sink)?;
         brokers.config.extend(PRODUCER_SETTINGS.map(|(key, value)| (key.into(), value.into())));
         brokers.config.set("compression.type", compression).set("batch.size", MAX_BATCH_BYTES.to_string());
+        let topic = RecordTemplate::new(topic).map_err(KafkaDefinitionError::TopicTemplate)?;
+        check_topic(&topic.example()).map_err(KafkaDefinitionError::KafkaTopic)?;
+        let key = RecordTemplate::new(key).map_err(KafkaDefinitionError::KeyTemplate)?;
         Ok(KafkaDestination {
             brokers,
-            topic: topic.map_err(|error| format!("topic: {error}"))?,
-            key: key.map_err(|error| format!("key: {error}"))?,
+            topic,
+            key,
             format,
             is_idempotent: AtomicBool::new(true),
             client: Mutex::default(),
@@ -131,7 +132,7 @@ impl KafkaDestination {
     async fn try_send(&self, records: &[Arc<SinkRecord>], limit: Duration) -> Result<(), SendOutcome> {
         let mut unsent = Vec::with_capacity(records.len());
         for record in records {
-            let topic = self.topic_of(record).map_err(SendOutcome::Rejected)?;
+            let topic = self.topic_of(record).map_err(SendOutcome::rejected)?;
             if !originates_from_topic(record, &topic) && !self.delivered_ids.lock().contains(&record.id) {
                 unsent.push(UnsentRecord { record, topic, error: None });
             }
@@ -273,7 +274,7 @@ impl KafkaDestination {
                 let reason = format!("Kafka has no topic {topic}, or does not allow it to be used");
                 // If clients influence the topic name, one of them must not block all the others.
                 if self.topic.has_variables() {
-                    SendOutcome::Rejected(with_sensitive_details(UNUSABLE_TOPIC, &reason))
+                    SendOutcome::Rejected(describe_unusable_topic(&reason))
                 } else {
                     SendOutcome::Unavailable(reason)
                 }
@@ -282,15 +283,16 @@ impl KafkaDestination {
         }
     }
 
-    fn topic_of(&self, record: &SinkRecord) -> Result<String, String> {
-        let filled = self.topic.render(record).ok_or("it has no value for a variable in the topic")?;
+    fn topic_of(&self, record: &SinkRecord) -> Result<String, KafkaRecordError> {
+        let rendered = self.topic.render(record).ok_or(KafkaRecordError::MissingTopicVariable)?;
         let allowed = |byte: &u8| match *byte {
             b'/' => '.',
             byte if is_topic_byte(byte) => char::from(byte),
             _ => '_',
         };
-        let name: String = filled.iter().map(allowed).collect();
-        check_topic(&name).map(|()| name).map_err(|reason| with_sensitive_details(UNUSABLE_TOPIC, &reason))
+        let name: String = rendered.iter().map(allowed).collect();
+        check_topic(&name)?;
+        Ok(name)
     }
 }
 
@@ -324,7 +326,7 @@ impl ProducerClient {
     }
 
     fn producer(&self) -> &FutureProducer<KafkaCallbacks> {
-        self.producer.as_ref().expect("it is only taken by drop")
+        self.producer.as_ref().expect("the producer is only taken in drop")
     }
 }
 
@@ -335,6 +337,12 @@ impl Drop for ProducerClient {
         // If no thread can be started, it is dropped here after all.
         let _ = std::thread::Builder::new().name("kafka-close".into()).spawn(move || drop(producer));
     }
+}
+
+/// Describes why a record's Kafka topic cannot be used. The details are marked as sensitive, because the topic may
+/// be derived from the message.
+pub fn describe_unusable_topic(details: &impl ToString) -> String {
+    with_sensitive_details("the Kafka topic of the message cannot be used", &details.to_string())
 }
 
 fn code_of(error: &KafkaError) -> RDKafkaErrorCode {

@@ -9,6 +9,7 @@ use rollcall_proto::message::Message;
 use rollcall_proto::topic;
 use rollcall_state::roster::INTERNAL_USERNAME;
 
+use super::error::{InvalidMqttTopic, KafkaDefinitionError, KafkaRecordError};
 use crate::definition::Sink;
 use crate::destination::{BatchLimits, Destination, SendAttempt, send_async};
 use crate::outcome::SendOutcome;
@@ -37,28 +38,33 @@ impl KafkaSourcePublisher {
     ///
     /// # Errors
     /// Fails if the topic template is missing or invalid.
-    pub fn new(client_id: String, sink: &Sink, router: Arc<Router>, max_payload_bytes: usize) -> Result<Self, String> {
-        let topic = RecordTemplate::new(sink.topic.as_deref().ok_or("a Kafka source needs the topic to publish to")?);
-        let topic = topic.and_then(|topic| check_mqtt_topic(&topic.example()).map(|()| topic));
-        let topic = topic.map_err(|error| format!("topic: {error}"))?;
+    pub fn new(
+        client_id: String,
+        sink: &Sink,
+        router: Arc<Router>,
+        max_payload_bytes: usize,
+    ) -> Result<Self, KafkaDefinitionError> {
+        let topic = sink.topic.as_deref().ok_or(KafkaDefinitionError::MissingMqttTopic)?;
+        let topic = RecordTemplate::new(topic).map_err(KafkaDefinitionError::TopicTemplate)?;
+        check_mqtt_topic(&topic.example()).map_err(KafkaDefinitionError::MqttTopic)?;
         Ok(KafkaSourcePublisher { client_id: client_id.into(), topic, retain: sink.retain, router, max_payload_bytes })
     }
 
     /// Publishes a batch, and returns at the point where a client would get its PUBACKs.
     async fn send_batch(&self, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
-        let messages: Result<Vec<_>, _> = records.iter().map(|record| Ok((self.to_message(record)?, None))).collect();
-        self.router.publish_all(messages.map_err(SendOutcome::Rejected)?).await.map_err(SendOutcome::unavailable)
+        let mut messages = Vec::with_capacity(records.len());
+        for record in records {
+            messages.push((self.to_message(record).map_err(SendOutcome::rejected)?, None));
+        }
+        self.router.publish_all(messages).await.map_err(SendOutcome::unavailable)
     }
 
-    fn to_message(&self, record: &SinkRecord) -> Result<Message, String> {
-        let topic = self.topic.render(record).ok_or("it has no value for a variable in the topic")?;
+    fn to_message(&self, record: &SinkRecord) -> Result<Message, KafkaRecordError> {
+        let topic = self.topic.render(record).ok_or(KafkaRecordError::MissingTopicVariable)?;
         let topic = String::from_utf8_lossy(&topic);
         check_mqtt_topic(&topic)?;
         if record.message.content_len() > self.max_payload_bytes {
-            return Err(format!(
-                "it is larger than the {} bytes that listeners accept (max_packet)",
-                self.max_payload_bytes
-            ));
+            return Err(KafkaRecordError::TooLarge { max_bytes: self.max_payload_bytes });
         }
         let topic = ByteString::from(&*topic);
         let publisher = self.client_id.clone();
@@ -76,7 +82,7 @@ impl Destination for KafkaSourcePublisher {
     }
 }
 
-fn check_mqtt_topic(name: &str) -> Result<(), String> {
-    topic::validate_name(name).map_err(|error| error.to_string())?;
-    if topic::is_reserved(name) { Err("only the cluster itself publishes to this topic".into()) } else { Ok(()) }
+fn check_mqtt_topic(name: &str) -> Result<(), InvalidMqttTopic> {
+    topic::validate_name(name)?;
+    if topic::is_reserved(name) { Err(InvalidMqttTopic::Reserved) } else { Ok(()) }
 }

@@ -11,7 +11,7 @@ use ring::hmac;
 use rollcall_outbound::web::{self, WebError};
 use rollcall_outbound::{SecretUrl, aws};
 use rollcall_util::clock::wall_ms;
-use rollcall_util::text::hex;
+use rollcall_util::percent;
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -124,7 +124,8 @@ fn request_token(
         #[serde(default)]
         expires_in: Value,
     }
-    let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", web::encoded(id), web::encoded(secret))));
+    let basic =
+        format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", percent::encode(id), percent::encode(secret))));
     let form = [("grant_type", "client_credentials")].into_iter().chain(scope.map(|scope| ("scope", scope)));
     let response = web::agent(REQUEST_TIMEOUT).post(url.expose()).header("authorization", basic).send_form(form);
     let response: TokenResponse = serde_json::from_slice(&web::read_ok_body(url, response)?)
@@ -157,15 +158,15 @@ fn presigned_msk_url(credentials: &aws::AwsCredentials, region: &str, now: DateT
         ("X-Amz-Security-Token", credentials.session_token.clone()),
         ("X-Amz-SignedHeaders", Some("host".to_owned())),
     ];
-    let query = parameters.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", web::encoded(&value?))));
+    let query = parameters.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", percent::encode(&value?))));
     let query = query.collect::<Vec<_>>().join("&");
-    let request = format!("GET\n/\n{query}\nhost:{host}\n\nhost\n{}", hex(&Sha256::digest("")));
-    let to_sign = format!("{ALGORITHM}\n{time}\n{scope}\n{}", hex(&Sha256::digest(request)));
+    let request = format!("GET\n/\n{query}\nhost:{host}\n\nhost\n{}", hex::encode(Sha256::digest("")));
+    let to_sign = format!("{ALGORITHM}\n{time}\n{scope}\n{}", hex::encode(Sha256::digest(request)));
     let sign = |key: Vec<u8>, text: &str| {
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
     };
     let key = scope.split('/').fold(format!("AWS4{}", credentials.secret_access_key).into_bytes(), sign);
-    format!("https://{host}/?{query}&X-Amz-Signature={}", hex(&sign(key, &to_sign)))
+    format!("https://{host}/?{query}&X-Amz-Signature={}", hex::encode(sign(key, &to_sign)))
 }
 
 #[cfg(test)]
@@ -180,8 +181,9 @@ mod tests {
             secret_access_key: "secret/key+1".into(),
             session_token: Some("session/token+1==".into()),
         };
-        let region = region_in("b-1.fleet.abc123.c2.kafka.eu-central-1.amazonaws.com:9098").expect("a region");
-        let url = presigned_msk_url(&credentials, &region, "2026-12-26T07:15:35Z".parse().expect("a time"));
+        let region = region_in("b-1.fleet.abc123.c2.kafka.eu-central-1.amazonaws.com:9098")
+            .expect("host should contain a region");
+        let url = presigned_msk_url(&credentials, &region, "2026-12-26T07:15:35Z".parse().expect("invalid time"));
         assert!(url.starts_with("https://kafka.eu-central-1.amazonaws.com/?Action=kafka-cluster%3AConnect&"), "{url}");
         assert!(
             url.ends_with("X-Amz-Signature=b52faede899879e7d90893e7af9996347810f7b019569c4814ec6b1ab9849d64"),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
 
+use super::PostgresDefinitionError;
 use crate::definition::Sink;
 use crate::outcome::SendOutcome;
 use crate::record::SinkRecord;
@@ -70,21 +71,18 @@ impl TableMapping {
     ///
     /// # Errors
     /// Fails if the table is missing or a template is invalid.
-    pub fn new(sink: &Sink) -> Result<Self, String> {
+    pub fn new(sink: &Sink) -> Result<Self, PostgresDefinitionError> {
+        let table = sink.table.clone().ok_or(PostgresDefinitionError::MissingTable)?;
         let has_explicit_columns = !sink.columns.is_empty();
-        let named = sink.columns.iter().map(|(name, template)| (&**name, &**template));
-        let templates =
-            named.chain(DEFAULT_COLUMNS.into_iter().filter(|_| !has_explicit_columns)).map(|(name, template)| {
-                Ok((
-                    name.to_owned(),
-                    RecordTemplate::new(template).map_err(|error| format!("columns: {name}: {error}"))?,
-                ))
-            });
-        Ok(TableMapping {
-            table: sink.table.clone().ok_or("a sink of type postgres needs a table")?,
-            templates: templates.collect::<Result<_, String>>()?,
-            has_explicit_columns,
-        })
+        let explicit = sink.columns.iter().map(|(name, template)| (&**name, &**template));
+        let defaults = DEFAULT_COLUMNS.into_iter().filter(|_| !has_explicit_columns);
+        let mut templates = BTreeMap::new();
+        for (name, template) in explicit.chain(defaults) {
+            let template = RecordTemplate::new(template)
+                .map_err(|source| PostgresDefinitionError::InvalidColumn { name: name.to_owned(), source })?;
+            templates.insert(name.to_owned(), template);
+        }
+        Ok(TableMapping { table, templates, has_explicit_columns })
     }
 
     pub async fn read_schema(&self, client: &Client) -> Result<Vec<TableColumn>, Error> {

@@ -126,20 +126,17 @@ mod tests {
             (1, 0, Some(LogTime(160)))
         );
 
-        let released = cursor.find_locked(&second.lock_token(), LogTime(110)).expect("it is locked");
+        let released = cursor.find_locked(&second.lock_token(), LogTime(110)).expect("event should be locked");
         released.released = true;
         released.until = 130;
-        assert!(
-            cursor.find_locked(&second.lock_token(), LogTime(111)).is_none(),
-            "whoever gave it back has it no more"
-        );
+        assert!(cursor.find_locked(&second.lock_token(), LogTime(111)).is_none(), "a released token is invalid");
         assert!(cursor.due_deliveries(LogTime(129)).is_empty(), "the release has a delay");
         assert_eq!(cursor.due_deliveries(LogTime(130)).iter().map(|delivery| delivery.seq).collect::<Vec<_>>(), [9]);
 
         assert!(cursor.find_locked(&first.lock_token(), LogTime(160)).is_none(), "the lock has expired");
         let again = cursor.receive(Seq(7), LogTime(160), LOCK_MS);
         assert_eq!((again.count, again.first), (2, 100));
-        assert!(cursor.find_locked(&first.lock_token(), LogTime(161)).is_none(), "it is another consumer's now");
+        assert!(cursor.find_locked(&first.lock_token(), LogTime(161)).is_none(), "the event has a new lock token");
         assert!(cursor.find_locked(&again.lock_token(), LogTime(161)).is_some());
         cursor.settle(Seq(7));
         assert!(cursor.find_locked(&again.lock_token(), LogTime(161)).is_none() && cursor.deliveries.len() == 1);
@@ -161,7 +158,7 @@ mod tests {
             cursor.receive(Seq(seq * 2), LogTime(100), LOCK_MS);
         }
         assert!(cursor.requeue_dead_letter(Seq(3)) && !cursor.requeue_dead_letter(Seq(5)), "there was room for one");
-        assert!(cursor.requeue_dead_letter(Seq(3)), "it is there already");
+        assert!(cursor.requeue_dead_letter(Seq(3)), "it is already requeued");
         assert_eq!(cursor.due_deliveries(LogTime(101)).len(), 1);
         assert_eq!(cursor.receive(Seq(3), LogTime(101), LOCK_MS).count, 1);
     }
@@ -172,8 +169,8 @@ mod tests {
         cursor.position.after = 17;
         cursor.position.missed = 2;
         cursor.receive(Seq(17), LogTime(100), LOCK_MS);
-        let stored = serde_json::to_vec(&cursor).expect("JSON");
-        assert_eq!(serde_json::from_slice::<PullCursor>(&stored).expect("a cursor"), cursor);
-        assert_eq!(serde_json::from_slice::<SinkPosition>(&stored).expect("a position"), cursor.position);
+        let stored = serde_json::to_vec(&cursor).expect("JSON conversion failed");
+        assert_eq!(serde_json::from_slice::<PullCursor>(&stored).expect("failed to parse cursor"), cursor);
+        assert_eq!(serde_json::from_slice::<SinkPosition>(&stored).expect("failed to parse position"), cursor.position);
     }
 }

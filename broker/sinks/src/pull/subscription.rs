@@ -107,8 +107,8 @@ impl PullSubscription {
             tracing::error!(
                 sink = self.name,
                 missed,
-                "consumers were too slow: events were removed from the log before somebody acknowledged them \
-                 (events.retention)"
+                "pull consumers missed events that were removed from the log before acknowledgement \
+                 (events.max_stored)"
             );
             cursor.position.missed += missed;
         }
@@ -123,7 +123,7 @@ impl PullSubscription {
     }
 
     /// Reads an event from the stored items or the log. Returns `None` if it is no longer retained
-    /// (`events.retention`).
+    /// (`events.max_stored`).
     pub(super) async fn read_event(&self, seq: Seq) -> io::Result<Option<Arc<RecordedEvent>>> {
         if let Some(stored) = self.stored_item(seq) {
             return Ok(stored.event().map(RecordedEvent::new));
@@ -152,7 +152,7 @@ impl PullSubscription {
             let attempts = delivery.count;
             dead_lettered.push(seq);
             let Some(record) = self.read_event(seq).await? else { continue };
-            tracing::warn!(sink = self.name, seq = seq.0, attempts, outcome = reason, "an event is given up");
+            tracing::warn!(sink = self.name, seq = seq.0, attempts, outcome = reason, "dead-lettering event");
             let first_tried = self.cluster.roster().wall_time_ms_at(delivery.first_received_at());
             let queued = QueuedItem::from_stored(record, attempts, first_tried, 0, reason.to_owned());
             items.push((event_item_name(seq), StoredItem::new(&queued, StoredContent::from_event(&queued.item.event))));

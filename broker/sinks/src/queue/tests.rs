@@ -65,7 +65,7 @@ fn failed_batch_is_retried_in_per_client_order() {
     assert_eq!(next(&mut queue, 0, 9), [1, 2, 3, 4]);
     assert!(queue.handle_failure(&[Seq(1), Seq(2), Seq(3), Seq(4)], &SendOutcome::retry_later("500"), 100).is_empty());
     assert_eq!((next(&mut queue, 109, 9), queue.next_wakeup_ms()), (vec![], Some(110)));
-    assert_eq!(next(&mut queue, 110, 9), [1], "what failed once goes alone");
+    assert_eq!(next(&mut queue, 110, 9), [1], "a failed item is retried alone");
     queue.mark_delivered(&[Seq(1)], 110);
     assert_eq!((next(&mut queue, 110, 9), next(&mut queue, 110, 9)), (vec![3], vec![2, 4]));
 }
@@ -82,8 +82,8 @@ fn retries_follow_the_schedule_until_dead_lettered() {
     }
     assert_eq!(next(&mut queue, at, 1), [1]);
     assert_eq!(queue.handle_failure(&[Seq(1)], &SendOutcome::retry_later("timeout"), at), [Seq(1)]);
-    assert_eq!(queue.queued(Seq(1)).map(|queued| (queued.attempts, &*queued.last_error)), Some((5, "timeout")));
-    assert_eq!(next(&mut queue, at + 100_000, 1), [0; 0], "it holds its line until it is put away");
+    assert_eq!(queue.get(Seq(1)).map(|queued| (queued.attempts, &*queued.last_error)), Some((5, "timeout")));
+    assert_eq!(next(&mut queue, at + 100_000, 1), [0; 0], "it blocks its lane until it is removed");
     queue.remove(&[Seq(1)]);
     assert_eq!(next(&mut queue, at + 100_000, 1), [2]);
 }
@@ -102,7 +102,7 @@ fn down_sink_is_probed_with_backoff_and_flushed_on_recovery() {
     queue.handle_failure(&[Seq(4)], &SendOutcome::retry_later("refused"), 1_000);
     assert_eq!((next(&mut queue, 2_999, 9), next(&mut queue, 3_000, 9)), (vec![], vec![5]));
     queue.mark_delivered(&[Seq(5)], 3_000);
-    assert_eq!(next(&mut queue, 3_000, 1), [1], "not in an hour");
+    assert_eq!(next(&mut queue, 3_000, 1), [1], "retries are due at once after recovery");
     assert_eq!([2, 3, 4].map(|_| next(&mut queue, 3_000, 9)), [[2], [3], [4]]);
     assert_eq!(next(&mut queue, 3_000, 100).len(), 45);
 }
@@ -125,7 +125,7 @@ fn rejected_batch_is_bisected_to_find_the_faulty_event() {
             continue;
         }
         for seq in queue.handle_failure(&seqs, &SendOutcome::Rejected("400".into()), 1) {
-            let queued = queue.queued(seq).expect("it waits to be put away");
+            let queued = queue.get(seq).expect("item should stay queued until it is removed");
             dead.push((seq, queued.attempts, queued.last_error.clone()));
             queue.remove(&[seq]);
         }
@@ -153,15 +153,23 @@ fn event_blocking_a_full_queue_is_dead_lettered_after_a_successful_probe() {
     queue.policy.expiry_ms = u64::MAX;
     assert_eq!((queue.remaining_capacity(), next(&mut queue, 1, 1)), (0, vec![1]));
     assert!(queue.handle_failure(&[Seq(1)], &SendOutcome::retry_later("500"), 1).is_empty());
-    assert_eq!(next(&mut queue, 1, 1), [2], "is it the sink or the event?");
+    assert_eq!(next(&mut queue, 1, 1), [2], "the next event is sent as a probe");
     assert!(queue.handle_failure(&[Seq(2)], &SendOutcome::retry_later("500"), 1).is_empty());
-    assert_eq!((next(&mut queue, 2, 1), queue.next_wakeup_ms()), (vec![], Some(60_001)), "it is the sink");
+    assert_eq!(
+        (next(&mut queue, 2, 1), queue.next_wakeup_ms()),
+        (vec![], Some(60_001)),
+        "the probe failed, so the sink is at fault"
+    );
     assert_eq!(next(&mut queue, 60_001, 1), [1]);
     assert!(queue.handle_failure(&[Seq(1)], &SendOutcome::retry_later("500"), 60_001).is_empty());
     assert_eq!(next(&mut queue, 60_001, 1), [2]);
     queue.mark_delivered(&[Seq(2)], 60_001);
     assert_eq!(next(&mut queue, 60_001, 1), [1]);
-    assert_eq!(queue.handle_failure(&[Seq(1)], &SendOutcome::retry_later("500"), 60_001), [Seq(1)], "it is the event");
+    assert_eq!(
+        queue.handle_failure(&[Seq(1)], &SendOutcome::retry_later("500"), 60_001),
+        [Seq(1)],
+        "the probe succeeded, so the event is at fault"
+    );
     queue.remove(&[Seq(1)]);
     assert_eq!(next(&mut queue, 60_001, 2), [3, 4]);
 }
@@ -176,7 +184,7 @@ fn position_advances_only_past_delivered_or_stored_items() {
     assert_eq!(
         (queue.items_to_store(), queue.position()),
         (vec![Seq(1), Seq(3)], Seq(0)),
-        "with the later one of its client"
+        "later items of the lane are stored too"
     );
     queue.mark_stored(Seq(1));
     queue.mark_stored(Seq(3));
@@ -184,13 +192,13 @@ fn position_advances_only_past_delivered_or_stored_items() {
 
     let mut again = DeliveryQueue::new(queue.policy.clone(), Seq(3));
     for seq in [1, 3] {
-        let queued = queue.queued(Seq(seq)).expect("it waits");
+        let queued = queue.get(Seq(seq)).expect("item should be queued");
         let QueuedItem { item, attempts, first_attempt_at_ms, due_at_ms, last_error, .. } = queued.clone();
         again.restore(QueuedItem::from_stored(item, attempts, first_attempt_at_ms, due_at_ms, last_error));
     }
     again.push(record(4, "a"), true);
     assert_eq!((next(&mut again, 9, 9), next(&mut again, 10, 9)), (vec![], vec![1]));
-    assert_eq!(mark_delivered(&mut again, &[Seq(1)], 10), [Seq(1)], "its entry goes");
+    assert_eq!(mark_delivered(&mut again, &[Seq(1)], 10), [Seq(1)], "its stored item must be removed");
     assert_eq!(next(&mut again, 10, 9), [3, 4]);
 }
 
@@ -214,8 +222,8 @@ fn run_for_an_hour(keeps_total_order: bool, fails: impl Fn(&[u64], u64) -> bool)
         let batch = next(&mut queue, now, if keeps_total_order { 100 } else { 1 });
         let seqs: Vec<Seq> = batch.iter().copied().map(Seq).collect();
         if fails(&batch, now) {
-            let given_up = queue.handle_failure(&seqs, &SendOutcome::unclassified("XX000"), now);
-            dead.extend(queue.remove(&given_up).iter().map(|queued| queued.item.event.seq));
+            let exhausted = queue.handle_failure(&seqs, &SendOutcome::unclassified("XX000"), now);
+            dead.extend(queue.remove(&exhausted).iter().map(|queued| queued.item.event.seq));
         } else {
             queue.mark_delivered(&seqs, now);
             delivered.extend(batch);
