@@ -1,11 +1,12 @@
-//! Kafka, in both directions, through librdkafka.
+//! Kafka sinks and sources, built on librdkafka.
 //!
-//! - `brokers`: the settings of a client; `token`: its OAuth tokens; `ffi`: what the Rust wrapper lacks
-//! - `producer`: sends records
-//! - `fetcher`: reads the records of a source; `consumer` queues them, and `publisher` publishes them
+//! - `brokers`: client settings; `token`: OAuth tokens; `ffi`: calls that the Rust wrapper lacks
+//! - `producer`: sends a sink's records to Kafka
+//! - `fetcher`: reads a source's records; `consumer` queues them, and `publisher` publishes them as MQTT messages
 
 mod brokers;
 mod consumer;
+mod error;
 mod fetcher;
 mod ffi;
 mod producer;
@@ -13,6 +14,7 @@ mod publisher;
 mod token;
 
 pub use consumer::KafkaBacklog;
+pub use error::KafkaDefinitionError;
 pub use fetcher::SourceTopics;
 pub use producer::KafkaDestination;
 pub use publisher::KafkaSourcePublisher;

@@ -1,9 +1,9 @@
-//! Puts a sink together: where its records come from, where they go, and the worker between them.
+//! Assembles a sink from its definition: a backlog, a destination, and the worker between them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rollcall_cluster::{Cluster, OperationError, ClusterError};
+use rollcall_cluster::{Cluster, ClusterError, OperationError};
 use rollcall_config::{self as config, Config};
 use rollcall_core::node::JoinedNode;
 use rollcall_core::plugin::StatusFormat;
@@ -13,65 +13,101 @@ use rollcall_core::system_topics::SystemTopics;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::Message;
 
-use super::bridge::{BridgeDestination, LocalEndpoint, RemoteBroker};
+use super::bridge::{BridgeDefinitionError, BridgeDestination, LocalEndpoint, RemoteBroker};
+use super::cipher::DecryptionError;
 use super::cloudevents::CloudEventSource;
-use super::definition::{SinkKind, Sink};
-use super::destination::{SendAttempt, BatchLimits, Destination, with_timeout};
+use super::definition::{Sink, SinkDefinitionError, SinkKind};
+use super::destination::{BatchLimits, Destination, SendAttempt, with_timeout};
 use super::file::FileDestination;
 use super::format::RecordFormatter;
 use super::inbox::InboxBacklog;
 use super::journal::SinkJournal;
 #[cfg(feature = "kafka")]
-use super::kafka::{KafkaBacklog, KafkaDestination, KafkaSourcePublisher, SourceTopics};
+use super::kafka::{KafkaBacklog, KafkaDefinitionError, KafkaDestination, KafkaSourcePublisher, SourceTopics};
 use super::log::EventLogBacklog;
 use super::messages;
 use super::outcome::{SendOutcome, SharedIngressStatus};
 use super::permission::WebhookValidator;
 #[cfg(feature = "postgres")]
-use super::postgres::PostgresDestination;
+use super::postgres::{PostgresDefinitionError, PostgresDestination};
 use super::queue::{BacklogItem, DeliveryQueue, SinkRetryPolicy};
 use super::record::SinkRecord;
 use super::topic::TopicDestination;
-use super::webhook::WebhookDestination;
-use super::worker::{SinkBacklog, WorkerParts, StopSignal, SinkWorker};
+use super::webhook::{ValidationFailure, WebhookDestination};
+use super::worker::{SinkBacklog, SinkWorker, StopSignal, WorkerParts};
 
-/// By how many percent a retry may be later than `sinks.retry` says.
+/// The maximum by which a delay from `sinks.retry_delays` is extended.
 const RETRY_JITTER_PERCENT: u64 = 10;
 
-/// What all sinks of a node share.
+/// Why a sink cannot be run as it is defined.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidSinkError {
+    #[error(transparent)]
+    Definition(#[from] SinkDefinitionError),
+    #[error(transparent)]
+    Bridge(#[from] BridgeDefinitionError),
+    #[cfg(feature = "kafka")]
+    #[error(transparent)]
+    Kafka(#[from] KafkaDefinitionError),
+    #[cfg(feature = "postgres")]
+    #[error(transparent)]
+    Postgres(#[from] PostgresDefinitionError),
+    #[error("this program was built without the feature {0}")]
+    MissingFeature(&'static str),
+    #[error(transparent)]
+    Decryption(#[from] DecryptionError),
+}
+
+/// Why a test message was not delivered to a sink.
+#[derive(Debug, thiserror::Error)]
+pub enum SinkTestError {
+    #[error(transparent)]
+    Invalid(#[from] InvalidSinkError),
+    #[error("nothing is sent to a sink of type pull: its consumers fetch the events")]
+    PullSink,
+    #[error(transparent)]
+    Cluster(#[from] OperationError),
+    #[error(transparent)]
+    Validation(#[from] ValidationFailure),
+    /// The attempt has failed with this outcome.
+    #[error("{}", .0.error().unwrap_or_default())]
+    NotDelivered(SendOutcome),
+}
+
+/// Builds and runs sinks, and holds the configuration and services that they share on this node.
 pub struct SinkFactory {
     pub cluster: Cluster,
     router: Arc<Router>,
     system_topics: Arc<SystemTopics>,
     config: config::SinksSection,
     directory: PathBuf,
-    /// The name under which this cluster asks webhooks for permission.
+    /// The name with which this cluster identifies itself to webhooks.
     origin: String,
-    /// The URL of this node's HTTP interface.
+    /// The URL of this node's HTTP API.
     base_url: String,
     events: config::EventsSection,
     status: Option<Arc<dyn StatusFormat>>,
-    /// For messages that wait in memory.
+    /// The limits for messages that are queued in memory.
     limits: MailboxLimits,
-    /// Bytes that a message from outside may have: as many as some listener accepts.
+    /// The size limit for messages from bridges and Kafka sources: the largest `max_packet_size` of any listener.
     max_payload_bytes: usize,
 }
 
-/// A sink whose definition is good. Nothing is connected yet.
+/// A validated sink that is ready to run. Nothing is connected yet.
 pub enum SinkPlan {
-    /// It gets events or messages.
+    /// A sink that pushes events or messages to a destination.
     Send(SendTarget),
     Bridge(Box<RemoteBroker>),
     #[cfg(feature = "kafka")]
     KafkaSource(Box<SourceTopics>, SendTarget),
-    /// Consumers ask for what is in it.
+    /// A pull sink, which needs no worker.
     Pull,
 }
 
-/// A destination, and what must agree before anything is sent to it.
+/// A destination, with the validation that must succeed before anything is sent to it.
 pub struct SendTarget {
     destination: Arc<dyn Destination>,
-    /// Only webhooks are asked for permission.
+    /// Only webhooks need validation.
     validator: Option<WebhookValidator>,
 }
 
@@ -82,7 +118,12 @@ impl SendTarget {
 }
 
 impl SinkFactory {
-    pub fn new(config: &Config, node: &JoinedNode<'_>, base_url: String, status: Option<Arc<dyn StatusFormat>>) -> Self {
+    pub fn new(
+        config: &Config,
+        node: &JoinedNode<'_>,
+        base_url: String,
+        status: Option<Arc<dyn StatusFormat>>,
+    ) -> Self {
         SinkFactory {
             cluster: node.cluster.clone(),
             router: node.router.clone(),
@@ -93,14 +134,24 @@ impl SinkFactory {
             base_url,
             status,
             events: config.events.clone(),
-            limits: MailboxLimits { max_messages: config.inbox.max_messages, max_bytes: config.inbox.max_bytes as usize },
-            max_payload_bytes: config.listeners.values().map(|listener| listener.max_packet_size as usize).max().unwrap_or_default(),
+            limits: MailboxLimits {
+                max_messages: config.inbox.max_messages,
+                max_bytes: config.inbox.max_bytes as usize,
+            },
+            max_payload_bytes: config
+                .listeners
+                .values()
+                .map(|listener| listener.max_packet_size as usize)
+                .max()
+                .unwrap_or_default(),
         }
     }
 
+    /// Validates a sink's type-specific settings and builds its destination, without connecting.
+    ///
     /// # Errors
-    /// What is wrong with the sink's addresses, certificates or templates.
-    pub fn plan(&self, name: &str, sink: &Sink) -> Result<SinkPlan, String> {
+    /// Fails if its addresses, certificates or templates are invalid, or this build lacks its type.
+    pub fn plan(&self, name: &str, sink: &Sink) -> Result<SinkPlan, InvalidSinkError> {
         let format = self.formatter(sink);
         let router = self.router.clone();
         let config = &self.config;
@@ -113,7 +164,12 @@ impl SinkFactory {
             SinkKind::Topic => SinkPlan::Send(SendTarget::new(TopicDestination { format, router })),
             SinkKind::File => {
                 let path = self.directory.join(format!("{name}.ndjson"));
-                SinkPlan::Send(SendTarget::new(FileDestination::new(path, config.max_file_size, config.max_files, format)))
+                SinkPlan::Send(SendTarget::new(FileDestination::new(
+                    path,
+                    config.max_file_size,
+                    config.max_files,
+                    format,
+                )))
             }
             SinkKind::Bridge => SinkPlan::Bridge(RemoteBroker::new(name, sink, self.cluster_id())?.into()),
             SinkKind::Pull => SinkPlan::Pull,
@@ -121,23 +177,26 @@ impl SinkFactory {
             SinkKind::Kafka => SinkPlan::Send(SendTarget::new(KafkaDestination::new(format)?)),
             #[cfg(feature = "kafka")]
             SinkKind::KafkaSource => {
-                let publisher = KafkaSourcePublisher::new(messages::sink_client_id(name), sink, router, self.max_payload_bytes)?;
+                let publisher =
+                    KafkaSourcePublisher::new(messages::sink_client_id(name), sink, router, self.max_payload_bytes)?;
                 let default_group = format!("rollcall-{}-{name}", self.origin);
                 SinkPlan::KafkaSource(SourceTopics::new(sink, default_group)?.into(), SendTarget::new(publisher))
             }
             #[cfg(not(feature = "kafka"))]
-            SinkKind::Kafka | SinkKind::KafkaSource => return Err("this program was built without the feature kafka".into()),
+            SinkKind::Kafka | SinkKind::KafkaSource => {
+                return Err(InvalidSinkError::MissingFeature("kafka"));
+            }
             #[cfg(feature = "postgres")]
             SinkKind::Postgres => SinkPlan::Send(SendTarget::new(PostgresDestination::new(sink)?)),
             #[cfg(not(feature = "postgres"))]
-            SinkKind::Postgres => return Err("this program was built without the feature postgres".into()),
+            SinkKind::Postgres => return Err(InvalidSinkError::MissingFeature("postgres")),
         })
     }
 
-    /// From now on, the messages for this sink wait for it, whether it runs or not.
+    /// Subscribes the sink's session, so that its messages are queued from now on, whether or not the sink is running.
     ///
     /// # Errors
-    /// [`ClusterError`]
+    /// Fails if the cluster is unavailable.
     pub async fn subscribe(&self, name: &str, sink: &Sink) -> Result<(), ClusterError> {
         if !messages::is_subscribed(&self.cluster, name, sink) {
             messages::open_session(&self.cluster, &self.router, self.limits, name, sink).await?;
@@ -145,8 +204,10 @@ impl SinkFactory {
         Ok(())
     }
 
+    /// Runs the sink's worker until `stop` is signalled.
+    ///
     /// # Errors
-    /// Why it has stopped: another node has taken over, or the cluster does not answer.
+    /// Fails if another node has taken over, or the cluster is unavailable.
     pub async fn serve(
         &self,
         name: &str,
@@ -196,26 +257,32 @@ impl SinkFactory {
         self.new_worker(inbox, queue, journal, destination, ingress).run(stop).await
     }
 
-    /// Sends one message from this node, past all that waits. A Kafka source only looks whether it can reach its topics.
+    /// Sends one test message from this node, bypassing the queue. For a Kafka source, it only checks that the topics
+    /// are reachable.
     ///
     /// # Errors
-    /// Why it did not arrive.
-    pub async fn test(&self, name: &str, sink: &Sink, message: Message) -> Result<(), String> {
+    /// Returns why the message was not delivered.
+    pub async fn test(&self, name: &str, sink: &Sink, message: Message) -> Result<(), SinkTestError> {
         let record = Arc::new(SinkRecord::without_position(message.into()));
         let limit = self.config.timeout;
-        let failure = match self.plan(name, sink)? {
-            SinkPlan::Pull => return Err("nothing is sent to a sink of type pull: its consumers ask".into()),
+        let outcome = match self.plan(name, sink)? {
+            SinkPlan::Pull => return Err(SinkTestError::PullSink),
             #[cfg(feature = "kafka")]
-            SinkPlan::KafkaSource(topics, _) => with_timeout(limit, topics.test()).await.err(),
-            SinkPlan::Bridge(remote) => with_timeout(limit, BridgeDestination::test(*remote, record)).await.err(),
+            SinkPlan::KafkaSource(topics, _) => {
+                return with_timeout(limit, topics.test()).await.map_err(SinkTestError::NotDelivered);
+            }
+            SinkPlan::Bridge(remote) => {
+                let testing = BridgeDestination::test(*remote, record);
+                return with_timeout(limit, testing).await.map_err(SinkTestError::NotDelivered);
+            }
             SinkPlan::Send(SendTarget { destination, validator }) => {
                 if let Some(validator) = validator {
-                    validator.request_permission().await.map_err(|error| error.to_string())?.map_err(|refusal| refusal.reason)?;
+                    validator.request_permission().await??;
                 }
-                Some(destination.send(SendAttempt { records: vec![record], earlier_attempts: 0, timeout: limit }).await)
+                destination.send(SendAttempt { records: vec![record], earlier_attempts: 0, timeout: limit }).await
             }
         };
-        failure.as_ref().and_then(SendOutcome::error).map_or(Ok(()), |reason| Err(reason.to_owned()))
+        if outcome.error().is_some() { Err(SinkTestError::NotDelivered(outcome)) } else { Ok(()) }
     }
 
     fn cluster_id(&self) -> u64 {
@@ -223,7 +290,12 @@ impl SinkFactory {
     }
 
     fn formatter(&self, sink: &Sink) -> RecordFormatter {
-        let source = CloudEventSource::new(self.events.source.as_deref(), &self.origin, self.cluster_id(), self.events.node_format);
+        let source = CloudEventSource::new(
+            self.events.source.as_deref(),
+            &self.origin,
+            self.cluster_id(),
+            self.events.node_format,
+        );
         RecordFormatter { sink: sink.clone(), source: source.into(), status: self.status.clone() }
     }
 
@@ -250,8 +322,11 @@ impl SinkFactory {
     ) -> SinkWorker<B> {
         let config::SinksSection { timeout, max_dead_letters, .. } = self.config;
         let SendTarget { destination, validator } = target;
-        let BatchLimits { max_concurrent: max_concurrent_requests, max_records: max_batch_size, linger: min_request_interval } =
-            destination.batch_limits(&self.config);
+        let BatchLimits {
+            max_concurrent: max_concurrent_requests,
+            max_records: max_batch_size,
+            linger: min_request_interval,
+        } = destination.batch_limits(&self.config);
         SinkWorker::new(WorkerParts {
             backlog,
             queue,

@@ -1,5 +1,7 @@
-//! Sends events to a server of the operator's by `POST`, in the HTTP binding of CloudEvents or as Azure Event Grid does,
-//! and signed as in Standard Webhooks.
+//! The webhook sink, which posts events and messages to an HTTP server.
+//!
+//! Requests use the CloudEvents HTTP binding or Azure Event Grid's format, and are signed according to Standard
+//! Webhooks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,9 +10,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use chrono::DateTime;
 use futures_util::future::BoxFuture;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use ring::hmac;
 use rollcall_outbound::{SecretUrl, web};
 use rollcall_util::clock::wall_ms;
+use tokio::task::JoinError;
 use ureq::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use ureq::http::{Response, StatusCode};
 use ureq::typestate::WithBody;
@@ -19,48 +23,59 @@ use ureq::{Agent, RequestBuilder};
 use super::cloudevents::format_rfc3339;
 use super::definition::{SinkOutputMode, WebhookValidation};
 use super::eventgrid::{self, DATA_VERSION, METADATA_VERSION};
-use super::format::{RecordFormatter, FormattedRecord, EVENT_GRID_CONTENT_TYPE};
+use super::format::{EVENT_GRID_CONTENT_TYPE, FormattedRecord, RecordFormatter};
 use super::outcome::SendOutcome;
 use super::record::SinkRecord;
 use super::secret;
-use crate::destination::{SendAttempt, BatchLimits, Destination, send_blocking};
+use crate::destination::{BatchLimits, Destination, SendAttempt, send_blocking};
 
-/// Why a webhook may not be called yet.
-#[derive(Debug)]
-pub struct ValidationFailure {
-    pub reason: String,
-    /// It has accepted the question. So somebody may still open the link in it.
-    pub awaits_manual_validation: bool,
+/// Why a webhook has not granted permission to be called.
+#[derive(Debug, thiserror::Error)]
+pub enum ValidationFailure {
+    #[error(transparent)]
+    Request(ureq::Error),
+    #[error("it allows other origins, but not {origin}, to call it")]
+    OriginNotAllowed { origin: String },
+    #[error("it does not say that it may be called (WebHook-Allowed-Origin)")]
+    MissingAllowedOrigin,
+    #[error("it answered {0} to the validation event")]
+    Status(StatusCode),
+    /// The webhook accepted the validation event, so an operator may still open the link in it.
+    #[error("it did not send back the validation code, and nobody has opened the validation URL")]
+    AwaitingManualValidation,
+    #[error(transparent)]
+    Task(JoinError),
 }
 
 impl ValidationFailure {
-    pub fn new(reason: impl ToString) -> Self {
-        ValidationFailure { reason: reason.to_string(), awaits_manual_validation: false }
+    fn from_request_error(error: ureq::Error) -> Self {
+        ValidationFailure::Request(web::redact_url(error))
     }
 }
 
+/// Posts a sink's records to an HTTP server.
 pub struct WebhookDestination {
     /// The name of the sink.
     name: String,
     format: RecordFormatter,
     url: SecretUrl,
     agent: Agent,
-    /// Each signs every request.
+    /// The signing keys. Each request carries one signature per key.
     keys: Vec<hmac::Key>,
-    /// The name under which this cluster asks for permission and sends.
+    /// The name with which this cluster identifies itself to the webhook.
     origin: String,
 }
 
 const BATCH_CONTENT_TYPE: &str = "application/cloudevents-batch+json; charset=utf-8";
 const BINARY_CONTENT_TYPE: &str = "application/octet-stream";
 const ORIGIN_HEADER: &str = "webhook-request-origin";
-/// The longest `Retry-After` that is respected, in milliseconds: an hour.
+/// The longest `Retry-After` that is honoured: one hour.
 const MAX_RETRY_AFTER_MS: u64 = 3_600_000;
-/// Bytes of a response that are read, so that the connection can be used again.
+/// How much of a response body is read, so that the connection can be reused.
 const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
 impl WebhookDestination {
-    /// `origin` is used if the sink has none of its own.
+    /// Creates the destination. `origin` is the default for the sink's own `origin` field.
     pub fn new(name: &str, format: RecordFormatter, origin: &str, timeout: Duration) -> Self {
         let sink = &format.sink;
         let keys = sink.secret.as_deref().map(secret::signing_keys).unwrap_or_default();
@@ -75,11 +90,13 @@ impl WebhookDestination {
         self.url.expose()
     }
 
-    /// Asks for permission. Returns how many requests a minute are allowed, if there is a limit. `code` is sent back by a
-    /// webhook that knows the handshake of Event Grid; `link` can be opened instead of any other answer. This blocks.
+    /// Runs the validation handshake, and returns the number of requests allowed per minute, if there is a limit. This
+    /// blocks.
+    ///
+    /// A webhook that supports Event Grid's handshake echoes `code`. Alternatively, an operator can open `link`.
     ///
     /// # Errors
-    /// Why events may not be sent.
+    /// Returns why events may not be sent.
     pub fn validate(&self, code: &str, link: &str) -> Result<Option<u32>, ValidationFailure> {
         if self.format.sink.mode != SinkOutputMode::EventGrid {
             return self.validate_by_options(link);
@@ -90,48 +107,49 @@ impl WebhookDestination {
         }
     }
 
-    /// The handshake of CloudEvents.
+    /// Runs the CloudEvents handshake, an `OPTIONS` request.
     fn validate_by_options(&self, link: &str) -> Result<Option<u32>, ValidationFailure> {
         let is_required = self.format.sink.validation == WebhookValidation::Required;
         let request = self.agent.options(self.url.expose()).header(ORIGIN_HEADER, &self.origin);
         let response = match request.header("webhook-request-callback", link).call() {
             Ok(response) => response,
-            Err(error) if is_required => return Err(ValidationFailure::new(web::redact_url(error))),
+            Err(error) if is_required => return Err(ValidationFailure::from_request_error(error)),
             Err(_) => return Ok(None),
         };
         let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::trim);
         match header("webhook-allowed-origin") {
             Some(allowed) if allowed == "*" || allowed.eq_ignore_ascii_case(&self.origin) => {}
-            Some(_) => return Err(ValidationFailure::new(format!("it allows others, and not {}, to call it", self.origin))),
+            Some(_) => {
+                return Err(ValidationFailure::OriginNotAllowed { origin: self.origin.clone() });
+            }
             None if is_required => {
-                return Err(ValidationFailure::new("it does not say that it may be called (WebHook-Allowed-Origin)"));
+                return Err(ValidationFailure::MissingAllowedOrigin);
             }
             None => return Ok(None),
         }
         Ok(header("webhook-allowed-rate").and_then(|rate| rate.parse().ok()))
     }
 
-    /// The handshake of Event Grid.
+    /// Runs Event Grid's handshake, a `SubscriptionValidationEvent`.
     fn validate_by_event(&self, code: &str, link: &str) -> Result<(), ValidationFailure> {
-        let event = eventgrid::validation_event(self.format.source.path(), &format_rfc3339(wall_ms()), code, link).to_string();
+        let event =
+            eventgrid::validation_event(self.format.source.path(), &format_rfc3339(wall_ms()), code, link).to_string();
         let mut response = self
             .new_request(EVENT_GRID_CONTENT_TYPE, "SubscriptionValidation", 0)
             .send(event.as_bytes())
-            .map_err(web::redact_url)
-            .map_err(ValidationFailure::new)?;
+            .map_err(ValidationFailure::from_request_error)?;
         let status = response.status();
         let body = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES).read_to_vec();
         if status != StatusCode::OK {
-            return Err(ValidationFailure::new(format!("it answered {status} to the validation event")));
+            return Err(ValidationFailure::Status(status));
         }
         if eventgrid::echoes_validation_code(&body.unwrap_or_default(), code) {
             return Ok(());
         }
-        let reason = "it did not send back the validation code, and nobody has opened the validation URL".into();
-        Err(ValidationFailure { reason, awaits_manual_validation: true })
+        Err(ValidationFailure::AwaitingManualValidation)
     }
 
-    /// Sends records, of which the first was sent `attempts` times before. This blocks.
+    /// Sends a batch whose first record has been sent `attempts` times before. This blocks.
     fn send_batch(&self, records: &[Arc<SinkRecord>], attempts: u32) -> SendOutcome {
         let Some(first) = records.first() else { return SendOutcome::Delivered };
         let FormattedRecord { body, content_type, attributes } = if self.format.sink.mode == SinkOutputMode::Batch {
@@ -150,7 +168,7 @@ impl WebhookDestination {
         )
     }
 
-    /// A request with the headers of Event Grid, and with those of the operator, which replace them.
+    /// Starts a POST with Event Grid's headers and the sink's own, which take precedence.
     fn new_request(&self, content_type: &str, event_type: &str, attempts: u32) -> RequestBuilder<WithBody> {
         let attempts = attempts.to_string();
         let own = [
@@ -161,11 +179,12 @@ impl WebhookDestination {
             ("aeg-data-version", if self.format.sink.mode == SinkOutputMode::EventGrid { DATA_VERSION } else { "" }),
             ("aeg-metadata-version", METADATA_VERSION),
         ];
-        let is_replaced = |name: &str| self.format.sink.headers.keys().any(|given| given.eq_ignore_ascii_case(name));
+        let is_replaced =
+            |name: &str| self.format.sink.headers.keys().any(|configured| configured.eq_ignore_ascii_case(name));
         let own = own.into_iter().filter(|(name, _)| !is_replaced(name));
-        let given = self.format.sink.headers.iter().map(|(name, value)| (&**name, &**value));
+        let configured = self.format.sink.headers.iter().map(|(name, value)| (&**name, &**value));
         let request = self.agent.post(self.url.expose()).header(CONTENT_TYPE, content_type);
-        own.chain(given).fold(request, |request, (name, value)| request.header(name, value))
+        own.chain(configured).fold(request, |request, (name, value)| request.header(name, value))
     }
 
     fn post<'a>(
@@ -185,7 +204,8 @@ impl WebhookDestination {
         if !signatures.is_empty() {
             request = request.header("webhook-signature", signatures.join(" "));
         }
-        request = request.header("webhook-id", encode_header_value(id)).header("webhook-timestamp", timestamp.to_string());
+        request =
+            request.header("webhook-id", encode_header_value(id)).header("webhook-timestamp", timestamp.to_string());
         match request.send(body) {
             Ok(response) => classify_response(response),
             Err(error) => SendOutcome::retry_later(web::redact_url(error)),
@@ -204,12 +224,13 @@ impl Destination for WebhookDestination {
     }
 }
 
-/// A client may choose any text as content type, also one that a header cannot have.
+/// Returns the content type if it is a valid header value, and `application/octet-stream` otherwise. A client may set
+/// any text as content type.
 fn content_type_or_default(content_type: Option<&str>) -> &str {
     content_type.filter(|kind| HeaderValue::from_str(kind).is_ok()).unwrap_or(BINARY_CONTENT_TYPE)
 }
 
-/// The id of a request, which is the same when it is repeated.
+/// Returns the id of a request, which stays the same when it is retried.
 fn request_id(first: &str, count: usize) -> String {
     if count > 1 { format!("{first}-{count}") } else { first.to_owned() }
 }
@@ -217,21 +238,28 @@ fn request_id(first: &str, count: usize) -> String {
 fn classify_response(mut response: Response<ureq::Body>) -> SendOutcome {
     let status = response.status();
     let retry_after_ms = response.headers().get(RETRY_AFTER).and_then(|retry_after_ms| retry_after_ms.to_str().ok());
-    let retry_after_ms = retry_after_ms.and_then(|retry_after_ms| parse_retry_after_ms(retry_after_ms, wall_ms())).unwrap_or_default();
+    let retry_after_ms =
+        retry_after_ms.and_then(|retry_after_ms| parse_retry_after_ms(retry_after_ms, wall_ms())).unwrap_or_default();
     // Only the status matters.
     let _ = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES).read_to_vec();
     match status {
-        StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => SendOutcome::Rejected(format!("it answered {status}")),
+        StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => {
+            SendOutcome::Rejected(format!("it answered {status}"))
+        }
         _ if (200..=204).contains(&status.as_u16()) => SendOutcome::Delivered,
         _ => {
             let reason = format!("it answered {status}");
             let is_busy = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-            if is_busy || retry_after_ms > 0 { SendOutcome::RetryLater { reason, retry_after_ms, is_busy } } else { SendOutcome::Unclassified(reason) }
+            if is_busy || retry_after_ms > 0 {
+                SendOutcome::RetryLater { reason, retry_after_ms, is_busy }
+            } else {
+                SendOutcome::Unclassified(reason)
+            }
         }
     }
 }
 
-/// How long a `Retry-After` asks to wait, in milliseconds: it has seconds, or a date [RFC 9110 §10.2.3].
+/// Parses a `Retry-After` header, which is a number of seconds or a date [RFC 9110 §10.2.3], into a capped delay.
 fn parse_retry_after_ms(value: &str, now_ms: u64) -> Option<u64> {
     let retry_after_ms = match value.trim().parse::<u64>() {
         Ok(seconds) => seconds.saturating_mul(1_000),
@@ -243,17 +271,17 @@ fn parse_retry_after_ms(value: &str, now_ms: u64) -> Option<u64> {
     Some(retry_after_ms.min(MAX_RETRY_AFTER_MS))
 }
 
-/// [Standard Webhooks]: a signature over id, time and body.
+/// Signs a request's id, timestamp and body according to Standard Webhooks.
 fn sign_request(key: &hmac::Key, id: &str, timestamp: u64, body: &[u8]) -> String {
     let mut signed = format!("{id}.{timestamp}.").into_bytes();
     signed.extend_from_slice(body);
     format!("v1,{}", BASE64_STANDARD.encode(hmac::sign(key, &signed)))
 }
 
-/// [CloudEvents HTTP binding 3.1.3.2]: characters that a header cannot have are percent-encoded.
+/// Percent-encodes the characters that a header value cannot contain [CloudEvents HTTP binding 3.1.3.2].
 fn encode_header_value(value: &str) -> String {
-    let plain = |byte: u8| (b'!'..=b'~').contains(&byte) && !b"\"%".contains(&byte);
-    value.bytes().map(|b| if plain(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
+    utf8_percent_encode(value, ESCAPED).to_string()
 }
 
 #[cfg(test)]
@@ -263,7 +291,7 @@ mod tests {
     #[test]
     fn signature_matches_the_standard_webhooks_example() {
         // The example of its specification.
-        let key = BASE64_STANDARD.decode("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").expect("a key");
+        let key = BASE64_STANDARD.decode("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").expect("failed to create key");
         let key = hmac::Key::new(hmac::HMAC_SHA256, &key);
         let signed = sign_request(&key, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, br#"{"test": 2432232314}"#);
         assert_eq!(signed, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
@@ -274,15 +302,21 @@ mod tests {
         let now_ms = 784_111_777_000;
         assert_eq!(parse_retry_after_ms("120", now_ms), Some(120_000));
         assert_eq!(parse_retry_after_ms("Sun, 06 Nov 1994 08:50:37 GMT", now_ms), Some(60_000));
-        assert_eq!(parse_retry_after_ms("Sun, 06 Nov 1994 08:48:37 GMT", now_ms), Some(0), "it is past");
-        assert_eq!([parse_retry_after_ms("86400", now_ms), parse_retry_after_ms("Mon, 07 Nov 1994 08:49:37 GMT", now_ms)], [Some(MAX_RETRY_AFTER_MS); 2]);
+        assert_eq!(parse_retry_after_ms("Sun, 06 Nov 1994 08:48:37 GMT", now_ms), Some(0), "the date is in the past");
+        assert_eq!(
+            [parse_retry_after_ms("86400", now_ms), parse_retry_after_ms("Mon, 07 Nov 1994 08:49:37 GMT", now_ms)],
+            [Some(MAX_RETRY_AFTER_MS); 2]
+        );
         assert_eq!(parse_retry_after_ms("soon", now_ms), None);
     }
 
     #[test]
     fn invalid_content_type_falls_back_to_octet_stream() {
         assert_eq!(content_type_or_default(Some("text/plain; charset=utf-8")), "text/plain; charset=utf-8");
-        assert_eq!([content_type_or_default(Some("text/plain\r\nx: y")), content_type_or_default(None)], [BINARY_CONTENT_TYPE; 2]);
+        assert_eq!(
+            [content_type_or_default(Some("text/plain\r\nx: y")), content_type_or_default(None)],
+            [BINARY_CONTENT_TYPE; 2]
+        );
     }
 
     #[test]

@@ -1,6 +1,5 @@
-//! Distinguished names as text.
+//! Formats X.509 distinguished names as text.
 
-use rollcall_util::text::hex;
 use x509_parser::asn1_rs::{Tag, ToDer as _};
 use x509_parser::prelude::{AttributeTypeAndValue, X509Name};
 
@@ -29,7 +28,7 @@ const SHORT_NAMES: [(&str, &str); 21] = [
     ("1.2.840.113549.1.9.1", "emailAddress"),
 ];
 
-/// The name as `openssl x509 -nameopt RFC2253` prints it, such as `CN=pump,O=Example\, Inc.,C=DE`.
+/// Formats a name as `openssl x509 -nameopt RFC2253` does, such as `CN=pump,O=Example\, Inc.,C=DE`.
 pub fn distinguished_name(name: &X509Name<'_>) -> String {
     let mut parts = Vec::new();
     for part in name.iter() {
@@ -50,7 +49,7 @@ fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
         return format!("{name}={}", escape(&text));
     }
     let der = attribute.attr_value().to_der_vec().unwrap_or_default();
-    format!("{}=#{}", short_name.unwrap_or(&oid), hex(&der).to_uppercase())
+    format!("{}=#{}", short_name.unwrap_or(&oid), hex::encode_upper(der))
 }
 
 fn decode(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {

@@ -1,4 +1,6 @@
-//! JSON Web Tokens [RFC 7519]: a client that shows a valid one is who the token says, until the token expires.
+//! Authentication with JSON Web Tokens [RFC 7519].
+//!
+//! A valid token determines the client's username, attributes and policies until it expires.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,12 +15,15 @@ use rollcall_outbound::{SecretUrl, web};
 use rollcall_util::clock::wall_ms;
 use rollcall_util::text;
 use serde_json::{Map, Value};
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::sleep;
 
-use crate::keys::{EDDSA_ALGORITHMS, ECDSA_ALGORITHMS, HMAC_ALGORITHMS, VerificationKey, JsonWebKeySet, RSA_ALGORITHMS};
+use crate::keys::{
+    ECDSA_ALGORITHMS, EDDSA_ALGORITHMS, HMAC_ALGORITHMS, JsonWebKeySet, RSA_ALGORITHMS, VerificationKey,
+};
 use crate::{ClientAttributes, Policy, Proof, Refusal};
 
+/// The keys for verifying JWTs cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum JwtKeyError {
     #[error("{path} cannot be read: {source}", path = .path.display())]
@@ -26,7 +31,7 @@ pub enum JwtKeyError {
     #[error("{path} holds no public key (PEM: RSA, EC or Ed25519)", path = .path.display())]
     PublicKey { path: PathBuf },
     #[error(
-        "{path} holds a private key, which is for who signs tokens: give the public one, as `openssl pkey -in {path} -pubout` prints it",
+        "{path} holds a private key, which only the token issuer may have: give the public one, as `openssl pkey -in {path} -pubout` prints it",
         path = .path.display()
     )]
     PrivateKey { path: PathBuf },
@@ -36,25 +41,31 @@ pub enum JwtKeyError {
     NoUsableKey { from: SecretUrl, unusable: String },
     #[error(transparent)]
     Web(#[from] WebError),
+    #[error(transparent)]
+    Task(JoinError),
 }
 
 #[derive(Default)]
 struct LoadedKeys {
     usable: Vec<VerificationKey>,
-    /// Those of the set that were skipped, by id and type. Newer types come into use while others still sign.
+    /// Descriptions of the keys in the key set that are not supported. Providers add new key types while the old ones
+    /// are still in use.
     skipped: Vec<String>,
 }
 
+/// Verifies JWTs against the configured secret, public key and key set.
 pub struct JwtVerifier {
     config: config::JwtSection,
     keys: ArcSwap<LoadedKeys>,
 }
 
 impl JwtVerifier {
-    /// `None` if no key is configured.
+    /// Creates the verifier, or returns `None` if no key is configured.
+    ///
+    /// A key set from a URL is not fetched here. Its tokens are refused until the first refresh succeeds.
     ///
     /// # Errors
-    /// [`JwtKeyError`] if a file cannot be used. A URL is not waited for: tokens with its keys are refused until it answers.
+    /// Fails if a key file is unreadable or invalid.
     pub fn new(config: &config::JwtSection) -> Result<Option<Arc<Self>>, JwtKeyError> {
         if config.secret.is_none() && config.public_key.is_none() && config.jwks.is_none() {
             return Ok(None);
@@ -66,40 +77,40 @@ impl JwtVerifier {
         Ok(Some(Arc::new(tokens)))
     }
 
-    /// Returns whether it has logged that other keys are skipped now than before.
+    /// Installs new keys. Returns whether it logged a warning because the set of skipped keys has changed.
     fn replace_keys(&self, keys: LoadedKeys) -> bool {
         let is_new = !keys.skipped.is_empty() && keys.skipped != self.keys.load().skipped;
         if is_new {
             let skipped = keys.skipped.join(", ");
-            tracing::warn!(skipped, "access.jwt.jwks has keys of types that are not known: tokens by them are refused");
+            tracing::warn!(skipped, "skipping unsupported keys in access.jwt.jwks; their tokens are refused");
         }
         self.keys.store(Arc::new(keys));
         is_new
     }
 
-    /// Reads the keys again and again. Returns at once if they come from neither a file nor a URL.
+    /// Reloads the keys periodically. Returns at once if they come from neither a file nor a URL.
     pub async fn refresh_keys_periodically(self: Arc<Self>) {
         if self.config.public_key.is_none() && self.config.jwks.is_none() {
             return;
         }
         loop {
             let config = self.config.clone();
-            let read = spawn_blocking(move || load_keys(&config)).await.map_err(|error| error.to_string());
-            let wait = match read.and_then(|keys| keys.map_err(|error| error.to_string())) {
+            let loaded = spawn_blocking(move || load_keys(&config)).await;
+            let delay = match loaded.unwrap_or_else(|error| Err(JwtKeyError::Task(error))) {
                 Ok(keys) => {
                     self.replace_keys(keys);
                     self.config.refresh_interval
                 }
                 Err(error) => {
-                    tracing::error!(error, "the keys for tokens could not be read: the earlier ones stay in use");
+                    tracing::error!(%error, "failed to reload JWT keys; keeping the previous ones");
                     KEY_RETRY_INTERVAL.min(self.config.refresh_interval)
                 }
             };
-            sleep(wait).await;
+            sleep(delay).await;
         }
     }
 
-    /// The token in a CONNECT, if there is one.
+    /// Returns the token in a CONNECT's username or password, if there is one.
     pub fn find<'a>(&self, username: Option<&'a str>, password: Option<&'a [u8]>) -> Option<&'a str> {
         let candidate = match self.config.from {
             JwtLocation::Username => username,
@@ -108,23 +119,26 @@ impl JwtVerifier {
         candidate.filter(|text| is_token(text))
     }
 
-    /// Whether the username is a token, and so a secret.
+    /// Returns whether the username is a token, and therefore a secret.
     pub fn is_in_username(&self, username: Option<&str>) -> bool {
         self.config.from == JwtLocation::Username && username.is_some_and(is_token)
     }
 
+    /// Verifies a token and converts its claims into a [`Proof`].
+    ///
     /// # Errors
-    /// [`Refusal::Expired`], [`Refusal::NotAuthenticated`]
+    /// Returns [`Refusal::Expired`] or [`Refusal::NotAuthenticated`].
     pub fn verify(&self, token: &str, client_id: &str) -> Result<Proof, Refusal> {
         let claims = self.decode_claims(token)?;
         let text = |name: &Option<String>| name.as_ref().and_then(|name| claims.get(name)).and_then(Value::as_str);
         if self.config.client_id_claim.is_some() && text(&self.config.client_id_claim) != Some(client_id) {
-            tracing::debug!(client_id, "a token belongs to another client");
+            tracing::debug!(client_id, "refusing JWT that was issued for another client id");
             return Err(Refusal::NotAuthenticated);
         }
         let leeway = self.config.leeway.as_secs() * 1000;
         let expires_at = claims.get("exp").and_then(Value::as_f64).map(|seconds| (seconds * 1000.0) as u64 + leeway);
-        // The library counts whole seconds: whose connection has just ended could come back with the same token.
+        // The library compares whole seconds, so a client that was just disconnected for expiry could otherwise
+        // reconnect with the same token.
         if expires_at.is_some_and(|expires_at_ms| expires_at_ms <= wall_ms()) {
             return Err(Refusal::Expired);
         }
@@ -144,13 +158,13 @@ impl JwtVerifier {
     fn decode_claims(&self, token: &str) -> Result<Map<String, Value>, Refusal> {
         let header = decode_header(token).map_err(|_| Refusal::NotAuthenticated)?;
         let keys = self.keys.load();
-        let fits = |key: &&VerificationKey| key.matches_header(&header);
+        let matches_header = |key: &&VerificationKey| key.matches_header(&header);
         let mut refusal = Refusal::NotAuthenticated;
-        for key in keys.usable.iter().filter(fits) {
+        for key in keys.usable.iter().filter(matches_header) {
             match decode(token, &key.key, &self.validation(key.algorithms)) {
                 Ok(decoded) => return Ok(decoded.claims),
                 Err(error) if *error.kind() == ErrorKind::ExpiredSignature => refusal = Refusal::Expired,
-                Err(error) => tracing::debug!(%error, "a token is not valid"),
+                Err(error) => tracing::debug!(%error, "invalid JWT"),
             }
         }
         Err(refusal)
@@ -175,18 +189,23 @@ impl JwtVerifier {
     }
 }
 
-/// How long to wait after keys could not be read.
+/// The delay before the next attempt after loading the keys has failed.
 const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Whether the text has three parts, of which the first is a JSON object in base64.
+/// Returns whether the text looks like a JWT: three parts, of which the first is a base64-encoded JSON object.
 fn is_token(text: &str) -> bool {
     text.starts_with("eyJ") && text.bytes().filter(|byte| *byte == b'.').count() == 2
 }
 
+/// Loads all configured keys. This blocks.
 fn load_keys(config: &config::JwtSection) -> Result<LoadedKeys, JwtKeyError> {
     let mut keys = LoadedKeys::default();
     if let Some(secret) = &config.secret {
-        keys.usable.push(VerificationKey { id: None, algorithms: HMAC_ALGORITHMS, key: DecodingKey::from_secret(secret.as_bytes()) });
+        keys.usable.push(VerificationKey {
+            id: None,
+            algorithms: HMAC_ALGORITHMS,
+            key: DecodingKey::from_secret(secret.as_bytes()),
+        });
     }
     if let Some(path) = &config.public_key {
         let pem = read_key_file(path)?;
@@ -198,13 +217,15 @@ fn load_keys(config: &config::JwtSection) -> Result<LoadedKeys, JwtKeyError> {
             (ECDSA_ALGORITHMS, DecodingKey::from_ec_pem(&pem)),
             (EDDSA_ALGORITHMS, DecodingKey::from_ed_pem(&pem)),
         ];
-        let found = known.into_iter().find_map(|(algorithms, key)| Some(VerificationKey { id: None, algorithms, key: key.ok()? }));
+        let found = known
+            .into_iter()
+            .find_map(|(algorithms, key)| Some(VerificationKey { id: None, algorithms, key: key.ok()? }));
         keys.usable.push(found.ok_or_else(|| JwtKeyError::PublicKey { path: path.clone() })?);
     }
     if let Some(from) = &config.jwks {
         let text = if web::is_url(from.expose()) { web::get(from)? } else { read_key_file(Path::new(from.expose()))? };
-        let set: JsonWebKeySet =
-            serde_json::from_slice(&text).map_err(|source| JwtKeyError::InvalidKeySet { from: from.clone(), source })?;
+        let set: JsonWebKeySet = serde_json::from_slice(&text)
+            .map_err(|source| JwtKeyError::InvalidKeySet { from: from.clone(), source })?;
         let before = keys.usable.len();
         for jwk in set.keys {
             let name = VerificationKey::describe_jwk(&jwk);
@@ -224,29 +245,29 @@ fn read_key_file(path: &Path) -> Result<Vec<u8>, JwtKeyError> {
     text::read(path).map(String::into_bytes).map_err(|source| JwtKeyError::File { path: path.into(), source })
 }
 
-/// The values of `${Claim.…}` in policies: claims that are neither lists nor objects.
+/// Returns the values for `${Claim.…}` in policies: all claims that are strings, numbers or booleans.
 fn claim_attributes(claims: &Map<String, Value>) -> ClientAttributes {
-    let words = claims.iter().filter_map(|(name, value)| {
-        let word = match value {
+    let attributes = claims.iter().filter_map(|(name, value)| {
+        let text = match value {
             Value::String(text) => text.clone(),
             Value::Number(number) => number.to_string(),
             Value::Bool(value) => value.to_string(),
             Value::Null | Value::Array(_) | Value::Object(_) => return None,
         };
-        Some((format!("Claim.{name}"), word))
+        Some((format!("Claim.{name}"), text))
     });
-    words.collect()
+    attributes.collect()
 }
 
-/// A token whose policies cannot be read is refused, because they may deny something.
+/// Parses the `policies` claim. A token with invalid policies is refused, because they might deny something.
 fn parse_policies_claim(claim: &Value) -> Result<Vec<Policy>, Refusal> {
-    let policies: Result<Vec<Policy>, _> = serde_json::from_value(claim.clone());
-    let policies = policies.map_err(|error| error.to_string());
-    let checked = policies.and_then(|policies| policies.iter().try_for_each(Policy::check).map(|()| policies));
-    checked.map_err(|error| {
-        tracing::warn!(error, "a token has policies that cannot be read: it is refused");
+    let refuse = |error: &dyn std::error::Error| {
+        tracing::warn!(%error, "refusing JWT with an invalid policies claim");
         Refusal::NotAuthenticated
-    })
+    };
+    let policies: Vec<Policy> = serde_json::from_value(claim.clone()).map_err(|error| refuse(&error))?;
+    policies.iter().try_for_each(Policy::check).map_err(|error| refuse(&error))?;
+    Ok(policies)
 }
 
 #[cfg(test)]
@@ -277,11 +298,11 @@ mod tests {
     }
 
     fn tokens(config: config::JwtSection) -> Arc<JwtVerifier> {
-        JwtVerifier::new(&config).expect("good keys").expect("some")
+        JwtVerifier::new(&config).expect("failed to load keys").expect("a key is configured")
     }
 
     fn sign_token(claims: &Value) -> String {
-        encode(&Header::default(), claims, &EncodingKey::from_secret(b"secret")).expect("a token")
+        encode(&Header::default(), claims, &EncodingKey::from_secret(b"secret")).expect("failed to encode token")
     }
 
     #[test]
@@ -290,7 +311,7 @@ mod tests {
             "sub": "eve", "exp": 4_000_000_000_u64, "tenant": 7, "groups": ["a"],
             "policies": [{ "effect": "allow", "actions": ["pub"], "resources": ["${Claim.tenant}/#"] }],
         });
-        let proof = tokens(config()).verify(&sign_token(&claims), "c").expect("it is good");
+        let proof = tokens(config()).verify(&sign_token(&claims), "c").expect("input should be valid");
         assert_eq!((proof.username.as_deref(), proof.expires_at), (Some("eve"), Some(4_000_000_060_000)));
         assert_eq!((&*proof.attributes["Claim.tenant"], proof.policies.len()), ("7", 1));
         assert!(!proof.attributes.contains_key("Claim.groups"));
@@ -317,7 +338,7 @@ mod tests {
                 "{name}"
             );
         }
-        assert!(tokens(strict).verify(&sign_token(&json!({})), "c").is_err(), "it must say what is asked for");
+        assert!(tokens(strict).verify(&sign_token(&json!({})), "c").is_err(), "required claims must be present");
         let old = sign_token(&json!({ "exp": 1_000_000_000 }));
         assert_eq!(tokens(config()).verify(&old, "c").err(), Some(Refusal::Expired));
         let forged = format!("{}x", sign_token(&json!({})));
@@ -328,17 +349,17 @@ mod tests {
 
     #[test]
     fn public_key_is_not_accepted_as_hmac_secret() {
-        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
-        let file = tempfile::NamedTempFile::new().expect("a file");
-        std::fs::write(file.path(), key.public_key_pem()).expect("it is written");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("failed to create key");
+        let file = tempfile::NamedTempFile::new().expect("failed to create temp file");
+        std::fs::write(file.path(), key.public_key_pem()).expect("failed to write file");
         let public = config::JwtSection { secret: None, public_key: Some(file.path().into()), ..config() };
         let tokens = tokens(public);
         let header = Header::new(Algorithm::ES256);
         let signer = EncodingKey::from_ec_der(key.serialized_der());
-        let good = encode(&header, &json!({ "sub": "eve" }), &signer).expect("a token");
+        let good = encode(&header, &json!({ "sub": "eve" }), &signer).expect("failed to encode token");
         assert!(tokens.verify(&good, "c").is_ok());
         let forger = EncodingKey::from_secret(key.public_key_pem().as_bytes());
-        let forged = encode(&Header::default(), &json!({ "sub": "eve" }), &forger).expect("a token");
+        let forged = encode(&Header::default(), &json!({ "sub": "eve" }), &forger).expect("failed to encode token");
         assert_eq!(tokens.verify(&forged, "c").err(), Some(Refusal::NotAuthenticated));
     }
     #[test]
@@ -358,9 +379,12 @@ mod tests {
 
     #[test]
     fn unsupported_key_is_skipped_and_logged_once() {
-        let file = tempfile::NamedTempFile::new().expect("a file");
-        let write = |keys: Value| std::fs::write(file.path(), json!({ "keys": keys }).to_string()).expect("written");
-        let of_set = config::JwtSection { secret: None, jwks: Some(file.path().display().to_string().into()), ..config() };
+        let file = tempfile::NamedTempFile::new().expect("failed to create temp file");
+        let write = |keys: Value| {
+            std::fs::write(file.path(), json!({ "keys": keys }).to_string()).expect("failed to write file")
+        };
+        let of_set =
+            config::JwtSection { secret: None, jwks: Some(file.path().display().to_string().into()), ..config() };
         // "secret" in base64url. The others are as of RFC 9964, RFC 8037 and a provider that signs by secp256k1.
         let known = json!({ "kty": "oct", "kid": "old", "k": "c2VjcmV0" });
         let newest = json!({ "kty": "AKP", "kid": "new", "alg": "ML-DSA-65", "pub": "AAAA" });
@@ -369,12 +393,12 @@ mod tests {
         let tokens = tokens(of_set.clone());
         assert!(tokens.verify(&sign_token(&json!({ "sub": "eve" })), "c").is_ok());
         assert_eq!(tokens.keys.load().skipped, ["kid=new kty=AKP alg=ML-DSA-65", "kty=OKP crv=X25519"]);
-        let read = || tokens.replace_keys(load_keys(&of_set).expect("one is known"));
-        assert!(!read(), "it was logged at the first time");
+        let read = || tokens.replace_keys(load_keys(&of_set).expect("one key should be usable"));
+        assert!(!read(), "the skipped keys were already logged");
         write(json!([known, { "kty": "EC", "crv": "secp256k1", "x": "AAAA", "y": "AAAA" }]));
         assert!(read() && !read());
         write(json!([newest]));
-        let none = load_keys(&of_set).err().expect("there is no key").to_string();
+        let none = load_keys(&of_set).err().expect("key set should be unusable").to_string();
         assert!(none.ends_with("only kid=new kty=AKP alg=ML-DSA-65"), "{none}");
     }
 }

@@ -1,12 +1,12 @@
-//! Asks the responder that a certificate names whether it was revoked (OCSP, RFC 6960).
+//! An OCSP client [RFC 6960], which checks with the responder named in a certificate whether it has been revoked.
 
-use std::collections::HashMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use rollcall_config as config;
 use rollcall_outbound::web::{self, WebError};
+use rollcall_util::cache::{LruCache, lru_cache};
 use tokio::task::spawn_blocking;
 use ureq::Agent;
 use x509_cert::der::asn1::{ObjectIdentifier, OctetString};
@@ -20,46 +20,56 @@ use x509_parser::x509::AlgorithmIdentifier;
 
 use super::{OcspResponder, PeerCertificate, parse};
 
-/// Authorities are identified by this hash, the only one that all responders know.
+/// The hash algorithm that identifies the issuer in a request. It is the only one that all responders support.
 const SHA1_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.14.3.2.26");
-/// Answers that are cached. When there are more, the cache is emptied.
+/// The capacity of the response cache.
 const MAX_CACHED_RESPONSES: usize = 100_000;
-/// How long an answer is valid that does not say so itself.
+/// How long a response without `nextUpdate` is cached. A "good" response is never cached for longer.
 const DEFAULT_RESPONSE_TTL: Duration = Duration::from_secs(300);
 
+/// The revocation status of a certificate could not be determined.
 #[derive(Debug, thiserror::Error)]
 pub enum OcspError {
     #[error(transparent)]
     Web(#[from] WebError),
-    #[error("the responder's answer is not understood: {0}")]
+    #[error("malformed OCSP response: {0}")]
     Der(#[from] DerError),
-    #[error("the responder does not answer the question")]
+    #[error("the OCSP response has no current status for the certificate")]
     NoStatus,
-    #[error("the answer is not signed by the certificate's authority, or by whom it has asked to")]
+    #[error("the OCSP response is not signed by the certificate's authority or its delegate")]
     Unsigned,
     #[error("the certificate's authority is not known")]
     NoIssuer,
-    #[error("the question was dropped")]
+    #[error("the serial number is not hexadecimal: {0}")]
+    InvalidSerial(#[from] hex::FromHexError),
+    #[error("the OCSP request was cancelled")]
     Cancelled,
 }
 
+/// Queries OCSP responders and caches their responses.
 pub struct OcspClient {
     pub mode: config::OcspMode,
     agent: Agent,
-    /// By fingerprint: whether it is revoked, and until when the answer is valid.
-    cache: Mutex<HashMap<String, (bool, Instant)>>,
+    /// Maps a certificate's fingerprint to whether it is revoked and when that response expires.
+    cache: Mutex<LruCache<String, (bool, Instant)>>,
 }
 
 impl OcspClient {
     pub fn new(config: &config::AccessSection) -> Self {
-        OcspClient { mode: config.ocsp, agent: web::agent(config.ocsp_timeout), cache: Mutex::default() }
+        let cache = Mutex::new(lru_cache(MAX_CACHED_RESPONSES));
+        OcspClient { mode: config.ocsp, agent: web::agent(config.ocsp_timeout), cache }
     }
 
-    /// Whether it is revoked.
+    /// Returns whether the certificate is revoked. `issuer` is the DER certificate of its CA.
     ///
     /// # Errors
-    /// [`OcspError`]: there is no valid answer.
-    pub async fn is_revoked(&self, certificate: &PeerCertificate, responder: &OcspResponder, issuer: Vec<u8>) -> Result<bool, OcspError> {
+    /// Fails if the responder gives no valid, signed status.
+    pub async fn is_revoked(
+        &self,
+        certificate: &PeerCertificate,
+        responder: &OcspResponder,
+        issuer: Vec<u8>,
+    ) -> Result<bool, OcspError> {
         if let Some((revoked, until)) = self.cache.lock().get(&certificate.fingerprint)
             && Instant::now() < *until
         {
@@ -70,11 +80,7 @@ impl OcspClient {
         let sn = certificate.sn.clone();
         let result = spawn_blocking(move || request_status(&agent, &url, &sn, &issuer)).await;
         let (revoked, ttl) = result.unwrap_or(Err(OcspError::Cancelled))?;
-        let mut cache = self.cache.lock();
-        if cache.len() >= MAX_CACHED_RESPONSES {
-            cache.clear();
-        }
-        cache.insert(certificate.fingerprint.clone(), (revoked, Instant::now() + ttl));
+        self.cache.lock().put(certificate.fingerprint.clone(), (revoked, Instant::now() + ttl));
         Ok(revoked)
     }
 }
@@ -95,17 +101,20 @@ fn request_status(agent: &Agent, url: &str, sn: &str, issuer: &[u8]) -> Result<(
 
 fn build_cert_id(sn: &str, issuer: &X509Certificate<'_>) -> Result<CertId, OcspError> {
     let hash = |bytes: &[u8]| OctetString::new(digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref());
-    let serial = (0..sn.len()).step_by(2).filter_map(|at| u8::from_str_radix(sn.get(at..at + 2)?, 16).ok());
     Ok(CertId {
         hash_algorithm: AlgorithmIdentifierOwned { oid: SHA1_OID, parameters: None },
         issuer_name_hash: hash(issuer.subject().as_raw())?,
         issuer_key_hash: hash(&issuer.public_key().subject_public_key.data)?,
-        serial_number: SerialNumber::new(&serial.collect::<Vec<u8>>())?,
+        serial_number: SerialNumber::new(&hex::decode(sn)?)?,
     })
 }
 
-/// Whether the certificate is revoked, and how long this answer is valid.
-fn parse_response(ocsp_response: &[u8], cert_id: &CertId, issuer: &X509Certificate<'_>) -> Result<(bool, Duration), OcspError> {
+/// Verifies a response. Returns whether the certificate is revoked, and how long the result may be cached.
+fn parse_response(
+    ocsp_response: &[u8],
+    cert_id: &CertId,
+    issuer: &X509Certificate<'_>,
+) -> Result<(bool, Duration), OcspError> {
     let ocsp_response = OcspResponse::from_der(ocsp_response)?.response_bytes.ok_or(OcspError::NoStatus)?;
     let ocsp_response = BasicOcspResponse::from_der(ocsp_response.response.as_bytes())?;
     if !is_signed(&ocsp_response, issuer)? {
@@ -126,7 +135,7 @@ fn parse_response(ocsp_response: &[u8], cert_id: &CertId, issuer: &X509Certifica
     }
 }
 
-/// Whether the answer is signed by the authority, or by a certificate that it has issued for this purpose.
+/// Returns whether the response is signed by the CA, or by a certificate that the CA issued for OCSP signing.
 fn is_signed(ocsp_response: &BasicOcspResponse, issuer: &X509Certificate<'_>) -> Result<bool, OcspError> {
     let signed = ocsp_response.tbs_response_data.to_der()?;
     let algorithm = ocsp_response.signature_algorithm.to_der()?;

@@ -1,4 +1,4 @@
-//! The authorities whose certificates are accepted.
+//! The trust store that is built from the certificate authorities in the registry.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -10,27 +10,42 @@ use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 
-use super::{CaCertificateEntry, CertificateStatus, from_pem, parse, parse_revoked_serials};
+use super::{
+    CaCertificateEntry, CertificateError, CertificateStatus, CrlError, from_pem, parse, parse_revoked_serials,
+};
 use crate::CA_CERTIFICATES_SECTION;
 use crate::registry::parse_section;
 
-/// One active authority.
+/// Why a certificate authority in the registry cannot be trusted.
+#[derive(Debug, thiserror::Error)]
+enum InvalidAuthority {
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error(transparent)]
+    Crl(#[from] CrlError),
+    #[error(transparent)]
+    TrustAnchor(#[from] rustls::Error),
+}
+
+/// An active certificate authority from the registry.
 pub struct TrustedAuthority {
     pub certificate: Vec<u8>,
     pub automatic_activation: bool,
-    /// Serial numbers.
+    /// The serial numbers on the authority's revocation list.
     pub revoked_serials: HashSet<String>,
 }
 
-/// All active authorities of the registry, by serial number.
+/// All active certificate authorities in the registry.
 #[derive(Default)]
 pub struct TrustStore {
+    /// The authorities by serial number.
     pub by_sn: HashMap<String, TrustedAuthority>,
-    /// `None` if there are no authorities.
+    /// Verifies client certificate chains. `None` if there are no authorities.
     pub verifier: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 impl TrustStore {
+    /// Builds the store. Invalid authorities are logged and skipped.
     pub fn new(roster: &Roster) -> Self {
         let mut trust = TrustStore::default();
         let mut roots = RootCertStore::empty();
@@ -40,20 +55,21 @@ impl TrustStore {
             }
             match TrustedAuthority::new(&authority, &mut roots) {
                 Ok(trusted) => drop(trust.by_sn.insert(sn, trusted)),
-                Err(error) => tracing::error!(sn, error, "an authority in the registry cannot be used: enter it again"),
+                Err(error) => tracing::error!(sn, %error, "invalid CA certificate in the registry; register it again"),
             }
         }
         if !roots.is_empty() {
             let provider = Arc::new(ring::default_provider());
             let built = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
             trust.verifier = built
-                .inspect_err(|error| tracing::error!(%error, "the certificates of clients cannot be verified"))
+                .inspect_err(|error| tracing::error!(%error, "failed to build the client certificate verifier"))
                 .ok();
         }
         trust
     }
 
-    /// The authority that has signed the certificate, or one of those that were sent with it.
+    /// Finds the authority that signed the device's certificate or one of the intermediates sent with it, and returns
+    /// it with its serial number.
     pub fn issuer_of(&self, device: &[u8], issuers: &[CertificateDer<'_>]) -> Option<(&String, &TrustedAuthority)> {
         let chain = std::iter::once(device).chain(issuers.iter().map(AsRef::as_ref));
         let chain: Vec<_> = chain.filter_map(|der| parse(der).ok()).collect();
@@ -68,14 +84,14 @@ impl TrustStore {
 }
 
 impl TrustedAuthority {
-    fn new(authority: &CaCertificateEntry, roots: &mut RootCertStore) -> Result<Self, String> {
-        let der = from_pem(&authority.certificate).map_err(|error| error.to_string())?;
-        let parsed = parse(&der).map_err(|error| error.to_string())?;
+    fn new(authority: &CaCertificateEntry, roots: &mut RootCertStore) -> Result<Self, InvalidAuthority> {
+        let der = from_pem(&authority.certificate)?;
+        let parsed = parse(&der)?;
         let revoked_serials = match &authority.crl {
             Some(crl) => parse_revoked_serials(crl, &parsed)?,
             None => HashSet::new(),
         };
-        roots.add(der.clone()).map_err(|error| error.to_string())?;
+        roots.add(der.clone())?;
         let automatic_activation = authority.automatic_activation;
         Ok(TrustedAuthority { certificate: der.to_vec(), automatic_activation, revoked_serials })
     }

@@ -1,4 +1,5 @@
-//! Watches this node's file, tells the other nodes what it has, and puts it in force unless it is out of date.
+//! Watches this node's users files and ACL files, reports their versions to the cluster, and activates a changed file
+//! unless it is stale.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,59 +8,68 @@ use bytes::Bytes;
 use rollcall_cluster::{Cluster, OperationError};
 use rollcall_config::Config;
 use rollcall_state::roster::level::MIGRATION;
+use rollcall_util::retry::{retry_until_ok, wait_until};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::content::FileContent;
 use super::id::AccessFileId;
-use super::source::FilePoller;
-use super::stored::{FILES_SECTION, FileHistory, REPORTS_SECTION, FileReport, known_files, report_name, reports};
+use super::source::{FilePoller, PollError};
+use super::stored::{FILES_SECTION, FileHistory, FileReport, REPORTS_SECTION, known_files, report_name, reports};
 use crate::AccessDirectory;
 use crate::registry::parse_value;
 
-/// The pause between two looks at a file. A change is read at the second look after it.
+/// How often a file is polled. A change is read at the second poll after it.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 
+/// A configured users file or ACL file is unreadable or invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("{key}: {reason}")]
 pub struct AccessFileError {
     key: String,
-    reason: String,
+    reason: Box<PollError>,
 }
 
+/// Keeps the registry's copy of one users file or ACL file in sync with this node's copy.
 pub struct AccessFileWatcher {
     id: AccessFileId,
-    /// The same as text.
+    /// `id` as a string.
     key: String,
     directory: Arc<AccessDirectory>,
-    /// `None` while [`Self::run`] has it.
+    /// `None` once [`Self::run`] has taken it.
     poller: Option<FilePoller>,
-    /// The last content that could be used.
+    /// The last valid content of the local file.
     file: Option<FileContent>,
     error: Option<String>,
-    /// The last generation that this node's file was changed to. While that is in force, any further change follows it.
+    /// The last generation that the local file matched. While it is active, any local change is known to be newer.
     followed_generation: Option<u64>,
-    /// Whether `file` has been in force. If it is so again later, that does not show that this node has kept up.
+    /// Whether `file` has been the active content. If it becomes active again later, that does not prove that this node
+    /// has kept up.
     was_active: bool,
-    /// The entry of the registry at the last look, and its history.
+    /// The registry entry at the last poll, from which `history` was parsed.
     stored: Option<Bytes>,
     history: FileHistory,
 }
 
 impl AccessFileWatcher {
-    /// Reads all configured files for the first time.
+    /// Reads all configured files for the first time, and returns a watcher for each.
     ///
     /// # Errors
-    /// If a file cannot be used at a node's very first start. Later the cluster has the last good content, and a broken file
-    /// must not keep its nodes from restarting.
-    pub fn for_configured_files(config: &Config, directory: &Arc<AccessDirectory>) -> Result<Vec<Self>, AccessFileError> {
+    /// Fails if a file is unusable at the node's very first start. On later starts the cluster has the last valid
+    /// content, and a broken file must not keep a node from restarting.
+    pub fn for_configured_files(
+        config: &Config,
+        directory: &Arc<AccessDirectory>,
+    ) -> Result<Vec<Self>, AccessFileError> {
         let has_run = || std::fs::read_dir(&config.node.data_dir).is_ok_and(|mut files| files.next().is_some());
         let mut watchers = Vec::new();
         for (id, path) in AccessFileId::configured(config) {
             directory.files.set_local(&id, None);
             let mut poller = FilePoller::new(id.kind, path);
             let read = match poller.poll() {
-                Some(Err(reason)) if !has_run() => return Err(AccessFileError { key: id.to_string(), reason }),
+                Some(Err(reason)) if !has_run() => {
+                    return Err(AccessFileError { key: id.to_string(), reason: reason.into() });
+                }
                 read => read,
             };
             let mut watcher = AccessFileWatcher {
@@ -80,13 +90,13 @@ impl AccessFileWatcher {
         Ok(watchers)
     }
 
-    /// Runs as long as the node does.
+    /// Polls the file and syncs it with the registry for as long as the node runs.
     pub async fn run(mut self, cluster: Cluster) {
         let Some(mut poller) = self.poller.take() else { return };
         loop {
             let may_sync = is_connected_to_cluster(&cluster) && cluster.roster().level() >= MIGRATION;
             if may_sync && let Err(error) = self.sync_with_registry(&cluster).await {
-                tracing::debug!(key = self.key, %error, "could not share this file with the cluster; trying again");
+                tracing::debug!(key = self.key, %error, "failed to sync access file with the registry; retrying");
             }
             sleep(POLL_INTERVAL).await;
             // This fails only when the node stops.
@@ -96,12 +106,13 @@ impl AccessFileWatcher {
         }
     }
 
-    fn apply_poll_result(&mut self, read: Option<Result<FileContent, String>>) {
+    fn apply_poll_result(&mut self, read: Option<Result<FileContent, PollError>>) {
         match read {
             None => {}
             Some(Err(error)) => {
+                let error = error.to_string();
                 if self.error.as_ref() != Some(&error) {
-                    tracing::warn!(key = self.key, error, "a file cannot be used, and changes nothing");
+                    tracing::warn!(key = self.key, error, "failed to load access file; keeping the previous content");
                 }
                 self.error = Some(error);
             }
@@ -120,21 +131,23 @@ impl AccessFileWatcher {
         }
     }
 
+    /// Reports the local version, and makes the local file the active one if it is newer.
     async fn sync_with_registry(&mut self, cluster: &Cluster) -> Result<(), OperationError> {
         self.refresh_from_registry(cluster);
         self.publish_report(cluster).await?;
-        // With a shared disk, another node has often been faster.
+        // Read again: with a shared disk, another node has often stored the same change in the meantime.
         self.refresh_from_registry(cluster);
         let Some(file) = self.file.as_ref().filter(|file| self.may_replace(cluster, file)) else { return Ok(()) };
         let value = self.history.next_entry(self.id.kind, self.stored.as_ref(), file, &cluster.config().node_name);
         let exchanged = cluster.compare_and_swap(FILES_SECTION, &self.key, self.stored.clone(), Some(value)).await;
         self.refresh_from_registry(cluster);
-        exchanged.map(|_| tracing::info!(key = self.key, "this node's file is now in force on all nodes"))
+        exchanged.map(|_| tracing::info!(key = self.key, "activated this node's access file on all nodes"))
     }
 
     fn refresh_from_registry(&mut self, cluster: &Cluster) {
         let stored = cluster.roster().registry_entry(FILES_SECTION, &self.key).cloned();
-        // Comparing the bytes would take long. The old ones are still held here, so new ones have another address.
+        // Compare addresses, because comparing the bytes would be slow. The old bytes are still referenced here, so new
+        // ones cannot have the same address.
         if stored.as_deref().map(<[u8]>::as_ptr) != self.stored.as_deref().map(<[u8]>::as_ptr) {
             self.history = FileHistory::from_entry(stored.as_ref());
             self.stored = stored;
@@ -145,55 +158,62 @@ impl AccessFileWatcher {
         }
     }
 
+    /// Returns whether the local `file` should replace the content in the registry.
     fn may_replace(&self, cluster: &Cluster, file: &FileContent) -> bool {
         let FileHistory { generation, version, .. } = self.history;
-        let all_have_changed_to_it = || {
+        let all_nodes_have_file = || {
             let has_changed = |report: FileReport| report.version == Some(file.version) && report.since == generation;
             reports(&cluster.roster(), &self.id).filter_map(|(_, report)| report).all(has_changed)
         };
-        let is_later = || self.followed_generation == Some(generation) || self.history.is_older_than(file) || all_have_changed_to_it();
+        let is_later = || {
+            self.followed_generation == Some(generation) || self.history.is_older_than(file) || all_nodes_have_file()
+        };
         generation == 0 || file.version != version && !self.was_active && is_later()
     }
 
     async fn publish_report(&self, cluster: &Cluster) -> Result<(), OperationError> {
         let name = report_name(&self.id, &cluster.config().node_name);
         let before = cluster.roster().registry_entry(REPORTS_SECTION, &name).cloned();
-        let known = before.as_ref().and_then(parse_value::<FileReport>);
-        let version = self.file.as_ref().map(|file| file.version).or(known.as_ref().and_then(|known| known.version));
-        let same = known.as_ref().filter(|known| known.version == version);
-        let since = same.map_or(self.history.generation, |known| known.since);
+        let previous = before.as_ref().and_then(parse_value::<FileReport>);
+        let version =
+            self.file.as_ref().map(|file| file.version).or(previous.as_ref().and_then(|previous| previous.version));
+        let same = previous.as_ref().filter(|previous| previous.version == version);
+        let since = same.map_or(self.history.generation, |previous| previous.since);
         let report = FileReport { version, since, error: self.error.clone() };
-        if known.as_ref() != Some(&report) {
-            cluster.compare_and_swap(REPORTS_SECTION, &name, before, serde_json::to_vec(&report).ok().map(Bytes::from)).await?;
+        if previous.as_ref() != Some(&report) {
+            let after = serde_json::to_vec(&report).ok().map(Bytes::from);
+            cluster.compare_and_swap(REPORTS_SECTION, &name, before, after).await?;
         }
         Ok(())
     }
 }
 
-/// Parses all configured files.
+/// Validates all configured users files and ACL files.
 ///
 /// # Errors
-/// The first one that cannot be used.
+/// Returns the error of the first file that is unusable.
 pub fn check_files(config: &Config) -> Result<(), AccessFileError> {
     for (id, path) in AccessFileId::configured(config) {
         if let Some(Err(reason)) = FilePoller::new(id.kind, path).poll() {
-            return Err(AccessFileError { key: id.to_string(), reason });
+            return Err(AccessFileError { key: id.to_string(), reason: reason.into() });
         }
     }
     Ok(())
 }
 
-/// Withdraws this node's reports about files that it no longer has. Once no node has a file, its content is no longer in force.
+/// Withdraws this node's reports about files that it no longer has configured. A file's content is deactivated once no
+/// node reports it.
 pub async fn withdraw_unconfigured(directory: Arc<AccessDirectory>, cluster: Cluster) {
-    while !is_connected_to_cluster(&cluster) {
-        sleep(POLL_INTERVAL).await;
-    }
+    let connected = || wait_until(POLL_INTERVAL, || is_connected_to_cluster(&cluster));
+    connected().await;
     let mut files = known_files(&cluster.roster());
     files.retain(|id| !directory.files.is_configured(id));
     for id in files {
-        while !is_connected_to_cluster(&cluster) || withdraw(&cluster, &id).await.is_err() {
-            sleep(POLL_INTERVAL).await;
-        }
+        retry_until_ok(POLL_INTERVAL, || async {
+            connected().await;
+            withdraw(&cluster, &id).await
+        })
+        .await;
     }
 }
 
@@ -207,7 +227,7 @@ async fn withdraw(cluster: &Cluster, id: &AccessFileId) -> Result<(), OperationE
     let stored = cluster.roster().registry_entry(FILES_SECTION, &key).cloned();
     if stored.is_some() && reports(&cluster.roster(), id).all(|(_, report)| report.is_none()) {
         cluster.compare_and_swap(FILES_SECTION, &key, stored, None).await?;
-        tracing::info!(key, "no node has this file any more: its content is no longer in force");
+        tracing::info!(key, "deactivated access file that no node has configured any more");
     }
     Ok(())
 }

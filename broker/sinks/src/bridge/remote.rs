@@ -14,23 +14,24 @@ use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
+use super::error::{BridgeConnectError, BridgeDefinitionError};
 use super::mapping::TopicMapping;
 use super::notification::StateNotification;
 use super::path::{self, BridgeHop};
 use crate::definition::{BridgeProtocolVersion, Sink};
 use crate::tls;
 
-/// In seconds.
 pub const KEEP_ALIVE_SECS: u16 = 30;
-/// For how many seconds the other broker keeps messages while the bridge is away: 30 days.
+/// How long the remote broker keeps the session while the bridge is disconnected: 30 days.
 const SESSION_EXPIRY_SECS: u32 = 30 * 86_400;
-/// From the first byte to the CONNACK, for each address.
+/// The time limit for connecting to one address, up to the CONNACK.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// All that MQTT allows. A packet that could not be read would come again with each connection.
+/// The maximum that MQTT allows. With a lower limit, an oversized packet would be resent on every connection.
 const MAX_PACKET_BYTES: usize = (256 << 20) + 4;
 
+/// The validated settings for connecting to the broker at the other end of a bridge.
 pub struct RemoteBroker {
-    /// They are tried in this order.
+    /// The `host:port` addresses, which are tried in order.
     addresses: Vec<String>,
     tls: Option<Arc<ClientConfig>>,
     connect: Connect,
@@ -38,17 +39,17 @@ pub struct RemoteBroker {
     /// Whether outgoing messages keep their RETAIN flag.
     pub outgoing_retain: bool,
     pub notification: Option<StateNotification>,
-    /// This cluster.
+    /// This cluster's name in bridge paths.
     pub local_hop: BridgeHop,
-    /// The other broker, unless it says who it is.
+    /// The remote broker's name in bridge paths, unless its CONNACK provides one.
     remote_hop: BridgeHop,
 }
 
-/// A connection that has got its CONNACK.
+/// A connection to the remote broker that has received a successful CONNACK.
 pub struct RemoteConnection {
     pub stream: Box<dyn OutboundStream>,
     pub decoder: Decoder,
-    /// What came after the CONNACK.
+    /// Bytes that were received after the CONNACK.
     pub unread: BytesMut,
     pub version: Version,
     pub ack: Box<ConnAck>,
@@ -56,9 +57,11 @@ pub struct RemoteConnection {
 }
 
 impl RemoteBroker {
+    /// Validates the definition of the bridge called `name`, and prepares its CONNECT.
+    ///
     /// # Errors
-    /// What is wrong with the sink.
-    pub fn new(name: &str, sink: &Sink, cluster_id: u64) -> Result<Self, String> {
+    /// Fails if the URL, the certificates or the topics are invalid.
+    pub fn new(name: &str, sink: &Sink, cluster_id: u64) -> Result<Self, BridgeDefinitionError> {
         let (addresses, tls) = tls::parse_server_url(sink, "mqtt", [1883, 8883])?;
         let version = if sink.version == Some(BridgeProtocolVersion::V311) { Version::V311 } else { Version::V5 };
         let cluster = path::cluster_name(cluster_id);
@@ -79,7 +82,7 @@ impl RemoteBroker {
                 ..ConnectProperties::default()
             },
         };
-        codec::encoded_len(&Packet::Connect(Box::new(connect.clone())), version).map_err(|error| error.to_string())?;
+        codec::encoded_len(&Packet::Connect(Box::new(connect.clone())), version)?;
         let remote_hop = BridgeHop::from_name(sink.remote_name.as_ref().unwrap_or(&addresses[0]));
         Ok(RemoteBroker {
             addresses,
@@ -93,7 +96,7 @@ impl RemoteBroker {
         })
     }
 
-    /// With a session that does not take the place of the bridge's own.
+    /// Switches to a separate clean session, so that a test does not take over the bridge's own.
     pub(super) fn for_test(mut self) -> Self {
         self.connect.client_id = format!("{}-test", self.connect.client_id).into();
         self.connect.clean_start = true;
@@ -102,24 +105,27 @@ impl RemoteBroker {
         self
     }
 
+    /// Connects to the first address that accepts the connection.
+    ///
     /// # Errors
-    /// Why each address has failed.
-    pub(super) async fn connect(&self) -> Result<RemoteConnection, String> {
+    /// Returns the error of each address.
+    pub(super) async fn connect(&self) -> Result<RemoteConnection, BridgeConnectError> {
         let mut errors = Vec::new();
         for address in &self.addresses {
             let connected = timeout(CONNECT_TIMEOUT, self.connect_to(address)).await;
             match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(connected) => return Ok(connected),
-                Err(error) => errors.push(format!("{address}: {error}")),
+                Err(error) => errors.push((address.clone(), error)),
             }
         }
-        Err(errors.join("; "))
+        Err(BridgeConnectError(errors))
     }
 
     async fn connect_to(&self, address: &str) -> io::Result<RemoteConnection> {
         use io::ErrorKind::{ConnectionReset, UnexpectedEof, Unsupported};
         match self.handshake(address, self.connect.clone()).await {
-            // Brokers that do not know the bridge bit refuse it, or just hang up.
+            // Brokers that do not support the bridge bit refuse the CONNECT or close the connection, so retry without
+            // it.
             Err(error)
                 if self.connect.is_bridge && [Unsupported, UnexpectedEof, ConnectionReset].contains(&error.kind()) =>
             {
@@ -137,8 +143,12 @@ impl RemoteBroker {
         stream.write_all_buf(&mut buffer).await?;
         stream.flush().await?;
         let mut decoder = Decoder::with_version(version, MAX_PACKET_BYTES).allowing_any_ack_error();
-        let unsupported =
-            || io::Error::new(io::ErrorKind::Unsupported, format!("it does not speak MQTT {}", version.name()));
+        let unsupported = || {
+            io::Error::new(
+                io::ErrorKind::Unsupported,
+                format!("the other broker does not support MQTT {}", version.name()),
+            )
+        };
         let ack = loop {
             match decoder.decode(&mut buffer) {
                 Ok(Some(Packet::ConnAck(ack))) if ack.reason != ReasonCode::UnsupportedProtocolVersion => break ack,
@@ -146,7 +156,10 @@ impl RemoteBroker {
                 Ok(None) => {}
             }
             if stream.read_buf(&mut buffer).await? == 0 {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it hung up without a CONNACK"));
+                return Err(io::Error::new(
+                    io::ErrorKind::UnexpectedEof,
+                    "the connection was closed before the CONNACK",
+                ));
             }
         };
         if ack.reason.is_error() {

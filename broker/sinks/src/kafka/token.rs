@@ -11,7 +11,7 @@ use ring::hmac;
 use rollcall_outbound::web::{self, WebError};
 use rollcall_outbound::{SecretUrl, aws};
 use rollcall_util::clock::wall_ms;
-use rollcall_util::text::hex;
+use rollcall_util::percent;
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -20,11 +20,12 @@ use super::ffi;
 use crate::definition::{SaslMechanism, Sink};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// For tokens whose server names none, and for those of Amazon MSK.
+/// The lifetime of tokens whose server states none, and of tokens for Amazon MSK.
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(900);
 const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const MAX_LIFETIME_SECONDS: u64 = 86_400;
 
+/// A token for SASL/OAUTHBEARER cannot be obtained.
 #[derive(Debug, thiserror::Error)]
 pub enum KafkaTokenError {
     #[error(transparent)]
@@ -46,7 +47,7 @@ enum TokenSource {
     AwsMskIam { broker: String },
 }
 
-/// Keeps the token of one client fresh.
+/// Fetches SASL/OAUTHBEARER tokens for one Kafka client before they expire.
 #[derive(Clone)]
 pub struct TokenRefresher {
     source: TokenSource,
@@ -55,7 +56,8 @@ pub struct TokenRefresher {
 }
 
 impl TokenRefresher {
-    /// `None` if the sink's mechanism has no tokens. `broker` is one of its addresses.
+    /// Creates the refresher, or returns `None` if the sink's mechanism uses no tokens. `broker` is any of its
+    /// addresses.
     pub fn new(sink: &Sink, broker: &str) -> Option<Self> {
         let secret = sink.secret.clone().unwrap_or_default();
         let source = match (sink.sasl?, sink.token_url.clone()) {
@@ -74,10 +76,10 @@ impl TokenRefresher {
         self.refresh_at.is_none_or(|at| at <= Instant::now())
     }
 
-    /// Gives the client a new token if it is time for one. This blocks.
+    /// Gives the client a new token if a refresh is due. This blocks.
     ///
     /// # Errors
-    /// [`KafkaTokenError`]
+    /// Fails if no token can be fetched, or the client rejects it.
     pub fn refresh(&mut self, client: &NativeClient) -> Result<(), KafkaTokenError> {
         if !self.is_due() {
             return Ok(());
@@ -92,7 +94,7 @@ impl TokenRefresher {
 }
 
 impl TokenSource {
-    /// A token and its lifetime.
+    /// Returns a token and its lifetime.
     fn fetch(&self) -> Result<(String, Duration), KafkaTokenError> {
         match self {
             TokenSource::Fixed(token) => Ok((token.clone(), DEFAULT_LIFETIME)),
@@ -108,7 +110,7 @@ impl TokenSource {
     }
 }
 
-/// The client credentials grant [RFC 6749 §4.4].
+/// Requests a token with the OAuth client credentials grant [RFC 6749 §4.4].
 fn request_token(
     url: &SecretUrl,
     id: &str,
@@ -122,23 +124,25 @@ fn request_token(
         #[serde(default)]
         expires_in: Value,
     }
-    let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", web::encoded(id), web::encoded(secret))));
+    let basic =
+        format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", percent::encode(id), percent::encode(secret))));
     let form = [("grant_type", "client_credentials")].into_iter().chain(scope.map(|scope| ("scope", scope)));
     let response = web::agent(REQUEST_TIMEOUT).post(url.expose()).header("authorization", basic).send_form(form);
-    let response: TokenResponse =
-        serde_json::from_slice(&web::read_ok_body(url, response)?).map_err(|_| KafkaTokenError::Missing(url.clone()))?;
+    let response: TokenResponse = serde_json::from_slice(&web::read_ok_body(url, response)?)
+        .map_err(|_| KafkaTokenError::Missing(url.clone()))?;
     let seconds = response.expires_in.as_u64().or_else(|| response.expires_in.as_str()?.parse().ok());
     let lifetime = seconds.map(|seconds| Duration::from_secs(seconds.clamp(1, MAX_LIFETIME_SECONDS)));
     Ok((response.access_token, lifetime.unwrap_or(DEFAULT_LIFETIME)))
 }
 
-/// The region in a name such as `b-1.fleet.c2.kafka.eu-central-1.amazonaws.com`.
+/// Extracts the AWS region from a host name such as `b-1.fleet.c2.kafka.eu-central-1.amazonaws.com`.
 fn region_in(broker: &str) -> Option<String> {
     let (before, _) = broker.split_once(".amazonaws.com")?;
     before.rsplit('.').next().map(str::to_owned)
 }
 
-/// A request for `kafka-cluster:Connect`, with AWS Signature Version 4 in its query. The broker passes it on to IAM.
+/// Builds the URL for the action `kafka-cluster:Connect`, presigned with AWS Signature Version 4. The broker forwards
+/// it to IAM.
 fn presigned_msk_url(credentials: &aws::AwsCredentials, region: &str, now: DateTime<Utc>) -> String {
     const ALGORITHM: &str = "AWS4-HMAC-SHA256";
     let host = format!("kafka.{region}.amazonaws.com");
@@ -154,15 +158,15 @@ fn presigned_msk_url(credentials: &aws::AwsCredentials, region: &str, now: DateT
         ("X-Amz-Security-Token", credentials.session_token.clone()),
         ("X-Amz-SignedHeaders", Some("host".to_owned())),
     ];
-    let query = parameters.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", web::encoded(&value?))));
+    let query = parameters.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", percent::encode(&value?))));
     let query = query.collect::<Vec<_>>().join("&");
-    let request = format!("GET\n/\n{query}\nhost:{host}\n\nhost\n{}", hex(&Sha256::digest("")));
-    let to_sign = format!("{ALGORITHM}\n{time}\n{scope}\n{}", hex(&Sha256::digest(request)));
+    let request = format!("GET\n/\n{query}\nhost:{host}\n\nhost\n{}", hex::encode(Sha256::digest("")));
+    let to_sign = format!("{ALGORITHM}\n{time}\n{scope}\n{}", hex::encode(Sha256::digest(request)));
     let sign = |key: Vec<u8>, text: &str| {
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
     };
     let key = scope.split('/').fold(format!("AWS4{}", credentials.secret_access_key).into_bytes(), sign);
-    format!("https://{host}/?{query}&X-Amz-Signature={}", hex(&sign(key, &to_sign)))
+    format!("https://{host}/?{query}&X-Amz-Signature={}", hex::encode(sign(key, &to_sign)))
 }
 
 #[cfg(test)]
@@ -177,8 +181,9 @@ mod tests {
             secret_access_key: "secret/key+1".into(),
             session_token: Some("session/token+1==".into()),
         };
-        let region = region_in("b-1.fleet.abc123.c2.kafka.eu-central-1.amazonaws.com:9098").expect("a region");
-        let url = presigned_msk_url(&credentials, &region, "2026-12-26T07:15:35Z".parse().expect("a time"));
+        let region = region_in("b-1.fleet.abc123.c2.kafka.eu-central-1.amazonaws.com:9098")
+            .expect("host should contain a region");
+        let url = presigned_msk_url(&credentials, &region, "2026-12-26T07:15:35Z".parse().expect("invalid time"));
         assert!(url.starts_with("https://kafka.eu-central-1.amazonaws.com/?Action=kafka-cluster%3AConnect&"), "{url}");
         assert!(
             url.ends_with("X-Amz-Signature=b52faede899879e7d90893e7af9996347810f7b019569c4814ec6b1ab9849d64"),
