@@ -1,8 +1,10 @@
-//! Who has changed what over HTTP. Each such request is a line in the log. The newest ones are also kept on disk, for the live
-//! page and `rollcall ctl audit`.
+//! The audit trail of HTTP requests that may change something.
+//!
+//! Every such request is logged with the target `audit`. The newest ones are also kept on disk, from where `GET
+//! /api/v1/audit` serves them to the web UI and to `rollcall ctl audit`.
 
-pub(super) mod journal;
 mod description;
+pub(super) mod journal;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -35,38 +37,51 @@ use super::{
 };
 use journal::{AuditEntry, AuditJournal};
 
-/// How long the list waits for another node.
+/// How long the audit list waits for another node's entries.
 const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bytes of another node's answer.
+/// The largest audit page that is read from another node.
 const MAX_PEER_RESPONSE_BYTES: usize = 4 << 20;
-/// Characters that are kept of each text that the caller has chosen.
+/// The length to which caller-controlled text is truncated in an audit entry.
 const MAX_TEXT_CHARS: usize = 300;
 const BACKUP_PATH: &str = "/api/v1/backup";
 
-/// What programs do all day is only in the log: otherwise nothing else would be left on the list.
+/// Routes that programs call constantly. Their requests are logged but not persisted, unless they come from the web UI,
+/// because they would displace all other entries.
 const HIGH_VOLUME_PATHS: [&str; 4] = ["/api/v1/publish", "/api/v1/rrpc", "/api/v5/publish", "/api/v5/publish/bulk"];
 
-/// What only the body of a request tells. Its handler adds it to the extensions of the answer.
+/// Audit information that only the handler knows, because it is in the request body. The handler adds it to the
+/// response's extensions.
 #[derive(Clone)]
 pub(super) enum AuditDetail {
+    /// The name and role of a caller who authenticated in the body, as in a login.
     Principal(String, Role),
+    /// Replaces the description that was derived from the route.
     Description(String),
 }
 
-/// Notes a request when it is dropped, so also if the client does not wait for the answer.
+/// Records one request in the audit trail when it is dropped, so also if the client disconnects before the response.
 pub(super) struct AuditGuard {
     journal: Arc<AuditJournal>,
     peer: Option<SocketAddr>,
     entry: AuditEntry,
+    /// Whether the entry goes into the on-disk journal as well as the log.
     should_persist: bool,
 }
 
 impl AuditGuard {
-    /// `who`: `None` for somebody unknown. Their requests are only in the log, because anybody can send many of them.
-    pub(super) fn new<B>(journal: &Arc<AuditJournal>, request: &Request<B>, principal: Option<&AdminPrincipal>) -> Self {
+    /// Starts an audit entry for `request`.
+    ///
+    /// `principal` is `None` for unauthenticated requests. These are only logged, because anybody could flood the
+    /// journal with them.
+    pub(super) fn new<B>(
+        journal: &Arc<AuditJournal>,
+        request: &Request<B>,
+        principal: Option<&AdminPrincipal>,
+    ) -> Self {
         let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
         let path = request.uri().path();
-        let is_high_volume = HIGH_VOLUME_PATHS.contains(&path) && principal.is_some_and(|principal| principal.session.is_none());
+        let is_high_volume =
+            HIGH_VOLUME_PATHS.contains(&path) && principal.is_some_and(|principal| principal.session.is_none());
         let entry = AuditEntry {
             time: wall_ms(),
             user: principal.and_then(|principal| principal.user.clone()),
@@ -82,13 +97,14 @@ impl AuditGuard {
         Self { journal: journal.clone(), peer, entry, should_persist: principal.is_some() && !is_high_volume }
     }
 
-    /// What somebody did at the provider, who was unknown when the request came.
+    /// Attributes the entry to a user whom the OIDC provider identified during this request, and persists it.
     pub(super) fn with_oidc_user(mut self, user: &str, role: Option<Role>, description: String) -> Self {
         self.entry = AuditEntry { user: Some(user.to_owned()), role, description, ..self.entry.clone() };
         self.should_persist = true;
         self
     }
 
+    /// Applies what the handler added to the response, if anything.
     pub(super) fn with_detail(mut self, detail: Option<&AuditDetail>) -> Self {
         match detail {
             Some(AuditDetail::Principal(user, role)) => {
@@ -102,6 +118,7 @@ impl AuditGuard {
         self
     }
 
+    /// Sets the response status and records the entry.
     pub(super) fn finish(mut self, status: StatusCode) {
         self.entry.status = Some(status.as_u16());
     }
@@ -119,16 +136,17 @@ impl Drop for AuditGuard {
     }
 }
 
-/// Whether the request may change something, or takes all data out of the cluster.
+/// Returns whether the request is audited: it may change something, or it downloads a backup.
 pub(super) fn is_audited<B>(request: &Request<B>) -> bool {
     !is_safe_method(request.method()) || request.uri().path() == BACKUP_PATH
 }
 
+/// Escapes control characters and truncates to [`MAX_TEXT_CHARS`].
 fn sanitize(text: &str) -> String {
     escape_controls(text).chars().take(MAX_TEXT_CHARS).collect()
 }
 
-/// The address that the nearest load balancer has added.
+/// Returns the last address in `X-Forwarded-For`, which is the one that the nearest load balancer added.
 fn forwarded_for(headers: &HeaderMap) -> Option<String> {
     let line = headers.get_all("x-forwarded-for").iter().next_back()?.to_str().ok()?;
     let last: IpAddr = line.rsplit(',').next()?.trim().parse().ok()?;
@@ -139,29 +157,28 @@ fn forwarded_for(headers: &HeaderMap) -> Option<String> {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct AuditQuery {
-    /// Entries on one page: 1 to 1000, 100 by default.
+    /// The page size: 1 to 1000, 100 by default.
     limit: Option<usize>,
     /// The `next` of the previous page.
     cursor: Option<u64>,
-    /// Only entries that contain this: in the name, the address, the node, the path or the words. Upper and lower case are the
-    /// same.
+    /// Only entries whose user, role, address, node, path or description contains this text. Case-insensitive.
     search: Option<String>,
 }
 
-/// Changes, the newest first.
+/// A page of the audit trail, newest entry first.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct AuditList {
     items: Vec<AuditEntry>,
     /// Send it as `cursor` to get the next page; null on the last page.
     next: Option<String>,
-    /// Nodes that do not answer now: what they have got is missing.
+    /// The names of the nodes that did not respond. Their entries are missing from this page.
     missing: Vec<String>,
 }
 
-/// Lists who has changed what over HTTP, the newest first.
+/// Lists the audit trail of all nodes, newest entry first.
 ///
-/// Each node keeps at least the newest 2 MiB, which are several thousand requests, each of the changes by admins, of those by
-/// operators, and of all other and refused requests. Older ones are in its log.
+/// Each node keeps at least the newest 2 MiB (several thousand requests) in each of three categories: changes by
+/// admins, changes by operators, and all other or rejected requests. Older entries are only in the node's log.
 #[utoipa::path(
     get, operation_id = "audit", path = "/api/v1/audit", tag = "cluster", params(AuditQuery),
     responses(
@@ -182,7 +199,8 @@ pub(super) async fn list_audit_entries(
     let local_entries = spawn_blocking(move || journal.read_newest(limit + 1, query.cursor, &search));
     let peer_pages = if state.is_relayed { Vec::new() } else { query_peers(&state, cluster, limit, &query).await };
     let local_entries = local_entries.await.unwrap_or_else(|cause| Err(std::io::Error::other(cause)));
-    let mut items = local_entries.map_err(|cause| Problem::internal(format!("the list of changes cannot be read: {cause}")))?;
+    let mut items =
+        local_entries.map_err(|cause| Problem::internal(format!("the list of changes cannot be read: {cause}")))?;
     let mut missing = Vec::new();
     let mut has_more = false;
     for (node, response) in peer_pages {
@@ -197,7 +215,8 @@ pub(super) async fn list_audit_entries(
     Ok(Json(merge_page(items, limit, has_more, missing)))
 }
 
-/// What the other nodes have, by their names.
+/// Fetches the matching entries of every other node, with the node's name. The page is `None` if the node did not
+/// respond.
 async fn query_peers(
     state: &AdminState,
     cluster: &Cluster,
@@ -206,7 +225,7 @@ async fn query_peers(
 ) -> Vec<(String, Option<AuditList>)> {
     let cursor = query.cursor.map(|cursor| format!("&cursor={cursor}")).unwrap_or_default();
     let search = utf8_percent_encode(query.search.as_deref().unwrap_or_default(), NON_ALPHANUMERIC);
-    // One more than fits, so that this node knows whether there is another page.
+    // Request one extra entry, to find out whether there is another page.
     let path = format!("/api/v1/audit?limit={}&search={search}{cursor}", (limit + 1).min(paging::MAX_PAGE_SIZE));
     let roster = cluster.roster().clone();
     let requests = roster.nodes().filter(|node| node.id() != cluster.node_id()).map(|node| {
@@ -216,7 +235,8 @@ async fn query_peers(
         let is_silent = node.state() == NodeState::Down || cluster.silence_of(id).is_some();
         async move {
             let response = async {
-                let response = relay::forward_get(state, id, path).await.ok().filter(|response| response.status().is_success())?;
+                let response =
+                    relay::forward_get(state, id, path).await.ok().filter(|response| response.status().is_success())?;
                 let body = to_bytes(response.into_body(), MAX_PEER_RESPONSE_BYTES).await.ok()?;
                 serde_json::from_slice(&body).ok()
             };
@@ -226,10 +246,11 @@ async fn query_peers(
     join_all(requests).await
 }
 
-/// One page of what the nodes have; `has_more`: some have older entries that are not among these.
+/// Merges the entries of all nodes into one page. `has_more` says that some node has older entries than those in
+/// `items`.
 fn merge_page(mut items: Vec<AuditEntry>, limit: usize, has_more: bool, missing: Vec<String>) -> AuditList {
     items.sort_by_key(|entry| std::cmp::Reverse(entry.time));
-    // What has happened in the same millisecond stays together: the next page begins before it.
+    // The cursor is a timestamp, so entries of the same millisecond must stay on one page.
     let mut end = items.len().min(limit);
     while end < items.len() && items[end].time == items[end - 1].time {
         end += 1;

@@ -1,9 +1,10 @@
-//! Who sends a request, and whether their role may do that.
+//! Authenticates admin API requests and checks the caller's role.
 //!
-//! Programs send a token, or to `/api/v5` an API key. People at the live page have a cookie, which any node accepts.
+//! Programs send a bearer token, or an API key for `/api/v5`. Users of the web UI have a session cookie, which every
+//! node accepts.
 
-pub(super) mod credentials;
 mod api_keys;
+pub(super) mod credentials;
 pub(super) mod role;
 
 use std::sync::Arc;
@@ -29,26 +30,30 @@ use crate::routes::RouteRoles;
 use credentials::{API_KEY_PREFIX, AdminCredentials, LoginSession};
 use role::{Role, is_emqx_path, is_safe_method};
 
-/// The names of the cookie. Browsers accept the first one only by TLS, and from no other host.
+/// The names of the session cookie over HTTPS and over plain HTTP. Browsers accept a `__Host-` cookie only over TLS and
+/// only from this host.
 pub(super) const SESSION_COOKIE_NAMES: [&str; 2] = ["__Host-rollcall", "rollcall"];
-/// The page sends this header. Other sites cannot: browsers would first ask this node whether they may, and it says no.
+/// The header that the web UI sends with each change, as protection against CSRF. Another site cannot send it, because
+/// the CORS preflight would fail.
 const CSRF_HEADER: &str = "x-rollcall-page";
-/// The section of the registry with the sessions that were ended by signing out, until they would have expired.
+/// The registry section that lists signed-out sessions until they would have expired.
 pub(super) const SIGNED_OUT_SECTION: &str = "signed-out";
 /// How often the credentials of an open stream are checked again.
 const STREAM_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Who sends a request.
+/// The authenticated caller of an admin API request.
 #[derive(Clone, Debug)]
 pub(super) struct AdminPrincipal {
-    /// The name of a person, or the configuration key of a token. `None` if nobody has to show anything.
+    /// The user's name, or the configuration key of the token. `None` if authentication is disabled.
     pub user: Option<String>,
     pub role: Role,
-    /// For those who have shown a cookie.
+    /// The session, if the caller authenticated with a cookie.
     pub session: Option<LoginSession>,
 }
 
 impl AdminState {
+    /// Identifies the caller by API key, bearer token or session cookie, in this order. Returns `None` without valid
+    /// credentials.
     fn authenticate(&self, request: &Request<()>) -> Option<AdminPrincipal> {
         let credentials = self.credentials.load();
         if !credentials.is_auth_required() {
@@ -61,19 +66,27 @@ impl AdminState {
             let role = credentials.role_of_token(token)?;
             return Some(AdminPrincipal { user: Some(role.token_config_key().to_owned()), role, session: None });
         }
-        let session = SESSION_COOKIE_NAMES.iter().find_map(|name| credentials.verify_cookie(cookie_value(request.headers(), name)?))?;
-        let is_signed_out = self.cluster().is_ok_and(|cluster| cluster.roster().registry_entry(SIGNED_OUT_SECTION, &session.id).is_some());
-        (!is_signed_out).then(|| AdminPrincipal { user: Some(session.user.clone()), role: session.role, session: Some(session) })
+        let session = SESSION_COOKIE_NAMES
+            .iter()
+            .find_map(|name| credentials.verify_cookie(cookie_value(request.headers(), name)?))?;
+        let is_signed_out = self
+            .cluster()
+            .is_ok_and(|cluster| cluster.roster().registry_entry(SIGNED_OUT_SECTION, &session.id).is_some());
+        (!is_signed_out).then(|| AdminPrincipal {
+            user: Some(session.user.clone()),
+            role: session.role,
+            session: Some(session),
+        })
     }
 }
 
-/// The value of a cookie.
+/// Returns the value of the cookie `name`.
 pub(super) fn cookie_value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let all = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
     all.flat_map(|line| line.split(';')).find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
 }
 
-/// Somebody who shows an API key, or the token that they got for it.
+/// Authenticates a request to the EMQX API by an API key, or by the token from `/api/v5/login`.
 fn authenticate_api_key(credentials: &AdminCredentials, request: &Request<()>) -> Option<AdminPrincipal> {
     let path = Some(request.uri().path()).filter(|path| is_emqx_path(path))?;
     let (user, key) = match authorization_value(request, "basic") {
@@ -84,20 +97,22 @@ fn authenticate_api_key(credentials: &AdminCredentials, request: &Request<()>) -
         }
         None => credentials.verify_api_key_token(authorization_value(request, "bearer")?)?,
     };
-    // Roles include each other, and none may only publish. The lowest one may do nothing in this API.
+    // Roles are ordered, so none can express "publish only". Outside the publish routes such a key gets the lowest
+    // role, which has no access to this API.
     let role = if key.is_publish_only && !path.starts_with("/api/v5/publish") { Role::Metrics } else { key.role };
     Some(AdminPrincipal { user: Some(user), role, session: None })
 }
 
-/// What follows this scheme in the header `ClientAuthorization`.
+/// Returns the credentials in the `Authorization` header if it has the expected scheme.
 fn authorization_value<'a>(request: &'a Request<()>, expected_scheme: &str) -> Option<&'a str> {
     let value = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ')?;
     scheme.eq_ignore_ascii_case(expected_scheme).then(|| token.trim())
 }
 
-/// Whether a page of another site, open in an operator's browser, may have sent this. Where no token is needed or a cookie is
-/// sent along, it would succeed.
+/// Returns whether this may be a cross-site request that a foreign page sent from an operator's browser.
+///
+/// Such a request would otherwise succeed if authentication is disabled or the browser attaches the session cookie.
 fn is_possible_csrf(request: &Request<()>, principal: &AdminPrincipal) -> bool {
     if is_safe_method(request.method()) {
         return false;
@@ -107,9 +122,9 @@ fn is_possible_csrf(request: &Request<()>, principal: &AdminPrincipal) -> bool {
     lacks_csrf_header || matches!(site, Some("cross-site" | "same-site"))
 }
 
-/// Refuses requests without the role that their route needs, and records those that the audit list has.
+/// Middleware that rejects requests without the role that their route requires, and records audited requests.
 ///
-/// Handlers can extract `Extension<Option<Who>>`, and `Extension<Role>` if the caller is known.
+/// Handlers can extract `Extension<Option<AdminPrincipal>>`, and `Extension<Role>` if the caller is authenticated.
 pub(super) async fn authorize_request(
     State((state, roles)): State<(AdminState, Arc<RouteRoles>)>,
     request: Request,
@@ -125,7 +140,9 @@ pub(super) async fn authorize_request(
         (_, Some(principal)) if is_possible_csrf(&head, principal) => Some(Problem::cross_site_request()),
         (None, _) => None,
         (Some(_), None) => Some(Problem::unauthorized()),
-        (Some(required_role), Some(principal)) => (principal.role < required_role).then(|| insufficient_role(principal, required_role)),
+        (Some(required_role), Some(principal)) => {
+            (principal.role < required_role).then(|| insufficient_role(principal, required_role))
+        }
     };
     let response = match rejection {
         Some(problem) => problem.into_response(),
@@ -141,15 +158,17 @@ pub(super) async fn authorize_request(
     if let Some(audit_guard) = audit_guard {
         audit_guard.with_detail(response.extensions().get()).finish(response.status());
     }
+    // A body of unknown length is a stream, which must end when the caller loses the role.
     match required_role {
-        Some(required_role) if response.body().size_hint().exact().is_none() => response
-            .map(|stream| Body::from_stream(stream.into_data_stream().take_until(wait_for_role_loss(state, head, required_role)))),
+        Some(required_role) if response.body().size_hint().exact().is_none() => response.map(|stream| {
+            Body::from_stream(stream.into_data_stream().take_until(wait_for_role_loss(state, head, required_role)))
+        }),
         Some(_) | None => response,
     }
 }
 
-/// Waits until the credentials of a request no longer give the role: its sender has signed out, or a token, a key or a group was
-/// changed.
+/// Completes when the credentials of `request` no longer grant the role: the user signed out, or a token, key or group
+/// mapping changed.
 async fn wait_for_role_loss(state: AdminState, request: Request<()>, required_role: Role) {
     loop {
         sleep(STREAM_RECHECK_INTERVAL).await;
@@ -159,10 +178,13 @@ async fn wait_for_role_loss(state: AdminState, request: Request<()>, required_ro
     }
 }
 
+/// Builds the 403 response, with a hint that fits the caller's kind of credentials.
 fn insufficient_role(principal: &AdminPrincipal, required_role: Role) -> Problem {
     let role = principal.role;
     if principal.session.is_some() {
-        return Problem::forbidden(format!("this needs the role {required_role}, but you are signed in with the role {role}"));
+        return Problem::forbidden(format!(
+            "this needs the role {required_role}, but you are signed in with the role {role}"
+        ));
     }
     if principal.user.as_ref().is_some_and(|user| user.starts_with(API_KEY_PREFIX)) {
         return Problem::forbidden(format!(
@@ -170,7 +192,8 @@ fn insufficient_role(principal: &AdminPrincipal, required_role: Role) -> Problem
         ));
     }
     let other = if required_role == Role::Operator { "http.operator_token or " } else { "" };
-    let key = if required_role == Role::Operator { Role::Admin.token_config_key() } else { required_role.token_config_key() };
+    let key =
+        if required_role == Role::Operator { Role::Admin.token_config_key() } else { required_role.token_config_key() };
     Problem::forbidden(format!(
         "this needs the role {required_role}, but the token is for the role {role}: send the token of {other}{key}"
     ))

@@ -1,4 +1,4 @@
-//! The cluster as this node sees it, and its limits. The files below are about its nodes and what they do together.
+//! Routes for the cluster's status and connection limits. The submodules have those for nodes, activity and backups.
 
 pub(super) mod activity;
 pub(super) mod backup;
@@ -25,41 +25,41 @@ use super::{
 };
 use nodes::node_name;
 
-/// The cluster as the node that answers sees it.
+/// The status of the cluster, as seen by the responding node.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ClusterView {
     /// The name of the cluster.
     name: String,
-    /// A random number in hexadecimal, from when the cluster was formed; empty before that.
+    /// A random id in hexadecimal, chosen when the cluster was formed. Empty before that.
     cluster_id: String,
-    /// The name of the node that answers.
+    /// The name of the responding node.
     node: String,
     /// The `seq` of the last event.
     seq: u64,
-    /// The time of the last change, in milliseconds since 1970.
+    /// The time of the last change, in milliseconds since the Unix epoch.
     time: u64,
     /// The feature level of the cluster. It rises automatically once the versions of all nodes support the next level.
     level: u32,
     /// The number of sessions, online and offline.
     sessions: usize,
-    /// The number of connections, as `max_connections` limits it.
+    /// The number of connections that count towards `max_connections`.
     connections: u64,
-    /// How things are, in one sentence.
+    /// A one-sentence summary of the cluster's health.
     health: ClusterCondition,
-    /// What needs an operator's attention, the worst first.
+    /// Problems that need an operator's attention, the most severe first.
     warnings: Vec<ClusterWarning>,
-    /// Where Grafana is (`http.grafana_url`); null if that is not configured.
+    /// The URL of Grafana (`http.grafana_url`). Null if it is not configured.
     grafana_url: Option<String>,
     /// The Raft groups: the roster, and the shards with the messages.
     groups: Vec<GroupView>,
 }
 
-/// A Raft group.
+/// The status of a Raft group.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct GroupView {
     /// `roster`, or `shard-` and a number.
     group: String,
-    /// Whether the node that answers has a replica. Of other groups it only knows the members.
+    /// Whether the responding node has a replica of this group. If not, it only knows the members.
     held: bool,
     /// The name of the leader; null if this node knows of none.
     leader: Option<String>,
@@ -71,10 +71,10 @@ pub struct GroupView {
     applied: u64,
     /// The names of the members that vote.
     voters: Vec<String>,
-    /// The names of the members that do not vote, or not yet.
+    /// The names of the non-voting members.
     learners: Vec<String>,
-    /// A hash of the state at `applied`, in hexadecimal: nodes that have applied the same entries have the same hash. Null
-    /// if this node has no replica, and with more than 100,000 sessions, unless you ask with `hash=true`.
+    /// A hash of the state at `applied`, in hexadecimal. Nodes that have applied the same entries have the same hash.
+    /// Null if this node has no replica, or if there are more than 100,000 sessions and `hash=true` was not given.
     state_hash: Option<String>,
 }
 
@@ -82,14 +82,14 @@ pub struct GroupView {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ClusterQuery {
-    /// Whether to return `state_hash`. By default only if that takes no more than a few milliseconds.
+    /// Whether to compute `state_hash`. By default it is only computed for up to 100,000 sessions.
     hash: Option<bool>,
 }
 
-/// With more sessions, the state is hashed only on request. So many take a few milliseconds.
+/// Above this many sessions, the state is only hashed on request. Hashing this many takes a few milliseconds.
 const MAX_SESSIONS_HASHED_BY_DEFAULT: usize = 100_000;
 
-/// Shows the cluster: its size, its warnings, and the state of its Raft groups.
+/// Returns the cluster's size, its warnings and the status of its Raft groups.
 #[utoipa::path(
     get, operation_id = "cluster", path = "/api/v1/cluster", tag = "cluster", params(ClusterQuery),
     responses(
@@ -103,7 +103,7 @@ pub(super) async fn get_cluster(
     ApiQuery(query): ApiQuery<ClusterQuery>,
 ) -> Result<Json<ClusterView>, Problem> {
     let cluster = state.cluster()?;
-    // A copy shares its pages with the original, so the lock is held only for a moment.
+    // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
     let roster = cluster.roster().clone();
     let config = cluster.config();
     let should_hash = query.hash.unwrap_or(roster.session_count() <= MAX_SESSIONS_HASHED_BY_DEFAULT);
@@ -129,7 +129,7 @@ pub(super) async fn get_cluster(
     }))
 }
 
-/// `state`: an index, and the hash of the state at that index.
+/// Builds the view of a Raft group. `state` is a log index and the hash of the state at that index.
 fn group_view(roster: &Roster, status: &GroupStatus, state: Option<(LogIndex, String)>) -> GroupView {
     let names = |ids: &[NodeId]| ids.iter().map(|id| node_name(roster, *id)).collect();
     GroupView {
@@ -145,6 +145,8 @@ fn group_view(roster: &Roster, status: &GroupStatus, state: Option<(LogIndex, St
     }
 }
 
+/// Hashes this node's replica of `group` on a blocking thread. Returns the applied index and the hash, or `None`
+/// without a replica.
 async fn hash_group_state(cluster: &Cluster, group: GroupId) -> Result<Option<(LogIndex, String)>, Problem> {
     let cluster = cluster.clone();
     let hashing = tokio::task::spawn_blocking(move || {
@@ -159,7 +161,7 @@ async fn hash_group_state(cluster: &Cluster, group: GroupId) -> Result<Option<(L
     }
 }
 
-/// FNV-1a with 64 bits. It is there to find states that differ because of a fault, not because of an attacker.
+/// The 64-bit FNV-1a hash. It detects replicas that diverged through a fault, and is not meant to resist an attacker.
 struct FnvHasher(u64);
 
 impl Default for FnvHasher {
@@ -181,19 +183,19 @@ impl io::Write for FnvHasher {
     }
 }
 
-/// The limits on connections; null means no limit.
+/// The connection limits. Null means unlimited.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LimitsBody {
-    /// The most connections of the whole cluster.
+    /// The maximum number of connections in the whole cluster.
     #[serde(default)]
     max_connections: Option<u64>,
-    /// The most connections of each node.
+    /// The maximum number of connections on each node.
     #[serde(default)]
     max_connections_per_node: Option<u64>,
 }
 
-/// Shows the limits on connections.
+/// Returns the connection limits.
 #[utoipa::path(
     get, operation_id = "limits", path = "/api/v1/limits", tag = "cluster",
     responses(
@@ -206,9 +208,10 @@ pub(super) async fn get_limits(State(state): State<AdminState>) -> Result<Json<L
     Ok(Json(LimitsBody { max_connections, max_connections_per_node }))
 }
 
-/// Replaces the limits on connections.
+/// Replaces the connection limits.
 ///
-/// What the body leaves out is no longer limited. Existing connections stay, even above a lower limit.
+/// A limit that is left out of the body becomes unlimited. Existing connections stay open, even if they exceed a new
+/// limit.
 #[utoipa::path(
     put, path = "/api/v1/limits", tag = "cluster", request_body = LimitsBody,
     responses(

@@ -1,65 +1,81 @@
-//! How things are, in one sentence. The live page, `rollcall ctl` and `rollcall top` show this one, and make none of their
-//! own.
+//! Summarizes the cluster's health in one sentence.
+//!
+//! The web UI, `rollcall ctl` and `rollcall top` all display this summary, so that they never disagree.
 
 use rollcall_cluster::{NodeFailure, NotReadyReason};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::warnings::{WarningKind, ClusterWarning};
+use super::warnings::{ClusterWarning, WarningKind};
 
+/// Whether clients are being served: `serving`, `impaired` or `not_serving`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-// The schema `ConditionState` is that of a firmware upgrade.
+// The schema name `State` is taken by the state of a firmware upgrade.
 #[schema(as = ConditionState)]
 pub enum ConditionState {
     /// Clients are served, and nothing needs attention.
     Serving,
     /// Clients are served, but something needs attention.
     Impaired,
-    /// The node that answers serves no clients, or accepts no new ones.
+    /// The responding node serves no clients, or accepts no new ones.
     NotServing,
 }
 
-/// How things are, as the node that answers sees it.
+/// A summary of the cluster's health, as seen by the responding node.
 #[derive(Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[schema(as = Condition)] pub struct ClusterCondition {
+#[schema(as = Condition)]
+pub struct ClusterCondition {
     state: ConditionState,
-    /// One sentence for people, without a full stop. Its wording may change.
+    /// One human-readable sentence, without a full stop. Its wording may change.
     text: String,
-    /// Since when, in milliseconds since 1970; null if that is not known.
+    /// When the condition began, in milliseconds since the Unix epoch. Null if unknown.
     since: Option<u64>,
-    /// The path of a runbook that this node serves, if there is one for it.
+    /// The path of the matching runbook on this node, if there is one.
     runbook: Option<&'static str>,
 }
 
 impl ClusterCondition {
-    /// `warnings`: the worst first.
+    /// Summarizes the node's readiness and its `warnings`, which must be ordered by descending severity.
     pub fn new(readiness: Result<(), NotReadyReason>, warnings: &[ClusterWarning]) -> Self {
         let worst = warnings.first();
-        // A node with a bad disk also loses its majority, but that is only the effect.
+        // A node with a failing disk also loses its majority. Report the cause, not that effect.
         let has_own_cause = matches!(readiness, Err(NotReadyReason::DiskStalled | NotReadyReason::Failed(_)));
         if (has_own_cause || worst.is_none_or(|worst| worst.about != WarningKind::NoMajority))
             && let Some((text, runbook)) = readiness.err().and_then(describe_not_ready)
         {
-            return ClusterCondition { state: ConditionState::NotServing, text: text.into(), since: None, runbook: Some(runbook) };
+            return ClusterCondition {
+                state: ConditionState::NotServing,
+                text: text.into(),
+                since: None,
+                runbook: Some(runbook),
+            };
         }
         let Some(worst) = worst else {
-            return ClusterCondition { state: ConditionState::Serving, text: "Serving".into(), since: None, runbook: None };
+            return ClusterCondition {
+                state: ConditionState::Serving,
+                text: "Serving".into(),
+                since: None,
+                runbook: None,
+            };
         };
         let same = warnings.iter().filter(|warning| warning.about == worst.about);
-        let state = if worst.about == WarningKind::NoMajority { ConditionState::NotServing } else { ConditionState::Impaired };
+        let state =
+            if worst.about == WarningKind::NoMajority { ConditionState::NotServing } else { ConditionState::Impaired };
         let text = summarize_warnings(worst.about, same.clone().count());
         ClusterCondition { state, text, since: same.filter_map(|warning| warning.since).min(), runbook: worst.runbook }
     }
 }
 
-/// Why the node serves nobody, and the runbook. `None` if a warning says it better.
+/// Returns the summary and the runbook path for a node that is not ready.
 fn describe_not_ready(reason: NotReadyReason) -> Option<(&'static str, &'static str)> {
     match reason {
         NotReadyReason::Failed(NodeFailure::Disk(_)) => {
             Some(("The disk of this node has failed: it serves no clients", "/docs/runbooks#rollcalldiskfailed"))
         }
-        NotReadyReason::Failed(_) => Some(("This node has failed, and is about to exit", "/docs/runbooks#rollcallnotready")),
+        NotReadyReason::Failed(_) => {
+            Some(("This node has failed, and is about to exit", "/docs/runbooks#rollcallnotready"))
+        }
         NotReadyReason::DiskStalled => {
             Some(("The disk of this node hangs: it accepts no new clients", "/docs/runbooks#rollcalldiskstalled"))
         }
@@ -78,6 +94,7 @@ fn describe_not_ready(reason: NotReadyReason) -> Option<(&'static str, &'static 
 
 const NO_MAJORITY_TEXT: &str = "No majority: nobody can connect to this node";
 
+/// Returns the summary for `count` warnings of one kind.
 fn summarize_warnings(about: WarningKind, count: usize) -> String {
     match (about, count) {
         (WarningKind::NoMajority, _) => NO_MAJORITY_TEXT.into(),
@@ -112,7 +129,11 @@ mod tests {
             (condition.state, condition.text, condition.since)
         };
         assert_eq!(condition_of(Ok(()), &[]), (ConditionState::Serving, "Serving".into(), None));
-        let down = [warning(WarningKind::NodeSilent, 7), warning(WarningKind::NodeSilent, 5), warning(WarningKind::OpenListener, 1)];
+        let down = [
+            warning(WarningKind::NodeSilent, 7),
+            warning(WarningKind::NodeSilent, 5),
+            warning(WarningKind::OpenListener, 1),
+        ];
         let text = "2 nodes are down, nothing is lost";
         assert_eq!(condition_of(Ok(()), &down), (ConditionState::Impaired, text.into(), Some(5)));
         let alone = [warning(WarningKind::NoMajority, 9)];

@@ -1,5 +1,6 @@
-//! A part of EMQX's `/api/v5`, for the scripts that people already have. It only translates: sessions, users, block rules,
-//! roles and the audit trail are those of `/api/v1`.
+//! A subset of EMQX's `/api/v5`, so that existing scripts keep working.
+//!
+//! It is only a translation layer: sessions, users, block rules, roles and the audit trail are those of `/api/v1`.
 
 mod banned;
 mod clients;
@@ -20,9 +21,10 @@ use super::ApiRoutes;
 use super::auth::role::Role::{Admin, Operator, Viewer};
 use super::publish::MAX_BODY_BYTES;
 
-/// Anybody can send a login, and parsed JSON can take sixty times its size.
+/// The login route needs no authentication, and parsed JSON can take sixty times its size in memory.
 const MAX_LOGIN_BODY_BYTES: usize = 16 << 10;
 
+/// Adds the EMQX routes, which are not part of the OpenAPI document.
 pub(super) fn add_routes(routes: ApiRoutes) -> ApiRoutes {
     const USERS_PATH: &str = "/api/v5/authentication/{id}/users";
     const USER_PATH: &str = "/api/v5/authentication/{id}/users/{user_id}";
@@ -40,8 +42,18 @@ pub(super) fn add_routes(routes: ApiRoutes) -> ApiRoutes {
             get(clients::list_client_subscriptions),
         )
         .undocumented_route(Some(Viewer), Method::GET, "/api/v5/subscriptions", get(clients::list_subscriptions))
-        .undocumented_route(Some(Operator), Method::POST, "/api/v5/publish", post(publish::publish_one).layer(publish_limit))
-        .undocumented_route(Some(Operator), Method::POST, "/api/v5/publish/bulk", post(publish::publish_bulk).layer(publish_limit))
+        .undocumented_route(
+            Some(Operator),
+            Method::POST,
+            "/api/v5/publish",
+            post(publish::publish_one).layer(publish_limit),
+        )
+        .undocumented_route(
+            Some(Operator),
+            Method::POST,
+            "/api/v5/publish/bulk",
+            post(publish::publish_bulk).layer(publish_limit),
+        )
         .undocumented_route(Some(Viewer), Method::GET, USERS_PATH, get(users::list_users))
         .undocumented_route(Some(Admin), Method::POST, USERS_PATH, post(users::create_user))
         .undocumented_route(Some(Viewer), Method::GET, USER_PATH, get(users::get_user))

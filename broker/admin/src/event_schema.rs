@@ -1,10 +1,10 @@
-//! The shapes of events as a JSON Schema, for programs that check events or generate code from it.
+//! Generates `docs/events.schema.json`, the JSON Schema of lifecycle events, and checks that it is up to date.
 
 use rollcall_core::events::EventJson;
 use serde_json::{Value, json};
 use utoipa::{PartialSchema as _, ToSchema as _};
 
-/// The values of `event` in each shape.
+/// The values of the `event` field in each schema.
 const EVENT_NAMES_BY_SHAPE: &[(&str, &[&str])] = &[
     ("ConnectedShape", &["client.connected"]),
     ("DisconnectedShape", &["client.disconnected"]),
@@ -14,6 +14,7 @@ const EVENT_NAMES_BY_SHAPE: &[(&str, &[&str])] = &[
     ("UnknownShape", &["unknown"]),
 ];
 
+/// Builds the JSON Schema from the OpenAPI schemas of the events.
 pub fn schema() -> Value {
     let mut shapes = Vec::new();
     EventJson::schemas(&mut shapes);
@@ -31,7 +32,7 @@ pub fn schema() -> Value {
     document
 }
 
-/// Changes references, because in OpenAPI the schemas are in another place.
+/// Rewrites references from OpenAPI's `#/components/schemas/` to JSON Schema's `#/$defs/`.
 fn rewrite_refs(value: &mut Value) {
     match value {
         Value::String(text) => *text = text.replace("#/components/schemas/", "#/$defs/"),
@@ -62,7 +63,11 @@ mod tests {
     fn every_shape_lists_its_event_names() {
         let schema = schema();
         let shapes = schema["$defs"].as_object().unwrap();
-        assert!(shapes.keys().all(|shape| EVENT_NAMES_BY_SHAPE.iter().any(|(name, _)| name == shape)), "{:?}", shapes.keys());
+        assert!(
+            shapes.keys().all(|shape| EVENT_NAMES_BY_SHAPE.iter().any(|(name, _)| name == shape)),
+            "{:?}",
+            shapes.keys()
+        );
         assert_eq!(schema["oneOf"].as_array().unwrap().len(), EVENT_NAMES_BY_SHAPE.len());
     }
 }

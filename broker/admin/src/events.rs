@@ -1,4 +1,4 @@
-//! Lifecycle events: read page by page, searched, or followed as a stream.
+//! The route that lists, searches and streams lifecycle events, and helpers for all server-sent event (SSE) streams.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -22,13 +22,12 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::{extract::ApiQuery, paging, problem::Problem, state::AdminState};
 
-/// The most events on one page.
 const MAX_EVENTS_PER_PAGE: usize = 10_000;
-/// How many events one request searches for those that match.
+/// How many events one request scans for matches before it returns a short page.
 const MAX_EVENTS_SCANNED: u64 = 50_000;
-/// How many events are read at once.
+/// How many events are read from the log at once.
 const READ_BATCH_SIZE: usize = 1_000;
-/// Proxies close connections that are silent for longer.
+/// How often an idle stream sends a comment, so that proxies do not close it.
 pub(super) const SSE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) const SSE_KEEP_ALIVE_COMMENT: &[u8] = b": still here\n\n";
 pub(super) const SSE_CONTENT_TYPE: &str = "text/event-stream";
@@ -37,13 +36,13 @@ pub(super) const SSE_CONTENT_TYPE: &str = "text/event-stream";
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct EventsQuery {
-    /// Only events after this `seq`. By default from the oldest event that is kept.
+    /// Only events after this `seq`. By default the list starts at the oldest stored event.
     after: Option<u64>,
     /// Only events before this `seq`.
     before: Option<u64>,
-    /// Events on one page: 1 to 10000, 100 by default. A stream has no limit.
+    /// The page size: 1 to 10000, 100 by default. It does not apply to streams.
     limit: Option<usize>,
-    /// Begin with the newest event. Then send `next` as `before` to get the next page.
+    /// Start at the newest event. Send `next` as `before` to get the next page.
     #[serde(default)]
     newest_first: bool,
     /// Only events about this client id.
@@ -54,7 +53,7 @@ pub(super) struct EventsQuery {
     reason: Option<String>,
 }
 
-/// Which events match; `None` matches all.
+/// Selects events. A field that is `None` matches every event.
 struct EventFilter {
     clientid: Option<String>,
     event: Option<String>,
@@ -72,6 +71,7 @@ impl EventFilter {
             && self.reason.as_ref().is_none_or(|name| reason() == Some(name))
     }
 
+    /// Returns whether the filter has no conditions.
     fn matches_all(&self) -> bool {
         self.clientid.is_none() && self.event.is_none() && self.reason.is_none()
     }
@@ -82,17 +82,17 @@ impl EventFilter {
 pub struct EventList {
     #[schema(value_type = Vec<events::EventJson<'static>>)]
     items: Vec<()>,
-    /// Send it as `after` to get the next page (with `newest_first`, as `before`); null if there are no more events for now.
-    /// Other pages may be short or even empty: one request searches only some of the events.
+    /// Send it as `after` (with `newest_first`, as `before`) to get the next page. Null if there are currently no more
+    /// events. A page may be short or even empty, because one request scans a limited number of events.
     next: Option<String>,
     /// The `seq` of the last event that this node has.
     seq: u64,
 }
 
-/// Lists lifecycle events, or with `Accept: text/event-stream` follows them as they happen.
+/// Lists lifecycle events, or streams them with `Accept: text/event-stream`.
 ///
-/// All nodes have the same events in the same order. Each item is what clients get on `$events/…`. In a stream, the id of
-/// each event is its `seq`, and `Last-Event-ID` takes precedence over `after`.
+/// All nodes have the same events in the same order. Each item is what MQTT clients receive on `$events/…`. In a
+/// stream, the id of each event is its `seq`, and `Last-Event-ID` takes precedence over `after`.
 #[utoipa::path(
     get, operation_id = "events", path = "/api/v1/events", tag = "events",
     params(EventsQuery, ("Last-Event-ID" = Option<u64>, Header, description = "Continue a stream after this `seq`")),
@@ -138,6 +138,7 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     id.map(Some).ok_or_else(|| Problem::bad_request("Last-Event-ID: send the id of the last event that you have"))
 }
 
+/// Builds the 410 response for a request that starts before the oldest stored event.
 fn events_gone(after: u64, oldest: u64) -> Problem {
     Problem::events_gone(format!(
         "after={after}: the oldest event that is still stored is {oldest}; list the sessions again and continue from the \
@@ -149,16 +150,17 @@ fn event_log_error(cause: io::Error) -> Problem {
     Problem::internal(format!("the event log cannot be read: {cause}"))
 }
 
+/// Reads up to `limit` events after `after`. Fails with 410 if the first of them are no longer stored.
 async fn read_events(cluster: &Cluster, after: u64, limit: usize) -> Result<Vec<Arc<RecordedEvent>>, Problem> {
     let records = events::read(cluster, after, limit).await.map_err(event_log_error)?;
     match records.first() {
-        // They were deleted before this node read them.
+        // Retention deleted the events before they were read.
         Some(first) if first.event.seq > after + 1 => Err(events_gone(after, first.event.seq)),
         Some(_) | None => Ok(records),
     }
 }
 
-/// A search for events.
+/// A search for one page of events with a `seq` strictly between `after` and `before`.
 struct EventSearch {
     filter: EventFilter,
     after: u64,
@@ -167,11 +169,11 @@ struct EventSearch {
     limit: usize,
 }
 
-/// The events, and where the next page begins.
+/// The matching events, and the `seq` at which the next page starts.
 type EventPage = (Vec<Arc<RecordedEvent>>, Option<u64>);
 
 impl EventSearch {
-    /// Searches the events up to `last`. May block.
+    /// Searches the events up to and including `last`. Blocks on disk I/O.
     fn run(&self, feed: &EventFeed, last: u64) -> io::Result<EventPage> {
         let end = self.before.min(last + 1);
         if let Some(client_id) = &self.filter.clientid {
@@ -181,7 +183,7 @@ impl EventSearch {
             return Ok((found, next));
         }
         let batch = if self.filter.matches_all() { self.limit } else { READ_BATCH_SIZE };
-        // The events between `after` and `before` are still to be searched.
+        // The range between `after` and `before` is what remains to be scanned.
         let mut after = self.after;
         let mut before = end;
         let mut found = Vec::new();
@@ -216,7 +218,7 @@ impl EventSearch {
     }
 }
 
-/// All of the `count` events after `after` that are still stored: one read may return fewer.
+/// Reads all `count` events after `after` that are still stored. A single read may return fewer.
 fn read_exact(feed: &EventFeed, after: u64, count: u64) -> io::Result<Vec<Arc<RecordedEvent>>> {
     let mut records = feed.read(Seq(after), count as usize)?;
     while let Some(last) = records.last().map(|record| record.event.seq).filter(|last| *last < after + count) {
@@ -229,16 +231,17 @@ fn read_exact(feed: &EventFeed, after: u64, count: u64) -> io::Result<Vec<Arc<Re
     Ok(records)
 }
 
+/// Runs the search and renders the page from each event's cached JSON.
 async fn page_response(cluster: Cluster, node: EventNodeFormat, search: EventSearch) -> Result<Response, Problem> {
     let feed = cluster.clone();
     let after = search.after;
     let expects_no_gap = search.filter.matches_all() && !search.newest_first;
-    // Taken before reading, so that whoever follows the events from there misses none.
+    // Read the last `seq` first, so that a client that follows the events from there misses none.
     let seq = cluster.events().last();
     let found = tokio::task::spawn_blocking(move || search.run(feed.events(), seq.0)).await;
     let (records, next) = found.unwrap_or_else(|cause| Err(io::Error::other(cause))).map_err(event_log_error)?;
     if let Some(first) = records.first().filter(|first| expects_no_gap && first.event.seq > after + 1) {
-        // They were deleted before this node read them.
+        // Retention deleted the events before they were read.
         return Err(events_gone(after, first.event.seq));
     }
     let mut body = BytesMut::with_capacity(64 + records.len() * 320);
@@ -254,25 +257,32 @@ async fn page_response(cluster: Cluster, node: EventNodeFormat, search: EventSea
     Ok(([(header::CONTENT_TYPE, "application/json")], body.freeze()).into_response())
 }
 
-/// One stream of events.
+/// The state of one SSE stream of lifecycle events.
 struct SseEventStream {
     cluster: Cluster,
     node: EventNodeFormat,
-    /// `seq` of the last event sent.
+    /// The `seq` of the last event that was sent or filtered out.
     after: u64,
     filter: EventFilter,
     last_seq: watch::Receiver<Seq>,
+    /// Set after an error was sent, which ends the stream.
     is_finished: bool,
     _permit: OwnedSemaphorePermit,
 }
 
 impl SseEventStream {
-    fn new(cluster: Cluster, node: EventNodeFormat, after: u64, filter: EventFilter, permit: OwnedSemaphorePermit) -> Self {
+    fn new(
+        cluster: Cluster,
+        node: EventNodeFormat,
+        after: u64,
+        filter: EventFilter,
+        permit: OwnedSemaphorePermit,
+    ) -> Self {
         let last_seq = cluster.events().watch();
         Self { cluster, node, after, filter, last_seq, is_finished: false, _permit: permit }
     }
 
-    /// Waits for events, or a comment that keeps the connection open. `None` ends the stream.
+    /// Waits for matching events or the next keep-alive comment. Returns `None` when the stream has ended.
     async fn next_chunk(&mut self) -> Option<Bytes> {
         loop {
             let chunk = self.next_batch().await?;
@@ -282,7 +292,7 @@ impl SseEventStream {
         }
     }
 
-    /// Like [`Self::next_chunk`], but empty if none of the new events match.
+    /// Like [`Self::next_chunk`], but returns an empty chunk if none of the new events match.
     async fn next_batch(&mut self) -> Option<Bytes> {
         if self.is_finished {
             return None;
@@ -319,7 +329,8 @@ fn event_stream_response(follower: SseEventStream) -> Response {
     sse_response("events", chunks)
 }
 
-/// An event stream, which begins at once with a comment about what follows.
+/// Builds an SSE response. It starts with a comment that names `subject`, so that the client receives something
+/// immediately.
 pub(super) fn sse_response(subject: &str, chunks: impl Stream<Item = Bytes> + Send + 'static) -> Response {
     let opening = stream::once(std::future::ready(format!(": {subject} follow\n\n").into()));
     let headers = [(header::CONTENT_TYPE, SSE_CONTENT_TYPE), (header::CACHE_CONTROL, "no-cache")];

@@ -1,4 +1,4 @@
-//! axum's extractors, with errors as problem JSON.
+//! Wrappers around axum's extractors that reject invalid requests with a [`Problem`].
 
 use axum::{
     Json,
@@ -10,13 +10,13 @@ use serde_json::{Map, Value};
 
 use super::problem::Problem;
 
-/// The parts of the path, percent-decoded.
+/// Extracts the percent-decoded path parameters.
 pub struct ApiPath<T>(pub T);
 
-/// The query.
+/// Extracts the query parameters.
 pub struct ApiQuery<T>(pub T);
 
-/// A JSON body.
+/// Extracts a body that is a JSON object.
 pub struct ApiJson<T>(pub T);
 
 impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for ApiPath<T> {
@@ -41,7 +41,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for ApiJson<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
-        // Read as a map first: serde would also accept an array of the fields' values.
+        // Parse into a map first, because serde would also accept an array of the field values.
         let body: Result<Json<Map<String, Value>>, JsonRejection> = Json::from_request(request, state).await;
         let reject = |status, cause: String| Problem::unprocessable(status, format!("{cause}; send a JSON object"));
         let Json(map) = body.map_err(|cause| reject(cause.status(), cause.body_text()))?;

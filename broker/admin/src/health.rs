@@ -1,4 +1,4 @@
-//! Liveness and readiness for orchestrators, and metrics for Prometheus.
+//! The liveness and readiness probes, and the Prometheus endpoint.
 
 use axum::{Json, extract::State, http::header, response::IntoResponse};
 use serde::Serialize;
@@ -6,14 +6,15 @@ use utoipa::ToSchema;
 
 use super::{problem::Problem, state::AdminState};
 
-/// The node is alive, or ready.
+/// The body of a successful liveness or readiness probe.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Health)] pub struct HealthResponse {
+#[schema(as = Health)]
+pub struct HealthResponse {
     /// Always `ok`.
     status: &'static str,
 }
 
-/// Tells whether the process is alive.
+/// Liveness probe: succeeds unless the node has failed.
 #[utoipa::path(
     get, path = "/healthz", tag = "health",
     responses(
@@ -28,7 +29,7 @@ pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<Heal
     }
 }
 
-/// Tells whether the node can serve clients: it has joined the cluster and caught up.
+/// Readiness probe: succeeds if the node has joined the cluster, has caught up and can serve clients.
 #[utoipa::path(
     get, path = "/readyz", tag = "health",
     responses(

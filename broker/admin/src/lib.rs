@@ -1,8 +1,8 @@
-//! The HTTP interface for operators and their programs. Each route is declared once, for the server and for the document
-//! `/api/v1/openapi.json`.
+//! The admin HTTP API, for operators and their programs.
 //!
-//! This file lists the routes and their roles. The handlers are below it, grouped by what they are about; all of them get an [`AdminState`]
-//! and answer errors as a [`Problem`].
+//! This file lists the routes and the role that each requires. A route is declared once, for both the router and the
+//! OpenAPI document at `/api/v1/openapi.json`. The handlers are in the modules, grouped by resource. They share an
+//! [`AdminState`] and return errors as a [`Problem`].
 
 mod audit;
 mod auth;
@@ -18,7 +18,6 @@ pub mod message;
 mod message_stream;
 mod metrics;
 mod openapi;
-mod web_ui;
 pub mod paging;
 mod problem;
 mod publish;
@@ -33,6 +32,7 @@ mod sessions;
 mod signin;
 mod state;
 mod warnings;
+mod web_ui;
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -49,8 +49,8 @@ use utoipa_axum::{router::UtoipaMethodRouterExt as _, routes};
 
 use auth::role::Role::{Admin, Metrics, Operator, Viewer};
 use cluster::{activity, backup, changes, diagnostics, nodes};
-use registry::{access, ca_certificates, access_check, clients, device_certificates, dry_run, sinks};
-use sessions::{connection, import, bulk, packets};
+use registry::{access, access_check, ca_certificates, clients, device_certificates, dry_run, sinks};
+use sessions::{bulk, connection, import, packets};
 
 pub use auth::role::Role;
 pub use problem::Problem;
@@ -60,7 +60,7 @@ pub use state::AdminState;
 use rollcall_core::system_topics::cluster_stats::{NODE_STATS_PATH, NodeStats};
 use rollcall_http::server::HttpServer;
 
-/// Serves until the future is dropped. Requests and streams that are still open then end with the runtime.
+/// Serves the API until the future is dropped. Requests and streams that are still open then end with the runtime.
 pub async fn serve(server: HttpServer, state: AdminState, extra_routes: ApiRoutes) -> Infallible {
     let metrics = state.metrics.clone();
     tokio::select! {
@@ -69,8 +69,8 @@ pub async fn serve(server: HttpServer, state: AdminState, extra_routes: ApiRoute
     }
 }
 
-/// Histograms keep every sample until they are summed up. Without this, that would only happen when somebody asks for the
-/// metrics.
+/// Periodically drains the histograms. They keep every sample until then, and would grow without bound if nobody
+/// scraped the metrics.
 async fn run_metrics_upkeep(metrics: PrometheusHandle) -> Infallible {
     const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
     loop {
@@ -79,15 +79,19 @@ async fn run_metrics_upkeep(metrics: PrometheusHandle) -> Infallible {
     }
 }
 
-/// From now on this node answers what others relay to it. Call it once, when the node has started.
+/// Starts serving the requests that other nodes relay to this one. Call it once, after the node has started.
 pub fn serve_relayed_requests(state: &AdminState, cluster: &Cluster, extra_routes: ApiRoutes) {
     let local_stats = async |State(state): State<AdminState>| state.cluster().map(NodeStats::local).map(Json);
-    cluster.set_relay_handler(relay::relay_handler(state.clone(), documented_routes(extra_routes).into_parts().0.route(NODE_STATS_PATH, get(local_stats))));
+    cluster.set_relay_handler(relay::relay_handler(
+        state.clone(),
+        documented_routes(extra_routes).into_parts().0.route(NODE_STATS_PATH, get(local_stats)),
+    ));
 }
 
-/// All routes, and the live page.
+/// Builds the router with all API routes, `extra_routes` from other crates, and the web UI.
 pub fn router(state: AdminState, extra_routes: ApiRoutes) -> Router {
-    let routes = web_ui::add_routes(signin::add_routes(emqx::add_routes(documented_routes(extra_routes))), state.static_files);
+    let routes =
+        web_ui::add_routes(signin::add_routes(emqx::add_routes(documented_routes(extra_routes))), state.static_files);
     let (routes, document, roles) = routes.into_parts();
     let document: Arc<str> = document.to_json().unwrap_or_default().into();
     routes
@@ -98,24 +102,26 @@ pub fn router(state: AdminState, extra_routes: ApiRoutes) -> Router {
         .layer(axum::Extension(openapi::OpenApiJson(document)))
         .layer(middleware::from_fn_with_state((state.clone(), Arc::new(roles)), auth::authorize_request))
         .layer(middleware::from_fn(emqx::errors::translate_errors))
-        // Below the check of tokens: consumers show a key of their own.
+        // Added after the layers, so that it bypasses the role check: pull consumers authenticate with their sink's
+        // access key.
         .route(pull::PULL_PATH, post(pull::handle_pull_request).layer(DefaultBodyLimit::max(pull::MAX_BODY_BYTES)))
         .with_state(state)
 }
 
-/// The paths of all routes for programs, with parameters as `{name}`.
+/// Returns the paths of all API routes, with parameters as `{name}`.
 pub fn route_paths(extra_routes: ApiRoutes) -> Vec<String> {
     emqx::add_routes(documented_routes(extra_routes)).into_parts().2.into_paths()
 }
 
-/// The routes in the OpenAPI document. Operators keep the cluster running and see messages; only admins decide who may do what.
+/// The routes in the OpenAPI document. Operators run the cluster and see messages, but only admins change access
+/// control.
 fn documented_routes(extra_routes: ApiRoutes) -> ApiRoutes {
     ApiRoutes::new()
         .public_route(routes!(health::healthz))
         .public_route(routes!(health::readyz))
         .route(Metrics, routes!(health::metrics))
         .route(Viewer, routes!(openapi::get_openapi_document))
-        // Somebody whose session has just ended can sign out, too.
+        // Public, so that a user whose session has just expired can still sign out.
         .public_route(routes!(signin::get_sign_in_status, signin::sign_out))
         .route(Viewer, routes!(signin::sign_in))
         .route(Viewer, routes!(audit::list_audit_entries))
@@ -139,7 +145,7 @@ fn cluster_routes() -> ApiRoutes {
         .route(Operator, routes!(nodes::drain_node))
         .route(Operator, routes!(nodes::rebalance))
         .route(Admin, routes!(nodes::reload))
-        // The log names topics.
+        // The log may contain topics, which viewers must not see.
         .route(Operator, routes!(diagnostics::get_node_log))
         .route(Viewer, routes!(diagnostics::get_node_configuration))
 }
@@ -201,7 +207,7 @@ fn access_routes() -> ApiRoutes {
 
 fn sink_routes() -> ApiRoutes {
     ApiRoutes::new()
-        // The handlers of these three leave out what viewers may not see of messages.
+        // These three handlers redact message content for viewers.
         .route(Viewer, routes!(sinks::list_sinks))
         .route(Viewer, routes!(sinks::get_sink))
         .route(Viewer, routes!(sinks::list_dead_letters))
@@ -212,7 +218,7 @@ fn sink_routes() -> ApiRoutes {
         .route(Operator, routes!(sinks::control::resume_sink))
         .route(Operator, routes!(sinks::control::replay_sink))
         .route(Operator, routes!(sinks::control::test_sink))
-        // Webhooks get this as a link, with a code instead of a token.
+        // Webhooks receive this route as a link, which has a code instead of a token.
         .public_route(routes!(sinks::validate_webhook))
 }
 

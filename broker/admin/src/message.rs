@@ -1,4 +1,4 @@
-//! Messages in JSON: those that are shown, and what a new one may have.
+//! The JSON representation of MQTT messages and their properties, for both responses and publish requests.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -14,20 +14,21 @@ use utoipa::ToSchema;
 
 use super::problem::Problem;
 
-/// Bytes of a string or of binary data in a property.
+/// MQTT's limit for a string or binary data in a property.
 const MAX_PROPERTY_BYTES: usize = u16::MAX as usize;
 
-/// How the payload is written: as text, or for binary data as Base64.
+/// How a payload is encoded in JSON: as plain text, or as Base64 for binary data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Encoding)] pub enum PayloadEncoding {
+#[schema(as = Encoding)]
+pub enum PayloadEncoding {
     #[default]
     Plain,
     Base64,
 }
 
 impl PayloadEncoding {
-    /// Text stays text; anything else becomes Base64.
+    /// Encodes a payload as text if it is valid UTF-8, and otherwise as Base64.
     pub fn encode(payload: &[u8]) -> (String, Self) {
         match std::str::from_utf8(payload) {
             Ok(text) => (text.to_owned(), PayloadEncoding::Plain),
@@ -35,6 +36,7 @@ impl PayloadEncoding {
         }
     }
 
+    /// Decodes a payload from a request. Invalid Base64 is a 422 error.
     pub fn decode(self, payload: String) -> Result<Bytes, Problem> {
         let reject = |error| Problem::invalid(format!("payload: this is not Base64: {error}"));
         match self {
@@ -44,24 +46,24 @@ impl PayloadEncoding {
     }
 }
 
-/// A message that is shown.
+/// An MQTT message.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct MessageView {
     topic: String,
-    /// The content of the message: as text if it is UTF-8, otherwise as Base64.
+    /// The payload: as text if it is valid UTF-8, otherwise as Base64.
     payload: String,
     encoding: PayloadEncoding,
-    /// Bytes of the content.
+    /// The size of the whole payload, in bytes.
     size: usize,
     qos: u8,
-    /// The client that published it; null if it came over HTTP.
+    /// The client that published the message. Null if it was published over HTTP.
     clientid: Option<String>,
-    /// Null if it has none.
+    /// The MQTT 5.0 properties. Null if there are none.
     properties: Option<MessageProperties>,
 }
 
 impl MessageView {
-    /// With at most so many bytes of its payload.
+    /// Builds the view, with the payload truncated to `max_bytes`.
     pub(super) fn new(message: &Message, qos: QoS, max_bytes: usize) -> Self {
         let (payload, encoding) = PayloadEncoding::encode(truncate_payload(&message.payload, max_bytes));
         Self {
@@ -76,7 +78,7 @@ impl MessageView {
     }
 }
 
-/// The first bytes of a payload. No character is cut in two.
+/// Returns at most `max_bytes` of a payload, without splitting a UTF-8 character.
 fn truncate_payload(payload: &[u8], max_bytes: usize) -> &[u8] {
     if payload.len() <= max_bytes {
         return payload;
@@ -88,33 +90,35 @@ fn truncate_payload(payload: &[u8], max_bytes: usize) -> &[u8] {
     }
 }
 
-/// The properties that a publisher can give a message in MQTT 5.0.
+/// The MQTT 5.0 properties of a message.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[schema(as = Properties)] pub struct MessageProperties {
-    /// What the payload is, such as `image/png`.
+#[schema(as = Properties)]
+pub struct MessageProperties {
+    /// The media type of the payload, such as `image/png`.
     #[serde(skip_serializing_if = "Option::is_none")]
     content_type: Option<String>,
-    /// 1 if the payload is text in UTF-8.
+    /// 1 if the payload is UTF-8 text.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_format_indicator: Option<u8>,
     /// Seconds until the message expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     message_expiry_interval: Option<u32>,
-    /// Where an answer is expected.
+    /// The topic on which the publisher expects a response.
     #[serde(skip_serializing_if = "Option::is_none")]
     response_topic: Option<String>,
-    /// What the answer has to contain, so that the asker recognizes it.
+    /// Data that the response must repeat, so that the requester can match it to the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     correlation_data: Option<String>,
-    /// The same as Base64, if it is not text.
+    /// The correlation data as Base64, if it is not text.
     #[serde(skip_serializing_if = "Option::is_none")]
     correlation_data_base64: Option<String>,
-    /// In their order; names may be there more than once.
+    /// The user properties, in order. A name may be repeated.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     user_properties: Vec<UserProperty>,
 }
 
+/// An MQTT 5.0 user property.
 #[derive(Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserProperty {
@@ -122,15 +126,18 @@ pub struct UserProperty {
     value: String,
 }
 
-/// A string as MQTT can carry it.
+/// Checks that the value of the property `name` is a valid MQTT string.
 fn text(name: &str, text: String) -> Result<ByteString, Problem> {
     if text.len() > MAX_PROPERTY_BYTES || text.contains('\0') {
-        return Err(Problem::invalid(format!("properties: {name}: MQTT allows {MAX_PROPERTY_BYTES} bytes, and no U+0000")));
+        return Err(Problem::invalid(format!(
+            "properties: {name}: MQTT allows {MAX_PROPERTY_BYTES} bytes, and no U+0000"
+        )));
     }
     Ok(text.into())
 }
 
 impl MessageProperties {
+    /// Returns the message's properties with its remaining expiry, or `None` if it has none.
     fn from_message(message: &Message) -> Option<Self> {
         let expiry = message.remaining_expiry_secs(boottime());
         let properties = match message.properties.as_deref() {
@@ -156,7 +163,7 @@ impl MessageProperties {
         })
     }
 
-    /// As they are published with that payload.
+    /// Validates the properties for publishing them with `payload`.
     pub(super) fn into_publish_properties(self, payload: &[u8]) -> Result<PublishProperties, Problem> {
         let invalid = |reason: &str| Problem::invalid(format!("properties: {reason}"));
         let payload_format = match self.payload_format_indicator {
@@ -212,7 +219,10 @@ mod tests {
                 "user_properties": [{ "name": "room", "value": "1" }, { "name": "room", "value": "2" }],
             });
             properties.as_object_mut().unwrap().extend(correlation.as_object().unwrap().clone());
-            let read = serde_json::from_value::<MessageProperties>(properties.clone()).unwrap().into_publish_properties(b"21").unwrap();
+            let read = serde_json::from_value::<MessageProperties>(properties.clone())
+                .unwrap()
+                .into_publish_properties(b"21")
+                .unwrap();
             let message = Message::from_server("room/7", "21", QoS::AtMostOnce);
             let view = MessageView::new(&Message { properties: Some(Box::new(read)), ..message }, QoS::AtMostOnce, 9);
             assert_eq!(serde_json::to_value(view.properties).unwrap(), properties);

@@ -1,4 +1,4 @@
-//! Messages as they are published, for somebody who looks on.
+//! The route that streams published messages to an HTTP client as server-sent events.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use bytestring::ByteString;
 use futures_util::stream;
 use parking_lot::Mutex;
-use rollcall_core::connection::reader::{self, RetainedReader, ReaderOptions};
+use rollcall_core::connection::reader::{self, ReaderOptions, RetainedReader};
 use rollcall_core::router::internal_session::InternalSession;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{
-    events::{SSE_KEEP_ALIVE_INTERVAL, SSE_KEEP_ALIVE_COMMENT, sse_response},
+    events::{SSE_KEEP_ALIVE_COMMENT, SSE_KEEP_ALIVE_INTERVAL, sse_response},
     extract::ApiQuery,
     message::MessageView,
     problem::Problem,
@@ -32,11 +32,11 @@ use super::{
 };
 
 const MAX_FILTERS: usize = 100;
-/// Bytes of a payload that are sent.
+/// Longer payloads are truncated to this size.
 const MAX_PAYLOAD_BYTES: usize = 1 << 20;
-/// Bytes that wait for a client that is slow. What comes then is dropped, and counted.
+/// How much is buffered for a slow client. Further messages are dropped and counted.
 const MAX_BUFFERED_BYTES: usize = 8 << 20;
-/// For so long messages are gathered, so that many go out together.
+/// How long messages are collected, so that many are sent in one chunk.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(IntoParams)]
@@ -45,33 +45,34 @@ const BATCH_DELAY: Duration = Duration::from_millis(20);
 struct MessagesQuery {
     /// A topic, or a filter such as `plant/7/#`. Repeat it for up to 100 filters.
     filter: Vec<String>,
-    /// The highest QoS at which messages come: 0, 1 or 2. One for all filters, or one for each of them. By default 2, so
-    /// that each message has the QoS it was published with.
+    /// The maximum QoS: 0, 1 or 2. Give one for all filters, or one per filter. The default is 2, so that each message
+    /// has the QoS it was published with.
     qos: Option<Vec<u8>>,
-    /// Whether the messages that are retained already come, too.
+    /// Whether to also send the messages that are already retained.
     retained: Option<bool>,
 }
 
-/// A message in a stream.
+/// A message in a stream of messages.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ReceivedView {
     #[serde(flatten)]
     message: MessageView,
-    /// Whether only the first megabyte of the payload is here.
+    /// Whether the payload was truncated to its first MiB.
     truncated: bool,
-    /// Whether it was published as retained.
+    /// Whether the message was published with the retain flag.
     retain: bool,
-    /// When this node got the message, in milliseconds since 1970. Null if it was retained before the stream began.
+    /// When this node received the message, in milliseconds since the Unix epoch. Null if it was retained before the
+    /// stream began.
     received_at: Option<u64>,
 }
 
 /// Streams messages from all nodes as they are published.
 ///
-/// Each is a `data` line with JSON. If the client reads too slowly, messages are dropped: then there is an event `dropped`, which
-/// says how many. Messages for a single client are not in the stream, nor are lifecycle events.
+/// Each message is a `data` line with JSON. If the client reads too slowly, messages are dropped, and a `dropped` event
+/// says how many. Messages addressed to a single client and lifecycle events are not included.
 ///
-/// The stream has a session of its own, with a client id that begins with `$messages/`. It counts towards no limit and is not
-/// among the sessions, but there are events about it.
+/// The stream has its own session, with a client id that starts with `$messages/`. That session counts towards no limit
+/// and is not listed, but it causes lifecycle events.
 #[utoipa::path(
     get, operation_id = "messages", path = "/api/v1/messages", tag = "messages", params(MessagesQuery),
     responses(
@@ -100,13 +101,14 @@ pub(super) async fn stream_messages(
     Ok(sse_response("messages", chunks))
 }
 
-/// One stream. Its session ends when this is dropped.
+/// One open stream of messages. Dropping it ends its session.
 struct SseMessageStream {
     buffer: Arc<StreamBuffer>,
     _pump_task: JoinSet<()>,
     _permit: OwnedSemaphorePermit,
 }
 
+/// Parses the query by hand, because its parameters may be repeated.
 fn parse_query(query: &[(String, String)]) -> Result<ReaderOptions, Problem> {
     let mut filters = Vec::new();
     let mut qos = Vec::new();
@@ -133,9 +135,7 @@ fn parse_query(query: &[(String, String)]) -> Result<ReaderOptions, Problem> {
         }
     }
     if filters.is_empty() || filters.len() > MAX_FILTERS {
-        return Err(Problem::bad_request(format!(
-            "filter: send 1 to {MAX_FILTERS} of them, such as filter=plant/%23"
-        )));
+        return Err(Problem::bad_request(format!("filter: send 1 to {MAX_FILTERS} of them, such as filter=plant/%23")));
     }
     let qos = match *qos {
         [] => vec![QoS::ExactlyOnce; filters.len()],
@@ -146,7 +146,7 @@ fn parse_query(query: &[(String, String)]) -> Result<ReaderOptions, Problem> {
     Ok(ReaderOptions { filters: filters.into_iter().zip(qos).collect(), retained })
 }
 
-/// Writes down what comes, until the session ends.
+/// Copies live and retained messages into `buffer` until the session ends.
 async fn pump_messages(session: InternalSession, mut retained: RetainedReader, buffer: Arc<StreamBuffer>) {
     let live = async {
         let mut messages = VecDeque::new();
@@ -174,7 +174,7 @@ async fn pump_messages(session: InternalSession, mut retained: RetainedReader, b
     buffer.close();
 }
 
-/// What is written for the client, and not sent yet.
+/// The rendered events that are not sent to the client yet.
 #[derive(Default)]
 struct StreamBuffer {
     state: Mutex<StreamBufferState>,
@@ -185,12 +185,13 @@ struct StreamBuffer {
 #[derive(Default)]
 struct StreamBufferState {
     text: BytesMut,
-    /// Messages for which there was no room after the text.
+    /// How many messages after `text` were dropped because the buffer was full.
     dropped: u64,
     is_closed: bool,
 }
 
 impl StreamBuffer {
+    /// Appends a message, or counts it as dropped if the buffer is full.
     fn push(&self, delivery: &Delivery, received_at: Option<u64>) {
         {
             let mut state = self.state.lock();
@@ -210,7 +211,7 @@ impl StreamBuffer {
         self.filled.notify_one();
     }
 
-    /// Waits until half of the room is free.
+    /// Waits until the buffer is at most half full.
     async fn wait_for_space(&self) {
         while self.state.lock().text.len() > MAX_BUFFERED_BYTES / 2 {
             self.emptied.notified().await;
@@ -222,7 +223,8 @@ impl StreamBuffer {
         self.filled.notify_one();
     }
 
-    /// Everything that waits, or a comment that keeps the connection open. `None` at the end.
+    /// Waits for the buffered events or the next keep-alive comment. Returns `None` once the buffer is closed and
+    /// empty.
     async fn next_chunk(&self) -> Option<Bytes> {
         while self.is_empty() {
             if timeout(SSE_KEEP_ALIVE_INTERVAL, self.filled.notified()).await.is_err() {
@@ -241,7 +243,7 @@ impl StreamBuffer {
         (!text.is_empty()).then(|| text.freeze())
     }
 
-    /// Whether there is nothing to take yet.
+    /// Returns whether the buffer is empty and still open.
     fn is_empty(&self) -> bool {
         let state = self.state.lock();
         state.text.is_empty() && !state.is_closed
@@ -250,7 +252,7 @@ impl StreamBuffer {
 
 fn write_sse_data(text: &mut BytesMut, data: &impl Serialize) {
     text.put_slice(b"data: ");
-    // It has only strings and numbers, and there is room for them.
+    // Cannot fail in practice: the data has only strings and numbers, and the buffer grows as needed.
     if let Err(error) = serde_json::to_writer((&mut *text).writer(), data) {
         tracing::error!(%error, "a message cannot be written as JSON");
     }

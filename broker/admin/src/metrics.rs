@@ -1,4 +1,4 @@
-//! Metrics that are not counted as things happen, but read when somebody asks for them.
+//! Metrics that are read from the node's state at scrape time, instead of being updated as things happen.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +7,20 @@ use rollcall_cluster::{Cluster, GroupStatus, NodeFailure, NotReadyReason};
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::{NodeRecord, NodeState};
 use rollcall_sinks::progress::SinkProgress;
-use rollcall_sinks::{SinkEntry, SINKS_SECTION};
+use rollcall_sinks::{SINKS_SECTION, SinkEntry};
 use rollcall_telemetry::exposition::MetricsText;
 use rollcall_telemetry::{MetricSpec, process, table, traffic};
 
-/// The state of this node now. `cluster` is `None` until the node has opened its disk.
+/// Renders these metrics in the Prometheus text format. `cluster` is `None` while the node is starting.
 pub fn render(cluster: Option<&Cluster>, followers: usize) -> String {
     let mut page = MetricsText::default();
     page.add_labeled(&table::BUILD_INFO, [([rollcall_config::version()], 1.0)]);
     let readiness = cluster.map(Cluster::readiness);
     page.add(&table::READY, bool_gauge(matches!(readiness, Some(Ok(())))));
-    page.add(&table::DISK_FAILED, bool_gauge(matches!(readiness, Some(Err(NotReadyReason::Failed(NodeFailure::Disk(_)))))));
+    page.add(
+        &table::DISK_FAILED,
+        bool_gauge(matches!(readiness, Some(Err(NotReadyReason::Failed(NodeFailure::Disk(_)))))),
+    );
     page.add(&table::EVENT_FOLLOWERS, followers as f64);
     if let Some(cluster) = cluster {
         add_cluster(&mut page, cluster);
@@ -37,7 +40,10 @@ fn bool_gauge(set: bool) -> f64 {
 
 fn add_cluster(page: &mut MetricsText, cluster: &Cluster) {
     let leases = cluster.leases();
-    let left = [(["route"], leases.route_lease_remaining().as_secs_f64()), (["node"], leases.node_lease_remaining().as_secs_f64())];
+    let left = [
+        (["route"], leases.route_lease_remaining().as_secs_f64()),
+        (["node"], leases.node_lease_remaining().as_secs_f64()),
+    ];
     page.add_labeled(&table::LEASE_REMAINING, left);
     page.add(&table::MAJORITY_SILENCE, leases.time_without_quorum().unwrap_or_default().as_secs_f64());
     let roster = cluster.roster();
@@ -70,7 +76,9 @@ fn add_cluster(page: &mut MetricsText, cluster: &Cluster) {
 fn add_sinks(page: &mut MetricsText, cluster: &Cluster) {
     let last = cluster.events().last();
     let roster = cluster.roster().clone();
-    let read = roster.registry_entries(SINKS_SECTION, None).filter_map(|(name, value)| Some((name, parse_value::<SinkEntry>(value)?)));
+    let read = roster
+        .registry_entries(SINKS_SECTION, None)
+        .filter_map(|(name, value)| Some((name, parse_value::<SinkEntry>(value)?)));
     let sinks: Vec<_> =
         read.map(|(name, entry)| (name, SinkProgress::read(&roster, last.0, name, &entry.sink), entry)).collect();
     let mut add_gauge = |metric: &MetricSpec, value: fn(&SinkProgress, &SinkEntry) -> f64| {
@@ -117,10 +125,16 @@ fn add_peers(page: &mut MetricsText, cluster: &Cluster) {
     let peers = cluster.peers();
     let silences = peers.iter().filter_map(|peer| Some(([peer.name.as_str()], peer.silence?.as_secs_f64())));
     page.add_labeled(&table::PEER_SILENCE, silences);
-    page.add_labeled(&table::PEER_UNANSWERED, peers.iter().map(|peer| ([peer.name.as_str()], peer.failed_pings as f64)));
+    page.add_labeled(
+        &table::PEER_UNANSWERED,
+        peers.iter().map(|peer| ([peer.name.as_str()], peer.failed_pings as f64)),
+    );
     let clocks = peers.iter().filter_map(|peer| Some(([peer.name.as_str()], peer.clock_offset_ms? as f64 / 1_000.0)));
     page.add_labeled(&table::PEER_CLOCK, clocks);
-    page.add_labeled(&table::LINK_WAITING, peers.iter().map(|peer| ([peer.name.as_str()], peer.unacked_messages as f64)));
+    page.add_labeled(
+        &table::LINK_WAITING,
+        peers.iter().map(|peer| ([peer.name.as_str()], peer.unacked_messages as f64)),
+    );
     page.add_labeled(
         &table::LINK_STALLED,
         peers.iter().map(|peer| ([peer.name.as_str()], peer.link_stalled_for.as_secs_f64())),

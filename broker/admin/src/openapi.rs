@@ -1,4 +1,4 @@
-//! The OpenAPI document.
+//! Builds and serves the OpenAPI document.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::{
     routes::RouteRoles,
 };
 
-/// The finished document, as text.
+/// The finished OpenAPI document, serialized once when the router is built.
 #[derive(Clone)]
 pub(super) struct OpenApiJson(pub Arc<str>);
 
@@ -31,6 +31,7 @@ pub(super) struct OpenApiJson(pub Arc<str>);
 #[openapi(components(schemas(Problem)))]
 struct CommonSchemas;
 
+/// Returns the document without routes: its title, security scheme and common schemas.
 pub(super) fn base_document() -> utoipa::openapi::OpenApi {
     let info = Info::builder()
         .title("Rollcall")
@@ -42,7 +43,7 @@ pub(super) fn base_document() -> utoipa::openapi::OpenApi {
     OpenApiBuilder::new().info(info).components(Some(components)).build()
 }
 
-/// Adds the token, and the answers 401 and 403, to every route that needs a token.
+/// Adds the security requirement and the 401 and 403 responses to every operation that requires a role.
 pub(super) fn add_security(document: &mut utoipa::openapi::OpenApi, roles: &RouteRoles) {
     for (path, item) in &mut document.paths.paths {
         for (method, operation) in operations(item) {
@@ -60,7 +61,7 @@ pub(super) fn add_security(document: &mut utoipa::openapi::OpenApi, roles: &Rout
     }
 }
 
-/// The operations of one path, with their methods.
+/// Iterates over the operations of one path, with their methods.
 pub(super) fn operations(item: &mut PathItem) -> impl Iterator<Item = (Method, &mut Operation)> {
     let all = [
         (Method::GET, &mut item.get),
@@ -77,7 +78,7 @@ fn problem_response(description: &str) -> Response {
     ResponseBuilder::new().description(description).content(PROBLEM_CONTENT_TYPE, content).build()
 }
 
-/// Returns this document.
+/// Returns this OpenAPI document.
 #[utoipa::path(
     get, operation_id = "document", path = "/api/v1/openapi.json", tag = "health",
     responses((status = 200, description = "An OpenAPI 3.1 document", body = Object, content_type = "application/json"))

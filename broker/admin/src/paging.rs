@@ -1,4 +1,4 @@
-//! Lists that are answered page by page.
+//! Pagination of lists: query parameters, page sizes and cursors.
 
 use rollcall_util::text::hex;
 use serde::{Deserialize, Serialize};
@@ -7,28 +7,29 @@ use utoipa::{IntoParams, ToSchema};
 use super::problem::Problem;
 
 const DEFAULT_PAGE_SIZE: usize = 100;
-/// The most items on one page of most lists.
+/// The largest page size of most lists.
 pub(super) const MAX_PAGE_SIZE: usize = 1_000;
 
+/// The query parameters of a searchable list.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ListQuery {
-    /// Entries on one page: 1 to 1000, 100 by default.
+    /// The page size: 1 to 1000, 100 by default.
     pub limit: Option<usize>,
     /// The `next` of the previous page.
     pub cursor: Option<String>,
-    /// Only entries that have this text in their name or in one of their values, in upper or lower case. Pages may be short or
-    /// even empty: if few of many entries match, one request searches only some of them.
+    /// Only entries whose name or one of whose values contains this text. Case-insensitive. A page may be short or even
+    /// empty, because one request scans a limited number of entries.
     pub search: Option<String>,
 }
 
-/// As [`ListQuery`], where nothing can be searched for.
+/// The query parameters of a list that cannot be searched.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct PageQuery {
-    /// Entries on one page: 1 to 1000, 100 by default.
+    /// The page size: 1 to 1000, 100 by default.
     pub(super) limit: Option<usize>,
     /// The `next` of the previous page.
     pub(super) cursor: Option<String>,
@@ -42,7 +43,7 @@ pub struct List<T> {
     pub(super) next: Option<String>,
 }
 
-/// The `limit` of a query, if it is allowed.
+/// Returns the requested page size, or the default. A size outside `1..=max` is a 400 error.
 pub(super) fn validate_limit(requested: Option<usize>, max: usize) -> Result<usize, Problem> {
     let limit = requested.unwrap_or(DEFAULT_PAGE_SIZE);
     if (1..=max).contains(&limit) {
@@ -52,12 +53,12 @@ pub(super) fn validate_limit(requested: Option<usize>, max: usize) -> Result<usi
     }
 }
 
-/// Where the next page begins: after this key, in hexadecimal, so that any can be part of a URL.
+/// Encodes the last key of a page as the cursor of the next one. Hexadecimal makes any key safe in a URL.
 pub(super) fn encode_cursor(after: &str) -> String {
     hex(after.as_bytes())
 }
 
-/// The key that a cursor stands for.
+/// Decodes a cursor from [`encode_cursor`]. An invalid one is a 400 error.
 pub(super) fn decode_cursor(cursor: &str) -> Result<String, Problem> {
     let invalid = || Problem::bad_request("cursor: send the `next` of the previous page, unchanged");
     if !cursor.is_ascii() || !cursor.len().is_multiple_of(2) {

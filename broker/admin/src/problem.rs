@@ -1,38 +1,38 @@
-//! Errors as RFC 9457 problem JSON.
+//! The admin API's error type, which is sent as RFC 9457 problem details.
 
 use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use rollcall_cluster::{OperationError, ClusterError};
+use rollcall_cluster::{ClusterError, OperationError};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// The media type of every error.
+/// The media type of every error response.
 pub const PROBLEM_CONTENT_TYPE: &str = "application/problem+json";
 
-/// An error: what went wrong, and what to do about it (RFC 9457).
+/// An error response, as RFC 9457 problem details.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct Problem {
-    /// A stable name for this kind of error, as a URI.
+    /// A URI that identifies the kind of error. It is stable, so programs can match on it.
     #[serde(rename = "type")]
     kind: String,
-    /// What kind of error this is, in words.
+    /// A human-readable summary of the kind of error.
     title: &'static str,
     /// The HTTP status.
     #[schema(value_type = u16)]
     #[serde(serialize_with = "as_number")]
     status: StatusCode,
-    /// What happened, and what can be done about it.
+    /// What went wrong, and how to fix it.
     detail: String,
-    /// The number of a change that is not decided yet. Ask the same node for `GET /api/v1/changes/{change}` to learn the
-    /// outcome.
+    /// The number of a change that is still undecided. Request `GET /api/v1/changes/{change}` from the same node to get
+    /// its outcome.
     #[serde(skip_serializing_if = "Option::is_none")]
     change: Option<u32>,
 }
 
 impl Problem {
-    /// For requests that arrive before the node has opened its disk.
+    /// 503: the request arrived before the node had started.
     pub fn starting() -> Self {
         Self::not_ready("the node is still starting: try again in a moment")
     }
@@ -41,33 +41,40 @@ impl Problem {
         Self { kind: format!("urn:rollcall:problem:{kind}"), title, status, detail: detail.into(), change: None }
     }
 
+    /// 400: the path, query or a header is invalid.
     pub fn bad_request(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad-request", "The request cannot be understood", detail)
     }
 
+    /// 401: the credentials are missing or invalid.
     pub fn unauthorized() -> Self {
         let detail = "send the header `Authorization: Bearer` with a token of this node: http.token, or http.viewer_token if you only read";
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", "The token is missing or wrong", detail)
     }
 
+    /// 403: the caller's role is too low.
     pub fn forbidden(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::FORBIDDEN, "forbidden", "The token's role may not do this", detail)
     }
 
+    /// 404: no route matches the path.
     pub fn unknown_route(path: &str) -> Self {
         let detail = format!("there is nothing at {path}; /api/v1/openapi.json lists all routes");
         Self::new(StatusCode::NOT_FOUND, "unknown-route", "No such route", detail)
     }
 
+    /// 404: the resource does not exist.
     pub fn not_found(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not-found", "Not found", detail)
     }
 
+    /// 403: the request may be a cross-site request forgery.
     pub fn cross_site_request() -> Self {
         let detail = "pages of other sites cannot change anything here; use this node's own page, or a program";
         Self::new(StatusCode::FORBIDDEN, "foreign-page", "The request comes from another site", detail)
     }
 
+    /// 405: the route exists, but not with this method.
     pub fn method_not_allowed(method: &str, path: &str) -> Self {
         let detail = format!("{path} does not support {method}; see the Allow header");
         Self::new(
@@ -78,71 +85,84 @@ impl Problem {
         )
     }
 
-    /// A value in the body is not allowed.
+    /// 422: a value in the body is invalid.
     pub fn invalid(detail: impl Into<String>) -> Self {
         Self::unprocessable(StatusCode::UNPROCESSABLE_ENTITY, detail)
     }
 
+    /// The body was rejected with `status`, such as 413, 415 or 422.
     pub fn unprocessable(status: StatusCode, detail: impl Into<String>) -> Self {
         Self::new(status, "bad-body", "The body cannot be understood", detail)
     }
 
+    /// 409: the request conflicts with the cluster's current state.
     pub fn conflict(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::CONFLICT, "not-now", "The cluster refuses this in its present state", detail)
     }
 
+    /// 422: a reload found the configuration invalid.
     pub fn configuration_refused(detail: impl Into<String>) -> Self {
         let title = "The configuration is refused; nothing was changed";
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "configuration-refused", title, detail)
     }
 
+    /// 410: the requested events have been deleted by retention.
     pub fn events_gone(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::GONE, "events-gone", "These events are no longer stored", detail)
     }
 
+    /// 503: this node cannot serve clients at the moment.
     pub fn not_ready(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "not-ready", "The node cannot serve clients", detail)
     }
 
+    /// 503: the cluster cannot commit changes at the moment.
     pub fn unavailable(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", "The cluster cannot decide at the moment", detail)
     }
 
+    /// 504: something behind the broker, such as a device, did not respond in time.
     pub fn gateway_timeout(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::GATEWAY_TIMEOUT, "too-late", "There was no answer in time", detail)
     }
 
+    /// Returns the human-readable explanation.
     pub fn detail(&self) -> &str {
         &self.detail
     }
 
+    /// 413: a message has more than `max` bytes.
     pub fn message_too_large(max: u64) -> Self {
         let detail = format!("a message has at most {max} bytes, including its topic (inbox.max_bytes)");
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "The message is too large", detail)
     }
 
+    /// 503: the node has reached its limit of `max` event streams.
     pub fn too_many_event_streams(max: usize) -> Self {
         let detail =
             format!("this node already has {max} event streams; ask another node, or raise http.max_followers");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "too-many-followers", "Too many event streams", detail)
     }
 
+    /// 503: the node has reached its limit of `max` message streams.
     pub fn too_many_message_streams(max: usize) -> Self {
         let detail = format!("this node already has {max} streams of messages; ask another node, or close one");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "too-many-readers", "Too many streams of messages", detail)
     }
 
+    /// 503: the node has reached its limit of `max` packet recordings.
     pub fn too_many_recordings(max: usize) -> Self {
         let detail =
             format!("packets are already recorded for {max} readers, which is the most: end one of them first");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "too-many-recordings", "Too many recordings", detail)
     }
 
+    /// 500: an unexpected failure.
     pub fn internal(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", "Internal error", detail)
     }
 
-    /// On one line.
+    /// Serializes the problem as one line of JSON.
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }

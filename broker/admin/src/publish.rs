@@ -1,4 +1,4 @@
-//! Publishing over HTTP: to a topic, as clients do, or to a single client.
+//! The route that publishes a message to a topic or to a single client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,25 +16,26 @@ use utoipa::ToSchema;
 
 use super::{
     extract::ApiJson,
-    message::{PayloadEncoding, MessageProperties},
+    message::{MessageProperties, PayloadEncoding},
     problem::Problem,
     sessions::session_not_found,
     state::AdminState,
 };
 
-/// How long the cluster may take. HTTP clients usually wait longer for an answer.
+/// How long the cluster may take to accept a message. It is shorter than the usual timeout of HTTP clients.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
-/// Bytes of a request. The largest message that an inbox takes by default has room, also as Base64.
+/// The largest request body. It fits the largest message that an inbox accepts by default, even as Base64.
 pub(super) const MAX_BODY_BYTES: usize = 8 << 20;
 
 /// A message to publish.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = Publication)] pub struct PublishRequest {
+#[schema(as = Publication)]
+pub struct PublishRequest {
     topic: String,
-    /// Only this client gets the message, whatever it is subscribed to.
+    /// Deliver the message only to this client, regardless of its subscriptions.
     client_id: Option<String>,
-    /// The content of the message; empty by default.
+    /// The payload. Empty by default.
     #[serde(default)]
     payload: String,
     #[serde(default)]
@@ -42,7 +43,7 @@ pub(super) const MAX_BODY_BYTES: usize = 8 << 20;
     /// 0, 1 or 2; 1 by default.
     #[serde(default = "at_least_once")]
     qos: u8,
-    /// Whether to keep the message for later subscribers. With an empty payload, the kept message is removed.
+    /// Whether to retain the message for later subscribers. An empty payload clears the retained message.
     #[serde(default)]
     retain: bool,
     #[serde(default)]
@@ -55,15 +56,16 @@ fn at_least_once() -> u8 {
 
 /// The result of publishing a message.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Published)] pub struct PublishResponse {
-    /// Whether anybody gets the message: a subscriber, or the single client (at QoS 0 only if it is connected).
+#[schema(as = Published)]
+pub struct PublishResponse {
+    /// Whether the message has a recipient: a subscriber, or the addressed client (at QoS 0, only if it is connected).
     pub(super) matched: bool,
 }
 
 /// Publishes a message.
 ///
-/// The answer comes when a client would get its PUBACK: at QoS 1 and 2, persistent sessions then get the message whatever
-/// happens.
+/// The response is sent when an MQTT client would get its PUBACK. At QoS 1 and 2, delivery to persistent sessions is
+/// then guaranteed.
 #[utoipa::path(
     post, path = "/api/v1/publish", tag = "messages", request_body = PublishRequest,
     responses(
@@ -86,13 +88,13 @@ pub(super) async fn publish(
     publish_and_wait(router, client_id, message).await.map(Json)
 }
 
-/// Returns when the message is as safe as a PUBACK promises.
+/// Publishes a message, to `client_id` alone if given, and waits until it is as durable as a PUBACK promises.
 pub(super) async fn publish_and_wait(
     router: Arc<Router>,
     client_id: Option<String>,
     message: Arc<Message>,
 ) -> Result<PublishResponse, Problem> {
-    // In its own task: if the HTTP client disconnects early, a message is not left half delivered.
+    // Spawn a task, so that an HTTP client that disconnects cannot leave the message half delivered.
     let publishing = tokio::spawn(timeout(PUBLISH_TIMEOUT, route_message(router, client_id, message)));
     match publishing.await {
         Ok(Ok(published)) => published,
@@ -104,7 +106,7 @@ pub(super) async fn publish_and_wait(
 }
 
 impl PublishRequest {
-    /// The message, and its client id if it is for a single client.
+    /// Validates the request. Returns the addressed client, if any, and the message.
     pub(super) fn into_message(self, max_bytes: u64) -> Result<(Option<String>, Arc<Message>), Problem> {
         let PublishRequest { topic, client_id, payload, encoding, qos, retain, properties } = self;
         topic::validate_name(&topic).map_err(|error| Problem::invalid(format!("topic: {topic:?}: {error}")))?;
@@ -130,7 +132,11 @@ impl PublishRequest {
     }
 }
 
-async fn route_message(router: Arc<Router>, client_id: Option<String>, message: Arc<Message>) -> Result<PublishResponse, Problem> {
+async fn route_message(
+    router: Arc<Router>,
+    client_id: Option<String>,
+    message: Arc<Message>,
+) -> Result<PublishResponse, Problem> {
     let routed = router.publish(client_id.as_deref(), &message).await?;
     let mut routed = routed.ok_or_else(|| session_not_found(client_id.as_deref().unwrap_or_default()))?;
     routed.wait_for_confirmation().await?;

@@ -1,7 +1,8 @@
-//! Pull delivery over HTTP, with the requests and answers of an Azure Event Grid namespace, so that its client libraries
-//! work unchanged. Microsoft documents them:
-//! <https://learn.microsoft.com/rest/api/eventgrid/dataplane>. So they are not in this node's own OpenAPI document, and
-//! errors have the form that these libraries read.
+//! Pull delivery over HTTP, with the protocol of an Azure Event Grid namespace, so that Azure's client libraries work
+//! unchanged.
+//!
+//! Microsoft documents the protocol at <https://learn.microsoft.com/rest/api/eventgrid/dataplane>. The route is
+//! therefore not in the OpenAPI document, and its errors have Azure's format.
 
 use std::time::Duration;
 
@@ -13,25 +14,23 @@ use axum::{
 };
 use bytes::Bytes;
 use rollcall_sinks::cloudevents::{CloudEvent, CloudEventSource};
-use rollcall_sinks::pull::{SettleFailure, PullError, ReceivedEvent, SettleResult, SettleAction, PullSubscription};
+use rollcall_sinks::pull::{PullError, PullSubscription, ReceivedEvent, SettleAction, SettleFailure, SettleResult};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::problem::Problem;
 use super::state::AdminState;
 
-/// The last part is `FILE_NAME_FORMAT:OPERATION`, with the name of a sink. There is only one log of events, so any topic will do.
+/// The pull route. `{subscription}` is `SINK:OPERATION`. `{topic}` is ignored, because there is only one event log.
 pub(super) const PULL_PATH: &str = "/topics/{topic}/eventsubscriptions/{subscription}";
 
-/// How many events one request may receive, and how many seconds it may wait.
 const MAX_EVENTS_PER_RECEIVE: usize = 100;
 const MAX_WAIT_SECS: u64 = 120;
 const DEFAULT_WAIT_SECS: u64 = 60;
-/// In seconds.
 const MAX_RELEASE_DELAY_SECS: u64 = 3_600;
-/// Far more than the lock tokens of one request take. The body is read before the key is checked.
+/// Far more than the lock tokens of one request need. It is limited because the body is read before the key is checked.
 pub(super) const MAX_BODY_BYTES: usize = 256 << 10;
-/// Before the key in the header `ClientAuthorization`.
+/// The scheme in front of the access key in the `Authorization` header.
 const AUTH_SCHEME: &str = "SharedAccessKey";
 
 #[derive(Debug, Deserialize)]
@@ -42,6 +41,7 @@ pub(super) struct PullQuery {
     release_delay_in_seconds: Option<u64>,
 }
 
+/// The body of the acknowledge, release, reject and renewLock operations.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct SettleRequest {
@@ -53,6 +53,7 @@ struct ReceiveResponse<'a> {
     value: Vec<ReceiveDetails<'a>>,
 }
 
+/// One received event, with its lock.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ReceiveDetails<'a> {
@@ -67,7 +68,7 @@ struct BrokerProperties<'a> {
     delivery_count: u32,
 }
 
-/// An error as Azure's libraries read it.
+/// An error response in Azure's format: the HTTP status, the error code and the message.
 #[derive(Debug)]
 pub(super) struct EventGridError(StatusCode, &'static str, String);
 
@@ -104,7 +105,7 @@ impl IntoResponse for EventGridError {
     }
 }
 
-/// The access key: in `ClientAuthorization` where Azure's libraries for namespaces have it, else in `aeg-sas-key`.
+/// Returns the access key from `Authorization`, where Azure's namespace libraries send it, or else from `aeg-sas-key`.
 fn access_key(headers: &HeaderMap) -> Option<&str> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let authorization = text("authorization").and_then(|value| value.split_once(' '));
@@ -112,6 +113,7 @@ fn access_key(headers: &HeaderMap) -> Option<&str> {
     shared.or_else(|| text("aeg-sas-key")).map(str::trim)
 }
 
+/// Authenticates a consumer, and runs the operation that the path names.
 pub(super) async fn handle_pull_request(
     State(state): State<AdminState>,
     Path((_topic, subscription)): Path<(String, String)>,
@@ -121,7 +123,7 @@ pub(super) async fn handle_pull_request(
 ) -> Result<Response, EventGridError> {
     let (name, operation) = subscription.rsplit_once(':').unwrap_or((&subscription, ""));
     let cluster = state.cluster()?;
-    // A node that is cut off does not know of new events. The client tries again, and may reach another one.
+    // A partitioned node misses new events. Fail, so that the client retries and may reach another node.
     cluster.readiness().map_err(EventGridError::unavailable)?;
     let authenticate = || {
         let found = PullSubscription::find(cluster, state.seal()?, name, access_key(&headers).unwrap_or_default());
@@ -137,7 +139,8 @@ pub(super) async fn handle_pull_request(
     let step = match operation {
         "receive" => {
             let response = receive(&state, &subscription, &options).await?;
-            // The key may have been replaced while the request waited. The locks of its events then expire.
+            // The key may have been replaced during the long poll. In that case the events are withheld, and their
+            // locks expire.
             return authenticate().map(|_| response);
         }
         "acknowledge" => SettleAction::Acknowledge,
@@ -165,12 +168,24 @@ fn check_range(name: &str, value: u64, min: u64, max: u64) -> Result<u64, EventG
     }
 }
 
-async fn receive(state: &AdminState, subscription: &PullSubscription, options: &PullQuery) -> Result<Response, EventGridError> {
-    let max = check_range("maxEvents", options.max_events.unwrap_or(1) as u64, 1, MAX_EVENTS_PER_RECEIVE as u64)? as usize;
-    let wait = Duration::from_secs(check_range("maxWaitTime", options.max_wait_time.unwrap_or(DEFAULT_WAIT_SECS), 1, MAX_WAIT_SECS)?);
+/// Waits for events, locks them, and returns them as CloudEvents.
+async fn receive(
+    state: &AdminState,
+    subscription: &PullSubscription,
+    options: &PullQuery,
+) -> Result<Response, EventGridError> {
+    let max =
+        check_range("maxEvents", options.max_events.unwrap_or(1) as u64, 1, MAX_EVENTS_PER_RECEIVE as u64)? as usize;
+    let wait = Duration::from_secs(check_range(
+        "maxWaitTime",
+        options.max_wait_time.unwrap_or(DEFAULT_WAIT_SECS),
+        1,
+        MAX_WAIT_SECS,
+    )?);
     let received = state.pull.receive(subscription, max, wait).await?;
     let (path, cluster) = &*state.cloud_event_source;
-    let source = CloudEventSource::new(path.as_deref(), cluster, state.cluster()?.roster().cluster_id(), state.event_node);
+    let source =
+        CloudEventSource::new(path.as_deref(), cluster, state.cluster()?.roster().cluster_id(), state.event_node);
     let value = received.iter().map(|ReceivedEvent { lock_token, delivery_count, record }| ReceiveDetails {
         broker_properties: BrokerProperties { lock_token, delivery_count: *delivery_count },
         event: source.to_cloud_event(&record.event),
@@ -182,7 +197,9 @@ fn settle_response(SettleResult { succeeded, failed }: SettleResult) -> Response
     let failed = failed.into_iter().map(|(token, failure)| {
         let (code, message) = match failure {
             SettleFailure::LockLost => ("TokenLost", "the token is unknown, or its lock has expired"),
-            SettleFailure::DeadLettersFull => ("DeadLettersFull", "there is no room for another dead letter (sinks.dead_letters)"),
+            SettleFailure::DeadLettersFull => {
+                ("DeadLettersFull", "there is no room for another dead letter (sinks.dead_letters)")
+            }
         };
         json!({ "lockToken": token, "error": { "code": code, "message": message } })
     });

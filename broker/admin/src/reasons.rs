@@ -1,24 +1,28 @@
-//! Why clients are disconnected or refused, and what to do about it: one table for the HTTP interface, the live page, the
-//! command line and `docs/reasons.md`.
+//! Explains each disconnect reason and its remedy.
+//!
+//! The API, the web UI, the command line and `docs/reasons.md` all use this one table.
 
 use axum::Json;
 use rollcall_proto::reason::DisconnectReason;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// Why connections end with this reason, and what to do about it. Code is in backticks.
+/// The explanation of a disconnect reason, and its remedy. The texts use backticks for code.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Remedy)] pub struct ReasonExplanation {
+#[schema(as = Remedy)]
+pub struct ReasonExplanation {
     /// The `reason` of the event.
     #[serde(serialize_with = "by_name")]
     #[schema(value_type = String)]
     reason: DisconnectReason,
-    /// Whether this is about events with a `detail`; another item with the same reason is about those without.
+    /// Whether this item applies to events with a `detail`. Another item with the same reason then applies to those
+    /// without.
     with_detail: bool,
-    /// What the client sees, with MQTT 5.0 and with earlier versions.
+    /// What the client observes, with MQTT 5.0 and with earlier versions.
     seen: &'static str,
     /// Why the connection ended.
-    #[serde(rename = "why")] cause: &'static str,
+    #[serde(rename = "why")]
+    cause: &'static str,
     /// What to do about it.
     remedy: &'static str,
 }
@@ -27,7 +31,12 @@ fn by_name<S: serde::Serializer>(reason: &DisconnectReason, serializer: S) -> Re
     serializer.serialize_str(reason.as_str())
 }
 
-const fn remedy(reason: DisconnectReason, seen: &'static str, cause: &'static str, remedy: &'static str) -> ReasonExplanation {
+const fn remedy(
+    reason: DisconnectReason,
+    seen: &'static str,
+    cause: &'static str,
+    remedy: &'static str,
+) -> ReasonExplanation {
     ReasonExplanation { reason, with_detail: false, seen, cause, remedy }
 }
 
@@ -139,7 +148,7 @@ const REASON_EXPLANATIONS: &[ReasonExplanation] = &[
     ),
 ];
 
-/// All reasons why connections end.
+/// The explanations of all disconnect reasons.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ReasonList {
     items: &'static [ReasonExplanation],
@@ -147,7 +156,7 @@ pub struct ReasonList {
     next: Option<String>,
 }
 
-/// Lists the reasons why connections end, what each one means, and what to do about it.
+/// Lists the disconnect reasons, with the cause and the remedy of each.
 #[utoipa::path(
     get, operation_id = "reasons", path = "/api/v1/reasons", tag = "events",
     responses((status = 200, description = "The whole list", body = ReasonList))
@@ -185,7 +194,7 @@ rollcall ctl events --client-id pump-7 --last 100
 More: [who may do what](operations.md#who-may-do-what), [keys](configuration.md), [runbooks](runbooks.md), [devices of products](devices.md).
 ";
 
-    /// `docs/reasons.md`.
+    /// Renders `docs/reasons.md`.
     fn render_reference() -> String {
         let mut out = String::from(DOC_HEADER);
         for ReasonExplanation { reason, with_detail, seen, cause, remedy } in REASON_EXPLANATIONS {

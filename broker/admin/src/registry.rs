@@ -1,8 +1,10 @@
-//! The registry over HTTP: entries that operators make, by section and name. This file has what all sections share.
+//! Helpers that the routes of all registry sections share. The submodules have the routes themselves.
+//!
+//! The registry holds what operators configure, as JSON values by section and name.
 
 pub(super) mod access;
-pub(super) mod ca_certificates;
 pub(super) mod access_check;
+pub(super) mod ca_certificates;
 pub(super) mod clients;
 pub(super) mod device_certificates;
 pub(super) mod dry_run;
@@ -23,7 +25,7 @@ use super::{
     state::AdminState,
 };
 
-/// One page of a section; `view` makes of an entry's name and value what is shown.
+/// Returns one page of a section. `view` converts an entry's name and value into a list item.
 pub fn list_entries<T: Serialize>(
     state: &AdminState,
     section: &str,
@@ -33,7 +35,7 @@ pub fn list_entries<T: Serialize>(
     list_entries_with_prefix(state, section, "", query, view)
 }
 
-/// Like [`list_entries`], but only entries whose names begin with `prefix`; `view` gets the rest of the name.
+/// Like [`list_entries`], but only for names that start with `prefix`. `view` gets the rest of the name.
 pub fn list_entries_with_prefix<T: Serialize>(
     state: &AdminState,
     section: &str,
@@ -60,10 +62,10 @@ pub fn list_entries_with_prefix<T: Serialize>(
     Ok(Json(List { items, next: None }))
 }
 
-/// Entries that one request searches.
+/// How many entries one search request scans before it returns a short page.
 const MAX_ENTRIES_SCANNED: usize = 2_000;
 
-/// Whether a text in it has `wanted`, which is in lower case.
+/// Returns whether any string in `value` contains `needle`, which must be lowercase.
 fn contains_text(value: &Value, needle: &str) -> bool {
     match value {
         Value::String(text) => text.to_lowercase().contains(needle),
@@ -73,7 +75,7 @@ fn contains_text(value: &Value, needle: &str) -> bool {
     }
 }
 
-/// One entry as `view` shows it.
+/// Returns one entry, converted by `view`.
 pub(super) fn show_entry<T>(
     state: &AdminState,
     section: &str,
@@ -83,41 +85,46 @@ pub(super) fn show_entry<T>(
     view(name, &find_entry(state, section, name)?).map(Json)
 }
 
-/// The value of an entry as it is now.
+/// Returns the current value of an entry, or a 404 error.
 pub fn find_entry(state: &AdminState, section: &str, name: &str) -> Result<Bytes, Problem> {
     state.cluster()?.roster().registry_entry(section, name).cloned().ok_or_else(|| entry_not_found(section, name))
 }
 
+/// Builds the 404 error for a missing entry. `section` is the path of its list below `/api/v1/`.
 pub fn entry_not_found(section: &str, name: &str) -> Problem {
     Problem::not_found(format!("there is no {name:?}; see /api/v1/{section}"))
 }
 
-/// Reads the value of an entry.
+/// Deserializes the stored value of an entry.
 pub fn decode_entry<T: DeserializeOwned>(name: &str, value: &Bytes) -> Result<T, Problem> {
     let entry = serde_json::from_slice(value);
     entry.map_err(|error| Problem::internal(format!("{name} cannot be read ({error}): enter it again")))
 }
 
-/// The value that is stored for an entry.
+/// Serializes an entry into the value that [`write_entry`] takes. The result is never `None`.
 pub fn encode_entry(entry: &impl Serialize) -> Result<Option<Bytes>, Problem> {
     let value = serde_json::to_vec(entry).map_err(|error| Problem::internal(error.to_string()))?;
     Ok(Some(value.into()))
 }
 
+/// Rejects a name that is too long or contains control characters.
 pub(super) fn check_name(name: &str, max_chars: usize) -> Result<(), Problem> {
     if name.chars().count() > max_chars || name.chars().any(char::is_control) {
-        return Err(Problem::bad_request(format!("a name has at most {max_chars} characters and no control characters")));
+        return Err(Problem::bad_request(format!(
+            "a name has at most {max_chars} characters and no control characters"
+        )));
     }
     Ok(())
 }
 
-/// Stores an entry, or removes it if `value` is `None`. Returns whether there was one with this name.
+/// Stores an entry, or removes it if `value` is `None`. Returns whether it existed before.
 pub async fn write_entry(state: &AdminState, section: &str, name: &str, value: Option<Bytes>) -> Result<bool, Problem> {
-    let register = SetRegistryEntry { section: section.into(), name: name.into(), value, ..SetRegistryEntry::default() };
+    let register =
+        SetRegistryEntry { section: section.into(), name: name.into(), value, ..SetRegistryEntry::default() };
     Ok(state.cluster()?.register(register).await?)
 }
 
-/// Writes all entries at once: there may be thousands, and one after the other would take long.
+/// Writes many entries concurrently, because thousands of sequential writes would be slow.
 pub async fn write_entries(
     state: &AdminState,
     section: &str,
@@ -127,6 +134,7 @@ pub async fn write_entries(
     try_join_all(writing).await.map(drop)
 }
 
+/// Removes an entry. Returns 204, or a 404 error if it did not exist.
 pub(super) async fn remove_entry(state: &AdminState, section: &str, name: &str) -> Result<StatusCode, Problem> {
     let existed = write_entry(state, section, name, None).await?;
     if existed { Ok(StatusCode::NO_CONTENT) } else { Err(entry_not_found(section, name)) }

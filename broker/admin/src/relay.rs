@@ -1,4 +1,6 @@
-//! Questions that only one node can answer, asked of another one: people reach the nodes through a load balancer.
+//! Relays GET requests between nodes.
+//!
+//! Some data exists on one node only, but callers reach an arbitrary node through a load balancer.
 
 use std::io;
 
@@ -10,14 +12,13 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures_util::{FutureExt as _, StreamExt as _};
-use rollcall_cluster::{RelayHandler, RelayError, RelayResponse};
+use rollcall_cluster::{RelayError, RelayHandler, RelayResponse};
 use rollcall_proto::ids::NodeId;
 use tower::ServiceExt as _;
 
 use super::{AdminState, problem::Problem};
 
-/// Has another node answer the GET request, and hands on its answer as it comes. Whether the caller may ask has to be checked
-/// before.
+/// Forwards a GET request to another node, and streams its response back. The caller must already be authorized.
 pub(super) async fn forward_get(state: &AdminState, node: NodeId, path_and_query: &str) -> Result<Response, Problem> {
     if state.is_relayed {
         return Err(Problem::not_ready("what this is about has just moved to another node: try again"));
@@ -36,12 +37,13 @@ pub(super) async fn forward_get(state: &AdminState, node: NodeId, path_and_query
     Ok((status, headers, Body::from_stream(relayed.body)).into_response())
 }
 
-/// What a request asks for, as [`forward_get`] takes it.
+/// Returns the path and query of a request, in the form that [`forward_get`] takes.
 pub(super) fn path_and_query(uri: &Uri) -> &str {
     uri.path_and_query().map_or(uri.path(), |target| target.as_str())
 }
 
-/// Answers what other nodes relay to this one.
+/// Builds the handler for requests that other nodes relay to this one. It checks no roles, because the relaying node
+/// has done that.
 pub(super) fn relay_handler(mut state: AdminState, routes: Router<AdminState>) -> RelayHandler {
     state.is_relayed = true;
     let router = routes.with_state(state);

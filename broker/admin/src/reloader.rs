@@ -1,18 +1,19 @@
-//! Reads the configuration again while the node runs.
+//! Reloads the configuration of a running node, on request or when the file changes.
 
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use rollcall_config::{Changes, Config, EffectiveConfig, ConfigErrors, SettingView, ConfigSources};
+use rollcall_config::{Changes, Config, ConfigErrors, ConfigSources, EffectiveConfig, SettingView};
 use tokio::{task::spawn_blocking, time::interval};
 
 type ApplyConfig = dyn Fn(&Config) -> Result<(), ConfigErrors> + Send + Sync;
 
+/// Reloads the configuration from its sources, and applies what can change without a restart.
 pub struct ConfigReloader {
     sources: ConfigSources,
-    /// The configuration in force.
+    /// The configuration that is currently in effect.
     effective: Mutex<EffectiveConfig>,
-    /// Gives a new configuration to the parts of the program that can change while they run.
+    /// Passes a new configuration to the components that support reloading.
     apply: Box<ApplyConfig>,
 }
 
@@ -21,18 +22,18 @@ impl ConfigReloader {
         Arc::new(Self { sources, effective: Mutex::new(effective), apply })
     }
 
-    /// The configuration in force, without secrets.
+    /// Returns the effective configuration, without secrets.
     pub fn settings(&self) -> Vec<SettingView> {
         self.effective.lock().listing()
     }
 
-    /// Checks the whole configuration before it changes anything.
+    /// Validates the whole configuration, applies it, and logs the result.
     ///
     /// # Errors
-    /// With everything that is wrong; then nothing is changed.
+    /// Returns all problems of an invalid configuration. Nothing is changed in that case.
     pub async fn reload(self: &Arc<Self>) -> Result<Changes, ConfigErrors> {
         let reloader = self.clone();
-        // It reads a file. A panic there is the only way in which this can fail.
+        // Reading the file blocks. The task can only fail by panicking.
         let reloaded = spawn_blocking(move || reloader.reload_blocking()).await;
         let reloaded = reloaded.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match &reloaded {
@@ -46,8 +47,10 @@ impl ConfigReloader {
         reloaded
     }
 
-    /// Reloads whenever the file's content has changed since the last look, and at the first look: it may have changed since
-    /// the start. Returns at once if there is no file, or `every` is zero.
+    /// Polls the configuration file, and reloads whenever its content has changed.
+    ///
+    /// The first poll always reloads, because the file may have changed since the start. Returns immediately if there
+    /// is no file or `poll_interval` is zero.
     pub async fn watch_file(self: Arc<Self>, poll_interval: Duration) {
         let Some(file) = self.sources.file.clone().filter(|_| !poll_interval.is_zero()) else { return };
         let mut last_content = None;
@@ -55,10 +58,10 @@ impl ConfigReloader {
         loop {
             ticks.tick().await;
             let path = file.clone();
-            // A file that cannot be read may be about to be replaced.
+            // An unreadable file may be in the middle of being replaced.
             let Ok(Ok(content)) = spawn_blocking(move || std::fs::read(path)).await else { continue };
             if last_content.as_ref() != Some(&content) {
-                // The result is logged, once for each change.
+                // `reload` logs the result, once per change of the file.
                 let _ = self.reload().await;
                 last_content = Some(content);
             }
@@ -66,7 +69,7 @@ impl ConfigReloader {
     }
 
     fn reload_blocking(&self) -> Result<Changes, ConfigErrors> {
-        // Locked throughout, so that of two reloads at once neither undoes half of the other.
+        // Hold the lock throughout, so that concurrent reloads cannot partly undo each other.
         let mut effective = self.effective.lock();
         let (next, changes) = effective.apply_reload(&EffectiveConfig::load(&self.sources)?)?;
         (self.apply)(&next.config)?;

@@ -1,4 +1,4 @@
-//! Retained messages: what the whole cluster keeps, and how to clear it.
+//! Routes that list and clear the retained messages of all shards.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,17 +16,16 @@ use utoipa::{IntoParams, ToSchema};
 use super::{
     extract::ApiQuery,
     message::MessageView,
-    paging::{self, encode_cursor, decode_cursor},
+    paging::{self, decode_cursor, encode_cursor},
     problem::Problem,
     publish::publish_and_wait,
     state::AdminState,
 };
 
-/// Bytes of messages that each shard may have on one page.
+/// How many bytes of messages one shard may contribute to a page.
 const MAX_PAGE_BYTES_PER_SHARD: usize = 1 << 20;
-/// How long one request may clear messages.
+/// How long one request keeps clearing messages before it returns.
 const MAX_CLEAR_DURATION: Duration = Duration::from_secs(10);
-/// Messages that are cleared at once.
 const MAX_CONCURRENT_CLEARS: usize = 64;
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -35,7 +34,7 @@ const MAX_CONCURRENT_CLEARS: usize = 64;
 pub(super) struct RetainedQuery {
     /// Only topics that match this filter. By default all topics, except those that begin with `$`.
     filter: Option<String>,
-    /// Messages on one page: 1 to 1000, 100 by default.
+    /// The page size: 1 to 1000, 100 by default.
     limit: Option<usize>,
     /// The `next` of the previous page.
     cursor: Option<String>,
@@ -45,8 +44,8 @@ pub(super) struct RetainedQuery {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RetainedList {
     items: Vec<RetainedView>,
-    /// Send it as `cursor` to get the next page; null on the last page. Other pages may be short or even empty: one request
-    /// searches only some of many topics, and returns only some megabytes.
+    /// Send it as `cursor` to get the next page. Null on the last page. A page may be short or even empty, because one
+    /// request scans a limited number of topics and returns at most a few megabytes.
     next: Option<String>,
 }
 
@@ -55,7 +54,7 @@ pub struct RetainedList {
 pub struct RetainedView {
     #[serde(flatten)]
     message: MessageView,
-    /// The content type, if its publisher gave one (MQTT 5.0).
+    /// The MQTT 5.0 content type, if the publisher set one.
     content_type: Option<String>,
     /// Seconds until the message expires; null means never.
     expires_in: Option<u32>,
@@ -103,16 +102,18 @@ pub(super) struct ClearQuery {
 
 /// The result of clearing retained messages.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Cleared)] pub struct ClearResponse {
+#[schema(as = Cleared)]
+pub struct ClearResponse {
     /// How many messages were cleared.
     cleared: usize,
-    /// Whether there may be more: one request clears as many as it can in 10 seconds.
+    /// Whether matching messages may remain. One request clears messages for up to 10 seconds.
     more: bool,
 }
 
 /// Clears retained messages.
 ///
-/// This does what clients do to clear a topic: it publishes an empty retained message, which subscribers get, too.
+/// It publishes an empty retained message to each topic, as an MQTT client would. Subscribers receive these messages
+/// too.
 #[utoipa::path(
     delete, operation_id = "clear", path = "/api/v1/retained", tag = "messages", params(ClearQuery),
     responses(
@@ -147,9 +148,15 @@ pub(super) async fn clear_retained(
     }
 }
 
-/// What is retained under topics after `after`, on all shards.
-async fn read_page(cluster: &Cluster, filter: &str, after: Option<&str>, limit: usize) -> Result<RetainedMessagePage, Problem> {
-    let parsed = TopicFilter::parse(filter).map_err(|error| Problem::bad_request(format!("filter={filter}: {error}")))?;
+/// Reads one page of retained messages that match `filter`, from the topics after `after` on all shards.
+async fn read_page(
+    cluster: &Cluster,
+    filter: &str,
+    after: Option<&str>,
+    limit: usize,
+) -> Result<RetainedMessagePage, Problem> {
+    let parsed =
+        TopicFilter::parse(filter).map_err(|error| Problem::bad_request(format!("filter={filter}: {error}")))?;
     if parsed.group.is_some() {
         return Err(Problem::bad_request(format!("filter={filter}: a shared subscription has no retained messages")));
     }
@@ -162,7 +169,8 @@ async fn read_page(cluster: &Cluster, filter: &str, after: Option<&str>, limit: 
     Ok(merge_pages(try_join_all(pages).await?, limit))
 }
 
-/// Puts the pages of the shards in order. Where one of them goes on, nothing is known about the topics after that.
+/// Merges the shards' pages in topic order. The result ends at the lowest `next` of any shard, because later topics of
+/// that shard are not known yet.
 fn merge_pages(pages: Vec<RetainedMessagePage>, limit: usize) -> RetainedMessagePage {
     let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
     let mut messages: Vec<_> = pages.into_iter().flat_map(|page| page.messages).collect();

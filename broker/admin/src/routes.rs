@@ -1,4 +1,4 @@
-//! A set of routes, each with the role that it needs. There is no way to add a route without stating that.
+//! A router builder that makes every route declare the role that it requires.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,15 @@ use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 use crate::auth::role::Role;
 use crate::{AdminState, openapi};
 
-/// Routes of the API. Those that another crate adds get the same access control, audit log and documentation as all others.
+/// A set of API routes. Routes that another crate adds get the same access control, auditing and documentation as all
+/// others.
 #[derive(Clone, Default)]
 pub struct ApiRoutes {
     router: OpenApiRouter<AdminState>,
     roles: RouteRoles,
 }
 
-/// For each route, by its path as it was declared: its methods, and the role that each needs. `None` if it is public.
+/// The methods of each declared path, and the role that each requires. The role is `None` for a public route.
 #[derive(Clone, Default)]
 pub(crate) struct RouteRoles(BTreeMap<String, Vec<(Method, Option<Role>)>>);
 
@@ -27,12 +28,12 @@ impl ApiRoutes {
         Self::default()
     }
 
-    /// Adds what `utoipa_axum::routes!` returns, for callers with at least this role.
+    /// Adds the result of `utoipa_axum::routes!`, for callers with at least `role`.
     pub fn route(self, role: Role, routes: UtoipaMethodRouter<AdminState>) -> Self {
         self.add_documented(Some(role), routes)
     }
 
-    /// The same for routes that need no credentials.
+    /// Like [`Self::route`], for routes that need no credentials.
     pub(crate) fn public_route(self, routes: UtoipaMethodRouter<AdminState>) -> Self {
         self.add_documented(None, routes)
     }
@@ -59,7 +60,7 @@ impl ApiRoutes {
         self
     }
 
-    /// Gives the handlers of all routes added so far a value to extract with [`axum::Extension`].
+    /// Makes `value` available through [`axum::Extension`] to all routes that were added so far.
     pub fn with_extension<T: Clone + Send + Sync + 'static>(mut self, value: T) -> Self {
         self.router = self.router.layer(axum::Extension(value));
         self
@@ -73,21 +74,24 @@ impl ApiRoutes {
         self
     }
 
+    /// Returns the router, the finished OpenAPI document and the required roles.
     pub(crate) fn into_parts(self) -> (Router<AdminState>, OpenApi, RouteRoles) {
-        let (router, mut document) = OpenApiRouter::with_openapi(openapi::base_document()).merge(self.router).split_for_parts();
+        let (router, mut document) =
+            OpenApiRouter::with_openapi(openapi::base_document()).merge(self.router).split_for_parts();
         openapi::add_security(&mut document, &self.roles);
         (router, document, self.roles)
     }
 }
 
 impl RouteRoles {
-    /// The role that a request needs; `None` if everybody may send it. `route` is the declared path that it has matched.
+    /// Returns the role that a request requires, or `None` if it is public. `route` is the declared path that it
+    /// matched.
     pub(crate) fn required_role(&self, method: &Method, route: Option<&str>) -> Option<Role> {
         let method = if method == Method::HEAD { &Method::GET } else { method };
         let mut methods = route.and_then(|route| self.0.get(route)).into_iter().flatten();
         match methods.find(|(known, _)| known == method) {
             Some((_, role)) => *role,
-            // There is no handler. The role only decides who is told 404 or 405.
+            // There is no handler, so the role only decides who gets 404 or 405 instead of 401 or 403.
             None if method == Method::GET => Some(Role::Viewer),
             None => Some(Role::Admin),
         }

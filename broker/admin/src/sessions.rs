@@ -1,8 +1,8 @@
-//! Sessions: who is connected, who was, and how to disconnect them.
+//! Routes that list, show and disconnect sessions. The submodules have the other routes about clients.
 
+pub(super) mod bulk;
 pub(super) mod connection;
 pub(super) mod import;
-pub(super) mod bulk;
 pub(super) mod packets;
 mod search;
 
@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{
-    cluster::nodes::{node_name, joined_node_names},
+    cluster::nodes::{joined_node_names, node_name},
     extract::{ApiPath, ApiQuery},
     paging::{self, decode_cursor},
     problem::Problem,
     state::AdminState,
 };
-use search::{SessionSearchPage, SessionSearch};
+use search::{SessionSearch, SessionSearchPage};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -38,31 +38,32 @@ pub(super) struct SessionsQuery {
     address: Option<String>,
     /// Only clients whose client id, username or address contains this.
     text: Option<String>,
-    /// Only clients connected to this node, by its name.
+    /// Only clients that are connected to the node with this name.
     node: Option<String>,
-    /// Only clients that are connected, or with `false`, that are not.
+    /// Only connected clients, or with `false` only disconnected ones.
     online: Option<bool>,
-    /// What to sort by. By default the list has no particular order, and its first page comes sooner if there are very many
+    /// The sort key. By default the list is unsorted, which returns the first page faster if there are very many
     /// sessions.
     #[param(inline)]
     sort: Option<SessionSort>,
-    /// Sort from the highest to the lowest.
+    /// Sort in descending order.
     #[serde(default)]
     descending: bool,
-    /// Sessions on one page: 1 to 1000, 100 by default.
+    /// The page size: 1 to 1000, 100 by default.
     limit: Option<usize>,
     /// The `next` of the previous page.
     cursor: Option<String>,
 }
 
-/// What sessions are sorted by.
+/// The key that sessions are sorted by.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Sort)] pub enum SessionSort {
+#[schema(as = Sort)]
+pub enum SessionSort {
     ClientId,
     Username,
     Address,
-    /// The time since when the client is connected or away.
+    /// The time at which the client connected or disconnected.
     Since,
 }
 
@@ -81,13 +82,13 @@ impl From<SessionSort> for SortKey {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SessionList {
     items: Vec<SessionView>,
-    /// Send it as `cursor` to get the next page; null on the last page. Other pages may be short or even empty: if few of
-    /// many sessions match, one request searches only some of them.
+    /// Send it as `cursor` to get the next page. Null on the last page. A page may be short or even empty, because one
+    /// request scans a limited number of sessions.
     next: Option<String>,
-    /// How many sessions match, on all pages. Null if the list is not sorted.
+    /// The number of matching sessions on all pages. Null if the list is unsorted.
     total: Option<usize>,
-    /// The `seq` of the last event before the page was made. If you follow the events after the lowest `seq` of all pages,
-    /// you miss no change.
+    /// The `seq` of the last event before this page was built. To miss no change, follow the events after the lowest
+    /// `seq` of all pages.
     seq: u64,
 }
 
@@ -99,22 +100,22 @@ pub struct SessionView {
     online: bool,
     /// The name of the node that the client is connected to.
     node: Option<String>,
-    /// Rises with every connection of this client id.
+    /// Increases with every connection of this client id.
     epoch: u64,
-    /// Milliseconds since 1970, like all times.
+    /// When the client last connected, in milliseconds since the Unix epoch.
     connected_at: u64,
-    /// Null while the client is connected.
+    /// When the client disconnected, in milliseconds since the Unix epoch. Null while it is connected.
     disconnected_at: Option<u64>,
-    /// Why the client is not connected: the `reason` of its last `client.disconnected` event. Null while it is connected, and
-    /// if that event is no longer stored. A node that has just started may have to read its events first.
+    /// The `reason` of the client's last `client.disconnected` event. Null while it is connected, or if that event is
+    /// no longer stored. It may also be null shortly after the node has started, until it has indexed its events.
     disconnect_reason: Option<&'static str>,
-    /// The `detail` of that event.
+    /// The `detail` of the client's last `client.disconnected` event.
     disconnect_detail: Option<String>,
-    /// How many seconds the session lasts after the connection ends; null means forever.
+    /// How many seconds the session outlives its connection. Null means forever.
     session_expiry: Option<u32>,
-    /// Whether the client asked for a new session.
+    /// Whether the client requested a clean start.
     clean_start: bool,
-    /// Keep alive, in seconds.
+    /// The keep alive interval, in seconds.
     keepalive: u16,
     /// The protocol version: 3 is MQTT 3.1, 4 is 3.1.1, 5 is 5.0.
     proto_ver: u8,
@@ -128,12 +129,13 @@ pub struct SessionView {
 
 /// A session with its subscriptions and its queue.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = OneSession)] pub struct SessionDetails {
+#[schema(as = OneSession)]
+pub struct SessionDetails {
     #[serde(flatten)]
     session: SessionView,
     subscriptions: Vec<SubscriptionView>,
-    /// The messages at QoS 1 and 2 that wait for the client. Null if the session ends with its connection, and if this node
-    /// has no copy of the queue.
+    /// The QoS 1 and 2 messages that are queued for the client. Null if the session ends with its connection, or if
+    /// this node has no replica of the queue.
     queue: Option<QueueView>,
 }
 
@@ -155,12 +157,12 @@ impl SessionDetails {
     }
 }
 
-/// The messages that wait for a client.
+/// The size of a session's message queue.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct QueueView {
     messages: usize,
     bytes: u64,
-    /// Messages that were dropped because the queue was full.
+    /// How many messages were dropped because the queue was full.
     dropped: u64,
     /// If messages were dropped, the configuration key to raise: `inbox.max_messages` or `inbox.max_bytes`, whichever limit
     /// the queue is closer to.
@@ -168,7 +170,7 @@ pub struct QueueView {
     raise: Option<&'static str>,
 }
 
-/// From this node's replica, if it has one.
+/// Returns the size of a session's inbox, if this node has a replica of it.
 fn queue_view(cluster: &Cluster, client_id: &str) -> Option<QueueView> {
     let replica = cluster.shards().replica(cluster.shard_of(client_id))?;
     let shard = replica.shard();
@@ -187,11 +189,11 @@ fn queue_view(cluster: &Cluster, client_id: &str) -> Option<QueueView> {
 pub struct SubscriptionView {
     /// The topic filter.
     filter: String,
-    /// The highest QoS at which the client gets messages.
+    /// The maximum QoS at which the client receives messages.
     qos: u32,
-    /// Whether the client does not get its own messages.
+    /// Whether the client's own messages are withheld from it.
     no_local: bool,
-    /// Whether the client sees which messages were published as retained.
+    /// Whether forwarded messages keep their retain flag.
     retain_as_published: bool,
     /// When the client gets retained messages: 0 after every SUBSCRIBE, 1 only for a new subscription, 2 never.
     retain_handling: u32,
@@ -222,7 +224,7 @@ impl SessionView {
     }
 }
 
-/// Says why those have left that are offline.
+/// Fills in the disconnect reason of each offline session from the event log. Blocks on disk I/O.
 fn add_disconnect_reasons(cluster: &Cluster, sessions: &mut [SessionView]) {
     let mut offline: Vec<&mut SessionView> = sessions.iter_mut().filter(|session| !session.online).collect();
     if offline.is_empty() {
@@ -234,7 +236,7 @@ fn add_disconnect_reasons(cluster: &Cluster, sessions: &mut [SessionView]) {
         Ok(Some(ends)) => ends,
         Ok(None) => {
             let cluster = cluster.clone();
-            // The next request finds it.
+            // The event log is not indexed yet. Start that now, so that a later request finds the reasons.
             tokio::task::spawn_blocking(move || cluster.events().build_client_index());
             return;
         }
@@ -243,7 +245,8 @@ fn add_disconnect_reasons(cluster: &Cluster, sessions: &mut [SessionView]) {
         }
     };
     for (session, end) in offline.iter_mut().zip(ends) {
-        let Some(lifecycle_event::Body::Disconnected(body)) = end.as_ref().and_then(|end| end.event.body.as_ref()) else {
+        let Some(lifecycle_event::Body::Disconnected(body)) = end.as_ref().and_then(|end| end.event.body.as_ref())
+        else {
             continue;
         };
         session.disconnect_reason = Some(reason_name(body.reason()));
@@ -287,7 +290,7 @@ pub(super) async fn list_sessions(
     listing.await.map(Json).map_err(|cause| Problem::internal(format!("the sessions cannot be listed: {cause}")))
 }
 
-/// Shows a session with its subscriptions and its queue.
+/// Returns a session with its subscriptions and its queue.
 #[utoipa::path(
     get, operation_id = "session", path = "/api/v1/sessions/{clientid}", tag = "sessions",
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary")),
@@ -320,7 +323,7 @@ pub(super) struct KickQuery {
     pub(super) purge: bool,
 }
 
-/// Disconnects a client, whatever node it is connected to.
+/// Disconnects a client, on whichever node it is connected.
 #[utoipa::path(
     delete, operation_id = "kick", path = "/api/v1/sessions/{clientid}", tag = "sessions",
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary"), KickQuery),
@@ -344,8 +347,10 @@ pub(super) fn session_not_found(client_id: &str) -> Problem {
     Problem::not_found(format!("there is no session with client id \"{client_id}\"; see /api/v1/sessions"))
 }
 
+/// Resolves the `node` query parameter. An unknown name is a 400 error.
 fn node_id_from_query(roster: &Roster, name: &str) -> Result<NodeId, Problem> {
     let named = roster.node_named(name).map(|node| node.id());
-    named
-        .ok_or_else(|| Problem::bad_request(format!("node={name}: there is no such node; there are {}", joined_node_names(roster))))
+    named.ok_or_else(|| {
+        Problem::bad_request(format!("node={name}: there is no such node; there are {}", joined_node_names(roster)))
+    })
 }

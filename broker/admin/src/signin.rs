@@ -1,5 +1,5 @@
-//! Signing in to the live page: with a token, or at a provider of OpenID Connect. Either way the browser gets a cookie that any
-//! node accepts.
+//! Sign-in to the web UI, with a token or through OpenID Connect. Either way the browser gets a session cookie that
+//! every node accepts.
 
 pub(super) mod oidc;
 
@@ -22,46 +22,54 @@ use utoipa::ToSchema;
 use super::{
     ApiRoutes,
     audit::AuditGuard,
-    auth::{SESSION_COOKIE_NAMES, SIGNED_OUT_SECTION, AdminPrincipal, cookie_value, credentials::LoginSession, role::Role},
-    web_ui,
+    auth::{
+        AdminPrincipal, SESSION_COOKIE_NAMES, SIGNED_OUT_SECTION, cookie_value, credentials::LoginSession, role::Role,
+    },
     problem::Problem,
     registry,
     state::AdminState,
+    web_ui,
 };
-use oidc::{OidcUser, OidcProvider, OidcError, format_oauth_error};
+use oidc::{OidcError, OidcProvider, OidcUser, format_oauth_error};
 
 const START_PATH: &str = "/api/v1/signin/start";
 const CALLBACK_PATH: &str = "/api/v1/signin/callback";
-/// Keeps the ticket of an attempt to sign in, until the browser comes back from the provider.
+/// The names, over HTTPS and over plain HTTP, of the cookie that holds the ticket of a sign-in attempt until the
+/// provider redirects back.
 const TICKET_COOKIE_NAMES: [&str; 2] = ["__Host-rollcall-signin", "rollcall-signin"];
-/// Seconds that somebody has for signing in at the provider.
+/// How long a user has to sign in at the provider.
 const SIGN_IN_TIMEOUT_SECS: u64 = 600;
-/// Sessions that were signed out and have not expired yet. Each takes some room on every node.
+/// The maximum number of signed-out sessions that have not expired yet. Every node stores each of them.
 const MAX_SIGNED_OUT_SESSIONS: usize = 10_000;
 
-/// Who asks, and how people can sign in.
+/// The caller's identity, and the available sign-in methods.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = SignIn)] pub struct SignInStatus {
-    /// The name of the person, or the configuration key of the token. Null if nobody is signed in, or nobody has to.
+#[schema(as = SignIn)]
+pub struct SignInStatus {
+    /// The user's name, or the configuration key of the token. Null if the caller is not signed in, or authentication
+    /// is disabled.
     user: Option<String>,
-    /// What they may do. Null if nobody is signed in.
+    /// The caller's role. Null if the caller is not signed in.
     role: Option<Role>,
-    /// When the session ends, in milliseconds since 1970; null without a session.
+    /// When the session expires, in milliseconds since the Unix epoch. Null without a session.
     ends: Option<u64>,
-    /// Whether people can sign in with a token.
+    /// Whether users can sign in with a token.
     token: bool,
-    /// The host name of the provider where people can sign in; null if there is none.
+    /// The host name of the OpenID Connect provider. Null if none is configured.
     provider: Option<String>,
-    /// Where a browser begins to sign in at the provider.
+    /// The URL at which a browser starts signing in through the provider.
     start: Option<String>,
 }
 
-/// Tells who is signed in, and how people can sign in.
+/// Returns the caller's identity and the available sign-in methods.
 #[utoipa::path(
     get, operation_id = "signin", path = "/api/v1/signin", tag = "operators",
     responses((status = 200, description = "Who asks, with their role", body = SignInStatus))
 )]
-pub(super) async fn get_sign_in_status(State(state): State<AdminState>, Extension(principal): Extension<Option<AdminPrincipal>>) -> Json<SignInStatus> {
+pub(super) async fn get_sign_in_status(
+    State(state): State<AdminState>,
+    Extension(principal): Extension<Option<AdminPrincipal>>,
+) -> Json<SignInStatus> {
     let provider = state.oidc_provider.load();
     let session = principal.as_ref().and_then(|principal| principal.session.as_ref());
     Json(SignInStatus {
@@ -74,10 +82,10 @@ pub(super) async fn get_sign_in_status(State(state): State<AdminState>, Extensio
     })
 }
 
-/// Signs a browser in: for the token that is sent, it gets a cookie.
+/// Signs a browser in by exchanging a bearer token for a session cookie.
 ///
-/// Requests with this cookie that change something also need the header `X-Rollcall-Page`. Programs send their token with each
-/// request instead.
+/// Requests that use this cookie to change something also need the header `X-Rollcall-Page`. Programs should send their
+/// token with each request instead.
 #[utoipa::path(
     post, path = "/api/v1/signin", tag = "operators",
     responses((status = 204, description = "The answer sets the cookie, unless nobody has to sign in"))
@@ -90,13 +98,13 @@ pub(super) async fn sign_in(
     let with_token = principal.filter(|principal| principal.user.is_some() && principal.session.is_none());
     let issued = with_token.and_then(|principal| state.credentials.load().issue_token_session(principal.role));
     let Some((session, value)) = issued else { return StatusCode::NO_CONTENT.into_response() };
-    // Browsers say here how they have reached the page, also if a load balancer speaks TLS for this node.
+    // `Origin` has the scheme that the browser used, even if a load balancer terminates TLS.
     let origin = headers.get(header::ORIGIN).and_then(|origin| origin.to_str().ok());
     let is_secure = origin.is_some_and(|origin| origin.starts_with("https://"));
     (StatusCode::NO_CONTENT, AppendHeaders([session_cookie(&session, &value, is_secure)])).into_response()
 }
 
-/// Signs a browser out: its cookie is no longer accepted by any node.
+/// Signs a browser out. No node accepts its session cookie any more.
 #[utoipa::path(
     delete, path = "/api/v1/signin", tag = "operators",
     responses(
@@ -105,7 +113,10 @@ pub(super) async fn sign_in(
         (status = 503, description = "The cluster could not decide in time. The browser has lost its cookie, but a copy of it would be accepted", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn sign_out(State(state): State<AdminState>, Extension(principal): Extension<Option<AdminPrincipal>>) -> Response {
+pub(super) async fn sign_out(
+    State(state): State<AdminState>,
+    Extension(principal): Extension<Option<AdminPrincipal>>,
+) -> Response {
     let ended = match principal.and_then(|principal| principal.session) {
         Some(session) => revoke_session(&state, &session).await,
         None => Ok(()),
@@ -114,7 +125,7 @@ pub(super) async fn sign_out(State(state): State<AdminState>, Extension(principa
     (AppendHeaders(SESSION_COOKIE_NAMES.map(clear_cookie)), response).into_response()
 }
 
-/// Every node remembers that the session is over, until it would have expired.
+/// Stores the session as signed out until it would have expired, and removes such entries that have expired.
 async fn revoke_session(state: &AdminState, session: &LoginSession) -> Result<(), Problem> {
     let now = wall_ms() / 1000;
     let ended: Vec<(String, u64)> = {
@@ -132,12 +143,17 @@ async fn revoke_session(state: &AdminState, session: &LoginSession) -> Result<()
     registry::write_entries(state, SIGNED_OUT_SECTION, expired.into_iter().map(|(id, _)| (id, None)).collect()).await
 }
 
-/// The pages between which the provider sends a browser. They are no part of the interface for programs.
+/// Adds the two routes of the OIDC redirect flow. They are only for browsers, and not in the OpenAPI document.
 pub(super) fn add_routes(routes: ApiRoutes) -> ApiRoutes {
-    routes.undocumented_route(None, Method::GET, START_PATH, get(start_oidc_sign_in)).undocumented_route(None, Method::GET, CALLBACK_PATH, get(finish_oidc_sign_in))
+    routes.undocumented_route(None, Method::GET, START_PATH, get(start_oidc_sign_in)).undocumented_route(
+        None,
+        Method::GET,
+        CALLBACK_PATH,
+        get(finish_oidc_sign_in),
+    )
 }
 
-/// Sends a browser to the provider.
+/// Sets the ticket cookie and redirects the browser to the provider.
 async fn start_oidc_sign_in(State(state): State<AdminState>) -> Result<Response, Problem> {
     let provider = configured_provider(&state)?;
     let is_secure = provider.is_secure();
@@ -145,7 +161,7 @@ async fn start_oidc_sign_in(State(state): State<AdminState>) -> Result<Response,
     let attempt = provider.derive_attempt(&ticket);
     Ok(match call_provider(provider, move |provider| provider.authorization_url(&attempt)).await {
         Ok(address) => {
-            // `Lax`: the browser sends it when it comes back from another site.
+            // With `Lax`, the browser sends the cookie when the provider redirects it back.
             let ticket = set_cookie(TICKET_COOKIE_NAMES, &ticket, "Lax", is_secure, SIGN_IN_TIMEOUT_SECS);
             (AppendHeaders([ticket]), Redirect::to(&address)).into_response()
         }
@@ -153,7 +169,7 @@ async fn start_oidc_sign_in(State(state): State<AdminState>) -> Result<Response,
     })
 }
 
-/// What the provider sends along with the browser. Some add more.
+/// The query with which the provider redirects back. Some providers add other parameters, which are ignored.
 #[derive(Debug, Default, Deserialize)]
 struct CallbackQuery {
     code: Option<String>,
@@ -162,7 +178,7 @@ struct CallbackQuery {
     error_description: Option<String>,
 }
 
-/// Takes a browser back from the provider, and signs it in.
+/// Handles the redirect back from the provider: checks `state`, redeems the code and signs the browser in.
 async fn finish_oidc_sign_in(State(state): State<AdminState>, request: Request) -> Result<Response, Problem> {
     let provider = configured_provider(&state)?;
     let request = request.map(drop);
@@ -202,7 +218,7 @@ fn configured_provider(state: &AdminState) -> Result<Arc<OidcProvider>, Problem>
     provider.ok_or_else(|| Problem::not_found("people sign in with a token here: http.oidc.issuer is not set"))
 }
 
-/// Asks the provider, on a thread that may block.
+/// Runs `call` on a blocking thread, unless too many sign-ins are in progress.
 async fn call_provider<T: Send + 'static>(
     provider: Arc<OidcProvider>,
     call: impl FnOnce(&OidcProvider) -> Result<T, OidcError> + Send + 'static,
@@ -215,7 +231,7 @@ async fn call_provider<T: Send + 'static>(
     task.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 
-/// The live page, with the cookie of a session.
+/// Issues a session for the user, and redirects to the web UI.
 fn redirect_with_session(state: &AdminState, person: OidcUser, is_secure: bool) -> Response {
     match state.credentials.load().issue_oidc_session(person.name, person.role, person.groups) {
         Some((session, value)) => {
@@ -225,21 +241,24 @@ fn redirect_with_session(state: &AdminState, person: OidcUser, is_secure: bool) 
     }
 }
 
+/// Logs a failed OIDC sign-in and explains it to the user.
 fn oidc_error_page(error: &OidcError) -> Response {
     tracing::warn!(%error, "somebody could not sign in at the provider");
     let status = match error {
-        OidcError::Refused(_) | OidcError::InvalidToken(_) | OidcError::NoRole { .. } | OidcError::GroupOverage { .. } => {
-            StatusCode::FORBIDDEN
-        }
+        OidcError::Refused(_)
+        | OidcError::InvalidToken(_)
+        | OidcError::NoRole { .. }
+        | OidcError::GroupOverage { .. } => StatusCode::FORBIDDEN,
         OidcError::TooManySignIns => StatusCode::SERVICE_UNAVAILABLE,
-        OidcError::Request(_) | OidcError::ReadCaFile(_) | OidcError::IssuerMismatch { .. } | OidcError::InsecureEndpoint(_) => {
-            StatusCode::BAD_GATEWAY
-        }
+        OidcError::Request(_)
+        | OidcError::ReadCaFile(_)
+        | OidcError::IssuerMismatch { .. }
+        | OidcError::InsecureEndpoint(_) => StatusCode::BAD_GATEWAY,
     };
     error_page(status, &error.to_string())
 }
 
-/// A page that says why somebody is not signed in.
+/// Builds the HTML page that explains why the user is not signed in.
 fn error_page(status: StatusCode, reason: &str) -> Response {
     let reason = reason.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     let body = format!(
@@ -254,15 +273,21 @@ fn session_cookie(session: &LoginSession, value: &str, is_secure: bool) -> Cooki
     set_cookie(SESSION_COOKIE_NAMES, value, "Strict", is_secure, session.ends.saturating_sub(wall_ms() / 1000))
 }
 
-/// A cookie that scripts cannot read. `names`: where the browser speaks TLS, and where it does not. `lasts`: in seconds.
-fn set_cookie([secure, plain]: [&str; 2], value: &str, same_site: &str, is_secure: bool, max_age_secs: u64) -> CookieHeader {
+/// Builds an `HttpOnly` cookie. The first name is used over HTTPS, the second over plain HTTP.
+fn set_cookie(
+    [secure, plain]: [&str; 2],
+    value: &str,
+    same_site: &str,
+    is_secure: bool,
+    max_age_secs: u64,
+) -> CookieHeader {
     let (name, attribute) = if is_secure { (secure, "; Secure") } else { (plain, "") };
     let cookie = format!("{name}={value}; Path=/; Max-Age={max_age_secs}; HttpOnly; SameSite={same_site}{attribute}");
     (header::SET_COOKIE, cookie)
 }
 
 fn clear_cookie(name: &str) -> CookieHeader {
-    // Browsers ignore a cookie with this prefix that is not secure.
+    // Browsers ignore a `__Host-` cookie without `Secure`, even one that deletes it.
     let attribute = if name.starts_with("__Host-") { "; Secure" } else { "" };
     (header::SET_COOKIE, format!("{name}=; Path=/; Max-Age=0; HttpOnly; SameSite=Strict{attribute}"))
 }

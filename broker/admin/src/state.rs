@@ -1,4 +1,4 @@
-//! What the handlers need of the node.
+//! The state that all admin API handlers share.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -8,14 +8,14 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use metrics_exporter_prometheus::PrometheusHandle;
 use rollcall_access::AccessDirectory;
 use rollcall_cluster::Cluster;
-use rollcall_config::{self as config, AccessDefault, Config, EventNodeFormat, ConfigErrors};
+use rollcall_config::{self as config, AccessDefault, Config, ConfigErrors, EventNodeFormat};
 use rollcall_core::listener::transport::tls::TlsIdentity;
 use rollcall_core::node::BrokerNode;
 use rollcall_core::router::Router;
 use rollcall_http::StaticFile;
 use rollcall_outbound::SecretUrl;
-use rollcall_sinks::pull::PullService;
 use rollcall_sinks::cipher::SecretCipher;
+use rollcall_sinks::pull::PullService;
 use rollcall_sinks::{SinkManager, http_base_url};
 use tokio::sync::Semaphore;
 
@@ -26,62 +26,66 @@ use super::reloader::ConfigReloader;
 use super::signin::oidc::OidcProvider;
 use super::warnings::{self, ClusterWarning};
 
-/// Streams of messages that one node has at the same time.
+/// The maximum number of concurrent message streams on one node.
 pub(super) const MAX_MESSAGE_STREAMS: usize = 32;
 
-/// What exists once the node has started.
+/// The components that exist once the node has started.
 struct NodeParts {
     cluster: Cluster,
     router: Arc<Router>,
     directory: Arc<AccessDirectory>,
     sinks: Arc<SinkManager>,
-    /// Each with the name of its listener.
+    /// The TLS certificates, each with the name of its listener.
     certificates: Vec<(String, Arc<TlsIdentity>)>,
 }
 
-/// Cheap to clone. HTTP is served before the node has opened its disk: until then the parts of the node are missing, and
-/// handlers that need them answer 503.
+/// The handlers' access to the node and its configuration. Cheap to clone.
+///
+/// HTTP is served before the node has opened its data directory. Until [`Self::attach`] is called, handlers that need
+/// the node respond with 503.
 #[derive(Clone)]
 pub struct AdminState {
     node: Arc<OnceLock<NodeParts>>,
-    /// The live page and the runbooks.
+    /// The web UI and the runbooks.
     pub(super) static_files: &'static [StaticFile],
     pub(super) metrics: PrometheusHandle,
     pub(super) credentials: Arc<ArcSwap<AdminCredentials>>,
-    /// Where people sign in, if that is configured.
+    /// The OpenID Connect provider, if one is configured.
     pub(super) oidc_provider: Arc<ArcSwapOption<OidcProvider>>,
-    /// What operators have changed through this node.
+    /// The audit entries of the requests that this node received.
     pub(super) audit_journal: Arc<AuditJournal>,
     reloader: Arc<OnceLock<Arc<ConfigReloader>>>,
     pub(super) max_event_streams: usize,
     /// One permit for each event stream that may still be opened.
     pub(super) event_stream_permits: Arc<Semaphore>,
-    /// One permit for each stream of messages that may still be opened.
+    /// One permit for each message stream that may still be opened.
     pub(super) message_stream_permits: Arc<Semaphore>,
-    /// One at a time: each keeps a copy of the whole state.
+    /// Allows one backup at a time, because each keeps a copy of the whole state.
     pub(super) backup_permits: Arc<Semaphore>,
     pub(super) event_node: EventNodeFormat,
-    /// Bytes of the largest message that a session can keep.
+    /// The size of the largest message that an inbox can hold.
     pub(super) max_message_bytes: u64,
-    /// Warnings about the configuration in force.
+    /// Warnings about the effective configuration.
     pub(super) config_warnings: Arc<ArcSwap<Vec<ClusterWarning>>>,
-    /// `access.default`
+    /// Whether `access.default` is `allow`.
     allows_by_default: Arc<AtomicBool>,
-    /// Serves the consumers of sinks of the type `pull`.
+    /// Serves the consumers of pull sinks.
     pub(super) pull: Arc<PullService>,
-    /// `http.history`
+    /// How long recent activity samples are kept (`http.history`).
     pub(super) history: Duration,
-    /// `http.grafana_url`
+    /// `http.grafana_url`, without credentials.
     pub(super) grafana_url: Option<Arc<str>>,
-    /// Serves requests that other nodes have relayed. They are not relayed again.
+    /// Whether this state serves requests that other nodes have relayed. These are never relayed again.
     pub(super) is_relayed: bool,
-    /// `source` of CloudEvents: `events.source`, and the name of the cluster.
+    /// `events.source` and the cluster's name, from which the `source` of CloudEvents is built.
     pub(super) cloud_event_source: Arc<(Option<String>, String)>,
 }
 
 impl AdminState {
+    /// Creates the state of a node that is still starting.
+    ///
     /// # Errors
-    /// If the API keys cannot be used.
+    /// If the API keys cannot be loaded.
     pub fn new(
         config: &Config,
         metrics: PrometheusHandle,
@@ -115,7 +119,7 @@ impl AdminState {
         })
     }
 
-    /// Call it once, when the node has started.
+    /// Makes the started node available to the handlers. Call it once.
     pub fn attach(&self, node: &BrokerNode, sinks: Arc<SinkManager>) {
         self.node.get_or_init(|| NodeParts {
             cluster: node.cluster.clone(),
@@ -127,15 +131,15 @@ impl AdminState {
         self.audit_journal.open();
     }
 
-    /// From now on the configuration can be reloaded.
+    /// Enables the routes that show and reload the configuration.
     pub fn attach_reloader(&self, reloader: Arc<ConfigReloader>) {
         self.reloader.get_or_init(|| reloader);
     }
 
-    /// Applies what may change while the node runs.
+    /// Applies the settings that can change without a restart.
     ///
     /// # Errors
-    /// If the API keys cannot be used; then nothing is changed.
+    /// If the API keys cannot be loaded. Nothing is changed in that case.
     pub fn apply_config(&self, config: &Config) -> Result<(), ConfigErrors> {
         self.credentials.store(Arc::new(AdminCredentials::new(&config.http)?));
         self.oidc_provider.store(oidc_provider(&config.http).map(Arc::new));
@@ -148,8 +152,10 @@ impl AdminState {
         self.node.get().ok_or_else(Problem::starting)
     }
 
+    /// Returns the node's cluster handle.
+    ///
     /// # Errors
-    /// While the node is starting.
+    /// A 503 [`Problem`] while the node is starting.
     pub fn cluster(&self) -> Result<&Cluster, Problem> {
         self.node().map(|node| &node.cluster)
     }
@@ -170,7 +176,7 @@ impl AdminState {
         self.node().map(|node| &*node.directory)
     }
 
-    /// Whether clients may do what no policy is about.
+    /// Returns whether clients may do what no policy covers.
     pub(super) fn allows_by_default(&self) -> bool {
         self.allows_by_default.load(Ordering::Relaxed)
     }
@@ -188,6 +194,7 @@ fn oidc_provider(http: &config::HttpSection) -> Option<OidcProvider> {
     OidcProvider::new(&http.oidc, &http_base_url(http))
 }
 
+/// Returns the warnings about `config`, and logs each of them.
 fn log_config_warnings(config: &Config) -> Vec<ClusterWarning> {
     let warnings = warnings::warnings_from_config(config);
     warnings.iter().for_each(|warning| tracing::warn!("{}", warning.text));

@@ -1,4 +1,4 @@
-//! Warnings: what needs an operator's attention. Answers about the cluster include them.
+//! Detects problems that need an operator's attention. `GET /api/v1/cluster` reports them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,10 +15,11 @@ use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// What a warning is about.
+/// The kind of a warning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-#[schema(as = About)] pub enum WarningKind {
+#[schema(as = About)]
+pub enum WarningKind {
     NoMajority,
     ShardWithoutMajority,
     NodeSilent,
@@ -33,19 +34,20 @@ use utoipa::ToSchema;
     AccessFile,
 }
 
-/// Something that needs an operator's attention.
+/// A problem that needs an operator's attention.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-#[schema(as = Warning)] pub struct ClusterWarning {
+#[schema(as = Warning)]
+pub struct ClusterWarning {
     pub(super) about: WarningKind,
-    /// When it began, in milliseconds since 1970; null if that is not known.
+    /// When the problem began, in milliseconds since the Unix epoch. Null if unknown.
     pub(super) since: Option<u64>,
-    /// What is wrong, and what it means.
+    /// A human-readable description of the problem and its consequences.
     pub(super) text: String,
-    /// The path of a runbook that this node serves, if there is one for it.
+    /// The path of the matching runbook on this node, if there is one.
     pub(super) runbook: Option<&'static str>,
 }
 
-/// All warnings now, the worst first. `of_config`: those about the configuration. `certificates`: by the listener's name.
+/// Returns all current warnings, the most severe first. Each of `certificates` comes with the name of its listener.
 pub fn collect_warnings(
     cluster: &Cluster,
     roster: &Roster,
@@ -76,7 +78,12 @@ pub fn collect_warnings(
         let text =
             format!("the certificate of the listener {listener} has expired: clients that check it cannot connect");
         let runbook = Some("/docs/runbooks#rollcallcertificateexpiring");
-        (since <= wall_ms()).then_some(ClusterWarning { about: WarningKind::CertificateExpired, since: Some(since), text, runbook })
+        (since <= wall_ms()).then_some(ClusterWarning {
+            about: WarningKind::CertificateExpired,
+            since: Some(since),
+            text,
+            runbook,
+        })
     });
     warnings.extend(expired);
     let failing = roster.registry_entries(SINKS_SECTION, None).filter_map(|(name, _)| {
@@ -116,7 +123,7 @@ fn no_majority_warning(cluster: &Cluster) -> Option<ClusterWarning> {
     Some(ClusterWarning { about: WarningKind::NoMajority, since: Some(wall_ms_ago(silence)), text, runbook })
 }
 
-/// The other nodes that are down, or do not answer.
+/// Returns a warning for each other node that is down or does not respond.
 fn silent_node_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning> {
     let silent = roster.nodes().filter_map(|node| {
         let since = match node.state() {
@@ -160,7 +167,8 @@ fn slow_disk_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning>
     })
 }
 
-/// The zones that a group needs for its majority. A cluster within one zone is taken to be meant that way.
+/// Returns a warning for each zone whose loss would leave a Raft group without a majority. A cluster in a single zone
+/// is assumed to be intentional.
 fn zone_risk_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning> {
     let zones = roster.zones();
     let names = zones.names();
@@ -181,7 +189,7 @@ fn zone_risk_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning>
     at_risk.collect()
 }
 
-/// Shards of which too many replicas do not answer, although the cluster as a whole has its majority.
+/// Warns if shards have lost the majority of their replicas, although the cluster as a whole has one.
 fn shard_quorum_warning(cluster: &Cluster, roster: &Roster, since: Option<u64>) -> Option<ClusterWarning> {
     let is_responsive = |id: &NodeId| {
         let state = roster.node(*id).map(|node| node.state());
@@ -201,12 +209,12 @@ fn shard_quorum_warning(cluster: &Cluster, roster: &Roster, since: Option<u64>) 
     (stuck > 0).then_some(ClusterWarning { about: WarningKind::ShardWithoutMajority, since, text, runbook })
 }
 
-/// The time that long ago, in milliseconds since 1970.
+/// Returns the wall-clock time `elapsed` ago, in milliseconds since the Unix epoch.
 pub fn wall_ms_ago(elapsed: Duration) -> u64 {
     wall_ms().saturating_sub(elapsed.as_millis() as u64)
 }
 
-/// Warnings about listeners that let everybody in.
+/// Returns a warning for each listener that allows anonymous clients to do everything.
 pub fn warnings_from_config(config: &Config) -> Vec<ClusterWarning> {
     let open = config.open_listeners().map(|(name, listener)| {
         let key = listener.anonymous.map_or("access.anonymous".to_owned(), |_| format!("listeners.{name}.anonymous"));

@@ -1,5 +1,6 @@
-//! The live page, and the runbooks that alerts link to. They are built together with the program, and are part of it: the page from
-//! `broker/web/page/`, the runbooks from `docs/`.
+//! Serves the web UI and the runbooks that alerts link to.
+//!
+//! Both are compiled into the binary: the UI from `broker/web/page/`, the runbooks from `docs/`.
 
 use axum::http::Method;
 use axum::{
@@ -15,18 +16,25 @@ use crate::ApiRoutes;
 
 const HTML_CONTENT_TYPE: &str = "text/html; charset=utf-8";
 
-/// The page loads nothing from other sites, and no other site can show it in a frame. Images may be in messages, too.
+/// The Content Security Policy: nothing is loaded from other sites, and no site may frame the UI. `data:` images are
+/// allowed because messages may contain images.
 const WEB_UI_CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The files need no token: they contain nothing secret, and the page asks for its data with a token.
+/// Adds a public route for each static file. The files contain no secrets, and the UI authenticates its own API
+/// requests.
 pub(super) fn add_routes(routes: ApiRoutes, files: &'static [StaticFile]) -> ApiRoutes {
     files.iter().fold(routes, |routes, file| {
-        routes.undocumented_route(None, Method::GET, file.path, get(async move || with_security_headers(file.content_type, file.text)))
+        routes.undocumented_route(
+            None,
+            Method::GET,
+            file.path,
+            get(async move || with_security_headers(file.content_type, file.text)),
+        )
     })
 }
 
-/// A page with what `body` says, for browsers that have come here from another site.
+/// Wraps `body` in a minimal HTML page, for browsers that arrive from another site such as the OIDC provider.
 pub(super) fn html_page(body: &str) -> impl IntoResponse {
     let head = r#"<!doctype html><html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width">
         <title>Rollcall</title><link rel="stylesheet" href="/page.css"></head>"#;
@@ -40,7 +48,7 @@ fn with_security_headers(content_type: &'static str, text: impl IntoResponse) ->
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (X_FRAME_OPTIONS, "DENY"),
         (REFERRER_POLICY, "no-referrer"),
-        // Another version of the program may have another page.
+        // The files change when the binary is upgraded.
         (CACHE_CONTROL, "no-cache"),
     ];
     (headers, text)

@@ -1,4 +1,4 @@
-//! The admin API of a node in this process, called without sockets.
+//! Tests the admin API of an in-process node by calling its router directly, without sockets.
 
 #![cfg(test)]
 
@@ -10,8 +10,8 @@ use futures_util::StreamExt;
 use rollcall_access::AccessDirectory;
 use rollcall_admin::{AdminState, ApiRoutes, router};
 use rollcall_cluster::{ClaimOutcome, Cluster, SubscriptionLimits};
-use rollcall_config::{Config, EffectiveConfig, ConfigSources};
-use rollcall_core::node::{JoinedNode, BrokerNode};
+use rollcall_config::{Config, ConfigSources, EffectiveConfig};
+use rollcall_core::node::{BrokerNode, JoinedNode};
 use rollcall_core::plugin::Plugins;
 use rollcall_proto::schema::roster::{Claim, Subscription, SubscriptionOptions};
 use rollcall_sinks::SinkManager;
@@ -46,13 +46,13 @@ fn config(set: &[&str]) -> Config {
     EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).unwrap().config
 }
 
-/// HTTP of a node that has not opened its disk yet.
+/// Returns the API state of a node that has not opened its data directory yet.
 fn starting_state(set: &[&str]) -> AdminState {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     AdminState::new(&config(set), recorder.handle(), &[]).unwrap()
 }
 
-/// HTTP of a cluster of one, ready.
+/// A ready single-node cluster and its API state.
 struct ReadyNode {
     state: AdminState,
     cluster: Cluster,
@@ -88,7 +88,7 @@ impl ReadyNode {
         request_with_token(self.state.clone(), "GET", path, None).await
     }
 
-    /// A persistent session with one subscription.
+    /// Creates a persistent session with one subscription, and returns its epoch.
     async fn connect(&self, client_id: &str) -> u64 {
         let claim = Claim {
             client_id: client_id.into(),

@@ -1,4 +1,4 @@
-//! Who may do what: policies, block rules, and registered clients with their groups and permissions.
+//! The commands for access control: policies, block rules, and registered clients with their groups and permissions.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,9 +9,9 @@ use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::client::{AdminClient, encoded, query_suffix};
 use super::error::CtlError;
 use super::input::{read_entry, strip_read_only_fields};
-use super::client::{AdminClient, encoded, query_suffix};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum PolicyCommand {
@@ -22,9 +22,9 @@ pub(super) enum PolicyCommand {
     /// Create or replace a policy
     Set {
         name: String,
-        /// Read the policy from a JSON file, as printed by `show --json`, instead of the other options. `-` is standard
-        /// input
-        #[arg(long, value_name = "FILE", conflicts_with = "Policy")]
+        /// Read the policy from a JSON file, as printed by `show --json`, instead of from the other options. Use `-`
+        /// for standard input
+        #[arg(long, value_name = "FILE", conflicts_with = "PolicyArgs")]
         from: Option<PathBuf>,
         #[command(flatten)]
         policy: Box<PolicyArgs>,
@@ -33,7 +33,7 @@ pub(super) enum PolicyCommand {
     Remove { name: String },
 }
 
-/// The body of the HTTP request. Options that are left out restrict nothing.
+/// The options that define a policy. They serialize to the request body, and omitted ones restrict nothing.
 #[derive(Debug, Args, Serialize)]
 pub(super) struct PolicyArgs {
     /// Whether to allow or to deny
@@ -42,7 +42,8 @@ pub(super) struct PolicyArgs {
     /// Which actions the policy applies to
     #[arg(long = "action", value_delimiter = ',', value_parser = ["connect", "pub", "sub", "receive"], required_unless_present = "from")]
     actions: Vec<String>,
-    /// A topic filter that the policy applies to. ${Username} and ${ClientId} stand for those of the client. Can be repeated
+    /// A topic filter that the policy applies to. ${Username} and ${ClientId} expand to those of the client. Can be
+    /// repeated
     #[arg(long = "resource", value_name = "FILTER")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     resources: Vec<String>,
@@ -58,15 +59,15 @@ pub(super) struct PolicyArgs {
     #[arg(long)]
     #[serde(skip_serializing_if = "Option::is_none")]
     client_id: Option<String>,
-    /// * and ? in --username and --client-id are ordinary characters
+    /// Treat * and ? in --username and --client-id as ordinary characters
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     literal: bool,
-    /// Only for clients that have not proved a username, or with `false`, only for those that have
+    /// Only for clients that have not authenticated a username, or with `false`, only for those that have
     #[arg(long, value_name = "true|false")]
     #[serde(skip_serializing_if = "Option::is_none")]
     anonymous: Option<bool>,
-    /// Only for filters that are the same text as a resource, or that lie within one
+    /// How a subscription's filter must match a resource: equal it exactly, or lie within it
     #[arg(long = "match", value_name = "HOW", value_parser = ["exact", "within"])]
     #[serde(rename = "match", skip_serializing_if = "Option::is_none")]
     matching: Option<String>,
@@ -90,7 +91,7 @@ pub(super) struct PolicyArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AccessCommand {
-    /// Tell whether a client may do something, and which rule decides it
+    /// Check whether a client may do something, and show the deciding rule
     Check {
         client_id: String,
         #[arg(value_parser = ["connect", "pub", "sub", "receive"])]
@@ -99,13 +100,13 @@ pub(super) enum AccessCommand {
         topic: Option<String>,
         #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=2))]
         qos: u8,
-        /// For a message that is to be retained
+        /// Check for a message with the retain flag
         #[arg(long)]
         retain: bool,
-        /// By default the username of the client's session
+        /// The client's username. By default that of its session
         #[arg(long)]
         username: Option<String>,
-        /// The address that the client connects from. By default that of its session
+        /// The client's IP address. By default that of its session
         #[arg(long)]
         ip: Option<String>,
         /// The listener that the client connects to. By default that of its session
@@ -120,7 +121,7 @@ pub(super) enum BlockRuleCommand {
     List,
     /// Show a block rule
     Show { name: String },
-    /// Create or replace a block rule. Clients that it blocks are disconnected, and cannot connect again
+    /// Create or replace a block rule. Matching clients are disconnected and cannot reconnect
     Set {
         name: String,
         #[command(flatten)]
@@ -133,7 +134,7 @@ pub(super) enum BlockRuleCommand {
     Remove { name: String },
 }
 
-/// What a block rule matches: exactly one of these.
+/// What a block rule matches. Exactly one option is required.
 #[derive(Debug, Args, Serialize)]
 #[group(required = true, multiple = false)]
 pub(super) struct BlockTargetArgs {
@@ -153,18 +154,18 @@ pub(super) struct BlockTargetArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum EntryCommand {
-    /// List all by name
+    /// List all entries by name
     List,
-    /// Show one
+    /// Show an entry
     Show { name: String },
-    /// Create or replace one
+    /// Create or replace an entry
     Set {
         name: String,
-        /// A JSON file, as printed by `show --json`. `-` is standard input
+        /// A JSON file, as printed by `show --json`. Use `-` for standard input
         #[arg(long, value_name = "FILE", default_value = "-")]
         from: PathBuf,
     },
-    /// Remove one
+    /// Remove an entry
     Remove { name: String },
 }
 
@@ -172,16 +173,16 @@ pub(super) enum EntryCommand {
 pub(super) enum ClientCommand {
     #[command(flatten)]
     Entries(EntryCommand),
-    /// Let a disabled client connect again
+    /// Allow a disabled client to connect again
     Enable { name: String },
-    /// Disconnect a client, and do not let it connect again
+    /// Disconnect a client, and reject its future connections
     Disable { name: String },
-    /// Manage groups of clients, which are defined by attributes
+    /// Manage client groups, which select clients by their attributes
     Groups {
         #[command(subcommand)]
         command: EntryCommand,
     },
-    /// Manage topic spaces: sets of topics that groups can get permissions for
+    /// Manage topic spaces: sets of topics for which groups can be granted permissions
     Spaces {
         #[command(subcommand)]
         command: EntryCommand,
@@ -223,7 +224,9 @@ impl AdminClient<'_> {
 
     pub(super) fn run_block_rules(&self, command: &BlockRuleCommand) -> Result<(), CtlError> {
         match command {
-            BlockRuleCommand::List => self.print_list("block-rules", "", &["name", "client_id", "username", "ip", "expires_at"]),
+            BlockRuleCommand::List => {
+                self.print_list("block-rules", "", &["name", "client_id", "username", "ip", "expires_at"])
+            }
             BlockRuleCommand::Show { name } => self.show_entry("block-rules", name),
             BlockRuleCommand::Set { name, blocked, lasts } => {
                 let mut rule = json!(blocked);
@@ -244,21 +247,25 @@ impl AdminClient<'_> {
             ClientCommand::Enable { name } => self.set_client_state(name, "Enabled"),
             ClientCommand::Disable { name } => self.set_client_state(name, "Disabled"),
             ClientCommand::Groups { command } => self.run_entry_command("client-groups", &["name", "query"], command),
-            ClientCommand::Spaces { command } => self.run_entry_command("topic-spaces", &["name", "templates"], command),
-            ClientCommand::Bindings { command } => {
-                self.run_entry_command("permission-bindings", &["name", "client_group", "topic_space", "permission"], command)
+            ClientCommand::Spaces { command } => {
+                self.run_entry_command("topic-spaces", &["name", "templates"], command)
             }
+            ClientCommand::Bindings { command } => self.run_entry_command(
+                "permission-bindings",
+                &["name", "client_group", "topic_space", "permission"],
+                command,
+            ),
         }
     }
 
-    /// Tells whom a change would disconnect.
+    /// Prints which clients would be disconnected by setting an entry, or by removing it if `entry` is `None`.
     pub(super) fn dry_run_entry(&self, section: &str, name: &str, entry: Option<&Value>) -> Result<(), CtlError> {
         const DRY_RUN_SECTIONS: [&str; 7] =
             ["users", "policies", "block-rules", "clients", "client-groups", "topic-spaces", "permission-bindings"];
         if !DRY_RUN_SECTIONS.contains(&section) {
             return Err(CtlError::DryRunUnsupported);
         }
-        // What is changed about a user makes no difference, and passwords must not be in addresses.
+        // Any change to a user has the same effect, and passwords must not appear in URLs.
         let entry = entry.filter(|_| section != "users").map(Value::to_string);
         let given = query_suffix(&[("name", Some(name)), ("entry", entry.as_deref())]);
         self.show(&format!("access/dry-run?section={section}{given}"), |result| {

@@ -1,13 +1,13 @@
-//! Device certificates, and the authorities that issue them.
+//! The commands for device certificates and the certificate authorities (CAs) that issue them.
 
 use std::path::PathBuf;
 
 use clap::{Subcommand, ValueEnum};
 use serde_json::json;
 
+use super::client::{AdminClient, encoded};
 use super::error::CtlError;
 use super::input::read_pem;
-use super::client::{AdminClient, encoded};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CertCommand {
@@ -19,18 +19,18 @@ pub(super) enum CertCommand {
     Add {
         /// The certificate, as a PEM or DER file
         file: PathBuf,
-        /// The serial number of the authority that issued the certificate
+        /// The serial number of the CA that issued the certificate
         #[arg(long)]
         ca: String,
         /// The only client id that may use the certificate
         #[arg(long)]
         client_id: Option<String>,
     },
-    /// Let the device connect
+    /// Allow the certificate's device to connect
     Activate { sn: String },
-    /// Disconnect the device, and refuse it until the certificate is activated again
+    /// Disconnect the device, and reject it until the certificate is activated again
     Deactivate { sn: String },
-    /// Disconnect the device, and refuse it for good
+    /// Disconnect the device, and reject the certificate permanently
     Revoke { sn: String },
     /// Remove a certificate. If its device connects again, the certificate counts as new
     Remove { sn: String },
@@ -38,39 +38,39 @@ pub(super) enum CertCommand {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AuthorityCommand {
-    /// List all authorities by serial number
+    /// List all certificate authorities by serial number
     List,
-    /// Show an authority
+    /// Show a certificate authority
     Show { sn: String },
-    /// Print the registration code, which the proof for `add` needs
+    /// Print the registration code, which the --proof certificate of `add` must have as its common name
     Code,
-    /// Register an authority
+    /// Register a certificate authority
     Add {
-        /// The certificate of the authority, as a PEM or DER file
+        /// The CA's certificate, as a PEM or DER file
         file: PathBuf,
-        /// A certificate that the authority issued with the registration code as its common name. It proves that you have
-        /// the authority's key
+        /// A certificate that the CA issued with the registration code as its common name. It proves that you have the
+        /// CA's private key
         #[arg(long)]
         proof: PathBuf,
-        /// What to do with devices whose certificates are new
+        /// The initial status of this CA's certificates when a device first presents them
         #[arg(long, value_enum, default_value_t = NewCertificateStatus::Pending)]
         newcomers: NewCertificateStatus,
     },
-    /// Import the list of certificates that the authority has revoked. It replaces the previous list
+    /// Import the CA's certificate revocation list, replacing the previous one
     Crl { sn: String, file: PathBuf },
-    /// Accept certificates from the authority again
+    /// Accept the CA's certificates again
     Activate { sn: String },
-    /// Accept no certificates from the authority, and disconnect its devices
+    /// Reject the CA's certificates, and disconnect its devices
     Deactivate { sn: String },
-    /// Remove an authority, and disconnect its devices
+    /// Remove a certificate authority, and disconnect its devices
     Remove { sn: String },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum NewCertificateStatus {
-    /// Refuse them until `certs activate`
+    /// Reject the device until `certs activate`
     Pending,
-    /// Let them connect
+    /// Allow the device to connect
     Active,
 }
 
@@ -81,26 +81,36 @@ const CA_CERTIFICATES_PATH: &str = "ca-certificates";
 impl AdminClient<'_> {
     pub(super) fn run_certs(&self, command: &CertCommand) -> Result<(), CtlError> {
         match command {
-            CertCommand::List => {
-                self.print_list(DEVICE_CERTIFICATES_PATH, "", &["sn", "common_name", "status", "client_id", "ca_sn", "source", "expires_at"])
-            }
+            CertCommand::List => self.print_list(
+                DEVICE_CERTIFICATES_PATH,
+                "",
+                &["sn", "common_name", "status", "client_id", "ca_sn", "source", "expires_at"],
+            ),
             CertCommand::Show { sn } => self.show_entry(DEVICE_CERTIFICATES_PATH, sn),
             CertCommand::Add { file, ca, client_id } => self.register_certificate(
                 DEVICE_CERTIFICATES_PATH,
                 &json!({ "certificate": read_pem(file, CERTIFICATE_PEM_LABEL)?, "ca_sn": ca, "client_id": client_id }),
             ),
-            CertCommand::Activate { sn } => self.post_certificate_action(DEVICE_CERTIFICATES_PATH, sn, "activate", "is active"),
-            CertCommand::Deactivate { sn } => self.post_certificate_action(DEVICE_CERTIFICATES_PATH, sn, "deactivate", "is inactive"),
-            CertCommand::Revoke { sn } => self.post_certificate_action(DEVICE_CERTIFICATES_PATH, sn, "revoke", "is revoked"),
+            CertCommand::Activate { sn } => {
+                self.post_certificate_action(DEVICE_CERTIFICATES_PATH, sn, "activate", "is active")
+            }
+            CertCommand::Deactivate { sn } => {
+                self.post_certificate_action(DEVICE_CERTIFICATES_PATH, sn, "deactivate", "is inactive")
+            }
+            CertCommand::Revoke { sn } => {
+                self.post_certificate_action(DEVICE_CERTIFICATES_PATH, sn, "revoke", "is revoked")
+            }
             CertCommand::Remove { sn } => self.remove_entry(DEVICE_CERTIFICATES_PATH, sn),
         }
     }
 
     pub(super) fn run_authorities(&self, command: &AuthorityCommand) -> Result<(), CtlError> {
         match command {
-            AuthorityCommand::List => {
-                self.print_list(CA_CERTIFICATES_PATH, "", &["sn", "common_name", "status", "automatic_activation", "expires_at"])
-            }
+            AuthorityCommand::List => self.print_list(
+                CA_CERTIFICATES_PATH,
+                "",
+                &["sn", "common_name", "status", "automatic_activation", "expires_at"],
+            ),
             AuthorityCommand::Show { sn } => self.show_entry(CA_CERTIFICATES_PATH, sn),
             AuthorityCommand::Code => {
                 let code = self.request_json("POST", &format!("{CA_CERTIFICATES_PATH}/registration-code"))?;
@@ -127,13 +137,17 @@ impl AdminClient<'_> {
                 self.print_confirmation(sn, "has a new revocation list");
                 Ok(())
             }
-            AuthorityCommand::Activate { sn } => self.post_certificate_action(CA_CERTIFICATES_PATH, sn, "activate", "is active"),
-            AuthorityCommand::Deactivate { sn } => self.post_certificate_action(CA_CERTIFICATES_PATH, sn, "deactivate", "is inactive"),
+            AuthorityCommand::Activate { sn } => {
+                self.post_certificate_action(CA_CERTIFICATES_PATH, sn, "activate", "is active")
+            }
+            AuthorityCommand::Deactivate { sn } => {
+                self.post_certificate_action(CA_CERTIFICATES_PATH, sn, "deactivate", "is inactive")
+            }
             AuthorityCommand::Remove { sn } => self.remove_entry(CA_CERTIFICATES_PATH, sn),
         }
     }
 
-    /// Registers a certificate under its serial number.
+    /// Registers a certificate, and prints its serial number.
     fn register_certificate(&self, section: &str, entry: &serde_json::Value) -> Result<(), CtlError> {
         let registered = self.read_json(section, self.send_json("POST", section, entry)?)?;
         self.print(&registered, |registered| {
@@ -142,7 +156,13 @@ impl AdminClient<'_> {
         Ok(())
     }
 
-    fn post_certificate_action(&self, section: &str, sn: &str, action: &str, confirmation: &str) -> Result<(), CtlError> {
+    fn post_certificate_action(
+        &self,
+        section: &str,
+        sn: &str,
+        action: &str,
+        confirmation: &str,
+    ) -> Result<(), CtlError> {
         self.send("POST", &format!("{section}/{}/{action}", encoded(sn)), "application/json")?;
         self.print_confirmation(sn, confirmation);
         Ok(())

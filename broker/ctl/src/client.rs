@@ -1,4 +1,4 @@
-//! A client of a node's HTTP interface.
+//! A blocking client for a node's HTTP API, and helpers that print its responses.
 
 use std::fs::File;
 use std::io::Read;
@@ -15,26 +15,26 @@ use ureq::{Agent, AsSendBody, Body, SendBody};
 
 use super::error::CtlError;
 
-/// A node sends a comment on a quiet stream more often than this.
+/// How long a response may stall. Nodes send keep-alive comments on idle streams more often than this.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// For most requests.
+/// The timeout for connecting, and for the response headers of most requests.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// For uploads, which are answered when other nodes have the file too.
+/// The response timeout of slow requests such as uploads, which complete when other nodes have the file too.
 const SLOW_RESPONSE_TIMEOUT: Duration = Duration::from_secs(330);
-/// Items on one page of a list.
+/// How many items are requested per page of a list.
 pub(super) const PAGE_SIZE: usize = 1_000;
 const JSON_CONTENT_TYPE: &str = "application/json";
 
-/// Which node to ask, and how.
+/// The options that say which node to connect to, and with which credentials.
 #[derive(Debug, Args)]
 pub struct ConnectArgs {
-    /// The address of any node of the cluster
+    /// The URL of any node of the cluster
     #[arg(long, default_value = "http://127.0.0.1:8080", env = "ROLLCALL_URL", global = true, value_parser = parse_url)]
     url: String,
-    /// The node's `http.token`, or its `http.viewer_token` for commands that change nothing
+    /// The node's `http.token`, or its `http.viewer_token` for read-only commands
     #[arg(long, env = "ROLLCALL_TOKEN", hide_env_values = true, global = true)]
     token: Option<String>,
-    /// PEM file with the authority that issued the node's certificate, if the system does not trust it
+    /// PEM file with the CA that issued the node's certificate, if the system does not trust it
     #[arg(long, value_name = "FILE", env = "ROLLCALL_CA_FILE", global = true)]
     ca_file: Option<PathBuf>,
 }
@@ -45,22 +45,22 @@ impl ConnectArgs {
     }
 }
 
-/// A node, and how its answers are printed.
+/// A client for one node's HTTP API, with the output mode of the current command.
 pub struct AdminClient<'a> {
     pub(super) agent: Agent,
     pub(super) connect_args: &'a ConnectArgs,
     pub(super) url: String,
-    /// Print JSON for programs.
+    /// Print JSON instead of tables and confirmations.
     pub(super) json: bool,
-    /// Refuse requests that change something.
+    /// Fail every request except GET, as `--watch` requires.
     pub(super) read_only: bool,
-    /// Only tell whom a change would disconnect.
+    /// Preview which clients a change would disconnect, instead of making it.
     pub(super) dry_run: bool,
 }
 
 impl<'a> AdminClient<'a> {
     pub fn new(connect_args: &'a ConnectArgs) -> Self {
-        // If the file cannot be read, no certificate is trusted; `check` then reports the file.
+        // If the CA file cannot be read, no certificate is trusted, and `check_response` reports the file.
         let issuer = connect_args.ca_file.as_ref().map(|file| text::read(file).unwrap_or_default());
         let agent = Agent::config_builder()
             .tls_config(web::tls_config(issuer.as_deref()))
@@ -74,36 +74,39 @@ impl<'a> AdminClient<'a> {
         Self { agent, connect_args, url: connect_args.url.clone(), json: false, read_only: false, dry_run: false }
     }
 
-    /// `path` is below `/api/v1/`, unless it begins with a slash.
+    /// Returns the full URL. `path` is relative to `/api/v1/`, unless it starts with a slash.
     fn url_for(&self, path: &str) -> String {
         let below = if path.starts_with('/') { "" } else { "/api/v1/" };
         format!("{}{below}{path}", self.url.trim_end_matches('/'))
     }
 
+    /// Sends a request without a body. Any status other than 2xx is an error.
     pub fn send(&self, method: &str, path: &str, accept: &str) -> Result<Response<Body>, CtlError> {
         self.send_request(method, path, accept, None)
     }
 
-    /// Sends JSON.
+    /// Sends a request with a JSON body.
     pub(super) fn send_json(&self, method: &str, path: &str, body: &Value) -> Result<Response<Body>, CtlError> {
         self.send_request(method, path, JSON_CONTENT_TYPE, Some(body.to_string()))
     }
 
-    /// Sends text that is not JSON.
+    /// Sends a POST request with a text body of the given content type.
     pub(super) fn send_text(&self, path: &str, content_type: &str, text: String) -> Result<Response<Body>, CtlError> {
         self.check_method_allowed("POST")?;
-        let request = self.build_request("POST", path, JSON_CONTENT_TYPE).header("content-type", content_type).body(text);
+        let request =
+            self.build_request("POST", path, JSON_CONTENT_TYPE).header("content-type", content_type).body(text);
         self.check_response(path, request.map_err(Into::into).and_then(|request| self.agent.run(request)))
     }
 
-    /// Uploads a file, which may take long.
+    /// Streams a file in a PUT request, with the long timeout.
     pub(super) fn upload(&self, path: &str, mut from: impl Read) -> Result<Response<Body>, CtlError> {
         self.check_method_allowed("PUT")?;
-        let request = self.build_request("PUT", path, JSON_CONTENT_TYPE).header("content-type", "application/octet-stream");
+        let request =
+            self.build_request("PUT", path, JSON_CONTENT_TYPE).header("content-type", "application/octet-stream");
         self.send_with_long_timeout(path, request, SendBody::from_reader(&mut from))
     }
 
-    /// Sends JSON that the cluster may need long for, and returns the JSON answer.
+    /// Sends JSON in a POST request with the long timeout, and returns the JSON response.
     pub fn post(&self, path: &str, json: &str) -> Result<Value, CtlError> {
         self.check_method_allowed("POST")?;
         let request = self.build_request("POST", path, JSON_CONTENT_TYPE).header("content-type", JSON_CONTENT_TYPE);
@@ -117,7 +120,8 @@ impl<'a> AdminClient<'a> {
         body: impl AsSendBody,
     ) -> Result<Response<Body>, CtlError> {
         let request = request.body(body).map_err(Into::into).and_then(|request| {
-            let request = self.agent.configure_request(request).timeout_recv_response(Some(SLOW_RESPONSE_TIMEOUT)).build();
+            let request =
+                self.agent.configure_request(request).timeout_recv_response(Some(SLOW_RESPONSE_TIMEOUT)).build();
             self.agent.run(request)
         });
         self.check_response(path, request)
@@ -131,7 +135,13 @@ impl<'a> AdminClient<'a> {
         }
     }
 
-    fn send_request(&self, method: &str, path: &str, accept: &str, body: Option<String>) -> Result<Response<Body>, CtlError> {
+    fn send_request(
+        &self,
+        method: &str,
+        path: &str,
+        accept: &str,
+        body: Option<String>,
+    ) -> Result<Response<Body>, CtlError> {
         self.check_method_allowed(method)?;
         let request = self.build_request(method, path, accept);
         let response = match (method, body) {
@@ -146,6 +156,7 @@ impl<'a> AdminClient<'a> {
         self.check_response(path, response)
     }
 
+    /// Fails for a method that may change something if `--watch` or `--dry-run` is given.
     fn check_method_allowed(&self, method: &str) -> Result<(), CtlError> {
         match method {
             "GET" => Ok(()),
@@ -155,8 +166,12 @@ impl<'a> AdminClient<'a> {
         }
     }
 
-    /// Makes an [`Error`] of everything that is not a success.
-    fn check_response(&self, path: &str, response: Result<Response<Body>, ureq::Error>) -> Result<Response<Body>, CtlError> {
+    /// Converts transport failures and non-2xx responses into a [`CtlError`].
+    fn check_response(
+        &self,
+        path: &str,
+        response: Result<Response<Body>, ureq::Error>,
+    ) -> Result<Response<Body>, CtlError> {
         let mut response = response.map_err(|cause| {
             let unreadable = self.connect_args.ca_file.as_ref().and_then(|file| Some((file, File::open(file).err()?)));
             if let Some((file, cause)) = unreadable {
@@ -164,7 +179,11 @@ impl<'a> AdminClient<'a> {
             }
             let url = self.url_for(path);
             let cause = Box::new(cause);
-            if is_untrusted_certificate(&cause) { CtlError::UntrustedCertificate { url, cause } } else { CtlError::Unreachable { url, cause } }
+            if is_untrusted_certificate(&cause) {
+                CtlError::UntrustedCertificate { url, cause }
+            } else {
+                CtlError::Unreachable { url, cause }
+            }
         })?;
         if response.status().is_success() {
             return Ok(response);
@@ -179,11 +198,12 @@ impl<'a> AdminClient<'a> {
         Err(CtlError::Refused { status, detail })
     }
 
+    /// Sends a GET request, and returns the JSON response.
     pub fn get(&self, path: &str) -> Result<Value, CtlError> {
         self.request_json("GET", path)
     }
 
-    /// Sends a request without a body, and returns the JSON answer.
+    /// Sends a request without a body, and returns the JSON response.
     pub(super) fn request_json(&self, method: &str, path: &str) -> Result<Value, CtlError> {
         self.read_json(path, self.send(method, path, JSON_CONTENT_TYPE)?)
     }
@@ -194,17 +214,19 @@ impl<'a> AdminClient<'a> {
         serde_json::from_str(&text).map_err(|cause| unexpected(cause.to_string()))
     }
 
-    /// Gets text that is not JSON.
+    /// Sends a GET request, and returns the response as text.
     pub(super) fn get_text(&self, path: &str) -> Result<String, CtlError> {
         let response = self.send("GET", path, "*/*")?.into_body().read_to_string();
         response.map_err(|cause| CtlError::UnexpectedResponse { url: self.url_for(path), cause: cause.to_string() })
     }
 
+    /// Sends a GET request, and prints the response as JSON or with `print`.
     pub(super) fn show(&self, path: &str, print: impl FnOnce(&Value)) -> Result<(), CtlError> {
         self.print(&self.get(path)?, print);
         Ok(())
     }
 
+    /// Prints `value` as JSON if `--json` is given, and otherwise with `print_human`.
     pub(super) fn print(&self, value: &Value, print_human: impl FnOnce(&Value)) {
         if self.json {
             print_json(value);
@@ -213,14 +235,15 @@ impl<'a> AdminClient<'a> {
         }
     }
 
-    /// Tells people what was done. Programs have the exit code.
+    /// Prints a confirmation such as `eve was removed`. With `--json` it prints nothing, because programs check the
+    /// exit code.
     pub(super) fn print_confirmation(&self, name: &str, done: &str) {
         if !self.json {
             println!("{name} {done}");
         }
     }
 
-    /// Prints a whole list, as a table or as one JSON object per line.
+    /// Fetches all pages of a list, and prints them as a table or as one JSON object per line.
     pub(super) fn print_list(&self, list: &str, query: &str, columns: &[&str]) -> Result<(), CtlError> {
         let mut table = TextTable::new(columns);
         self.for_each_item(list, query, |item| table.push_json(item))?;
@@ -228,8 +251,13 @@ impl<'a> AdminClient<'a> {
         Ok(())
     }
 
-    /// Goes through a whole list. For programs, it prints each item as a JSON object.
-    pub(super) fn for_each_item(&self, list: &str, query: &str, mut print_human: impl FnMut(&Value)) -> Result<(), CtlError> {
+    /// Fetches all pages of a list, and calls `print_human` for each item. With `--json` it prints the items instead.
+    pub(super) fn for_each_item(
+        &self,
+        list: &str,
+        query: &str,
+        mut print_human: impl FnMut(&Value),
+    ) -> Result<(), CtlError> {
         let mut cursor = String::new();
         loop {
             let page = self.get(&format!("{list}?limit={PAGE_SIZE}{query}{cursor}"))?;
@@ -241,19 +269,19 @@ impl<'a> AdminClient<'a> {
         }
     }
 
-    /// Programs have got the items already.
+    /// Prints the table, unless `--json` is given and the items were already printed.
     pub(super) fn print_table(&self, table: &TextTable) {
         if !self.json {
             print!("{table}");
         }
     }
 
-    /// Prints an entry of the registry.
+    /// Prints a registry entry.
     pub(super) fn show_entry(&self, section: &str, name: &str) -> Result<(), CtlError> {
         self.show(&format!("{section}/{}", encoded(name)), print_all_fields)
     }
 
-    /// Creates or replaces an entry of the registry.
+    /// Creates or replaces a registry entry, or previews that with `--dry-run`.
     pub(super) fn set_entry(&self, section: &str, name: &str, entry: &Value) -> Result<(), CtlError> {
         if self.dry_run {
             return self.dry_run_entry(section, name, Some(entry));
@@ -263,6 +291,7 @@ impl<'a> AdminClient<'a> {
         Ok(())
     }
 
+    /// Removes a registry entry, or previews that with `--dry-run`.
     pub(super) fn remove_entry(&self, section: &str, name: &str) -> Result<(), CtlError> {
         if self.dry_run {
             return self.dry_run_entry(section, name, None);
@@ -273,20 +302,20 @@ impl<'a> AdminClient<'a> {
     }
 }
 
-/// Whether the handshake failed because of the node's certificate.
+/// Returns whether the TLS handshake failed because of the node's certificate.
 fn is_untrusted_certificate(cause: &ureq::Error) -> bool {
     let ureq::Error::Io(cause) = cause else { return false };
     let cause = cause.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     matches!(cause, Some(rustls::Error::InvalidCertificate(_)))
 }
 
-/// People often leave out `http://`.
+/// Parses a node's URL from the command line, and adds `http://` if the scheme is missing.
 pub fn parse_url(text: &str) -> Result<String, &'static str> {
     let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
     if web::is_url(&url) { Ok(url) } else { Err("an address such as http://127.0.0.1:8080") }
 }
 
-/// What follows a query's first parameter: those that have a value.
+/// Returns `&name=value` for each parameter that has a value, to be appended to a query string.
 pub(super) fn query_suffix(given: &[(&str, Option<&str>)]) -> String {
     given.iter().filter_map(|(name, value)| Some(format!("&{name}={}", encoded((*value)?)))).collect()
 }

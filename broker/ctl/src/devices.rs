@@ -1,20 +1,20 @@
-//! Products and their devices, and requests to devices.
+//! The commands for products and their devices, including RRPC calls.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
-use rollcall_terminal::{progress_bar, format_value, parse_duration_arg, print_scalar_fields};
+use rollcall_terminal::{format_value, parse_duration_arg, print_scalar_fields, progress_bar};
 use rollcall_util::spreadsheet::credentials::{AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, is_device_header};
 use rollcall_util::spreadsheet::{CsvTable, escape_cell};
 use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
-use super::error::CtlError;
-use super::input::{read_text_file, read_secret};
 use super::client::{AdminClient, encoded};
+use super::error::CtlError;
+use super::input::{read_secret, read_text_file};
 
-/// Lines of an import in one request.
+/// How many lines of a device import are sent in one request.
 const IMPORT_LINES_PER_REQUEST: usize = 2_000;
 
 #[derive(Debug, Subcommand)]
@@ -23,13 +23,13 @@ pub(super) enum ProductCommand {
     List,
     /// Show a product
     Show { product: String },
-    /// Create or change a product
+    /// Create or update a product
     ///
-    /// Asks for its secret at a terminal, otherwise reads it from standard input. If that is empty, the secret stays the
-    /// same.
+    /// Prompts for the product's secret on a terminal, and otherwise reads it from standard input. An empty input keeps
+    /// the current secret.
     Set {
         product: String,
-        /// Which devices may get their own secret by showing that of the product: none, those that are listed, or any
+        /// Which devices may obtain their own secret with the product's secret: none, those already created, or any
         #[arg(long, value_parser = ["off", "listed", "open"], default_value = "listed")]
         registration: String,
     },
@@ -43,19 +43,19 @@ pub(super) enum DeviceCommand {
     List { product: String },
     /// Show a device
     Show { product: String, device: String },
-    /// Create a device, and print its secret this once; or let a disabled device connect again
+    /// Create a device and print its secret, which is only shown once, or enable a disabled device
     Add { product: String, device: String },
-    /// Disconnect a device, and do not let it connect again
+    /// Disconnect a device, and reject its future connections
     Disable { product: String, device: String },
     /// Remove a device, and disconnect it
     Remove { product: String, device: String },
-    /// Create or change many devices from a CSV file with lines `DeviceName,DeviceSecret`
+    /// Create or update many devices from a CSV file with lines `DeviceName,DeviceSecret`
     ///
-    /// If the secret is missing, one is generated for a new device. The file `-` is standard input.
+    /// If the secret is missing, one is generated for a new device. Use `-` to read standard input.
     Import {
         product: String,
         file: PathBuf,
-        /// Write the result of each line to this file, with the secrets that were generated
+        /// Write the result of each line to this file, including the generated secrets
         #[arg(long, value_name = "FILE")]
         report: Option<PathBuf>,
     },
@@ -64,10 +64,10 @@ pub(super) enum DeviceCommand {
         product: String,
         device: String,
         payload: String,
-        /// One of the device's own topics, such as /user/get
+        /// A custom topic of the device, such as /user/get
         #[arg(long)]
         topic: Option<String>,
-        /// How long the device may take to answer, such as 5s
+        /// How long to wait for the response, such as 5s
         #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration_arg)]
         timeout: Duration,
     },
@@ -141,15 +141,19 @@ impl AdminClient<'_> {
         Ok(())
     }
 
-    /// Sends the file in parts. Lines that are refused are reported, and the others are imported.
+    /// Imports a CSV file in batches. Rejected lines are reported, and do not stop the others.
     fn import_devices(&self, product: &str, file: &Path, report: Option<&Path>) -> Result<(), CtlError> {
         let text = read_text_file(file)?;
         let lines: Vec<&str> = text.lines().collect();
         let table = CsvTable::parse(&text, is_device_header);
         if let Some(line) = ambiguous_line(&table) {
-            return Err(CtlError::InvalidLine { file: file.display().to_string(), line, reason: AMBIGUOUS_DEVICE_LINE_MESSAGE.into() });
+            return Err(CtlError::InvalidLine {
+                file: file.display().to_string(),
+                line,
+                reason: AMBIGUOUS_DEVICE_LINE_MESSAGE.into(),
+            });
         }
-        // Each part is sent with a header, so that the node need not guess about its first line.
+        // Send a header with each batch, so that the node need not guess whether its first line is one.
         let first = table.header_line.unwrap_or(0);
         let usual_header = format!("DeviceName{}DeviceSecret", table.separator);
         let header = table.header_line.map_or(usual_header.as_str(), |line| lines[line - 1]);
@@ -160,9 +164,11 @@ impl AdminClient<'_> {
             let path = format!("products/{}/devices/import", encoded(product));
             let response = self.read_json(&path, self.send_text(&path, "text/csv", body.join("\n"))?)?;
             for mut item in response["items"].as_array().cloned().unwrap_or_default() {
-                // The answer counts the lines of this part only.
-                item["line"] =
-                    json!((item["line"].as_u64().unwrap_or_default() + (part * IMPORT_LINES_PER_REQUEST + first) as u64).saturating_sub(1));
+                // The response numbers the lines within this batch, including its header.
+                item["line"] = json!(
+                    (item["line"].as_u64().unwrap_or_default() + (part * IMPORT_LINES_PER_REQUEST + first) as u64)
+                        .saturating_sub(1)
+                );
                 results.push(item);
             }
             progress.inc(lines.len() as u64);
@@ -176,6 +182,7 @@ impl AdminClient<'_> {
         if refused == 0 { Ok(()) } else { Err(CtlError::LinesRefused { refused, total: results.len() }) }
     }
 
+    /// Prints the rejected lines and the totals, and the generated secrets unless they were written to a report file.
     fn print_import_results(&self, results: &[Value], has_report_file: bool) {
         if self.json {
             return results.iter().for_each(|item| println!("{item}"));
@@ -184,7 +191,12 @@ impl AdminClient<'_> {
             let new_secret = item["device_secret"].as_str().filter(|_| !has_report_file);
             match (item["result"].as_str(), new_secret) {
                 (Some("refused"), _) => {
-                    println!("line {}: {}: {}", item["line"], format_value(&item["device_name"]), format_value(&item["why"]));
+                    println!(
+                        "line {}: {}: {}",
+                        item["line"],
+                        format_value(&item["device_name"]),
+                        format_value(&item["why"])
+                    );
                 }
                 (_, Some(secret)) => println!("{},{secret}", format_value(&item["device_name"])),
                 (_, None) => {}
@@ -195,7 +207,7 @@ impl AdminClient<'_> {
     }
 }
 
-/// As a CSV file for spreadsheets.
+/// Writes the import results as a CSV file that is safe to open in a spreadsheet.
 fn write_report(file: &Path, results: &[Value]) -> Result<(), CtlError> {
     let row = |item: &Value| {
         let text = |name: &str| escape_cell(&escape_controls(item[name].as_str().unwrap_or_default()));

@@ -1,23 +1,23 @@
-//! What is inside one node: its log, and its configuration.
+//! The `node log` and `node config` commands.
 
 use clap::Args;
-use rollcall_terminal::{TextTable, format_value, format_field};
+use rollcall_terminal::{TextTable, format_field, format_value};
 use serde_json::Value;
 
-use super::error::CtlError;
 use super::client::{AdminClient, encoded, query_suffix};
+use super::error::CtlError;
 
 #[derive(Debug, Args)]
 pub(super) struct LogArgs {
     /// The name of the node
     name: String,
-    /// Only lines that are at least as important
+    /// Only lines of at least this severity
     #[arg(long, value_parser = ["error", "warn", "info", "debug", "trace"])]
     level: Option<String>,
-    /// Only lines that contain this
+    /// Only lines that contain this text
     #[arg(long)]
     search: Option<String>,
-    /// How many lines
+    /// How many of the newest lines to show
     #[arg(long, value_name = "NUMBER", default_value_t = 100)]
     last: u16,
 }

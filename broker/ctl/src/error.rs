@@ -1,5 +1,6 @@
-//! Everything that can go wrong when a node is asked, with what to do about it.
+//! The error type of `rollcall ctl` and its HTTP client.
 
+/// Why a command failed. The messages are for operators, and suggest a remedy where there is one.
 #[derive(Debug, thiserror::Error)]
 pub enum CtlError {
     #[error("no answer from {url}: {cause}; is the node running, and is this its http.bind (--url)?")]

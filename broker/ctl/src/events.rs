@@ -1,20 +1,20 @@
-//! Lifecycle events, listed or followed.
+//! The `events` command, which lists or follows lifecycle events.
 
 use std::io::{BufRead, BufReader, ErrorKind, IsTerminal as _};
 
 use clap::Args;
-use rollcall_terminal::{format_value, format_field, print_json};
+use rollcall_terminal::{format_field, format_value, print_json};
 use serde_json::Value;
 
-use super::error::CtlError;
 use super::client::{AdminClient, PAGE_SIZE, query_suffix};
+use super::error::CtlError;
 
 #[derive(Debug, Args)]
 pub(super) struct EventsArgs {
-    /// Only events after this seq. By default from the oldest event that is kept
+    /// Only events after this seq. By default the list starts at the oldest stored event
     #[arg(long)]
     after: Option<u64>,
-    /// Only this many events, the newest ones
+    /// Only the newest this many events
     #[arg(long, value_name = "NUMBER", conflicts_with = "after")]
     last: Option<usize>,
     /// Wait for new events, and print them as they happen
@@ -32,6 +32,7 @@ pub(super) struct EventsArgs {
 }
 
 impl EventsArgs {
+    /// Returns the filters as a suffix for a query string.
     fn query(&self) -> String {
         let EventsArgs { client_id, event, reason, .. } = self;
         query_suffix(&[("clientid", client_id.as_deref()), ("event", event.as_deref()), ("reason", reason.as_deref())])
@@ -64,7 +65,7 @@ impl AdminClient<'_> {
         }
     }
 
-    /// The newest events, the oldest of them first; and the `seq` of the last event there is.
+    /// Returns the newest `count` events, oldest first, and the `seq` of the node's last event.
     pub(super) fn newest_events(&self, count: usize, query: &str) -> Result<(Vec<Value>, u64), CtlError> {
         let mut items = Vec::new();
         let mut position = String::new();
@@ -81,6 +82,7 @@ impl AdminClient<'_> {
         Ok((items, seq.unwrap_or_default()))
     }
 
+    /// Prints events as they happen. It only returns, with an error, when the stream ends.
     fn follow_events(&self, after: Option<u64>, query: &str, print: &dyn Fn(&Value)) -> Result<(), CtlError> {
         let position = after.map(|seq| format!("&after={seq}")).unwrap_or_default();
         let response = self.send("GET", &format!("events?limit={PAGE_SIZE}{position}{query}"), "text/event-stream")?;
@@ -92,7 +94,8 @@ impl AdminClient<'_> {
         Err(CtlError::StreamEnded(ErrorKind::UnexpectedEof.into()))
     }
 
-    /// Prints events as lines of a table at a terminal, otherwise as JSON.
+    /// Returns a function that prints an event as a table row on a terminal, and otherwise as JSON. For a table, it
+    /// prints the header now.
     fn event_printer(&self) -> impl Fn(&Value) + use<> {
         let as_table = !self.json && std::io::stdout().is_terminal();
         if as_table {
@@ -102,7 +105,7 @@ impl AdminClient<'_> {
     }
 }
 
-/// Events come one by one, so the columns have fixed widths that most events fit in.
+/// The column headings, padded to fixed widths that fit most events, because rows are printed as they arrive.
 pub(super) const EVENT_TABLE_HEADER: [&str; 6] = [
     "SEQ       ",
     "TIME               ",
@@ -112,7 +115,7 @@ pub(super) const EVENT_TABLE_HEADER: [&str; 6] = [
     "WHAT",
 ];
 
-/// An event as a line of the table.
+/// Formats an event as one row under [`EVENT_TABLE_HEADER`].
 pub(crate) fn format_event_row(event: &Value) -> String {
     let first = |names: &[&str]| {
         let found = names.iter().find(|name| !event[**name].is_null());

@@ -1,4 +1,4 @@
-//! What commands read: files, standard input, and secrets typed at a terminal.
+//! Reads the input of commands: files, standard input, and secrets typed on a terminal.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read};
@@ -16,13 +16,13 @@ pub fn read_text_file(file: &Path) -> Result<String, CtlError> {
     decode_text(file, &read_bytes(file)?)
 }
 
-/// Reads an entry for the registry, also as `show --json` prints it.
+/// Reads a registry entry from a JSON file, which may be the output of `show --json`.
 pub fn read_entry(file: &Path) -> Result<Value, CtlError> {
     let entry = serde_json::from_str(&read_text_file(file)?);
     entry.map(strip_read_only_fields).map_err(|cause| CtlError::InvalidJson { name: display_name(file), cause })
 }
 
-/// Removes the fields that are shown, but cannot be set.
+/// Removes the fields that the API returns but does not accept.
 pub fn strip_read_only_fields(mut entry: Value) -> Value {
     const READ_ONLY_FIELDS: [&str; 10] = [
         "name",
@@ -42,10 +42,10 @@ pub fn strip_read_only_fields(mut entry: Value) -> Value {
     entry
 }
 
-/// Reads a PEM file. A DER file, such as `.cer` and `.crl` files of Windows, is converted to PEM.
+/// Reads a PEM file. A DER file, such as a `.cer` or `.crl` file from Windows, is converted to PEM with this `label`.
 pub fn read_pem(file: &Path, label: &str) -> Result<String, CtlError> {
     let bytes = read_bytes(file)?;
-    // DER begins with an ASN.1 sequence, and this one is longer than 127 bytes.
+    // DER starts with an ASN.1 SEQUENCE, here one with a long-form length (over 127 bytes).
     if !matches!(bytes[..], [0x30, length, ..] if length >= 0x80) {
         return decode_text(file, &bytes);
     }
@@ -54,7 +54,7 @@ pub fn read_pem(file: &Path, label: &str) -> Result<String, CtlError> {
     Ok(format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n")))
 }
 
-/// Asks for a secret at a terminal, or else reads the first line of standard input.
+/// Prompts for a secret on a terminal, and otherwise reads the first line of standard input.
 pub fn read_secret(prompt: &str) -> Result<String, CtlError> {
     if !io::stdin().is_terminal() {
         let text = read_text_file(Path::new("-"))?;
@@ -69,7 +69,7 @@ fn decode_text(file: &Path, bytes: &[u8]) -> Result<String, CtlError> {
     decode(bytes).map_err(|error| CtlError::Io { name: display_name(file), cause: failed(error) })
 }
 
-/// Also used for data that is not text, such as the payload of a message.
+/// Reads a file that need not be text, or standard input if `file` is `-`.
 pub fn read_bytes(file: &Path) -> Result<Vec<u8>, CtlError> {
     let mut bytes = Vec::new();
     let read = if file == Path::new("-") {

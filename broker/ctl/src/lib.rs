@@ -1,16 +1,16 @@
-//! `rollcall ctl`: asks and controls a running node over its HTTP interface.
+//! `rollcall ctl`: queries and controls a running cluster through the HTTP API of one of its nodes.
 //!
-//! This file has the command line. The files below carry out its commands, as methods of [`Node`].
+//! This file defines the command line. The modules implement the commands, as methods of [`AdminClient`].
 
 mod access;
 mod certificates;
+mod client;
 mod devices;
+mod diagnostics;
 mod error;
 mod events;
 mod input;
-mod diagnostics;
 mod messages;
-mod client;
 mod nodes;
 mod ota;
 mod publish;
@@ -31,20 +31,22 @@ use serde_json::Value;
 
 use client::query_suffix;
 
+pub use client::{AdminClient, ConnectArgs, parse_url};
 pub use error::CtlError;
-pub use client::{ConnectArgs, AdminClient, parse_url};
 
+/// The arguments of `rollcall ctl`.
 #[derive(Debug, Args)]
 pub struct CtlOptions {
     #[command(flatten)]
     access: ConnectArgs,
-    /// Print JSON for programs instead of tables for people
+    /// Print JSON instead of tables
     #[arg(long, global = true)]
     json: bool,
-    /// Repeat the command every 2 s, or as often as you say (--watch=500ms). Only for commands that change nothing
+    /// Repeat the command every 2 s, or at the given interval (--watch=500ms). Only for read-only commands
     #[arg(long, global = true, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "2s", value_parser = parse_duration_arg)]
     watch: Option<Duration>,
-    /// Change nothing, but tell which clients the change would disconnect. For users, policies, block rules and registered clients
+    /// Show which clients the change would disconnect, without making it. For users, policies, block rules and
+    /// registered clients
     #[arg(long, global = true)]
     dry_run: bool,
     #[command(subcommand)]
@@ -53,7 +55,7 @@ pub struct CtlOptions {
 
 #[derive(Debug, Subcommand)]
 enum CtlCommand {
-    /// Show the cluster: its leader, its Raft groups, and how many clients are connected
+    /// Show the cluster's health, its Raft groups with their leaders, and the number of connected clients
     Status,
     /// List the nodes and their states
     Nodes,
@@ -74,7 +76,7 @@ enum CtlCommand {
         /// Only clients connected to this node
         #[arg(long)]
         node: Option<String>,
-        /// Only clients that are connected, or with `false`, that are not
+        /// Only connected clients, or with `false`, only disconnected ones
         #[arg(long)]
         online: Option<bool>,
     },
@@ -87,25 +89,25 @@ enum CtlCommand {
         /// Also end their sessions
         #[arg(long)]
         purge: bool,
-        /// Also keep them out, by a block rule for each
+        /// Also add a block rule for each, so that they cannot reconnect
         #[arg(long)]
         block: bool,
     },
-    /// Print the packets of a client as they come and go, one JSON object per line
+    /// Record the MQTT packets to and from a client, one JSON object per line
     Packets {
         client_id: String,
         /// How long to record, such as 60s
         #[arg(long = "for", value_name = "DURATION", default_value = "5m", value_parser = parse_duration_arg)]
         time: Duration,
     },
-    /// Stop a node gracefully: its clients move to other nodes, then its process ends
+    /// Stop a node gracefully: its clients move to other nodes, then its process exits
     Drain {
         node: String,
         /// Do not wait until the node has stopped
         #[arg(long)]
         no_wait: bool,
     },
-    /// Spread the clients evenly: nodes with the most clients send some to the others, until all are within 5 % of the mean
+    /// Move clients from the busiest nodes to the others, until all are within 5 % of the mean
     Rebalance {
         /// Do not wait until the clients have moved
         #[arg(long)]
@@ -116,39 +118,39 @@ enum CtlCommand {
         #[command(subcommand)]
         command: NodeCommand,
     },
-    /// List lifecycle events: as a table at a terminal, otherwise as one JSON object per line
+    /// List lifecycle events: as a table on a terminal, otherwise as one JSON object per line
     Events(events::EventsArgs),
-    /// List who has changed what, the newest first: on the live page, with this program, or with other programs
+    /// Show the audit trail of changes made through the web UI, this command or the API, newest first
     Audit {
-        /// Only entries that contain this: a name, an address, a node, or what was done
+        /// Only entries whose user, address, node or description contains this text
         #[arg(long)]
         search: Option<String>,
-        /// How many
+        /// How many of the newest entries to show
         #[arg(long, value_name = "NUMBER", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
         last: u16,
     },
-    /// Explain why clients are disconnected, and what to do about each reason
+    /// List the disconnect reasons, with the cause and the remedy of each
     Reasons,
-    /// Show what each node does at the moment: connections, messages per second, CPU and memory
+    /// Show each node's current load: connections, messages per second, CPU and memory
     Activity,
-    /// Tell whether the node is alive, and whether it can serve clients
+    /// Check whether the node is alive and ready to serve clients
     Health,
-    /// Tell what became of a change that was not yet decided
+    /// Show the outcome of a change that was still undecided when its request timed out
     Change {
         /// The number of the change, from the error message
         number: u32,
     },
-    /// Print the node's metrics, as Prometheus gets them
+    /// Print the node's metrics in the Prometheus text format
     Metrics {
         /// Only metrics whose names begin with this
         #[arg(default_value = "")]
         prefix: String,
     },
-    /// Print the OpenAPI document of the HTTP interface
+    /// Print the OpenAPI document of the HTTP API
     Openapi,
     /// Publish a message to a topic, or to a single client
     Publish(publish::PublishArgs),
-    /// Show messages as they are published, from all nodes
+    /// Stream messages from all nodes as they are published
     Messages(messages::MessagesArgs),
     /// List or clear retained messages
     Retained {
@@ -160,27 +162,27 @@ enum CtlCommand {
         #[command(subcommand)]
         command: users::UserCommand,
     },
-    /// Find out what a client may do
+    /// Check a client's permissions
     Access {
         #[command(subcommand)]
         command: access::AccessCommand,
     },
-    /// Manage policies: who may connect, and who may publish or subscribe to which topics
+    /// Manage policies, which allow or deny connecting, publishing and subscribing
     Policies {
         #[command(subcommand)]
         command: access::PolicyCommand,
     },
-    /// Manage block rules: who may not connect, whatever the policies say
+    /// Manage block rules, which reject clients regardless of the policies
     BlockRules {
         #[command(subcommand)]
         command: access::BlockRuleCommand,
     },
-    /// Manage registered clients: whether they may connect, their attributes, and what groups of them may do
+    /// Manage registered clients: their state, their attributes, and the permissions of client groups
     Clients {
         #[command(subcommand)]
         command: access::ClientCommand,
     },
-    /// Manage sinks: where lifecycle events are sent
+    /// Manage sinks, which deliver lifecycle events and messages to other systems
     Sinks {
         #[command(subcommand)]
         command: sinks::SinkCommand,
@@ -200,26 +202,27 @@ enum CtlCommand {
         #[command(subcommand)]
         command: devices::DeviceCommand,
     },
-    /// Manage firmware, and the campaigns that bring it to devices
+    /// Manage firmware, and the campaigns that roll it out to devices
     Ota {
         #[command(subcommand)]
         command: ota::OtaCommand,
     },
-    /// Manage the authorities that may issue device certificates
+    /// Manage the certificate authorities that may issue device certificates
     Authorities {
         #[command(subcommand)]
         command: certificates::AuthorityCommand,
     },
-    /// Show the limits on connections, or change them
+    /// Show or change the connection limits
     Limits(nodes::LimitsArgs),
-    /// Reload the node's configuration. This applies what may change while the node runs
+    /// Reload the node's configuration, and apply the keys that need no restart
     Reload,
     /// Wait until the cluster is ready: enough nodes are up, and every Raft group has a leader
     Wait {
-        /// How many nodes have to be up
+        /// The minimum number of nodes that must be up
         #[arg(long, default_value_t = 1)]
         nodes: usize,
-        /// How many replicas every Raft group must have, too. Until then, the loss of another disk may be one too many
+        /// The minimum number of replicas that every Raft group must have. With fewer, losing another disk may lose
+        /// data
         #[arg(long, default_value_t = 1)]
         replicas: usize,
         /// How long to wait, such as 60s
@@ -232,21 +235,21 @@ enum CtlCommand {
 enum NodeCommand {
     /// Show the last lines of the node's log
     Log(diagnostics::LogArgs),
-    /// Show the configuration in force on the node, without secrets
+    /// Show the node's effective configuration, without secrets
     Config {
         name: String,
-        /// Only keys that somebody has set
+        /// Only keys that were set explicitly
         #[arg(long)]
         changed: bool,
     },
-    /// Remove a node from the cluster for good. Its data moves to the other nodes first
+    /// Permanently remove a node from the cluster. Its data moves to the other nodes first
     Remove {
         name: String,
         /// Do not wait until the node has left
         #[arg(long)]
         no_wait: bool,
-        /// Also remove all nodes with higher numbers, the highest first, if names end in numbers like node-3. It is no error
-        /// if there are none
+        /// Also remove all nodes with higher numbers, highest first, if names end in a number like node-3. Succeeds if
+        /// there are none
         #[arg(long, conflicts_with = "no_wait")]
         and_above: bool,
     },
@@ -255,7 +258,7 @@ enum NodeCommand {
 /// Runs `rollcall ctl`.
 ///
 /// # Errors
-/// If the node cannot be reached, or refuses.
+/// If the node cannot be reached or rejects the request, or the command's input is invalid.
 pub fn run(options: CtlOptions) -> Result<(), CtlError> {
     let json = options.json;
     let dry_run = options.dry_run;
@@ -263,13 +266,13 @@ pub fn run(options: CtlOptions) -> Result<(), CtlError> {
     let Some(interval) = options.watch else { return node.execute(&options.command) };
     loop {
         if !options.json {
-            // Moves the cursor to the top left, and clears the screen.
+            // Move the cursor to the top left, and clear the screen.
             print!("\x1b[H\x1b[2J");
-            // Needed because there is no line break. If this fails, so does printing what follows.
+            // Flush because there is no line break. If this fails, the command's own output fails too.
             let _ = std::io::stdout().flush();
         }
         match node.execute(&options.command) {
-            // The node may come back.
+            // Keep watching: the node may be restarting.
             Err(error @ CtlError::Unreachable { .. }) => println!("{error}"),
             other => other?,
         }
@@ -280,7 +283,10 @@ pub fn run(options: CtlOptions) -> Result<(), CtlError> {
 impl AdminClient<'_> {
     fn execute(&self, command: &CtlCommand) -> Result<(), CtlError> {
         let node = self;
-        if matches!(command, CtlCommand::Nodes | CtlCommand::Sessions { .. } | CtlCommand::Session { .. } | CtlCommand::Activity) {
+        if matches!(
+            command,
+            CtlCommand::Nodes | CtlCommand::Sessions { .. } | CtlCommand::Session { .. } | CtlCommand::Activity
+        ) {
             node.warn_without_majority();
         }
         match command {
@@ -334,8 +340,12 @@ impl AdminClient<'_> {
             CtlCommand::Drain { node: name, no_wait } => node.drain_node(name, !no_wait),
             CtlCommand::Wait { nodes, replicas, timeout } => node.wait_until_ready(*nodes, *replicas, *timeout),
             CtlCommand::Node { command: NodeCommand::Log(args) } => node.show_log(args),
-            CtlCommand::Node { command: NodeCommand::Config { name, changed } } => node.show_configuration(name, *changed),
-            CtlCommand::Node { command: NodeCommand::Remove { name, and_above: true, .. } } => node.remove_nodes_from(name),
+            CtlCommand::Node { command: NodeCommand::Config { name, changed } } => {
+                node.show_configuration(name, *changed)
+            }
+            CtlCommand::Node { command: NodeCommand::Remove { name, and_above: true, .. } } => {
+                node.remove_nodes_from(name)
+            }
             CtlCommand::Node { command: NodeCommand::Remove { name, no_wait, and_above: false } } => {
                 node.remove_node(name, !no_wait)
             }
@@ -343,7 +353,7 @@ impl AdminClient<'_> {
     }
 }
 
-/// Prints the result of a reload.
+/// Prints each key that a reload found changed, and whether the new value is in effect.
 fn print_reload_result(changes: &Value) {
     let results = [
         ("applied", "in force"),

@@ -1,4 +1,4 @@
-//! Messages as they are published.
+//! The `messages` command, which streams messages as they are published.
 
 use std::io::{BufRead as _, BufReader, ErrorKind};
 use std::num::NonZeroUsize;
@@ -7,8 +7,8 @@ use clap::Args;
 use rollcall_terminal::format_value;
 use serde_json::Value;
 
-use super::error::CtlError;
 use super::client::{AdminClient, encoded};
+use super::error::CtlError;
 use super::retained::with_payload_preview;
 
 #[derive(Debug, Args)]
@@ -16,7 +16,7 @@ pub(super) struct MessagesArgs {
     /// Topics, or filters such as 'plant/7/#'
     #[arg(required = true, value_name = "FILTER")]
     filters: Vec<String>,
-    /// Begin with the messages that are retained already
+    /// Start with the messages that are already retained
     #[arg(long)]
     retained: bool,
     /// Stop after this many messages
@@ -39,7 +39,11 @@ impl AdminClient<'_> {
                 continue;
             }
             self.print(&message, |message| {
-                println!("{}  {}", format_value(&message["topic"]), format_value(&with_payload_preview(message)["payload"]));
+                println!(
+                    "{}  {}",
+                    format_value(&message["topic"]),
+                    format_value(&with_payload_preview(message)["payload"])
+                );
             });
             remaining -= 1;
             if remaining == 0 {

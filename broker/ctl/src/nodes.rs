@@ -1,35 +1,36 @@
-//! Limits, draining, rebalancing and removing nodes, with their progress.
+//! The commands that set limits and that drain, rebalance and remove nodes, with their progress display.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use rollcall_terminal::{progress_bar, format_value, spinner};
+use rollcall_terminal::{format_value, progress_bar, spinner};
 use serde_json::{Value, json};
 
-use super::error::CtlError;
 use super::client::{AdminClient, encoded};
+use super::error::CtlError;
 
-/// Between two requests for the progress.
+/// The interval between two progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The clients have settled when the numbers of connections have not changed for so long.
+/// A rebalance has settled when the connection counts have not changed for this long.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-/// How long to wait for clients that were sent to another node.
+/// How long to wait for moved clients to reconnect.
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long to wait if no node answers.
+/// How long to keep polling while no node responds.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Each option is a number of connections, or `none`.
+/// New connection limits. Each is a number, or `none`.
 #[derive(Debug, Args)]
 pub(super) struct LimitsArgs {
-    /// The most connections of the whole cluster
+    /// The maximum number of connections in the whole cluster
     #[arg(long, value_name = "NUMBER|none", value_parser = parse_limit)]
     max_connections: Option<ConnectionLimit>,
-    /// The most connections of each node
+    /// The maximum number of connections on each node
     #[arg(long, value_name = "NUMBER|none", value_parser = parse_limit)]
     max_connections_per_node: Option<ConnectionLimit>,
 }
 
+/// A limit on the command line. `None` means unlimited.
 #[derive(Clone, Copy, Debug)]
 struct ConnectionLimit(Option<u64>);
 
@@ -41,7 +42,7 @@ fn parse_limit(text: &str) -> Result<ConnectionLimit, &'static str> {
 }
 
 impl AdminClient<'_> {
-    /// Changes the limits that are given, and prints all of them.
+    /// Changes the limits that are given, and prints all limits.
     pub(super) fn run_limits(&self, change: &LimitsArgs) -> Result<(), CtlError> {
         let given = [
             ("max_connections", change.max_connections),
@@ -49,9 +50,11 @@ impl AdminClient<'_> {
         ];
         let mut limits = self.get("limits")?;
         if given.iter().any(|(_, limit)| limit.is_some()) {
-            given.iter().filter_map(|(name, limit)| Some((name, (*limit)?))).for_each(|(name, ConnectionLimit(limit))| {
-                limits[name] = json!(limit);
-            });
+            given.iter().filter_map(|(name, limit)| Some((name, (*limit)?))).for_each(
+                |(name, ConnectionLimit(limit))| {
+                    limits[name] = json!(limit);
+                },
+            );
             limits = self.read_json("limits", self.send_json("PUT", "limits", &limits)?)?;
         }
         self.print(&limits, |limits| {
@@ -65,7 +68,7 @@ impl AdminClient<'_> {
         Ok(())
     }
 
-    /// With `wait`, returns when the node has stopped.
+    /// Starts draining a node. With `wait`, returns when it has stopped.
     pub(super) fn drain_node(&self, name: &str, wait: bool) -> Result<(), CtlError> {
         let before = self.get("nodes")?;
         self.send("POST", &format!("nodes/{}/drain", encoded(name)), "application/json")?;
@@ -88,7 +91,7 @@ impl AdminClient<'_> {
         Ok(())
     }
 
-    /// With `wait`, returns when the node is no longer listed.
+    /// Starts removing a node. With `wait`, returns when it is no longer listed.
     pub(super) fn remove_node(&self, name: &str, wait: bool) -> Result<(), CtlError> {
         let before = self.get("nodes")?;
         self.send("DELETE", &format!("nodes/{}", encoded(name)), "application/json")?;
@@ -112,7 +115,7 @@ impl AdminClient<'_> {
         Ok(())
     }
 
-    /// Removes this node and those with higher numbers, one after the other.
+    /// Removes the node `lowest` and all with the same stem and a higher number, one at a time and highest first.
     pub fn remove_nodes_from(&self, lowest: &str) -> Result<(), CtlError> {
         let (stem, lowest) = split_ordinal(lowest).ok_or_else(|| CtlError::UnnumberedNodeName(lowest.to_owned()))?;
         let nodes = self.get("nodes")?;
@@ -130,7 +133,8 @@ impl AdminClient<'_> {
         numbers.iter().rev().try_for_each(|number| self.remove_node(&format!("{stem}-{number}"), true))
     }
 
-    /// Repeats until the clients are spread evenly, or moving them changes nothing: some may return to where they were.
+    /// Rebalances repeatedly, because clients may return to their old node. Stops when they are balanced or a round
+    /// makes no progress.
     pub(super) fn rebalance(&self, wait: bool) -> Result<(), CtlError> {
         let mut surplus = u64::MAX;
         loop {
@@ -144,7 +148,12 @@ impl AdminClient<'_> {
                 println!("the connections are spread evenly");
             } else {
                 moves.iter().for_each(|step| {
-                    println!("{} clients move from {} to {}", step["count"], format_value(&step["from"]), format_value(&step["to"]))
+                    println!(
+                        "{} clients move from {} to {}",
+                        step["count"],
+                        format_value(&step["from"]),
+                        format_value(&step["to"])
+                    )
                 });
             }
             if left == 0 || !wait {
@@ -158,14 +167,17 @@ impl AdminClient<'_> {
         }
     }
 
-    /// Waits until there are as many connections as before, and their numbers no longer change: some clients take a while to
-    /// connect again, and sending more of them meanwhile would be too many. Some never return, so this ends after
-    /// [`REBALANCE_TIMEOUT`].
+    /// Waits until there are `before` connections again and the counts are stable.
+    ///
+    /// Some clients are slow to reconnect, and another round before that would move too many. Some never reconnect, so
+    /// it gives up after [`REBALANCE_TIMEOUT`].
     fn wait_until_settled(&self, before: u64) -> Result<(), CtlError> {
         let started_at = Instant::now();
         let mut last = connection_counts(&self.get("nodes")?);
         let mut since = started_at;
-        while started_at.elapsed() < REBALANCE_TIMEOUT && (since.elapsed() < SETTLE_TIME || last.iter().sum::<u64>() < before) {
+        while started_at.elapsed() < REBALANCE_TIMEOUT
+            && (since.elapsed() < SETTLE_TIME || last.iter().sum::<u64>() < before)
+        {
             sleep(POLL_INTERVAL);
             let now = connection_counts(&self.get("nodes")?);
             if now != last {
@@ -176,8 +188,8 @@ impl AdminClient<'_> {
         Ok(())
     }
 
-    /// Requests the list of nodes again and again while `progress` returns `Some`. If the node that is asked is the one that
-    /// stops, another one of the list `before` answers.
+    /// Polls the node list while `progress` returns `Some`. If the queried node is the one that stops, the other nodes
+    /// in the list `before` are used.
     fn poll_nodes_while(&self, before: &Value, progress: impl Fn(&Value) -> Option<()>) -> Result<(), CtlError> {
         let addresses =
             before["items"].as_array().into_iter().flatten().filter_map(|node| node["http_address"].as_str());
@@ -209,18 +221,18 @@ impl AdminClient<'_> {
     }
 }
 
-/// The connections of each node.
+/// Returns the number of connections on each node.
 fn connection_counts(nodes: &Value) -> Vec<u64> {
     nodes["items"].as_array().into_iter().flatten().filter_map(|node| node["connections"].as_u64()).collect()
 }
 
-/// `node-3` → (`node`, 3).
+/// Splits a name such as `node-3` into `node` and 3.
 fn split_ordinal(name: &str) -> Option<(&str, u64)> {
     let (stem, number) = name.rsplit_once('-')?;
     Some((stem, number.parse().ok()?))
 }
 
-/// While a node is being replaced, two have its name: this returns the one that is leaving.
+/// Finds a node by name. While a node is being replaced, two have its name, and the one that is leaving is returned.
 fn find_node<'a>(nodes: &'a Value, name: &str) -> Option<&'a Value> {
     let mut of_name = nodes["items"].as_array()?.iter().filter(|node| node["name"] == name);
     let first = of_name.next()?;

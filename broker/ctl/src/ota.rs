@@ -1,4 +1,4 @@
-//! Firmware, and the campaigns that bring it to devices.
+//! The `ota` commands for firmware and the campaigns that roll it out to devices.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -6,14 +6,14 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{progress_bar, format_value, print_all_fields};
+use rollcall_terminal::{format_value, print_all_fields, progress_bar};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::error::CtlError;
 use super::client::{AdminClient, encoded};
+use super::error::CtlError;
 
-/// Between two requests for the progress of a campaign.
+/// The interval between two requests for a campaign's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
@@ -25,7 +25,7 @@ pub(super) enum OtaCommand {
         product: String,
         version: String,
         file: PathBuf,
-        /// The module of the device that the firmware is for. By default the device itself
+        /// The device module that the firmware is for. By default the whole device
         #[arg(long)]
         module: Option<String>,
     },
@@ -35,7 +35,7 @@ pub(super) enum OtaCommand {
     List,
     /// Show a campaign
     Show { campaign: String },
-    /// Start or change a campaign, and show its progress
+    /// Start or update a campaign, and show its progress
     Start {
         campaign: String,
         #[command(flatten)]
@@ -46,18 +46,18 @@ pub(super) enum OtaCommand {
     },
     /// Show the progress of a campaign until it has finished
     Watch { campaign: String },
-    /// Pause a campaign: no more devices are notified for now
+    /// Pause a campaign, so that no more devices are notified
     Pause { campaign: String },
     /// Resume a paused campaign
     Resume { campaign: String },
-    /// End a campaign for good
+    /// Cancel a campaign permanently
     Cancel { campaign: String },
     /// Remove a campaign and the progress of its devices
     Forget { campaign: String },
     /// List the devices that a campaign has notified, with their progress
     Devices {
         campaign: String,
-        /// Only devices in this state
+        /// Only devices in this state; `told` means notified
         #[arg(long, value_parser = ["told", "upgrading", "succeeded", "failed"])]
         state: Option<String>,
     },
@@ -77,7 +77,7 @@ pub(super) struct CampaignArgs {
     /// How many devices are notified per second
     #[arg(long, default_value_t = 50)]
     rate: u32,
-    /// Only devices that have one of these versions now
+    /// Only devices that currently run one of these versions
     #[arg(long, value_delimiter = ',', value_name = "VERSION")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     from: Vec<String>,
@@ -95,7 +95,9 @@ impl AdminClient<'_> {
             Ok(())
         };
         match command {
-            OtaCommand::Firmware { product, version: Some(version) } => self.show(&firmware_path(product, version), print_all_fields),
+            OtaCommand::Firmware { product, version: Some(version) } => {
+                self.show(&firmware_path(product, version), print_all_fields)
+            }
             OtaCommand::Firmware { product, version: None } => {
                 let columns = ["version", "size", "module", "sha256", "safe", "nodes"];
                 self.print_list(&format!("products/{}/firmware", encoded(product)), "", &columns)

@@ -1,4 +1,4 @@
-//! Publishing a message.
+//! The `publish` command.
 
 use std::path::Path;
 
@@ -7,21 +7,21 @@ use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use serde_json::json;
 
+use super::client::AdminClient;
 use super::error::CtlError;
 use super::input::read_bytes;
-use super::client::AdminClient;
 
 #[derive(Debug, Args)]
 pub(super) struct PublishArgs {
     topic: String,
-    /// The content of the message. By default it is read from standard input
+    /// The payload. By default it is read from standard input
     payload: Option<String>,
-    /// Send the message only to this client, whatever it is subscribed to
+    /// Deliver the message only to this client, regardless of its subscriptions
     #[arg(long)]
     client_id: Option<String>,
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=2))]
     qos: u8,
-    /// Keep the message for later subscribers
+    /// Retain the message for later subscribers
     #[arg(long)]
     retain: bool,
 }

@@ -1,13 +1,13 @@
-//! Retained messages.
+//! The commands that list and clear retained messages.
 
 use clap::Subcommand;
 use rollcall_terminal::TextTable;
 use serde_json::{Value, json};
 
-use super::error::CtlError;
 use super::client::{AdminClient, encoded, query_suffix};
+use super::error::CtlError;
 
-/// Characters of a message that a table shows.
+/// How many characters of a payload are shown in a table.
 const MAX_PREVIEW_CHARS: usize = 60;
 
 #[derive(Debug, Subcommand)]
@@ -57,7 +57,7 @@ impl AdminClient<'_> {
     }
 }
 
-/// As much of the message as has room in a table.
+/// Returns the message with its payload truncated for a table, or replaced by `(binary)`.
 pub(super) fn with_payload_preview(item: &Value) -> Value {
     let payload = item["payload"].as_str().unwrap_or_default();
     let preview = match payload.char_indices().nth(MAX_PREVIEW_CHARS) {

@@ -1,14 +1,14 @@
-//! One session with its latest events, and what can be done with clients.
+//! The `session`, `kick` and `packets` commands.
 
 use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
 
-use rollcall_terminal::{print_scalar_fields, print_json_table, print_json};
+use rollcall_terminal::{print_json, print_json_table, print_scalar_fields};
 use serde_json::json;
 
+use super::client::{AdminClient, encoded};
 use super::error::CtlError;
 use super::events::{EVENT_TABLE_HEADER, format_event_row};
-use super::client::{AdminClient, encoded};
 
 /// How many events are shown with a session.
 const RECENT_EVENT_COUNT: usize = 10;
@@ -62,10 +62,10 @@ impl AdminClient<'_> {
         Ok(())
     }
 
-    /// Until the time is over.
+    /// Prints a client's packets for the given time.
     pub(super) fn record_packets(&self, client_id: &str, time: Duration) -> Result<(), CtlError> {
         let path = format!("sessions/{}/packets?seconds={}", encoded(client_id), time.as_secs().max(1));
-        // As events, which a silent client does not make too quiet.
+        // Request server-sent events, whose keep-alive comments prevent a read timeout while the client is idle.
         let response = self.send("GET", &path, "text/event-stream")?;
         for line in BufReader::new(response.into_body().into_reader()).lines() {
             let line = line.map_err(CtlError::StreamEnded)?;

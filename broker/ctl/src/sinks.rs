@@ -1,4 +1,4 @@
-//! Sinks: where events and messages are sent.
+//! The `sinks` commands.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -7,9 +7,9 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::client::{AdminClient, encoded};
 use super::error::CtlError;
 use super::input::{read_entry, read_secret};
-use super::client::{AdminClient, encoded};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SinkCommand {
@@ -17,47 +17,48 @@ pub(super) enum SinkCommand {
     List,
     /// Show a sink
     Show { name: String },
-    /// Create or replace a sink. A replaced sink continues where it was
+    /// Create or replace a sink. A replaced sink continues at its current position
     ///
-    /// With `--pull` or `--password`, this asks for the secret at a terminal, otherwise reads it from standard input. If that
-    /// is empty, the secret stays the same.
+    /// With `--pull` or `--password`, this prompts for the secret on a terminal, and otherwise reads it from standard
+    /// input. An empty input keeps the current secret.
     Set {
         name: String,
-        /// Read the sink from a JSON file, as printed by `show --json`, instead of the other options. `-` is standard input
-        #[arg(long, value_name = "FILE", conflicts_with = "Sink")]
+        /// Read the sink from a JSON file, as printed by `show --json`, instead of from the other options. Use `-` for
+        /// standard input
+        #[arg(long, value_name = "FILE", conflicts_with = "SinkArgs")]
         from: Option<PathBuf>,
         #[command(flatten)]
         sink: Box<SinkArgs>,
     },
     /// Remove a sink, with its dead letters
     Remove { name: String },
-    /// Send one message to a sink, and say whether it has arrived
+    /// Send one test message to a sink, and report whether it was delivered
     Test {
         name: String,
-        /// Its topic, by default rollcall/test
+        /// The topic, by default rollcall/test
         #[arg(long)]
         topic: Option<String>,
-        /// Its payload, by default a small JSON object
+        /// The payload, by default a small JSON object
         #[arg(long)]
         payload: Option<String>,
     },
-    /// Stop sending to a sink. What it should get waits for it
+    /// Pause a sink. Its events and messages are kept until it is resumed
     Pause { name: String },
-    /// Let a paused sink go on
+    /// Resume a paused sink
     Resume { name: String },
-    /// Send again what a sink has already got
+    /// Redeliver what a sink has already received
     Replay {
         name: String,
-        /// Begin after the event with this seq, or after the message at this position
+        /// Replay after the event with this seq, or after the message at this position
         #[arg(long, required_unless_present = "offset", conflicts_with = "offset")]
         after: Option<u64>,
         /// For a Kafka source: the next offset of a partition
         #[arg(long, value_name = "TOPIC/PARTITION=OFFSET", value_parser = parse_pair::<u64>)]
         offset: Vec<(String, u64)>,
     },
-    /// List dead letters: events that were given up because the sink did not accept them
+    /// List dead letters: events whose delivery was abandoned because the sink did not accept them
     DeadLetters { name: String },
-    /// Send dead letters again
+    /// Retry the delivery of dead letters
     Retry {
         name: String,
         /// Only the event with this seq
@@ -73,21 +74,21 @@ pub(super) enum SinkCommand {
     },
 }
 
-/// The body of the HTTP request. One option of the group `kind`, or `--topic` alone, says what kind of sink it is.
+/// The options that define a sink. One option of the group `kind`, or `--topic` alone, selects the sink's type.
 #[derive(Debug, Args, Serialize)]
 pub(super) struct SinkArgs {
     /// Send events to this URL by HTTP POST
     #[arg(long, value_name = "URL", group = "kind", conflicts_with = "topic", required_unless_present_any = ["from", "topic", "kind"])]
     #[serde(skip)]
     webhook: Option<String>,
-    /// Publish events to this MQTT topic. ${ClientId} stands for the id of the client. With --kafka: the Kafka topic
+    /// Publish events to this MQTT topic, where ${ClientId} expands to the client's id. With --kafka: the Kafka topic
     #[arg(long, value_name = "TOPIC", conflicts_with_all = ["file", "pull"])]
     topic: Option<String>,
     /// Write events to a file on the node that serves the sink (`sinks.directory`)
     #[arg(long, group = "kind")]
     #[serde(skip)]
     file: bool,
-    /// Let consumers ask for the events, as in a namespace of Azure Event Grid
+    /// Let consumers pull the events, as from an Azure Event Grid namespace
     #[arg(long, group = "kind")]
     #[serde(skip)]
     pull: bool,
@@ -116,17 +117,17 @@ pub(super) struct SinkArgs {
     /// The table in PostgreSQL
     #[arg(long)]
     table: Option<String>,
-    /// What goes into a column, such as 'celsius=${Payload.t}'. May be repeated
+    /// The template for a column's value, such as 'celsius=${Payload.t}'. May be repeated
     #[arg(long, value_name = "NAME=TEMPLATE", value_parser = parse_pair::<String>)]
     #[serde(skip)]
     column: Vec<(String, String)>,
-    /// How to sign in to Kafka
+    /// The SASL mechanism for Kafka
     #[arg(long, value_parser = ["plain", "scram-sha-256", "scram-sha-512", "oauthbearer", "aws-msk-iam"])]
     sasl: Option<String>,
-    /// The user at Kafka, PostgreSQL or the other broker
+    /// The username for Kafka, PostgreSQL or the other broker
     #[arg(long)]
     username: Option<String>,
-    /// Ask for that user's password
+    /// Prompt for the password of --username
     #[arg(long)]
     #[serde(skip)]
     password: bool,
@@ -136,10 +137,10 @@ pub(super) struct SinkArgs {
     /// Only events with these CloudEvents types
     #[arg(long = "only", value_name = "TYPE", value_delimiter = ',')]
     types: Vec<String>,
-    /// Begin with the events after this seq. By default only new events are sent
+    /// Start with the events after this seq. By default only new events are sent
     #[arg(long)]
     after: Option<u64>,
-    /// Keep so many messages after they have arrived, for a replay
+    /// Keep this many delivered messages for a replay
     #[arg(long)]
     keep: Option<usize>,
 }
@@ -150,6 +151,7 @@ fn parse_pair<T: FromStr>(text: &str) -> Result<(String, T), &'static str> {
 }
 
 impl SinkArgs {
+    /// Builds the request body, and prompts for the secret if one is needed.
     fn to_entry(&self, name: &str) -> Result<Value, CtlError> {
         let urls = [
             ("webhook", &self.webhook),
@@ -176,14 +178,14 @@ impl SinkArgs {
             entry["secret"] = json!(if secret.is_empty() { REDACTED_SECRET } else { &secret });
         }
         if let Some(fields) = entry.as_object_mut() {
-            // An older node refuses fields that it does not know, also empty ones.
+            // Leave out empty fields, because an older node rejects unknown fields even if they are empty.
             fields.retain(|_, value| ![json!(null), json!([]), json!({})].contains(value));
         }
         Ok(entry)
     }
 }
 
-/// A node shows this in place of a secret, and keeps the secret if it gets this back.
+/// The placeholder that a node returns instead of a secret. Sending it back keeps the secret unchanged.
 const REDACTED_SECRET: &str = "…";
 
 impl AdminClient<'_> {
@@ -216,7 +218,9 @@ impl AdminClient<'_> {
                 let columns = ["seq", "event", "attempts", "outcome", "given_up_at"];
                 self.print_list(&format!("sinks/{}/dead-letters", encoded(name)), "", &columns)
             }
-            SinkCommand::Retry { name, seq } => self.change_dead_letters("POST", name, "/retry", *seq, "will be sent again"),
+            SinkCommand::Retry { name, seq } => {
+                self.change_dead_letters("POST", name, "/retry", *seq, "will be sent again")
+            }
             SinkCommand::Discard { name, seq } => self.change_dead_letters("DELETE", name, "", *seq, "were deleted"),
         }
     }
@@ -227,9 +231,17 @@ impl AdminClient<'_> {
         Ok(())
     }
 
-    fn change_dead_letters(&self, method: &str, name: &str, path_suffix: &str, seq: Option<u64>, confirmation: &str) -> Result<(), CtlError> {
+    fn change_dead_letters(
+        &self,
+        method: &str,
+        name: &str,
+        path_suffix: &str,
+        seq: Option<u64>,
+        confirmation: &str,
+    ) -> Result<(), CtlError> {
         let query = seq.map_or_else(String::new, |seq| format!("?seq={seq}"));
-        let response = self.request_json(method, &format!("sinks/{}/dead-letters{path_suffix}{query}", encoded(name)))?;
+        let response =
+            self.request_json(method, &format!("sinks/{}/dead-letters{path_suffix}{query}", encoded(name)))?;
         self.print(&response, |response| println!("{} events {confirmation}", response["events"]));
         Ok(())
     }

@@ -1,15 +1,16 @@
-//! The state of the cluster: nodes, health, warnings, activity, metrics; and waiting until it is ready.
+//! The commands that show the cluster's status, nodes, health, audit trail, activity and metrics, and that wait until
+//! it is ready.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rollcall_terminal::{TextTable, format_value, format_field, print_scalar_fields, print_json_table};
+use rollcall_terminal::{TextTable, format_field, format_value, print_json_table, print_scalar_fields};
 use serde_json::{Value, json};
 
-use super::error::CtlError;
 use super::client::{AdminClient, query_suffix};
+use super::error::CtlError;
 
-/// Between two requests while waiting.
+/// The interval between two readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl AdminClient<'_> {
@@ -45,7 +46,8 @@ impl AdminClient<'_> {
 
     pub(super) fn show_health(&self) -> Result<(), CtlError> {
         let alive = self.get("/healthz")?;
-        // Printed even if the node is not ready, because it says why. Only this needs a token.
+        // Print the health before checking readiness, because it explains why the node is not ready. Only this request
+        // needs a token.
         let cluster = self.get(CLUSTER_PATH);
         if let (Ok(cluster), false) = (&cluster, self.json) {
             print_health(cluster);
@@ -64,7 +66,7 @@ impl AdminClient<'_> {
         Ok(())
     }
 
-    /// Lists the nodes. The state of a node that does not answer is marked, because it may be out of date.
+    /// Lists the nodes. The state of an unresponsive node is marked, because it may be out of date.
     pub(super) fn list_nodes(&self) -> Result<(), CtlError> {
         if self.json {
             return self.print_list("nodes", "", &[]);
@@ -82,7 +84,7 @@ impl AdminClient<'_> {
         Ok(())
     }
 
-    /// Warns on standard error, so that standard output has only what was asked for.
+    /// Warns if the node has no majority. It uses standard error, so that the command's own output stays clean.
     pub(super) fn warn_without_majority(&self) {
         // If this request fails, so does the command itself, which reports the error.
         if let Some(warning) = self.get(CLUSTER_PATH).ok().as_ref().and_then(no_majority_warning) {
@@ -106,7 +108,8 @@ impl AdminClient<'_> {
         })
     }
 
-    /// Returns when `nodes` nodes are up, this node serves, and every Raft group with a replica on it has a leader.
+    /// Waits until `nodes` nodes are up, the queried node serves clients, its Raft groups have leaders, and all groups
+    /// have `replicas` voters.
     pub(super) fn wait_until_ready(&self, nodes: usize, replicas: usize, timeout: Duration) -> Result<(), CtlError> {
         let started_at = Instant::now();
         loop {
@@ -123,7 +126,7 @@ impl AdminClient<'_> {
         Ok(())
     }
 
-    /// Why the cluster is not ready.
+    /// Returns why the cluster is not ready, or `None` if it is.
     fn not_ready_reason(&self, min_nodes: usize, replicas: usize) -> Result<Option<String>, CtlError> {
         let nodes = self.get("nodes")?;
         let cluster = self.get("cluster")?;
@@ -150,7 +153,7 @@ impl AdminClient<'_> {
         if replicas == 1 {
             return Ok(None);
         }
-        // A node that has lost its disk has its old replicas, too, until it has left.
+        // A node that lost its disk still counts as a replica until it has left the cluster.
         if let Some(node) = items(&nodes["items"]).iter().find(|node| node["leaving"] == true) {
             return Ok(Some(format!("{} is leaving the cluster", format_value(&node["name"]))));
         }
@@ -166,7 +169,7 @@ fn warnings(cluster: &Value) -> impl Iterator<Item = &Value> {
     cluster["warnings"].as_array().into_iter().flatten()
 }
 
-/// The warning as one line.
+/// Formats a warning as one line.
 fn warning_line(warning: &Value) -> String {
     let since = match &warning["since"] {
         Value::Null => String::new(),
@@ -175,7 +178,8 @@ fn warning_line(warning: &Value) -> String {
     format!("WARNING{since}: {}", format_value(&warning["text"]))
 }
 
-/// How things are, in one sentence, and the name of that state. Nodes of an earlier version do not say.
+/// Returns the one-sentence health summary and the name of its state. `None` for nodes of earlier versions, which have
+/// no summary.
 pub(crate) fn condition_summary(cluster: &Value) -> Option<(String, &str)> {
     let Value::String(text) = &cluster["health"]["text"] else { return None };
     let since = match &cluster["health"]["since"] {
@@ -185,7 +189,7 @@ pub(crate) fn condition_summary(cluster: &Value) -> Option<(String, &str)> {
     Some((format!("{text}{since}"), cluster["health"]["state"].as_str().unwrap_or_default()))
 }
 
-/// How things are, and the warnings in full.
+/// Prints the health summary and all warnings.
 fn print_health(cluster: &Value) {
     if let Some((text, _)) = condition_summary(cluster) {
         println!("{text}");
@@ -193,15 +197,15 @@ fn print_health(cluster: &Value) {
     warnings(cluster).for_each(|warning| println!("\n{}", warning_line(warning)));
 }
 
-/// The warning that this node reaches no majority, if it has one.
+/// Returns the warning that the queried node has no majority, if there is one.
 fn no_majority_warning(cluster: &Value) -> Option<String> {
     warnings(cluster).find(|warning| warning["about"] == "no_majority").map(warning_line)
 }
 
-/// The request for [`rate_per_second`] and [`activity_row`].
+/// The request whose response [`rate_per_second`] and [`activity_row`] take.
 pub(crate) const RECENT_ACTIVITY_PATH: &str = "activity?last=3";
 
-/// Per second, from the first sample to the last.
+/// Returns a counter's average increase per second, between the first and the last sample.
 pub(crate) fn rate_per_second(node: &Value, counter: &str) -> Option<f64> {
     let ends = |name: &str| {
         let list = node[name].as_array()?;
@@ -212,7 +216,7 @@ pub(crate) fn rate_per_second(node: &Value, counter: &str) -> Option<f64> {
     (ended > started_at && to >= from).then(|| (to - from) as f64 * 1_000.0 / (ended - started_at) as f64)
 }
 
-/// The node's name and connections, messages per second from and to clients, CPU and memory.
+/// Returns a node's table cells: name, connections, messages received and sent per second, CPU and memory.
 pub(crate) fn activity_row(node: &Value) -> Vec<String> {
     let last = |name: &str| node[name].as_array().and_then(|list| list.last()?.as_u64());
     let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());

@@ -1,4 +1,4 @@
-//! `rollcall top`: a live view of the cluster at a terminal.
+//! `rollcall top`: a live dashboard of the cluster in the terminal.
 
 mod draw;
 
@@ -13,23 +13,25 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers
 use serde_json::Value;
 
 use crate::status::{RECENT_ACTIVITY_PATH, rate_per_second};
-use crate::{ConnectArgs, CtlError, AdminClient};
+use crate::{AdminClient, ConnectArgs, CtlError};
 
+/// The arguments of `rollcall top`.
 #[derive(Debug, Args)]
 pub struct TopOptions {
     #[command(flatten)]
     access: ConnectArgs,
 }
 
-/// Between two requests.
+/// The interval between two snapshots of the cluster.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two checks of the keyboard.
+/// How long the UI loop waits for a key press before it redraws.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How many points the curves have at most.
+/// How many points of history the charts keep.
 const MAX_CHART_POINTS: usize = 300;
 /// How many of the latest events are shown.
 const MAX_EVENTS_SHOWN: usize = 50;
 
+/// Why `rollcall top` failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TopError {
     #[error(transparent)]
@@ -38,7 +40,7 @@ pub enum TopError {
     Terminal(#[from] io::Error),
 }
 
-/// The answers of a node at one moment.
+/// The API responses from which one screen is drawn.
 struct ClusterSnapshot {
     cluster: Value,
     nodes: Value,
@@ -46,28 +48,28 @@ struct ClusterSnapshot {
     events: Value,
 }
 
-/// What is on the screen.
+/// The state that the screen shows.
 #[derive(Default)]
 struct TopScreen {
     latest: Option<ClusterSnapshot>,
-    /// Why there is no newer snapshot.
+    /// Why the last snapshot could not be fetched.
     last_error: Option<String>,
-    /// Messages per second from clients, for the whole cluster.
+    /// The history of messages received per second, for the whole cluster.
     received: VecDeque<u64>,
-    /// The same to clients.
+    /// The history of messages sent per second, for the whole cluster.
     sent: VecDeque<u64>,
 }
 
-/// Runs until `q`, Escape or Ctrl-C.
+/// Runs the dashboard until `q`, Escape or Ctrl-C is pressed.
 ///
 /// # Errors
-/// If no node answers at first, or there is no terminal.
+/// If the first request fails, or there is no terminal.
 pub fn run(options: &TopOptions) -> Result<(), TopError> {
     let first = take_snapshot(&AdminClient::new(&options.access))?;
     let (sender, snapshots) = sync_channel(1);
     thread::scope(|scope| {
         scope.spawn(|| poll_snapshots(&options.access, &sender));
-        // Dropped at the end of this closure, which ends the other thread.
+        // Move the receiver in here, so that dropping it stops the polling thread before the scope joins it.
         let snapshots = snapshots;
         let mut view = TopScreen::default();
         view.update(Ok(first));

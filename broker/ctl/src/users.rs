@@ -1,4 +1,4 @@
-//! Users and their passwords; one at a time, or many from a file.
+//! The `users` commands, including the import from CSV and Mosquitto password files.
 
 use std::collections::HashSet;
 use std::io::{self, IsTerminal as _};
@@ -16,16 +16,16 @@ use rollcall_util::spreadsheet::{CsvRow, CsvTable};
 use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
-use super::error::CtlError;
-use super::input::{read_text_file, read_secret};
 use super::client::{AdminClient, encoded};
+use super::error::CtlError;
+use super::input::{read_secret, read_text_file};
 
-/// How many users are sent at once. The cluster decides on them together.
+/// How many users are sent concurrently, so that the cluster can commit them together.
 const MAX_CONCURRENT_IMPORTS: usize = 32;
-/// The same if the node has to hash passwords, which takes much CPU time.
+/// The lower concurrency for plain passwords, which take the node much CPU time to hash.
 const MAX_CONCURRENT_PASSWORD_IMPORTS: usize = 4;
 
-/// One line of a file.
+/// A user parsed from one line of an import file.
 struct UserLine {
     line: usize,
     name: String,
@@ -38,60 +38,60 @@ pub(super) enum UserCommand {
     List,
     /// Show a user
     Show { username: String },
-    /// Create a user, or change the password
+    /// Create a user, or change a user's password
     ///
-    /// Asks for the password at a terminal, otherwise reads it from standard input. You can also give the hash of a
-    /// password: `$argon2id$…`, bcrypt, or Mosquitto's `$7$…`.
+    /// Prompts for the password on a terminal, and otherwise reads it from standard input. A password hash is accepted
+    /// too: `$argon2id$…`, bcrypt, or Mosquitto's `$7$…`.
     Set {
         username: String,
-        /// Let the user also authenticate with SCRAM-SHA-256 (MQTT 5.0)
+        /// Also allow the user to authenticate with SCRAM-SHA-256 (MQTT 5.0)
         #[arg(long)]
         scram: bool,
-        /// Let the user publish, subscribe and receive whatever the policies say
+        /// Allow the user to publish, subscribe and receive regardless of the policies
         #[arg(long)]
         superuser: bool,
     },
     /// Remove a user, and disconnect its clients
     Remove { username: String },
-    /// Create or change many users from a CSV file with lines `username,password`, or from Mosquitto's password file
+    /// Create or update many users from a CSV file with lines `username,password`, or from a Mosquitto password file
     ///
-    /// Instead of a password, a line can have its hash. The file `-` is standard input.
+    /// A line may have a password hash instead of a password. Use `-` to read standard input.
     Import {
         file: PathBuf,
         #[command(flatten)]
         salted: HashFormatArgs,
-        /// The first line names the columns, whatever it says
+        /// Treat the first line as a header
         #[arg(long, conflicts_with = "no_header")]
         header: bool,
-        /// Every line is a user, also one that looks like the names of columns
+        /// Treat every line as a user, even if it looks like a header
         #[arg(long)]
         no_header: bool,
     },
 }
 
-/// The content of a file.
+/// A parsed import file.
 struct UserFile {
     users: Vec<UserLine>,
-    /// The line that was read as the names of the columns.
+    /// The number of the line that was treated as the header.
     header_line: Option<usize>,
 }
 
-/// How the hashes were made in a file that has them in hexadecimal, as EMQX's files do.
+/// The options that describe hexadecimal password hashes, as in EMQX's files.
 #[derive(Debug, Default, Args)]
 pub(super) struct HashFormatArgs {
-    /// For hexadecimal hashes with a column `salt`, as EMQX has them: the function that made them
+    /// The hash function of hexadecimal hashes with a `salt` column, as EMQX exports them
     #[arg(long, value_name = "FUNCTION", value_parser = ["md5", "sha1", "sha224", "sha256", "sha384", "sha512"], requires = "mixing")]
     hash: Option<String>,
-    /// Whether the salt came before or after the password
+    /// Whether the salt was put before or after the password
     #[arg(long, value_name = "POSITION", value_parser = ["prefix", "suffix"], requires = "hash", group = "mixing")]
     salt: Option<String>,
-    /// The hashes are PBKDF2 with so many iterations
+    /// The number of iterations, if the hashes are PBKDF2
     #[arg(long, value_name = "NUMBER", requires = "hash", group = "mixing")]
     iterations: Option<u32>,
 }
 
 impl HashFormatArgs {
-    /// A hash and its salt as one text.
+    /// Combines a hexadecimal hash and its salt into the `password_hash` format of the API.
     fn encode_hash(&self, hex: &str, salt: &str) -> Result<String, &'static str> {
         let prefix = match (&self.hash, &self.salt, self.iterations) {
             (Some(function), Some(position), _) => format!("$salted-{function}${position}"),
@@ -124,7 +124,7 @@ impl AdminClient<'_> {
         }
     }
 
-    /// Checks the whole file before it sends the first user.
+    /// Imports a file. It is validated completely before the first user is sent.
     fn import_users(&self, file: &Path, salted: &HashFormatArgs, has_header: Option<bool>) -> Result<(), CtlError> {
         let name = file.display().to_string();
         let UserFile { users, header_line } = parse_user_file(&read_text_file(file)?, salted, has_header)
@@ -135,7 +135,7 @@ impl AdminClient<'_> {
             while let Some(user) = users.get(next.fetch_add(1, Ordering::Relaxed)) {
                 if let Err(cause) = self.send_json("PUT", &format!("users/{}", encoded(&user.name)), &user.credentials)
                 {
-                    // Stops the other threads.
+                    // Stop the other threads.
                     next.store(users.len(), Ordering::Relaxed);
                     return Err((user.line, cause));
                 }
@@ -152,11 +152,16 @@ impl AdminClient<'_> {
                 .map(|worker| worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
                 .collect()
         });
-        // A finished bar counts as full.
+        // Read the position first, because finishing the bar sets it to the end.
         let imported = bar.position();
         bar.finish_and_clear();
-        let stopped =
-            |(line, cause)| CtlError::ImportAborted { file: name, line, cause: Box::new(cause), imported, total: users.len() };
+        let stopped = |(line, cause)| CtlError::ImportAborted {
+            file: name,
+            line,
+            cause: Box::new(cause),
+            imported,
+            total: users.len(),
+        };
         results.into_iter().collect::<Result<(), _>>().map_err(stopped)?;
         let names: Vec<&str> = users.iter().map(|user| user.name.as_str()).collect();
         let summary = json!({ "entered": users.len(), "usernames": names, "header_line": header_line });
@@ -177,18 +182,19 @@ fn print_summary(names: &[&str], header_line: Option<usize>) {
     }
 }
 
-/// A user's password or its hash, as the HTTP interface expects it.
+/// Builds the request body for a user. `secret` is a password or a password hash.
 fn credentials_json(secret: &str, superuser: bool) -> Value {
     let mut user =
         if hash::has_hash_prefix(secret) { json!({ "password_hash": secret }) } else { json!({ "password": secret }) };
-    // Only then, as nodes of earlier versions refuse this field.
+    // Only send the field if it is set, because nodes of earlier versions reject it.
     if superuser {
         user["superuser"] = json!(true);
     }
     user
 }
 
-/// Never from the command line, because other users of the machine can read that.
+/// Reads a password, and on a terminal asks to confirm it. It is never an argument, because other users of the machine
+/// could read that.
 fn prompt_password(username: &str) -> Result<String, CtlError> {
     let password = read_secret(&format!("password of {username}"))?;
     if !io::stdin().is_terminal() || read_secret("once more")? == password {
@@ -204,7 +210,7 @@ const MISSING_COLUMN_MESSAGE: &str = "this is not username,password";
 const TOO_MANY_COLUMNS_MESSAGE: &str = "there are more than two columns: name them in the first line, such as username,password, or put passwords that \
                      contain a comma in double quotes";
 
-/// `has_header`: what the operator has said about the first line, if anything.
+/// Parses a Mosquitto password file or a CSV file. `has_header` is `Some` if `--header` or `--no-header` was given.
 fn parse_user_file(text: &str, salted: &HashFormatArgs, has_header: Option<bool>) -> Result<UserFile, LineError> {
     let first = mosquitto::content_lines(text).next().and_then(|(_, line)| line.split_once(':'));
     if !first.is_some_and(|(_, rest)| hash::has_hash_prefix(rest.trim())) {
@@ -232,7 +238,8 @@ fn read_table(text: &str, has_header: Option<bool>) -> Result<CsvTable, LineErro
 }
 
 fn users_from_table(table: CsvTable, salted: &HashFormatArgs) -> Result<UserFile, LineError> {
-    let column_index = |columns: &[String], names: &[&str]| columns.iter().position(|column| names.contains(&column.as_str()));
+    let column_index =
+        |columns: &[String], names: &[&str]| columns.iter().position(|column| names.contains(&column.as_str()));
     let salt_at = column_index(&table.columns, &["salt"]);
     let superuser_at = column_index(&table.columns, &["superuser", "issuperuser"]);
     let named_secret = secret_column(&table.columns);
@@ -246,7 +253,7 @@ fn users_from_table(table: CsvTable, salted: &HashFormatArgs) -> Result<UserFile
         let (Some(name), Some(secret)) = (cells.get(name_at), cells.get(secret_at)) else {
             return Err(line_error(MISSING_COLUMN_MESSAGE));
         };
-        // Hashes contain commas, and are often written without quotes.
+        // Hashes may contain commas and are often not quoted, so extra cells are joined back into the hash.
         let more = cells.len().saturating_sub(width);
         if more > 0 && !secret.starts_with('$') {
             return Err(line_error(TOO_MANY_COLUMNS_MESSAGE));

@@ -1,4 +1,4 @@
-//! Wrappers for the bodies of a request and its response. They time out a slow upload, and tell when the connection is idle.
+//! Wrappers for request and response bodies, which time out slow uploads and report when the connection is idle.
 
 use std::io;
 use std::pin::Pin;
@@ -13,18 +13,19 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::idle::IdleTracker;
 
-/// How far a request's body may fall behind [`MIN_BODY_BYTES_PER_SECOND`]. This is also the longest pause.
+/// How far a request body may fall behind [`MIN_BODY_BYTES_PER_SECOND`]. This is also the longest allowed pause.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_BODY_BYTES_PER_SECOND: f64 = 256.0;
 
-/// The body of a request. Only the time that the server waits for the client counts towards the timeout.
+/// A request body that fails if it arrives too slowly. Only the time that the server spends waiting for the client
+/// counts.
 pub struct RequestBody<B> {
     inner: B,
     tracker: Option<Arc<IdleTracker>>,
     started_at: Instant,
-    /// How long the next part may take.
+    /// How long the server will wait for the next frame.
     allowance: Duration,
-    /// Set while the next part is awaited.
+    /// Set while the server is waiting for the next frame.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
@@ -47,7 +48,8 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for RequestBody<
     fn poll_frame(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.inner).poll_frame(task) else {
             if self.deadline.is_none() {
-                // From the start of the request, so that a trickle of bytes does not make the connection look new.
+                // Count from the start of the request, so that a trickle of bytes cannot protect the connection from
+                // eviction.
                 self.set_idle_since(Some(self.started_at));
             }
             let allowance = self.allowance;
@@ -75,7 +77,7 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for RequestBody<
     }
 }
 
-/// The body of a response. When all of it is handed over, the connection is idle again.
+/// A response body that marks the connection as idle once it has been handed over completely.
 pub struct ResponseBody {
     pub inner: axum::body::Body,
     pub tracker: Option<Arc<IdleTracker>>,
@@ -112,7 +114,7 @@ mod tests {
 
     use super::*;
 
-    /// Reads a body of 100 parts of this size, one each second.
+    /// Reads a body of 100 frames of this size, which arrive one per second.
     async fn read_slow_body(part_bytes: usize) -> Result<Bytes, axum::Error> {
         let parts = stream::iter(0..100).then(move |_| async move {
             sleep(Duration::from_secs(1)).await;

@@ -1,6 +1,7 @@
-//! Tracks the connections that wait for their clients, so that a full server can close one of them for a new client.
+//! Tracks idle connections, so that a full server can evict one to make room for a new client.
 //!
-//! A connection waits while it has no request, and while a request's body is awaited. One that is being answered is never closed.
+//! A connection is idle between requests, and while the server waits for a request body. One whose request is being
+//! handled is never evicted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,13 +12,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// A connection has this long to send its request before it can be closed for another one.
+/// How long a connection must have been idle before it can be evicted. This gives a new one time to send its request.
 pub const MIN_IDLE_TIME: Duration = Duration::from_millis(100);
 
-/// Since when a connection waits, and its number.
+/// When a connection became idle, and its id.
 type IdleKey = (Instant, u64);
 
-/// The waiting connections of one server, the longest waiting first.
+/// The idle connections of one server, ordered by how long they have been idle.
 #[derive(Default)]
 pub struct IdleConnections {
     by_idle_since: Mutex<BTreeMap<IdleKey, Arc<Notify>>>,
@@ -25,7 +26,7 @@ pub struct IdleConnections {
 }
 
 impl IdleConnections {
-    /// Adds a new connection, which waits for its first request.
+    /// Registers a new connection, which is idle until its first request.
     pub fn track(self: &Arc<Self>) -> Arc<IdleTracker> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let tracker = IdleTracker { connections: self.clone(), id, since: Mutex::new(None), evicted: Arc::default() };
@@ -33,7 +34,7 @@ impl IdleConnections {
         Arc::new(tracker)
     }
 
-    /// Has the connection close that has waited longest, if there is one.
+    /// Signals the connection that has been idle longest to close, if it has been idle for [`MIN_IDLE_TIME`].
     pub fn evict_oldest(&self) {
         let mut by_idle_since = self.by_idle_since.lock();
         if let Some(oldest) = by_idle_since.first_entry().filter(|oldest| oldest.key().0.elapsed() >= MIN_IDLE_TIME) {
@@ -51,7 +52,7 @@ pub struct IdleTracker {
 }
 
 impl IdleTracker {
-    /// `None` while the server is working for the connection.
+    /// Marks the connection as idle since the given time, or as busy with `None`.
     pub fn set_idle_since(&self, since: Option<Instant>) {
         let mut current = self.since.lock();
         let mut by_idle_since = self.connections.by_idle_since.lock();
@@ -63,7 +64,7 @@ impl IdleTracker {
         }
     }
 
-    /// Waits until the connection is to close.
+    /// Completes when the connection is evicted.
     pub async fn evicted(&self) {
         self.evicted.notified().await;
     }

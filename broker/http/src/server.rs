@@ -1,4 +1,4 @@
-//! HTTP/1.1 on a port of its own, plain or by TLS: for operators, and for devices.
+//! An HTTP/1.1 server with optional TLS and connection limits, for the admin API and the device endpoints.
 
 use std::convert::Infallible;
 use std::io;
@@ -17,7 +17,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use rollcall_cluster::{HandshakePermit, HandshakeLimiter};
+use rollcall_cluster::{HandshakeLimiter, HandshakePermit};
 use rollcall_config::HttpTlsSection;
 use rollcall_core::listener::socket;
 use rollcall_core::listener::transport::tls::{self, TlsError};
@@ -31,12 +31,13 @@ use tower::ServiceExt as _;
 use crate::body::{RequestBody, ResponseBody};
 use crate::idle::{IdleConnections, IdleTracker, MIN_IDLE_TIME};
 
-/// Pause after a failed accept: file descriptors may have run out.
+/// The pause after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a request's head may take, and how long a connection may wait for its next one.
+/// The timeout for reading a request's headers, which includes the wait for the next request.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Why an HTTP server could not be set up. `section` is its section of the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpServerError {
     #[error("{section}.bind {bind} cannot be bound: {source}; free the port, or set {section}.bind to another")]
@@ -45,28 +46,35 @@ pub enum HttpServerError {
     Tls { section: &'static str, source: Box<TlsError> },
 }
 
-/// A bound port.
+/// An HTTP server that has bound its port, ready for [`Self::serve`].
 pub struct HttpServer {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
-    /// Runs as a part of [`Self::serve`].
+    /// The task that reloads the TLS certificate. It runs as part of [`Self::serve`].
     certificate_reload: Mutex<Option<BoxFuture<'static, ()>>>,
     connection_permits: Arc<Semaphore>,
     idle: Arc<IdleConnections>,
     handshake_limiter: HandshakeLimiter,
-    /// Most connections from one address that have not sent a request yet: half of all, so that silent ones leave room
-    /// for others.
+    /// How many connections from one address may be open without having sent a request. It is half of all connections,
+    /// so that silent ones leave room for others.
     max_handshakes_per_ip: usize,
     title_case: bool,
 }
 
 impl HttpServer {
-    /// `section` is that of the configuration, `most` the number of connections at once.
+    /// Loads the TLS certificate, if any, and binds the port. `section` names the configuration section in errors and
+    /// logs.
     ///
     /// # Errors
-    /// [`HttpServerError`]
-    pub fn bind(section: &'static str, bind: SocketAddr, tls: &HttpTlsSection, max_connections: usize) -> Result<Self, HttpServerError> {
-        let identity = tls::server_acceptor(tls).map_err(|source| HttpServerError::Tls { section, source: Box::new(source) })?;
+    /// If the certificate cannot be used, or the port cannot be bound.
+    pub fn bind(
+        section: &'static str,
+        bind: SocketAddr,
+        tls: &HttpTlsSection,
+        max_connections: usize,
+    ) -> Result<Self, HttpServerError> {
+        let identity =
+            tls::server_acceptor(tls).map_err(|source| HttpServerError::Tls { section, source: Box::new(source) })?;
         let listener = socket::bind(bind).map_err(|source| HttpServerError::Bind { section, bind, source })?;
         let reload = |(acceptor, identity): (_, Arc<tls::TlsIdentity>)| {
             (acceptor, identity.reload_periodically(format!("{section}.tls"), tls.reload_interval).boxed())
@@ -86,7 +94,7 @@ impl HttpServer {
         })
     }
 
-    /// Writes the names of headers as `Content-Length`: some devices look for exactly that.
+    /// Writes header names in title case, such as `Content-Length`, because some devices compare them case-sensitively.
     pub fn with_title_case(self) -> Self {
         HttpServer { title_case: true, ..self }
     }
@@ -95,8 +103,9 @@ impl HttpServer {
         self.listener.local_addr()
     }
 
+    /// Serves `router` until the future is dropped.
     pub fn serve(self, router: Router) -> BoxFuture<'static, Infallible> {
-        // Boxed, so that hyper's server is compiled here and not in each crate that awaits it.
+        // Box the future, so that hyper's server is compiled once here and not in each crate that awaits it.
         Box::pin(async move {
             let certificate_reload = OptionFuture::from(self.certificate_reload.lock().take());
             tokio::join!(self.accept_connections(router), certificate_reload).0
@@ -113,7 +122,8 @@ impl HttpServer {
                     continue;
                 }
             };
-            let Some(handshake_permit) = self.handshake_limiter.try_acquire(peer.ip(), self.max_handshakes_per_ip) else {
+            let Some(handshake_permit) = self.handshake_limiter.try_acquire(peer.ip(), self.max_handshakes_per_ip)
+            else {
                 tracing::debug!(%peer, "too many HTTP connections from its address have asked for nothing yet");
                 continue;
             };
@@ -139,7 +149,7 @@ impl HttpServer {
         }
     }
 
-    /// Waits for a place for a new connection. If all are taken, a connection that waits for its client has to give way.
+    /// Waits for a free connection slot. While there is none, it evicts idle connections.
     async fn acquire_connection_permit(&self) -> OwnedSemaphorePermit {
         loop {
             if self.connection_permits.available_permits() == 0 {
@@ -154,25 +164,29 @@ impl HttpServer {
 
 type HttpConnectionError = Box<dyn std::error::Error + Send + Sync>;
 
-/// What is needed to serve one connection.
+/// The parameters for serving one HTTP connection.
 pub struct HttpConnection {
     peer: SocketAddr,
     /// Released when the first request arrives.
     handshake_permit: Option<HandshakePermit>,
     tracker: Option<Arc<IdleTracker>>,
     router: Router,
-    /// Names of headers are written as `Content-Length`.
+    /// Whether header names are written in title case.
     title_case: bool,
 }
 
 impl HttpConnection {
-    /// For a connection that another server has accepted, and that counts towards the limits of that server.
+    /// Creates the parameters for a connection that another server has accepted, and whose limits that server enforces.
     pub fn new(peer: SocketAddr, router: Router) -> Self {
         HttpConnection { peer, handshake_permit: None, tracker: None, router, title_case: false }
     }
 }
 
-async fn handshake_and_serve(stream: TcpStream, tls: Option<TlsAcceptor>, connection: HttpConnection) -> Result<(), HttpConnectionError> {
+async fn handshake_and_serve(
+    stream: TcpStream,
+    tls: Option<TlsAcceptor>,
+    connection: HttpConnection,
+) -> Result<(), HttpConnectionError> {
     stream.set_nodelay(true)?;
     match tls {
         None => serve_connection(stream, connection).await,
@@ -180,10 +194,10 @@ async fn handshake_and_serve(stream: TcpStream, tls: Option<TlsAcceptor>, connec
     }
 }
 
-/// Serves one connection until it ends.
+/// Serves HTTP on one connection until it ends.
 ///
 /// # Errors
-/// The client does not speak HTTP, or has gone.
+/// If the client violates HTTP, times out, or the connection breaks.
 pub async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     connection: HttpConnection,

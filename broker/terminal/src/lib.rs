@@ -1,4 +1,4 @@
-//! What all commands share at a terminal: durations as arguments, tables, and progress bars.
+//! Terminal helpers that all commands share: duration arguments, tables, and progress bars.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,18 +9,18 @@ use rollcall_config::parse_duration;
 use rollcall_util::text::{escape_controls, escape_controls_in_json};
 use serde_json::{Map, Value};
 
-/// A duration as an argument, such as `30s`.
+/// Parses a command-line duration such as `30s`, as a clap value parser.
 pub fn parse_duration_arg(text: &str) -> Result<Duration, &'static str> {
     parse_duration(text).ok_or("a whole number and a unit: ms, s, m, h or d")
 }
 
-/// A progress bar. `template` is one of indicatif's.
+/// Creates a progress bar with an indicatif `template`.
 pub fn progress_bar(length: u64, template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::new(length).with_style(style)
 }
 
-/// For work of unknown length. `template` is one of indicatif's.
+/// Creates a spinner for work of unknown length, with an indicatif `template`.
 pub fn spinner(template: &str) -> ProgressBar {
     const TICK_INTERVAL: Duration = Duration::from_millis(200);
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_spinner());
@@ -29,10 +29,10 @@ pub fn spinner(template: &str) -> ProgressBar {
     spinner
 }
 
-/// A longer cell is printed in full, but does not widen its column: a client chooses how long its names are.
+/// A longer cell is printed in full but does not widen its column, because clients control the length of their names.
 const MAX_COLUMN_WIDTH: usize = 200;
 
-/// Rows in columns that are as wide as they need to be.
+/// A plain-text table whose columns are as wide as their content.
 pub struct TextTable {
     /// The first row is the header.
     rows: Vec<Vec<String>>,
@@ -40,17 +40,20 @@ pub struct TextTable {
 }
 
 impl TextTable {
-    /// The columns are named like the fields of the objects to come; `position.error` is a field of a nested object.
+    /// Creates a table whose columns are named after JSON fields. `position.error` refers to a field of a nested
+    /// object.
     pub fn new(columns: &[&str]) -> Self {
         let columns: Vec<String> = columns.iter().map(ToString::to_string).collect();
         let header = columns.iter().map(|column| leaf_name(column).to_uppercase()).collect();
         Self { rows: vec![header], columns }
     }
 
+    /// Adds a row, which must have one cell per column.
     pub fn push_row(&mut self, cells: Vec<String>) {
         self.rows.push(cells);
     }
 
+    /// Adds a row with the fields of a JSON object that the columns name.
     pub fn push_json(&mut self, item: &Value) {
         let value = |column: &str| column.split('.').fold(item, |value, name| &value[name]);
         let cells = self.columns.iter().map(|column| format_field(leaf_name(column), value(column))).collect();
@@ -62,7 +65,7 @@ fn leaf_name(column: &str) -> &str {
     column.rsplit('.').next().unwrap_or(column)
 }
 
-/// A field of an object for people to read. Times are in the local time zone.
+/// Formats a JSON field for display. If its name indicates a timestamp, it is shown in the local time zone.
 pub fn format_field(name: &str, value: &Value) -> String {
     let is_time = name.ends_with("_at") || name.ends_with("since") || matches!(name, "time" | "timestamp");
     match value.as_i64().filter(|_| is_time).and_then(DateTime::from_timestamp_millis) {
@@ -71,12 +74,12 @@ pub fn format_field(name: &str, value: &Value) -> String {
     }
 }
 
-/// Whether the object consists of numbers, perhaps with some words.
+/// Returns whether the object has only numbers and strings, and at least one number.
 fn is_counter_object(object: &Map<String, Value>) -> bool {
     object.values().any(Value::is_number) && object.values().all(|value| value.is_number() || value.is_string())
 }
 
-/// A value for people to read. Control characters are escaped: clients must not be able to move the cursor.
+/// Formats a JSON value for display. Control characters are escaped, so that clients cannot inject terminal commands.
 pub fn format_value(value: &Value) -> String {
     let text = match value {
         Value::Null => "-".to_owned(),
@@ -109,31 +112,34 @@ impl fmt::Display for TextTable {
     }
 }
 
-/// Prints the fields of an object, except lists.
+/// Prints the fields of an object one per line, except arrays.
 pub fn print_scalar_fields(value: &Value) {
     let fields = value.as_object().into_iter().flatten().filter(|(_, value)| !value.is_array());
     fields.for_each(|(name, value)| println!("{name}: {}", format_field(name, value)));
 }
 
-/// Prints the fields of an object, including lists and texts of several lines.
+/// Prints all fields of an object, including arrays and multi-line strings.
 pub fn print_all_fields(value: &Value) {
     for (name, value) in value.as_object().into_iter().flatten() {
         match value.as_str().filter(|text| text.contains('\n')) {
-            // Such as a certificate, which people copy.
+            // Keep the line breaks, so that text such as a PEM certificate can be copied.
             Some(text) => {
-                println!("{name}:\n{}", text.lines().map(|line| format_value(&line.into())).collect::<Vec<_>>().join("\n"))
+                println!(
+                    "{name}:\n{}",
+                    text.lines().map(|line| format_value(&line.into())).collect::<Vec<_>>().join("\n")
+                )
             }
             None => println!("{name}: {}", format_field(name, value)),
         }
     }
 }
 
-/// Prints JSON on one line. It means the same, but has no character that a terminal would obey.
+/// Prints JSON on one line, with all characters escaped that a terminal would interpret.
 pub fn print_json(json: impl fmt::Display) {
     println!("{}", escape_controls_in_json(&json.to_string()));
 }
 
-/// Prints a list as a table.
+/// Prints a JSON array of objects as a table, after an empty line.
 pub fn print_json_table(items: &Value, columns: &[&str]) {
     let mut table = TextTable::new(columns);
     items.as_array().into_iter().flatten().for_each(|item| table.push_json(item));

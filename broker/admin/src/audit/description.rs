@@ -1,4 +1,4 @@
-//! What a request asks for, in words.
+//! Derives the human-readable description of an audit entry from the request's method and path.
 
 use axum::extract::Query;
 use axum::http::Uri;
@@ -6,7 +6,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::sessions::KickQuery;
 
-/// What the entries of a list are called.
+/// For each collection under `/api/v1`, the noun that describes one of its entries.
 const COLLECTION_NOUNS: [(&str, &str); 13] = [
     ("users", "the user"),
     ("policies", "the policy"),
@@ -23,7 +23,8 @@ const COLLECTION_NOUNS: [(&str, &str); 13] = [
     ("nodes", "the node"),
 ];
 
-/// Requests with words of their own. `{}` stands for a name in the path.
+/// The method, route and description of requests that do not follow the generic save/remove pattern. `{}` stands for a
+/// name in the path.
 const ROUTE_TEMPLATES: [(&str, &str, &str); 27] = [
     ("GET", "backup", "take a backup"),
     ("POST", "signin", "sign in with a token"),
@@ -54,7 +55,7 @@ const ROUTE_TEMPLATES: [(&str, &str, &str); 27] = [
     ("DELETE", "products/{}/firmware/{}", "remove firmware of the product {}: {}"),
 ];
 
-/// The same for EMQX's API. `*` stands for a part of the path that is not told.
+/// Like [`ROUTE_TEMPLATES`], for the EMQX API. `*` matches a path segment that is left out of the description.
 const EMQX_ROUTE_TEMPLATES: [(&str, &str, &str); 7] = [
     ("POST", "/api/v5/login", "sign in with an API key"),
     ("DELETE", "/api/v5/clients/{}", "end the session of {}"),
@@ -65,10 +66,10 @@ const EMQX_ROUTE_TEMPLATES: [(&str, &str, &str); 7] = [
     ("DELETE", "/api/v5/banned/*/{}", "remove the block rules for {}"),
 ];
 
-/// A route that has no words yet is shown as it is.
+/// Describes a request, such as `remove the user eve`. An unknown route is described by its method and path.
 pub fn describe_request(method: &str, uri: &Uri) -> String {
     let path = uri.path();
-    // Parsed as the handler does, so that no other spelling of the query hides what is done.
+    // Parse the query as the handler does, so that percent-encoding cannot hide a purge.
     let is_purge = method == "DELETE" && Query::<KickQuery>::try_from_uri(uri).is_ok_and(|query| query.purge);
     if let Some(name) = path.strip_prefix("/api/v1/sessions/").filter(|_| is_purge) {
         return format!("end the session of {}", decoded(name));
@@ -95,7 +96,7 @@ pub fn describe_request(method: &str, uri: &Uri) -> String {
     }
 }
 
-/// What stands in a path where its route has `{}`; `None` if it is another route.
+/// Matches `path` against `route`, and returns the decoded segments at its `{}` placeholders.
 fn match_route(route: &str, path: &str) -> Option<Vec<String>> {
     let mut expected = route.split('/');
     let mut actual = path.split('/');
@@ -110,6 +111,7 @@ fn match_route(route: &str, path: &str) -> Option<Vec<String>> {
     }
 }
 
+/// Replaces each `{}` in `template` with the next name.
 fn fill_template(template: &str, names: &[String]) -> String {
     names.iter().fold(template.to_owned(), |text, name| text.replacen("{}", &name.replace("{}", ""), 1))
 }

@@ -1,7 +1,7 @@
-//! The newest changes on this node's disk, in `audit/` of its data directory.
+//! Stores this node's newest audit entries in `audit/` of its data directory.
 //!
-//! Admins, operators and everybody else have files of their own, so that nobody can push out what a higher role has done. When a
-//! file is full, it replaces its one predecessor.
+//! Admins, operators and everybody else have separate files, so that a lower role cannot evict the entries of a higher
+//! one. A full file is rotated, and only one rotated file is kept.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -19,55 +19,63 @@ use utoipa::ToSchema;
 
 use crate::auth::role::Role;
 
-/// A request that may have changed something.
+/// An audit entry: one HTTP request that may have changed something.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = Change)] pub struct AuditEntry {
-    /// In milliseconds since 1970.
+#[schema(as = Change)]
+pub struct AuditEntry {
+    /// When the request arrived, in milliseconds since the Unix epoch.
     pub time: u64,
-    /// The name of the person, or the configuration key of the token. Null if nobody has to sign in.
+    /// The user's name, or the configuration key of the token. Null if authentication is disabled.
     pub user: Option<String>,
-    /// Null for somebody without a role here.
+    /// The caller's role. Null if the caller has none.
     pub role: Option<Role>,
-    /// The address from which the request came: often that of a load balancer.
+    /// The IP address of the connection, which is often that of a load balancer.
     pub address: Option<String>,
-    /// The client that the load balancer names: the last address in its header `X-Forwarded-For`. Without a load balancer, callers
-    /// can write there what they like.
+    /// The last address in the `X-Forwarded-For` header. It can only be trusted behind a load balancer, because callers
+    /// can set the header themselves.
     pub forwarded_for: Option<String>,
-    /// The node that got the request.
+    /// The name of the node that received the request.
     pub node: String,
+    /// The HTTP method.
     pub method: String,
+    /// The path of the request, without its query.
     pub path: String,
-    /// What was asked for, in words.
-    #[serde(rename = "what")] pub description: String,
-    /// The HTTP status of the answer. Null if the caller did not wait for it: the change may have been made.
+    /// A human-readable description of the request, such as `remove the user eve`.
+    #[serde(rename = "what")]
+    pub description: String,
+    /// The HTTP status of the response. Null if the caller disconnected first, in which case the change may still have
+    /// been made.
     pub status: Option<u16>,
 }
 
-/// At how many bytes a new file is begun.
+/// The size at which a journal file is rotated.
 const MAX_FILE_BYTES: u64 = 2 << 20;
-/// Changes that may wait for the disk. Further ones are only in the log.
+/// How many entries may be queued for one file. Further entries are only logged.
 const MAX_PENDING_ENTRIES: usize = 1_000;
 
+/// The on-disk audit trail of this node.
 pub struct AuditJournal {
     node_name: String,
-    /// Whether the node has opened its disk. Before that, the directory may belong to another process.
+    /// Whether the node has opened its data directory. Until then it may belong to another process, so nothing is
+    /// written.
     is_open: AtomicBool,
     admins: Arc<JournalFile>,
     operators: Arc<JournalFile>,
-    /// Lower roles, and refused requests of any role.
+    /// Requests of lower roles, and rejected requests of any role.
     others: Arc<JournalFile>,
 }
 
-/// One file and its predecessor.
+/// One journal file and its rotated predecessor, with one JSON entry per line.
 struct JournalFile {
     path: PathBuf,
-    /// Lines that are not written yet.
+    /// Serialized entries that are not written yet.
     pending_lines: Mutex<VecDeque<String>>,
-    /// Held while the files are used.
+    /// Serializes reads, writes and rotation of the two files.
     io_lock: Mutex<()>,
 }
 
 impl AuditJournal {
+    /// Creates a journal that only queues entries until [`Self::open`] is called.
     pub fn new(config: &config::NodeSection) -> Arc<Self> {
         let file = |name: &str| {
             let path = config.data_dir.join("audit").join(name);
@@ -86,11 +94,12 @@ impl AuditJournal {
         &self.node_name
     }
 
+    /// Allows writing. Call it once the node owns its data directory.
     pub fn open(&self) {
         self.is_open.store(true, Ordering::Relaxed);
     }
 
-    /// Returns at once: the disk may be slow.
+    /// Queues an entry and writes it in the background, so that a slow disk does not delay the request.
     pub fn append(&self, entry: &AuditEntry) {
         let is_refused = entry.status.is_some_and(|status| (400..500).contains(&status));
         let file = match entry.role.filter(|_| !is_refused) {
@@ -115,15 +124,17 @@ impl AuditJournal {
         };
         match Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn_blocking(write)),
-            // The program is about to end.
+            // There is no runtime because the process is shutting down.
             Err(_) => write(),
         }
     }
 
-    /// The newest changes that were made before `before` (in milliseconds since 1970) and contain `search`, in lower case. This
-    /// blocks.
+    /// Returns up to `max_entries` entries from before `before_ms` that contain `search`, newest first.
+    ///
+    /// `search` must be lowercase. Blocks on disk I/O.
     pub fn read_newest(&self, max_entries: usize, before_ms: Option<u64>, search: &str) -> io::Result<Vec<AuditEntry>> {
-        let is_wanted = |entry: &AuditEntry| before_ms.is_none_or(|before_ms| entry.time < before_ms) && entry.contains(search);
+        let is_wanted =
+            |entry: &AuditEntry| before_ms.is_none_or(|before_ms| entry.time < before_ms) && entry.contains(search);
         let mut found = Vec::new();
         for file in [&self.admins, &self.operators, &self.others] {
             if self.is_open.load(Ordering::Relaxed) {
@@ -131,7 +142,7 @@ impl AuditJournal {
             }
             let [newer, older] = file.read_both()?;
             let lines = newer.rsplit(|byte| *byte == b'\n').chain(older.rsplit(|byte| *byte == b'\n'));
-            // The last line may be damaged after a power cut.
+            // Skip lines that do not parse: a power failure can truncate the last one.
             let changes = lines.filter_map(|line| serde_json::from_slice::<AuditEntry>(line).ok());
             found.extend(changes.filter(is_wanted).take(max_entries));
         }
@@ -142,7 +153,7 @@ impl AuditJournal {
 }
 
 impl JournalFile {
-    /// Writes what waits.
+    /// Appends the pending lines, after rotating the file if it is full.
     fn flush(&self) -> io::Result<()> {
         let _io_guard = self.io_lock.lock();
         let lines: String = self.pending_lines.lock().drain(..).map(|line| line + "\n").collect();
@@ -162,7 +173,7 @@ impl JournalFile {
         self.path.with_extension("ndjson.1")
     }
 
-    /// The content of the file, and of its predecessor.
+    /// Returns the contents of the current file and of the rotated one. A missing file is empty.
     fn read_both(&self) -> io::Result<[Vec<u8>; 2]> {
         let _io_guard = self.io_lock.lock();
         let read = |path: &Path| match fs::read(path) {
@@ -174,6 +185,7 @@ impl JournalFile {
 }
 
 impl AuditEntry {
+    /// Returns whether any text field contains `search`, which must be lowercase.
     fn contains(&self, search: &str) -> bool {
         let role = self.role.map(|role| role.to_string());
         let optional = [&self.user, &self.address, &self.forwarded_for, &role].into_iter().flatten();
@@ -184,7 +196,7 @@ impl AuditEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rollcall_config::{EffectiveConfig, ConfigSources};
+    use rollcall_config::{ConfigSources, EffectiveConfig};
 
     fn entry(time: u64, user: &str) -> AuditEntry {
         let path = "/api/v1/users/Eve".into();
@@ -212,13 +224,16 @@ mod tests {
     fn lower_roles_and_rejected_requests_do_not_evict_admin_entries() {
         let dir = tempfile::tempdir().expect("a folder");
         let set = vec![format!("node.data_dir={}", dir.path().display())];
-        let journal =
-            AuditJournal::new(&EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("it is good").config.node);
+        let journal = AuditJournal::new(
+            &EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("it is good").config.node,
+        );
         journal.open();
         journal.append(&AuditEntry { role: Some(Role::Admin), ..entry(1, "ann") });
         let long = "x".repeat(100_000);
         for (role, status) in [(Role::Viewer, 204), (Role::Operator, 204), (Role::Admin, 404)] {
-            (0..50).for_each(|_| journal.append(&AuditEntry { role: Some(role), status: Some(status), ..entry(2, &long) }));
+            (0..50).for_each(|_| {
+                journal.append(&AuditEntry { role: Some(role), status: Some(status), ..entry(2, &long) })
+            });
         }
         assert_eq!(journal.read_newest(5, None, "ann").expect("it is read").len(), 1);
     }
@@ -227,7 +242,8 @@ mod tests {
     fn newest_entries_survive_restart_and_file_size_is_bounded() {
         let dir = tempfile::tempdir().expect("a folder");
         let set = vec![format!("node.data_dir={}", dir.path().display())];
-        let config = EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("it is good").config;
+        let config =
+            EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("it is good").config;
         let open = || {
             let journal = AuditJournal::new(&config.node);
             journal.open();

@@ -1,4 +1,4 @@
-//! The keys for `/api/v5`, in the format of EMQX's bootstrap file: `FILE_NAME_FORMAT:SECRET:ROLE` on each line.
+//! API keys for `/api/v5`, read from a file in EMQX's bootstrap format: one `NAME:SECRET:ROLE` per line.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,26 +10,27 @@ use subtle::ConstantTimeEq as _;
 
 use super::role::Role;
 
-/// Keys in one file.
+/// The maximum number of keys in the file.
 const MAX_API_KEYS: usize = 1_000;
-/// Marks a secret as EMQX stores it, in hexadecimal: the salt, then SHA-256 of salt and secret.
+/// Marks a secret that is hashed as EMQX stores it. The salt and the SHA-256 of salt and secret follow, in hexadecimal.
 const HASHED_SECRET_PREFIX: &str = "$emqx$";
 const SALT_DIGITS: usize = 8;
 const DIGEST_DIGITS: usize = 64;
 
+/// One API key: its permissions, its expiry and the salted hash of its secret.
 pub struct ApiKey {
     pub role: Role,
-    /// EMQX's role `publisher`.
+    /// Whether the key has EMQX's role `publisher`, which may do nothing but publish.
     pub is_publish_only: bool,
     salt: u32,
-    /// In lowercase hexadecimal.
+    /// The SHA-256 of salt and secret, in lowercase hexadecimal.
     pub(super) digest: String,
-    /// In seconds since 1970.
+    /// When the key expires, in seconds since the Unix epoch.
     expires_at_secs: u64,
 }
 
 impl ApiKey {
-    /// The fields after the name. An error quotes none of them: any may be a part of the secret.
+    /// Parses the fields after the name. Errors never quote them, because any of them may be part of the secret.
     fn parse(secret: &str, rest: &[&str]) -> Result<Self, &'static str> {
         let (role, is_publish_only) = match rest.first().copied() {
             None | Some("administrator") => (Role::Admin, false),
@@ -43,7 +44,8 @@ impl ApiKey {
             [_, last] => last.strip_prefix("expires=").and_then(|seconds| seconds.parse().ok()),
             _ => None,
         };
-        let expires_at_secs = expires_at_secs.ok_or("only expires=SECONDS may follow the role; scopes are not supported")?;
+        let expires_at_secs =
+            expires_at_secs.ok_or("only expires=SECONDS may follow the role; scopes are not supported")?;
         let (salt, digest) = match secret.strip_prefix(HASHED_SECRET_PREFIX) {
             Some(hash) => parse_salted_hash(hash).ok_or("$emqx$ must be followed by 72 hexadecimal digits")?,
             None => (0, hash_secret(0, secret)),
@@ -52,6 +54,7 @@ impl ApiKey {
     }
 }
 
+/// Splits what follows [`HASHED_SECRET_PREFIX`] into the salt and the digest.
 fn parse_salted_hash(hash: &str) -> Option<(u32, String)> {
     let (salt, digest) = hash.split_at_checked(SALT_DIGITS)?;
     let is_well_formed = digest.len() == DIGEST_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -62,13 +65,15 @@ fn hash_secret(salt: u32, secret: &str) -> String {
     hex(&Sha256::new().chain_update(salt.to_be_bytes()).chain_update(secret).finalize())
 }
 
-/// By name.
+/// The configured API keys, by name.
 #[derive(Default)]
 pub struct ApiKeys(BTreeMap<String, ApiKey>);
 
 impl ApiKeys {
+    /// Reads and parses the key file.
+    ///
     /// # Errors
-    /// Why the file cannot be read, or what is wrong on which line.
+    /// If the file cannot be read, or a line is invalid.
     pub fn read(path: &Path) -> Result<Self, String> {
         Self::parse(&text::read(path).map_err(|error| error.to_string())?)
     }
@@ -95,12 +100,12 @@ impl ApiKeys {
         if self.0.len() > MAX_API_KEYS { Err(format!("a file may have {MAX_API_KEYS} keys")) } else { Ok(()) }
     }
 
-    /// The key with this name, unless it has expired.
+    /// Returns the key with this name, unless it has expired.
     pub fn get(&self, name: &str) -> Option<&ApiKey> {
         self.0.get(name).filter(|key| key.expires_at_secs >= wall_ms() / 1000)
     }
 
-    /// The same, if this is its secret.
+    /// Returns the unexpired key with this name if `secret` is its secret.
     pub fn verify(&self, name: &str, secret: &str) -> Option<&ApiKey> {
         self.get(name).filter(|key| hash_secret(key.salt, secret).as_bytes().ct_eq(key.digest.as_bytes()).into())
     }

@@ -1,4 +1,4 @@
-//! What somebody can show: the token of a role, an API key, or the cookie of a session that a node has signed.
+//! The credentials that the admin API accepts: role tokens, API keys, and signed session cookies.
 
 use std::time::Duration;
 
@@ -12,34 +12,36 @@ use subtle::ConstantTimeEq;
 use super::api_keys::{ApiKey, ApiKeys};
 use super::role::Role;
 
-/// The signer of sessions of people who have signed in at the provider. Other sessions are signed by a role's token.
+/// The signer (JWT `kid`) of sessions from OIDC sign-in. The signer of a token's session is the name of its role.
 const OIDC_SIGNER: &str = "provider";
-/// With the name of an API key after it: who has shown that key, and the signer of their tokens.
+/// Followed by an API key's name, this is both the user name of its holder and the signer of their login tokens.
 pub const API_KEY_PREFIX: &str = "API key ";
 const SESSION_ID_LEN: usize = 32;
 /// How far the clock of the node that signed a cookie may be ahead.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3_600);
 
-/// Somebody who is signed in to the live page. The cookie is a JSON Web Token with these claims.
+/// A signed-in session of the web UI or the EMQX API. Its cookie or token is a JSON Web Token with these claims.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LoginSession {
     #[serde(rename = "jti")]
     pub id: String,
-    /// The name of a person, or the configuration key of a token.
+    /// The user's name, or the configuration key of the token.
     #[serde(rename = "sub")]
     pub user: String,
     pub role: Role,
-    /// In seconds since 1970.
+    /// When the session expires, in seconds since the Unix epoch.
     #[serde(rename = "exp")]
     pub ends: u64,
-    /// For a person: those of their groups at the provider that gave them a role. Earlier versions did not record this.
+    /// For OIDC users, their groups that map to a role. Empty in sessions that earlier versions issued.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     groups: Vec<String>,
 }
 
+/// The configured secrets of the admin API. Verifies credentials and issues sessions.
 pub struct AdminCredentials {
+    /// The bearer token of each role, if one is configured.
     tokens: [(Role, Option<SecretString>); 4],
-    /// `http.oidc.session_key`, if people can sign in at a provider.
+    /// `http.oidc.session_key`, if OIDC sign-in is enabled.
     session_key: Option<SecretString>,
     oidc: config::OidcSection,
     session_ttl: Duration,
@@ -47,8 +49,10 @@ pub struct AdminCredentials {
 }
 
 impl AdminCredentials {
+    /// Reads the credentials from the configuration.
+    ///
     /// # Errors
-    /// If the API keys cannot be used.
+    /// If `http.api_keys_file` is unreadable or invalid, or is set without `http.token`.
     pub fn new(config: &config::HttpSection) -> Result<Self, ConfigErrors> {
         let tokens = [
             (Role::Admin, config.token.clone()),
@@ -57,51 +61,66 @@ impl AdminCredentials {
             (Role::Metrics, config.metrics_token.clone()),
         ];
         let session_key = config.oidc.session_key.clone().filter(|_| config.oidc.issuer.is_some());
-        Ok(Self { tokens, session_key, oidc: config.oidc.clone(), session_ttl: config.session_ttl, api_keys: load_api_keys(config)? })
+        Ok(Self {
+            tokens,
+            session_key,
+            oidc: config.oidc.clone(),
+            session_ttl: config.session_ttl,
+            api_keys: load_api_keys(config)?,
+        })
     }
 
-    /// If nothing is configured, everybody is an admin: the configuration allows that only where it is intended.
+    /// Returns whether callers must authenticate. If not, everybody is an admin, which the configuration only allows
+    /// where it is intended.
     pub fn is_auth_required(&self) -> bool {
         self.session_key.is_some() || self.tokens.iter().any(|(_, token)| token.is_some())
     }
 
-    /// Whether there is a token with which people can sign in.
+    /// Returns whether a token is configured that can sign in to the web UI. The metrics token cannot.
     pub fn has_sign_in_token(&self) -> bool {
         self.tokens.iter().any(|(role, token)| *role > Role::Metrics && token.is_some())
     }
 
+    /// Returns the highest role whose token is `presented`.
     pub fn role_of_token(&self, presented: &str) -> Option<Role> {
         let is_presented = |token: &Option<SecretString>| {
             token.as_ref().is_some_and(|token| bool::from(token.as_bytes().ct_eq(presented.as_bytes())))
         };
-        // All tokens are compared, so that the time this takes reveals nothing.
+        // Compare with every token, so that the timing reveals nothing.
         self.tokens.iter().filter(|(_, token)| is_presented(token)).map(|(role, _)| *role).max()
     }
 
-    /// The session of somebody who has shown the token of this role, and its cookie.
+    /// Issues a session for the holder of this role's token. Returns it with its cookie value.
     pub fn issue_token_session(&self, role: Role) -> Option<(LoginSession, String)> {
         self.issue_session(&role.to_string(), role.token_config_key().to_owned(), role, Vec::new())
     }
 
-    /// The session of a person whom the provider knows, and its cookie.
+    /// Issues a session for a user whom the OIDC provider has authenticated. Returns it with its cookie value.
     pub fn issue_oidc_session(&self, user: String, role: Role, groups: Vec<String>) -> Option<(LoginSession, String)> {
         self.issue_session(OIDC_SIGNER, user, role, groups)
     }
 
-    /// The session of somebody who knows an API key, and its token.
+    /// Verifies an API key and issues a session for it. Returns it with its bearer token.
     pub fn issue_api_key_session(&self, name: &str, secret: &str) -> Option<(LoginSession, String)> {
         let signer = format!("{API_KEY_PREFIX}{name}");
         self.issue_session(&signer, signer.clone(), self.api_keys.verify(name, secret)?.role, Vec::new())
     }
 
-    /// Who has logged in for this token, and their key as it is now.
+    /// Verifies a token from [`Self::issue_api_key_session`]. Returns the user name and the API key as it is configured
+    /// now.
     pub fn verify_api_key_token(&self, token: &str) -> Option<(String, &ApiKey)> {
         let (signer, _) = self.verify_jwt(token)?;
         let key = self.api_keys.get(signer.strip_prefix(API_KEY_PREFIX)?)?;
         Some((signer, key))
     }
 
-    fn issue_session(&self, signer: &str, user: String, role: Role, groups: Vec<String>) -> Option<(LoginSession, String)> {
+    fn issue_session(
+        &self,
+        signer: &str,
+        user: String,
+        role: Role,
+        groups: Vec<String>,
+    ) -> Option<(LoginSession, String)> {
         let id = format!("{:0SESSION_ID_LEN$x}", rand::random::<u128>());
         let session = LoginSession { id, user, role, ends: wall_ms() / 1000 + self.session_ttl.as_secs(), groups };
         let header = Header { kid: Some(signer.to_owned()), ..Header::new(Algorithm::HS256) };
@@ -109,7 +128,7 @@ impl AdminCredentials {
         Some((session, cookie))
     }
 
-    /// The signer and the session, if one of the nodes has signed it and it has not expired.
+    /// Checks a JWT's signature and expiry, and returns its signer and session.
     fn verify_jwt(&self, cookie: &str) -> Option<(String, LoginSession)> {
         let signer = decode_header(cookie).ok()?.kid?;
         let mut validation = Validation::new(Algorithm::HS256);
@@ -119,7 +138,7 @@ impl AdminCredentials {
         Some((signer, decode::<LoginSession>(cookie, &key, &validation).ok()?.claims))
     }
 
-    /// The session that a cookie stands for.
+    /// Verifies a session cookie. An OIDC user gets the role that their groups map to now.
     pub fn verify_cookie(&self, cookie: &str) -> Option<LoginSession> {
         let (signer, session) = self.verify_jwt(cookie)?;
         if signer == OIDC_SIGNER {
@@ -127,7 +146,8 @@ impl AdminCredentials {
                 if session.groups.is_empty() { session.role } else { Role::from_groups(&self.oidc, &session.groups)? };
             return Some(LoginSession { role, ..session });
         }
-        // Whoever knows a token can sign with it, so such a cookie is only accepted as a node would have made it.
+        // The holder of a token can derive its signing key, so accept only claims that a node would have issued for
+        // this token.
         let is_genuine = signer == session.role.to_string()
             && session.role > Role::Metrics
             && session.user == session.role.token_config_key()
@@ -136,11 +156,13 @@ impl AdminCredentials {
         is_genuine.then_some(session)
     }
 
-    /// Sessions of a token are signed with a key that follows from this token: all nodes know it, it ends them when it
-    /// changes, and nobody can find out another one by guessing.
+    /// Derives the key that signs the sessions of `signer` from that signer's secret.
+    ///
+    /// So all nodes have the key, changing a secret ends its sessions, and a cookie is no help in guessing another
+    /// role's token.
     fn signing_key(&self, signer: &str) -> Option<hmac::Tag> {
         if let Some(name) = signer.strip_prefix(API_KEY_PREFIX) {
-            // Not from the key's hash alone: whoever has a copy of it could sign.
+            // Mix in the admin token. Otherwise anybody with a copy of the key's hash could sign.
             let secret = hmac::Key::new(hmac::HMAC_SHA256, self.signing_key(&Role::Admin.to_string())?.as_ref());
             return Some(hmac::sign(&secret, self.api_keys.get(name)?.digest.as_bytes()));
         }
@@ -158,18 +180,20 @@ fn load_api_keys(config: &config::HttpSection) -> Result<ApiKeys, ConfigErrors> 
             "http.api_keys_file needs it, because API keys only protect /api/v5: `openssl rand -hex 32` makes one";
         return Err(ConfigErrors(vec![ConfigError::MissingKey { key: "http.token".into(), rule: rule.into() }]));
     }
-    ApiKeys::read(path)
-        .map_err(|reason| ConfigErrors(vec![ConfigError::File { key: "http.api_keys_file", path: path.clone(), reason }]))
+    ApiKeys::read(path).map_err(|reason| {
+        ConfigErrors(vec![ConfigError::File { key: "http.api_keys_file", path: path.clone(), reason }])
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rollcall_config::{EffectiveConfig, ConfigSources};
+    use rollcall_config::{ConfigSources, EffectiveConfig};
 
     fn credentials(set: &[&str]) -> AdminCredentials {
         let set = set.iter().map(ToString::to_string).collect();
-        let effective = EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("a good configuration");
+        let effective =
+            EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("a good configuration");
         AdminCredentials::new(&effective.config.http).expect("no file is read")
     }
 
@@ -184,7 +208,8 @@ mod tests {
     fn cookie_is_valid_only_on_nodes_with_the_same_key() {
         let issuing_node = credentials(&OIDC);
         let other_node = credentials(&OIDC);
-        let (session, cookie) = issuing_node.issue_oidc_session("ann".into(), Role::Admin, vec!["ops".into()]).expect("a session");
+        let (session, cookie) =
+            issuing_node.issue_oidc_session("ann".into(), Role::Admin, vec!["ops".into()]).expect("a session");
         assert_eq!(other_node.verify_cookie(&cookie), Some(session));
         let other =
             credentials(&[&OIDC[..3], &["http.oidc.session_key=another-key-with-32-characters-or-more"]].concat());
@@ -213,7 +238,8 @@ mod tests {
     fn oidc_role_follows_the_current_group_mapping() {
         let groups = vec!["ops".to_owned(), "staff".to_owned()];
         let (_, cookie) = credentials(&OIDC).issue_oidc_session("ann".into(), Role::Admin, groups).expect("a session");
-        let role_with = |change: &[&str]| credentials(&[&OIDC, change].concat()).verify_cookie(&cookie).map(|session| session.role);
+        let role_with =
+            |change: &[&str]| credentials(&[&OIDC, change].concat()).verify_cookie(&cookie).map(|session| session.role);
         assert_eq!(role_with(&[]), Some(Role::Admin));
         assert_eq!(role_with(&["http.oidc.admins=root", "http.oidc.viewers=staff"]), Some(Role::Viewer));
         assert_eq!(role_with(&["http.oidc.admins=root"]), None);

@@ -1,4 +1,4 @@
-//! The roles of operators. Each route states which one it needs.
+//! The roles of admin API callers. Each route declares the lowest role that may use it.
 
 use std::fmt;
 
@@ -7,34 +7,34 @@ use rollcall_config::OidcSection;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Each role may also do what the roles before it may.
+/// A caller's role. Each role includes the permissions of those before it: `metrics`, `viewer`, `operator`, `admin`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Scrapes `/metrics`.
+    /// May scrape `/metrics`.
     Metrics,
-    /// Reads everything except backups, messages and logs.
+    /// May read everything except backups, messages and logs.
     Viewer,
-    /// Keeps the cluster running, and reads messages. Does not decide who may do what.
+    /// May operate the cluster and read messages, but not change access control.
     Operator,
     /// May do everything.
     Admin,
 }
 
 impl Role {
-    /// Whether it may see the topics and the content of what clients publish.
+    /// Returns whether the role may see the topics and payloads of messages.
     pub(crate) fn may_read_messages(self) -> bool {
         self >= Role::Operator
     }
 
-    /// The highest role that any of a person's groups has.
+    /// Returns the highest role that any of a user's OIDC groups maps to.
     pub(crate) fn from_groups(config: &OidcSection, groups: &[String]) -> Option<Self> {
         let roles =
             [(&config.admins, Role::Admin), (&config.operators, Role::Operator), (&config.viewers, Role::Viewer)];
         roles.into_iter().find(|(members, _)| groups.iter().any(|group| members.contains(group))).map(|(_, role)| role)
     }
 
-    /// The configuration key of its token.
+    /// Returns the configuration key of this role's token.
     pub(crate) fn token_config_key(self) -> &'static str {
         match self {
             Role::Metrics => "http.metrics_token",
@@ -56,11 +56,12 @@ impl fmt::Display for Role {
     }
 }
 
-/// Whether the path belongs to EMQX's API. API keys are valid there, and nowhere else.
+/// Returns whether the path belongs to the EMQX API, the only place where API keys are valid.
 pub fn is_emqx_path(path: &str) -> bool {
     path.starts_with("/api/v5/")
 }
 
+/// Returns whether the method is read-only.
 pub fn is_safe_method(method: &Method) -> bool {
     method == Method::GET || method == Method::HEAD
 }

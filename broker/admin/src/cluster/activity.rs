@@ -1,11 +1,11 @@
-//! Samples of what the nodes do, for curves.
+//! The route that serves time series of each node's load, for the charts of the web UI and `rollcall top`.
 
 use std::time::Duration;
 
 use axum::{Json, extract::State};
 use rollcall_config::parse_duration;
 use rollcall_proto::schema::node::ActivitySample;
-use rollcall_telemetry::activity::{SAMPLE_INTERVAL, finest_step_ms, downsample};
+use rollcall_telemetry::activity::{SAMPLE_INTERVAL, downsample, finest_step_ms};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -18,21 +18,21 @@ use crate::warnings::wall_ms_ago;
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ActivityQuery {
-    /// Only samples after this time, in milliseconds since 1970. By default all recent ones (`http.history`).
+    /// Only samples after this time, in milliseconds since the Unix epoch. By default all recent samples
+    /// (`http.history`).
     #[serde(default)]
     after: u64,
-    /// Only this many samples of each node, the newest ones.
+    /// Only the newest this many samples of each node.
     last: Option<usize>,
-    /// How far back the samples go, such as `6h` or `30d`. The nodes keep a sample for each minute of the last day, and for
-    /// each 10 minutes of the last 30 days.
+    /// How far back the samples go, such as `6h` or `30d`. Nodes keep one sample per minute for a day, and one per 10
+    /// minutes for 30 days.
     span: Option<String>,
-    /// The time for which one sample stands, such as `5m`. By default the shortest for which there are samples of the whole
-    /// `span`.
+    /// The interval between samples, such as `5m`. By default the shortest one that is available for the whole `span`.
     step: Option<String>,
 }
 
 impl ActivityQuery {
-    /// After which time, and one sample for how many milliseconds; 0 stands for all recent samples.
+    /// Returns the start time and the sample interval, in milliseconds. An interval of 0 selects all recent samples.
     fn resolve_range(&self, recent: Duration) -> Result<(u64, u64), Problem> {
         let duration = |name: &str, text: &Option<String>| match text {
             Some(text) => parse_duration(text).map(Some).ok_or_else(|| {
@@ -43,12 +43,13 @@ impl ActivityQuery {
         let span = duration("span", &self.span)?;
         let step = duration("step", &self.step)?;
         let after = span.map_or(0, wall_ms_ago).max(self.after);
-        let step = step.map_or(0, |step| step.as_millis() as u64).max(span.map_or(0, |span| finest_step_ms(span, recent)));
+        let step =
+            step.map_or(0, |step| step.as_millis() as u64).max(span.map_or(0, |span| finest_step_ms(span, recent)));
         Ok((after, step))
     }
 }
 
-/// Samples of all nodes.
+/// The activity samples of all nodes.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ActivityList {
     items: Vec<ActivityView>,
@@ -58,26 +59,27 @@ pub struct ActivityList {
     step: u64,
 }
 
-/// The samples of one node. All lists have the same length, and the same position in each of them is the same moment.
-/// Messages, bytes and CPU time are totals since the node started, or with a step of a minute or longer, since its first
-/// start. `connections` is then the mean.
+/// The activity samples of one node, as parallel lists: the same index refers to the same moment in each.
+///
+/// Messages, bytes and CPU time are totals since the node started. With a step of a minute or more, they are totals
+/// since its first start, and `connections` is the mean.
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub struct ActivityView {
     /// The name of the node.
     node: String,
-    /// Whether the node has answered; if not, the lists are empty.
+    /// Whether the node responded. If not, the lists are empty.
     answers: bool,
-    /// The time of each sample, in milliseconds since 1970.
+    /// The time of each sample, in milliseconds since the Unix epoch.
     at: Vec<u64>,
     /// Open connections.
     connections: Vec<u64>,
-    /// Messages from clients.
+    /// Messages received from clients.
     messages_received: Vec<u64>,
-    /// Messages to clients.
+    /// Messages sent to clients.
     messages_sent: Vec<u64>,
-    /// Bytes from clients.
+    /// Bytes received from clients.
     bytes_received: Vec<u64>,
-    /// Bytes to clients.
+    /// Bytes sent to clients.
     bytes_sent: Vec<u64>,
     /// CPU time used, in milliseconds.
     cpu: Vec<u64>,
@@ -107,9 +109,10 @@ impl ActivityView {
     }
 }
 
-/// Lists samples of every node that is up: connections, messages, bytes, CPU time and memory.
+/// Lists activity samples of every node that is up: connections, messages, bytes, CPU time and memory.
 ///
-/// Without parameters, these are the recent ones, taken every 5 s. With `span` or `step`, they go back up to 30 days.
+/// Without parameters it returns the recent samples, which are taken every 5 seconds. With `span` or `step`, they go
+/// back up to 30 days.
 #[utoipa::path(
     get, operation_id = "activity", path = "/api/v1/activity", tag = "cluster", params(ActivityQuery),
     responses(

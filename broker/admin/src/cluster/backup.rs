@@ -1,4 +1,4 @@
-//! Sends a backup while it is being made.
+//! The route that streams a backup while it is being created.
 
 use std::convert::Infallible;
 
@@ -14,10 +14,10 @@ use tokio::sync::mpsc;
 use crate::problem::Problem;
 use crate::state::AdminState;
 
-/// Pieces, mostly of up to 256 KiB, that may wait for a slow client.
+/// How many chunks, mostly of up to 256 KiB, are buffered for a slow client.
 const MAX_BUFFERED_CHUNKS: usize = 4;
 
-/// Returns a backup of the whole cluster as it is now: a file for `rollcall restore`.
+/// Downloads a backup of the whole cluster, for `rollcall restore`.
 ///
 /// The end of the file shows whether it is complete. `rollcall backup` and `rollcall restore` check this.
 #[utoipa::path(

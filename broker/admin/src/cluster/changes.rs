@@ -1,4 +1,4 @@
-//! What became of changes that were not yet decided when their callers got an answer.
+//! The route that reports the outcome of a change that was still undecided when its request timed out.
 
 use axum::{Json, extract::State};
 use rollcall_cluster::ChangeStatus;
@@ -9,18 +9,19 @@ use crate::extract::ApiPath;
 use crate::problem::Problem;
 use crate::state::AdminState;
 
-/// What became of a change.
+/// The outcome of a change.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ChangeView {
     /// The number of the change.
     change: u32,
-    /// `undecided`, `made`, `not_made`, or `unknown`: then check whether the change was made.
+    /// `undecided`, `made`, `not_made` or `unknown`. If it is `unknown`, read the affected resource to see whether the
+    /// change was made.
     state: &'static str,
-    /// What the state means.
+    /// A human-readable explanation of `state`.
     detail: String,
 }
 
-/// Tells what became of a change that was answered with 503 and a number.
+/// Returns the outcome of a change whose request failed with 503 and a change number.
 #[utoipa::path(
     get, path = "/api/v1/changes/{change}", tag = "cluster",
     params(("change" = u32, Path, description = "The number from that answer")),
@@ -31,7 +32,10 @@ pub struct ChangeView {
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn change(State(state): State<AdminState>, ApiPath(change): ApiPath<u32>) -> Result<Json<ChangeView>, Problem> {
+pub async fn change(
+    State(state): State<AdminState>,
+    ApiPath(change): ApiPath<u32>,
+) -> Result<Json<ChangeView>, Problem> {
     let not_found = || {
         let reason = "this node knows no such change: ask the node that gave the number. If that node was restarted since, check \
                    whether the change was made";

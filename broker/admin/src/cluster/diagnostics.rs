@@ -1,11 +1,11 @@
-//! What only one node can tell: its log, and its configuration.
+//! Routes for a single node's log and configuration. Requests about another node are relayed to it.
 
 use axum::http::Uri;
 use axum::response::{IntoResponse as _, Response};
 use axum::{Json, extract::State};
 use rollcall_config::SettingView;
 use rollcall_proto::ids::NodeId;
-use rollcall_telemetry::log_tail::{TailLine, MAX_TAIL_LINES, LOG_TAIL};
+use rollcall_telemetry::log_tail::{LOG_TAIL, MAX_TAIL_LINES, TailLine};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use tracing::Level;
@@ -17,7 +17,7 @@ use crate::problem::Problem;
 use crate::state::AdminState;
 use crate::{paging, relay};
 
-/// The node with this name; `None` if it is the one that answers.
+/// Returns the id of the node with this name, or `None` if that is the local node.
 fn remote_node_id(state: &AdminState, name: &str) -> Result<Option<NodeId>, Problem> {
     let cluster = state.cluster()?;
     let node = node_id_by_name(&cluster.roster(), name)?;
@@ -28,35 +28,36 @@ fn remote_node_id(state: &AdminState, name: &str) -> Result<Option<NodeId>, Prob
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct LogQuery {
-    /// Only lines that are at least as important: `error`, `warn`, `info`, `debug` or `trace`.
+    /// Only lines of at least this severity: `error`, `warn`, `info`, `debug` or `trace`.
     level: Option<String>,
-    /// Only lines that contain this, in small or capital letters.
+    /// Only lines that contain this text. Case-insensitive.
     search: Option<String>,
-    /// Only the last lines: 1 to 5000, 100 by default.
+    /// How many of the newest lines to return: 1 to 5000, 100 by default.
     limit: Option<usize>,
 }
 
 /// The last lines of a node's log.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Log)] pub struct LogLineList {
-    /// The oldest comes first.
+#[schema(as = Log)]
+pub struct LogLineList {
+    /// The lines, oldest first.
     items: Vec<LogLine>,
     /// Always null: the whole list is on one page.
     next: Option<String>,
 }
 
-/// A line of a log.
+/// One line of a node's log.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct LogLine {
-    /// Milliseconds since 1970.
+    /// When the line was logged, in milliseconds since the Unix epoch.
     at: u64,
     /// `error`, `warn`, `info`, `debug` or `trace`.
     level: String,
-    /// The part of the program; `audit` for requests that may change something.
+    /// The module that logged the line, or `audit` for requests that may change something.
     target: String,
-    /// What has happened.
+    /// The log message.
     message: String,
-    /// The details, by their names.
+    /// The structured fields, by name.
     #[schema(value_type = Object)]
     fields: Map<String, Value>,
 }
@@ -75,7 +76,8 @@ impl LogLine {
 
 /// Returns the last lines of a node's log.
 ///
-/// The node keeps up to 5000 lines and 2 MiB in memory. They may name clients and topics, so this needs the role operator.
+/// A node keeps up to 5000 lines and 2 MiB in memory. They may name clients and topics, so this requires the operator
+/// role.
 #[utoipa::path(
     get, operation_id = "log", path = "/api/v1/nodes/{name}/log", tag = "nodes",
     params(("name" = String, Path, description = "The node"), LogQuery),
@@ -106,15 +108,16 @@ pub async fn get_node_log(
     Ok(Json(LogLineList { items: lines.iter().map(LogLine::new).collect(), next: None }).into_response())
 }
 
-/// All keys of the configuration.
+/// All configuration keys of a node, with their values.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Settings)] pub struct SettingList {
+#[schema(as = Settings)]
+pub struct SettingList {
     items: Vec<SettingView>,
     /// Always null: the whole list is on one page.
     next: Option<String>,
 }
 
-/// Returns the configuration that is in force on a node, without secrets.
+/// Returns a node's effective configuration, without secrets.
 #[utoipa::path(
     get, operation_id = "configuration", path = "/api/v1/nodes/{name}/configuration", tag = "nodes",
     params(("name" = String, Path, description = "The node")),

@@ -1,4 +1,4 @@
-//! The nodes: their states, and what can be done with them.
+//! Routes that list, drain, remove and rebalance nodes, and reload a node's configuration.
 
 use axum::{Json, extract::State, http::StatusCode};
 use rollcall_cluster::Cluster;
@@ -15,7 +15,7 @@ use crate::problem::Problem;
 use crate::state::AdminState;
 use crate::warnings::wall_ms_ago;
 
-/// All nodes.
+/// All nodes of the cluster.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct NodeList {
     items: Vec<NodeView>,
@@ -30,16 +30,16 @@ pub struct NodeList {
 pub struct NodeView {
     /// The name of the node.
     name: String,
-    /// A random number in hexadecimal, which the node keeps on its disk.
+    /// A random id in hexadecimal, which the node keeps on its disk.
     id: String,
     /// `up`, `draining`, `stopped` or `down`.
     state: &'static str,
-    /// When the node entered this state, in milliseconds since 1970.
+    /// When the node entered this state, in milliseconds since the Unix epoch.
     since: u64,
-    /// Since when this node has not answered the node that you ask, in milliseconds since 1970; `state` may be out of date
-    /// then. Null while it answers, and if no answer is expected.
+    /// Since when the responding node has had no response from this node, in milliseconds since the Unix epoch. While
+    /// this is set, `state` may be out of date. Null if the node responds, or is not expected to.
     silent_since: Option<u64>,
-    /// Rises with every start of the node.
+    /// Increases with every start of the node.
     epoch: u64,
     /// Open connections.
     connections: u64,
@@ -47,13 +47,13 @@ pub struct NodeView {
     leaving: bool,
     /// `node.zone`; null if the node has none.
     zone: Option<String>,
-    /// Where clients connect.
+    /// The address that MQTT clients connect to.
     mqtt_address: String,
-    /// Where the other nodes connect.
+    /// The address that other nodes connect to.
     rpc_address: String,
-    /// Where the HTTP interface is.
+    /// The address of the node's HTTP API.
     http_address: String,
-    /// The version of the program.
+    /// The node's version of Rollcall.
     version: String,
 }
 
@@ -105,8 +105,8 @@ pub async fn list_nodes(State(state): State<AdminState>) -> Result<Json<NodeList
 
 /// Stops a node gracefully, as SIGTERM does.
 ///
-/// The node accepts no new connections, sends its clients to other nodes at `drain.rate`, and then ends its process. It
-/// stays a member of the cluster. `state` and `connections` of the node show the progress.
+/// The node stops accepting connections, moves its clients to other nodes at `drain.rate`, and then exits. It remains a
+/// member of the cluster. Its `state` and `connections` show the progress.
 #[utoipa::path(
     post, operation_id = "drain", path = "/api/v1/nodes/{name}/drain", tag = "cluster", params(("name" = String, Path, description = "The node")),
     responses(
@@ -126,10 +126,11 @@ pub async fn drain_node(
     Ok((StatusCode::ACCEPTED, node_view(cluster, id, &name)?))
 }
 
-/// Removes a node from the cluster for good.
+/// Permanently removes a node from the cluster.
 ///
-/// Its replicas move to other nodes; if it is up, it drains; then it is no longer a member, and its data cannot be used
-/// again. Refused if the remaining nodes would have no majority. The node is gone once it is no longer listed.
+/// Its replicas move to other nodes, and it drains if it is up. After that it is no longer a member, and its data
+/// directory cannot be reused. The request is rejected if the remaining nodes would have no majority. The removal is
+/// complete when the node is no longer listed.
 #[utoipa::path(
     delete, operation_id = "remove", path = "/api/v1/nodes/{name}", tag = "cluster", params(("name" = String, Path, description = "The node")),
     responses(
@@ -149,28 +150,29 @@ pub async fn remove_node(
     Ok((StatusCode::ACCEPTED, node_view(cluster, id, &name)?))
 }
 
-/// Clients that are moved from one node to another.
+/// A number of clients that are moved from one node to another.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct MoveView {
-    /// The name of the node that they leave.
+    /// The name of the source node.
     from: String,
-    /// The name of the node that they go to.
+    /// The name of the target node.
     to: String,
-    /// How many clients.
+    /// The number of clients.
     count: u64,
 }
 
-/// The moves that have begun.
+/// The client moves that a rebalance has started.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Rebalancing)] pub struct RebalanceResponse {
-    /// Empty if the clients are spread evenly.
+#[schema(as = Rebalancing)]
+pub struct RebalanceResponse {
+    /// Empty if the clients are already balanced.
     moves: Vec<MoveView>,
 }
 
 /// Spreads the clients evenly over the nodes.
 ///
-/// Nodes with over 5 % more clients than the mean send the surplus to the others, at `drain.rate`. Clients with MQTT 5.0
-/// learn where to go (Server Reference); others are disconnected, and connect where their load balancer sends them.
+/// Nodes that are more than 5 % above the mean move the surplus to the others, at `drain.rate`. MQTT 5.0 clients are
+/// redirected with a Server Reference. Other clients are disconnected, and reconnect through their load balancer.
 #[utoipa::path(
     post, path = "/api/v1/rebalance", tag = "cluster",
     responses(
@@ -182,13 +184,18 @@ pub async fn rebalance(State(state): State<AdminState>) -> Result<(StatusCode, J
     let cluster = state.cluster()?;
     let moves = cluster.rebalance().await?;
     let roster = cluster.roster();
-    let view =
-        |step: &ConnectionMove| MoveView { from: node_name(&roster, step.from), to: node_name(&roster, step.to), count: step.count };
+    let view = |step: &ConnectionMove| MoveView {
+        from: node_name(&roster, step.from),
+        to: node_name(&roster, step.to),
+        count: step.count,
+    };
     Ok((StatusCode::ACCEPTED, Json(RebalanceResponse { moves: moves.iter().map(view).collect() })))
 }
 
+/// Returns the id of the node with this name.
+///
 /// # Errors
-/// If there is no such node; the [`Problem`] lists the names of those there are.
+/// A 404 [`Problem`] that lists the existing nodes.
 pub fn node_id_by_name(roster: &Roster, name: &str) -> Result<NodeId, Problem> {
     roster
         .node_named(name)
@@ -196,12 +203,12 @@ pub fn node_id_by_name(roster: &Roster, name: &str) -> Result<NodeId, Problem> {
         .ok_or_else(|| Problem::not_found(format!("there is no node {name}; there are {}", joined_node_names(roster))))
 }
 
-/// The name of a node; its id in hexadecimal if it has never been up, because then its name is not known yet.
+/// Returns a node's name, or its id in hexadecimal if it has never been up and its name is not known yet.
 pub fn node_name(roster: &Roster, id: NodeId) -> String {
     roster.node(id).map_or_else(|| id.to_string(), |node| node.name.clone())
 }
 
-/// The names of all nodes, for error messages.
+/// Returns the sorted, comma-separated names of all nodes, for error messages.
 pub fn joined_node_names(roster: &Roster) -> String {
     let mut names: Vec<&str> = roster.nodes().map(|node| node.name.as_str()).collect();
     names.sort_unstable();
@@ -214,9 +221,9 @@ fn node_view(cluster: &Cluster, id: NodeId, name: &str) -> Result<Json<NodeView>
     Ok(Json(NodeView::new(cluster, node)))
 }
 
-/// Reloads the configuration of the node that answers.
+/// Reloads the configuration of the responding node.
 ///
-/// Applies what may change while the node runs. If any value is wrong, nothing changes.
+/// Applies the keys that can change without a restart. If any value is invalid, nothing is changed.
 #[utoipa::path(
     post, path = "/api/v1/reload", tag = "nodes",
     responses(

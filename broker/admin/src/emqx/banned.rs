@@ -1,4 +1,4 @@
-//! Block rules, as EMQX's list of banned clients. Rules with wildcards have no place in that list.
+//! EMQX's `/banned` routes, backed by block rules. Rules with wildcards cannot be expressed there and are not listed.
 
 use std::net::IpAddr;
 
@@ -27,6 +27,7 @@ use crate::registry::access::store_block_rule;
 use crate::registry::write_entries;
 use crate::state::AdminState;
 
+/// What a ban matches: EMQX's `as` field.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BanKind {
@@ -36,7 +37,7 @@ pub enum BanKind {
     PeerhostNet,
 }
 
-/// Each kind with the parameters that search for it: exactly, and by a part.
+/// Each kind of ban, with its query parameters for an exact match and for a substring match.
 const BAN_KIND_PARAMETERS: [(BanKind, &str, &str); 4] = [
     (BanKind::Clientid, "clientid", "like_clientid"),
     (BanKind::Username, "username", "like_username"),
@@ -45,7 +46,7 @@ const BAN_KIND_PARAMETERS: [(BanKind, &str, &str); 4] = [
 ];
 
 impl BanKind {
-    /// The field of a block rule, and the word with which the rule's name begins.
+    /// Returns the block rule field for this kind of ban, and the first word of the rule's name.
     fn rule_field_and_prefix(self) -> (&'static str, &'static str) {
         match self {
             BanKind::Clientid => ("client_id", "client"),
@@ -63,24 +64,35 @@ impl BanKind {
     }
 }
 
+/// A block rule that EMQX's API can express.
 struct BanEntry {
     /// The name of the block rule.
     name: String,
     kind: BanKind,
+    /// The banned client id, username, address or network.
     target: String,
-    /// In milliseconds since 1970.
+    /// When the ban expires, in milliseconds since the Unix epoch.
     until_ms: Option<u64>,
 }
 
 impl BanEntry {
+    /// Iterates over all block rules without wildcards, including expired ones.
     fn all(roster: &Roster) -> impl Iterator<Item = BanEntry> {
         roster.registry_entries(BLOCK_RULES_SECTION, None).filter_map(|(name, value)| {
             let rule: Value = parse_value(value)?;
             let (kind, target) = BAN_KIND_PARAMETERS.iter().find_map(|(kind, ..)| {
-                rule[kind.rule_field_and_prefix().0].as_str().filter(|target| kind.is_valid_target(target)).map(|target| (*kind, target))
+                rule[kind.rule_field_and_prefix().0]
+                    .as_str()
+                    .filter(|target| kind.is_valid_target(target))
+                    .map(|target| (*kind, target))
             })?;
             let is_exact = !has_wildcard(target) || rule["literal"] == true;
-            is_exact.then(|| BanEntry { name: name.into(), kind, target: target.into(), until_ms: rule["expires_at"].as_u64() })
+            is_exact.then(|| BanEntry {
+                name: name.into(),
+                kind,
+                target: target.into(),
+                until_ms: rule["expires_at"].as_u64(),
+            })
         })
     }
 
@@ -89,8 +101,7 @@ impl BanEntry {
     }
 
     fn to_block_rule(&self) -> Result<BlockRule, Problem> {
-        let rule =
-            json!({ self.kind.rule_field_and_prefix().0: self.target, "literal": has_wildcard(&self.target), "expires_at": self.until_ms });
+        let rule = json!({ self.kind.rule_field_and_prefix().0: self.target, "literal": has_wildcard(&self.target), "expires_at": self.until_ms });
         BlockRule::deserialize(rule).map_err(|error| Problem::internal(error.to_string()))
     }
 
@@ -100,10 +111,12 @@ impl BanEntry {
     }
 }
 
+/// The body of `POST /api/v5/banned`.
 #[derive(Deserialize)]
 pub struct NewBan {
     r#as: BanKind,
-    #[serde(rename = "who")] target: String,
+    #[serde(rename = "who")]
+    target: String,
     #[serde(default)]
     until: Value,
     reason: Option<String>,
@@ -122,18 +135,26 @@ impl NewBan {
             Value::String(text) => Some(parse_time_ms(text, 1000)),
             other => Some(parse_time_ms(&other.to_string(), 1000)),
         };
-        let invalid_until = || Problem::invalid("until: give a time in the future, in seconds since 1970 or as in RFC 3339");
-        let until_ms = until.map(|until| until.filter(|until| *until > wall_ms()).ok_or_else(invalid_until)).transpose()?;
+        let invalid_until =
+            || Problem::invalid("until: give a time in the future, in seconds since 1970 or as in RFC 3339");
+        let until_ms =
+            until.map(|until| until.filter(|until| *until > wall_ms()).ok_or_else(invalid_until)).transpose()?;
         Ok(BanEntry { name: format!("{} {target}", kind.rule_field_and_prefix().1), kind, target, until_ms })
     }
 }
 
-/// The rules about exactly this client, user or address, whatever their names.
+/// Returns the bans of exactly this client, user or address, whatever their rules are named.
 async fn find_bans(state: &AdminState, kind: BanKind, target: String) -> Result<Vec<BanEntry>, Problem> {
-    scan_roster(state, move |roster| Ok(BanEntry::all(roster).filter(|ban| ban.kind == kind && ban.target == target).collect())).await
+    scan_roster(state, move |roster| {
+        Ok(BanEntry::all(roster).filter(|ban| ban.kind == kind && ban.target == target).collect())
+    })
+    .await
 }
 
-pub async fn list_bans(State(state): State<AdminState>, ApiQuery(query): ApiQuery<EmqxQuery>) -> Result<Json<EmqxPage>, Problem> {
+pub async fn list_bans(
+    State(state): State<AdminState>,
+    ApiQuery(query): ApiQuery<EmqxQuery>,
+) -> Result<Json<EmqxPage>, Problem> {
     let listing = scan_roster(&state, move |roster| {
         let is_wanted = |ban: &BanEntry| {
             BAN_KIND_PARAMETERS.iter().all(|(kind, exactly, like)| {

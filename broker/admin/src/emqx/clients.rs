@@ -1,4 +1,4 @@
-//! Clients and their subscriptions. A client in EMQX is a session here, online or not.
+//! EMQX's `/clients` and `/subscriptions` routes. What EMQX calls a client is a session here, online or offline.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use axum::{
 use futures_util::{StreamExt as _, stream};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rollcall_core::system_topics::cluster_stats::offline_session_node;
-use rollcall_core::system_topics::emqx::{split_address, format_rfc3339, protocol_name};
+use rollcall_core::system_topics::emqx::{format_rfc3339, protocol_name, split_address};
 use rollcall_proto::schema::roster::SubscriptionOptions;
 use rollcall_proto::topic::{self, TopicFilter};
 use rollcall_state::roster::{Roster, RosterSession, SessionFilter};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::errors::{read_json_body, error_response};
+use super::errors::{error_response, read_json_body};
 use super::listing::{EmqxPage, EmqxQuery, parse_time_ms, scan_roster};
 use crate::cluster::nodes::node_name;
 use crate::extract::{ApiPath, ApiQuery};
@@ -26,14 +26,16 @@ use crate::problem::Problem;
 use crate::sessions::connection::get_connection;
 use crate::state::AdminState;
 
-/// Only a client's own node knows its traffic. It is asked for so many clients of a page, so many at a time, for so long.
+/// How many clients of a page get traffic counters. Each one takes a request to the client's node.
 const MAX_CLIENTS_WITH_COUNTERS: usize = 1_000;
 const MAX_CONCURRENT_COUNTER_REQUESTS: usize = 32;
+/// The time limit for fetching the counters of a whole page.
 const COUNTERS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A client id and its session.
 type ClientSession<'a> = (&'a str, &'a RosterSession);
 
-/// Those that the parameters `clientid` and `node` ask for, in the same order on all nodes.
+/// Iterates over the sessions that match the `clientid` and `node` parameters, in the same order on all nodes.
 fn select_clients<'a>(roster: &'a Roster, query: &'a EmqxQuery) -> impl Iterator<Item = ClientSession<'a>> {
     let mut requested_ids: Vec<&str> = query.values("clientid").collect();
     requested_ids.sort_unstable();
@@ -75,15 +77,19 @@ fn client_json(roster: &Roster, (client_id, session): ClientSession<'_>) -> Valu
     client
 }
 
-/// Adds what the roster does not know, as far as it can be found out in time.
+/// Adds the queue and traffic counters, which are not in the roster, to as many clients as the timeout allows.
 async fn add_all_counters(state: &AdminState, clients: &mut [Value]) {
-    let adding = stream::iter(clients.iter_mut().take(MAX_CLIENTS_WITH_COUNTERS)).for_each_concurrent(MAX_CONCURRENT_COUNTER_REQUESTS, |client| async {
-        add_counters(state, client).await;
-    });
-    // A list without some counters is better than none.
+    let adding = stream::iter(clients.iter_mut().take(MAX_CLIENTS_WITH_COUNTERS)).for_each_concurrent(
+        MAX_CONCURRENT_COUNTER_REQUESTS,
+        |client| async {
+            add_counters(state, client).await;
+        },
+    );
+    // A list with some counters missing is better than an error.
     let _ = timeout(COUNTERS_TIMEOUT, adding).await;
 }
 
+/// Adds one client's counters. Returns `None` if some are not available.
 async fn add_counters(state: &AdminState, client: &mut Value) -> Option<()> {
     let cluster = state.cluster().ok()?;
     let client_id = client["clientid"].as_str()?.to_owned();
@@ -126,7 +132,10 @@ fn client_page(roster: &Roster, query: &EmqxQuery) -> Result<EmqxPage, Problem> 
     query.paginate(found, |client| client_json(roster, client))
 }
 
-pub async fn list_clients(State(state): State<AdminState>, ApiQuery(query): ApiQuery<EmqxQuery>) -> Result<Json<EmqxPage>, Problem> {
+pub async fn list_clients(
+    State(state): State<AdminState>,
+    ApiQuery(query): ApiQuery<EmqxQuery>,
+) -> Result<Json<EmqxPage>, Problem> {
     let mut page = scan_roster(&state, move |roster| client_page(roster, &query)).await?;
     add_all_counters(&state, &mut page.data).await;
     Ok(Json(page))
@@ -136,7 +145,10 @@ fn client_not_found() -> Response {
     error_response(StatusCode::NOT_FOUND, "CLIENTID_NOT_FOUND", "there is no session with this client id")
 }
 
-pub async fn get_client(State(state): State<AdminState>, ApiPath(client_id): ApiPath<String>) -> Result<Response, Problem> {
+pub async fn get_client(
+    State(state): State<AdminState>,
+    ApiPath(client_id): ApiPath<String>,
+) -> Result<Response, Problem> {
     let found = {
         let roster = state.cluster()?.roster();
         roster.session(&client_id).map(|session| client_json(&roster, (&client_id, session)))
@@ -146,8 +158,11 @@ pub async fn get_client(State(state): State<AdminState>, ApiPath(client_id): Api
     Ok(Json(client).into_response())
 }
 
-/// As in EMQX, the session ends too.
-pub async fn kick_client(State(state): State<AdminState>, ApiPath(client_id): ApiPath<String>) -> Result<Response, Problem> {
+/// Disconnects a client and, as EMQX does, also ends its session.
+pub async fn kick_client(
+    State(state): State<AdminState>,
+    ApiPath(client_id): ApiPath<String>,
+) -> Result<Response, Problem> {
     let existed = state.cluster()?.kick(&client_id, true).await?;
     Ok(if existed { StatusCode::NO_CONTENT.into_response() } else { client_not_found() })
 }
@@ -188,8 +203,8 @@ pub async fn list_subscriptions(
 ) -> Result<Json<EmqxPage>, Problem> {
     let qos = query.parse::<u32>("qos")?;
     let listing = scan_roster(&state, move |roster| {
-        let all =
-            select_clients(roster, &query).flat_map(|client| client.1.subscriptions.iter().map(move |subscription| (client, subscription)));
+        let all = select_clients(roster, &query)
+            .flat_map(|client| client.1.subscriptions.iter().map(move |subscription| (client, subscription)));
         let found = all.filter(|(_, (whole, options))| {
             let Ok(TopicFilter { group, filter }) = TopicFilter::parse(whole) else { return false };
             query.matches("topic", |wanted| wanted == filter || *wanted == ***whole)

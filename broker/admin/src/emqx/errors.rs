@@ -1,4 +1,4 @@
-//! Errors as EMQX answers them: `{"code", "message"}`.
+//! Error responses in EMQX's format, `{"code", "message"}`.
 
 use axum::{
     Json,
@@ -13,48 +13,57 @@ use serde_json::{Value, json};
 use crate::auth::role::is_emqx_path;
 use crate::problem;
 
-/// Bytes of an answer that is translated.
+/// The largest response body that [`read_json_body`] reads.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// For errors whose code does not follow from their status.
+/// Builds an EMQX error response. Handlers use it directly if the error code does not follow from the status.
 pub(super) fn error_response(status: StatusCode, code: &str, message: &str) -> Response {
     (status, Json(json!({ "code": code, "message": message }))).into_response()
 }
 
-/// Null if it has no JSON.
+/// Reads a response's body as JSON. Returns `Null` if that fails.
 pub(super) async fn read_json_body(response: Response) -> Value {
     let body = to_bytes(response.into_body(), MAX_RESPONSE_BYTES).await.unwrap_or_default();
     serde_json::from_slice(&body).unwrap_or_default()
 }
 
-/// Translates the problems that handlers, extractors and the check of roles answer below `/api/v5`.
+/// Middleware that converts problem responses under `/api/v5` into EMQX's format, whether they come from a handler, an
+/// extractor or the role check.
 pub async fn translate_errors(request: Request, next: Next) -> Response {
     let is_emqx_request = is_emqx_path(request.uri().path());
     let authorization = request.headers().get(header::AUTHORIZATION);
     let has_token = authorization.is_some_and(|value| value.as_bytes().starts_with(b"Bearer "));
     let response = next.run(request).await;
-    if !is_emqx_request || response.headers().get(header::CONTENT_TYPE).is_none_or(|kind| kind != problem::PROBLEM_CONTENT_TYPE) {
+    if !is_emqx_request
+        || response.headers().get(header::CONTENT_TYPE).is_none_or(|kind| kind != problem::PROBLEM_CONTENT_TYPE)
+    {
         return response;
     }
     let status = response.status();
     let problem = read_json_body(response).await;
     let detail = problem["detail"].as_str().unwrap_or_default();
     match status {
-        StatusCode::UNAUTHORIZED if has_token => error_response(status, "BAD_TOKEN", "the token is wrong or has expired"),
+        StatusCode::UNAUTHORIZED if has_token => {
+            error_response(status, "BAD_TOKEN", "the token is wrong or has expired")
+        }
         StatusCode::UNAUTHORIZED => {
             let hint = "send a name and a secret from http.api_keys_file with HTTP Basic authentication";
             let mut response = error_response(status, "BAD_API_KEY_OR_SECRET", hint);
-            // Some clients only send their key when they are asked for it.
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"rollcall\""));
+            // Some clients only send their key after a challenge.
+            response
+                .headers_mut()
+                .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"rollcall\""));
             response
         }
         StatusCode::FORBIDDEN => error_response(status, "UNAUTHORIZED_ROLE", detail),
-        StatusCode::NOT_FOUND if problem["type"] == "urn:rollcall:problem:unknown-route" => {
-            error_response(status, "NOT_FOUND", "Rollcall does not have this part of EMQX's API: see docs/compatibility.md")
-        }
+        StatusCode::NOT_FOUND if problem["type"] == "urn:rollcall:problem:unknown-route" => error_response(
+            status,
+            "NOT_FOUND",
+            "Rollcall does not have this part of EMQX's API: see docs/compatibility.md",
+        ),
         StatusCode::NOT_FOUND => error_response(status, "NOT_FOUND", detail),
         StatusCode::UNPROCESSABLE_ENTITY => error_response(StatusCode::BAD_REQUEST, "BAD_REQUEST", detail),
-        // Scripts take 409 for "it is there already", and go on.
+        // Scripts treat 409 as "already exists" and continue, so a conflict is reported as 503.
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::CONFLICT => {
             error_response(StatusCode::SERVICE_UNAVAILABLE, "SERVICE_UNAVAILABLE", detail)
         }

@@ -1,4 +1,4 @@
-//! EMQX's lists: filters in the query, and numbered pages.
+//! Query filters and numbered pages for the lists of the EMQX API.
 
 use std::str::FromStr;
 
@@ -11,15 +11,15 @@ use tokio::task::spawn_blocking;
 use crate::problem::Problem;
 use crate::state::AdminState;
 
-/// Items on a page.
 const DEFAULT_PAGE_SIZE: usize = 100;
 const MAX_PAGE_SIZE: usize = 10_000;
 
-/// A name may be there several times. Unknown names and empty values are ignored.
+/// The query parameters of a request. A name may be repeated. Unknown names and empty values are ignored.
 #[derive(Deserialize)]
 #[serde(transparent)]
 pub struct EmqxQuery(Vec<(String, String)>);
 
+/// One page of a list, in EMQX's format.
 #[derive(Serialize)]
 pub struct EmqxPage {
     pub data: Vec<Value>,
@@ -27,25 +27,28 @@ pub struct EmqxPage {
 }
 
 impl EmqxQuery {
+    /// Iterates over the non-empty values of a parameter.
     pub fn values(&self, name: &str) -> impl Iterator<Item = &str> {
         self.0.iter().filter(move |(key, value)| key == name && !value.is_empty()).map(|(_, value)| value.as_str())
     }
 
-    /// Whether the parameter is absent, or one of its values fits.
+    /// Returns whether the parameter is absent or one of its values satisfies `predicate`.
     pub fn matches(&self, name: &str, predicate: impl FnMut(&str) -> bool) -> bool {
         self.values(name).next().is_none() || self.values(name).any(predicate)
     }
 
+    /// Converts the first value of a parameter with the given function. A value that it rejects is a 400 error.
     pub fn read<T>(&self, name: &str, read: impl Fn(&str) -> Option<T>) -> Result<Option<T>, Problem> {
         let invalid = |value| Problem::bad_request(format!("{name}={value}: this is not a valid value"));
         self.values(name).next().map(|value| read(value).ok_or_else(|| invalid(value))).transpose()
     }
 
+    /// Parses the first value of a parameter with [`FromStr`].
     pub fn parse<T: FromStr>(&self, name: &str) -> Result<Option<T>, Problem> {
         self.read(name, |value| value.parse().ok())
     }
 
-    /// Counts all items, and shows those on the page that is asked for.
+    /// Counts all items, and renders those on the requested page with `view`.
     pub fn paginate<T>(&self, items: impl Iterator<Item = T>, view: impl Fn(T) -> Value) -> Result<EmqxPage, Problem> {
         let page = self.parse::<usize>("page")?.unwrap_or(1);
         let limit = self.parse("limit")?.unwrap_or(DEFAULT_PAGE_SIZE);
@@ -59,11 +62,14 @@ impl EmqxQuery {
             data.extend(page_range.contains(&count).then(|| view(item)));
             count += 1;
         }
-        Ok(EmqxPage { data, meta: json!({ "page": page, "limit": limit, "count": count, "hasnext": count > page_range.end }) })
+        Ok(EmqxPage {
+            data,
+            meta: json!({ "page": page, "limit": limit, "count": count, "hasnext": count > page_range.end }),
+        })
     }
 }
 
-/// Goes through a copy of the roster on a thread of its own: it may have millions of entries.
+/// Runs `scan` on a copy of the roster. It uses a blocking thread, because there may be millions of entries.
 pub async fn scan_roster<T: Send + 'static>(
     state: &AdminState,
     scan: impl FnOnce(&Roster) -> Result<T, Problem> + Send + 'static,
@@ -72,7 +78,7 @@ pub async fn scan_roster<T: Send + 'static>(
     spawn_blocking(move || scan(&roster)).await.map_err(|cause| Problem::internal(cause.to_string()))?
 }
 
-/// Milliseconds since 1970, from a time in the form of RFC 3339 or a number of units of so many milliseconds.
+/// Parses an RFC 3339 time, or a Unix timestamp in units of `unit_ms`, into milliseconds since the Unix epoch.
 pub fn parse_time_ms(text: &str, unit_ms: u64) -> Option<u64> {
     match text.parse::<u64>() {
         Ok(units) => units.checked_mul(unit_ms),

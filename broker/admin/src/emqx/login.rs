@@ -1,4 +1,4 @@
-//! A token in exchange for the name and the secret of a key.
+//! EMQX's `/login` route, which exchanges an API key's name and secret for a bearer token.
 
 use axum::{
     Extension, Json,
@@ -22,6 +22,7 @@ pub struct EmqxLoginRequest {
     password: String,
 }
 
+/// Issues a bearer token for an API key, or a placeholder if authentication is disabled.
 pub async fn login(State(state): State<AdminState>, ApiJson(login): ApiJson<EmqxLoginRequest>) -> Response {
     let token_response = |token: &str, role: Role| {
         let role = if role == Role::Admin { "administrator".to_owned() } else { role.to_string() };
@@ -33,10 +34,13 @@ pub async fn login(State(state): State<AdminState>, ApiJson(login): ApiJson<Emqx
     }
     match credentials.issue_api_key_session(&login.username, &login.password) {
         Some((session, token)) => {
-            (Extension(AuditDetail::Principal(session.user, session.role)), token_response(&token, session.role)).into_response()
+            (Extension(AuditDetail::Principal(session.user, session.role)), token_response(&token, session.role))
+                .into_response()
         }
-        None => {
-            error_response(StatusCode::UNAUTHORIZED, "BAD_USERNAME_OR_PWD", "send a name and a secret from http.api_keys_file")
-        }
+        None => error_response(
+            StatusCode::UNAUTHORIZED,
+            "BAD_USERNAME_OR_PWD",
+            "send a name and a secret from http.api_keys_file",
+        ),
     }
 }

@@ -1,4 +1,4 @@
-//! The nodes and their statistics.
+//! EMQX's `/nodes` and `/stats` routes.
 
 use axum::{Json, extract::State};
 use rollcall_core::system_topics::cluster_stats::{ClusterStats, NodeSummary};
@@ -32,6 +32,7 @@ fn find_node<'a>(cluster_stats: &'a ClusterStats, name: &str) -> Result<&'a Node
     found.ok_or_else(|| Problem::not_found(format!("there is no node {name:?}; see /api/v5/nodes")))
 }
 
+/// Returns the statistics of one node, or of the whole cluster if `member` is `None`.
 fn stats_json(cluster_stats: &ClusterStats, member: Option<&NodeSummary>) -> Value {
     emqx::stats(cluster_stats, member).into_iter().collect()
 }
@@ -44,6 +45,7 @@ pub async fn get_node(State(state): State<AdminState>, ApiPath(name): ApiPath<St
     find_node(&ClusterStats::collect(state.cluster()?).await, &name).map(node_json).map(Json)
 }
 
+/// Returns the statistics of each running node, or their total with `aggregate=true`.
 pub async fn get_stats(
     State(state): State<AdminState>,
     ApiQuery(query): ApiQuery<EmqxQuery>,
@@ -60,7 +62,10 @@ pub async fn get_stats(
     Ok(Json(per_node.collect()))
 }
 
-pub async fn get_node_stats(State(state): State<AdminState>, ApiPath(name): ApiPath<String>) -> Result<Json<Value>, Problem> {
+pub async fn get_node_stats(
+    State(state): State<AdminState>,
+    ApiPath(name): ApiPath<String>,
+) -> Result<Json<Value>, Problem> {
     let cluster_stats = ClusterStats::collect(state.cluster()?).await;
     Ok(Json(stats_json(&cluster_stats, Some(find_node(&cluster_stats, &name)?))))
 }

@@ -1,4 +1,4 @@
-//! Publishing one message, or several in their order.
+//! EMQX's `/publish` and `/publish/bulk` routes.
 
 use std::sync::Arc;
 
@@ -18,9 +18,10 @@ use crate::problem::Problem;
 use crate::publish::{PublishRequest, publish_and_wait};
 use crate::state::AdminState;
 
-/// Messages in one request.
+/// The maximum number of messages in one bulk request.
 const MAX_BULK_MESSAGES: usize = 10_000;
 
+/// One message to publish, in EMQX's format.
 #[derive(Deserialize)]
 pub struct EmqxPublishRequest {
     topic: String,
@@ -35,6 +36,7 @@ pub struct EmqxPublishRequest {
 }
 
 impl EmqxPublishRequest {
+    /// Validates the request by translating it into a request of `/api/v1/publish`.
     fn into_message(self, state: &AdminState) -> Result<Arc<Message>, Problem> {
         let mut properties = self.properties.unwrap_or_default();
         if let Some(Value::Object(user)) = properties.get("user_properties") {
@@ -49,11 +51,13 @@ impl EmqxPublishRequest {
             "retain": self.retain,
             "properties": properties,
         });
-        let native_request = PublishRequest::deserialize(native_request).map_err(|error| Problem::invalid(format!("properties: {error}")))?;
+        let native_request = PublishRequest::deserialize(native_request)
+            .map_err(|error| Problem::invalid(format!("properties: {error}")))?;
         native_request.into_message(state.max_message_bytes).map(|(_, message)| message)
     }
 }
 
+/// Publishes a message, and returns the status and the result that EMQX would respond with.
 async fn publish_message(state: &AdminState, message: Arc<Message>) -> (StatusCode, Value) {
     let publishing = async {
         state.cluster()?.readiness().map_err(|reason| Problem::not_ready(reason.to_string()))?;
@@ -79,7 +83,7 @@ pub async fn publish_one(
     Ok((status, Json(result)))
 }
 
-/// Nothing is published unless all messages are valid.
+/// Publishes several messages in order. Nothing is published unless all of them are valid.
 pub async fn publish_bulk(
     State(state): State<AdminState>,
     body: Result<Json<Vec<EmqxPublishRequest>>, JsonRejection>,
@@ -96,7 +100,7 @@ pub async fn publish_bulk(
         let (status, result) = publish_message(&state, message).await;
         worst = worst.max(status);
         if status.is_server_error() {
-            // The others would overtake it, or each wait as long.
+            // Fail the remaining messages too: they would overtake this one, or each wait for the same timeout.
             results.resize(count, result);
             break;
         }

@@ -1,4 +1,4 @@
-//! The users of the registry, as those of EMQX's built-in database.
+//! EMQX's routes for the users of its built-in database, backed by the users in the registry.
 
 use axum::{
     Extension, Json,
@@ -19,6 +19,7 @@ use crate::registry;
 use crate::registry::access::{account_from_password, store_user};
 use crate::state::AdminState;
 
+/// The id of the only authenticator that these routes accept.
 const BUILT_IN_AUTHENTICATOR: &str = "password_based:built_in_database";
 
 #[derive(Deserialize)]
@@ -29,7 +30,7 @@ pub struct CreateUserRequest {
     is_superuser: bool,
 }
 
-/// What is left out stays as it is.
+/// The body of a user update. Omitted fields keep their values.
 #[derive(Deserialize)]
 pub struct UpdateUserRequest {
     password: Option<String>,
@@ -111,7 +112,9 @@ pub async fn update_user(
     let before = find_account(&state, &name)?;
     let is_superuser = update.is_superuser.unwrap_or(before.superuser);
     let account = match update {
-        UpdateUserRequest { password: Some(password), .. } => account_from_password(password, before.has_scram()).await?,
+        UpdateUserRequest { password: Some(password), .. } => {
+            account_from_password(password, before.has_scram()).await?
+        }
         UpdateUserRequest { is_superuser: Some(_), .. } => before,
         UpdateUserRequest { .. } => return Err(Problem::invalid("give password, is_superuser or both")),
     };

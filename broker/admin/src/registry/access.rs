@@ -1,12 +1,12 @@
-//! Who may do what: users, policies, block rules, groups of clients, topic spaces and permission bindings.
+//! Routes for access control: users, policies, block rules, client groups, topic spaces and permission bindings.
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
 use rollcall_access::registry::parse_value;
 use rollcall_access::space::{ClientGroup, PermissionBinding, TopicSpace};
 use rollcall_access::{
-    Account, BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy, TOPIC_SPACES_SECTION,
-    USERS_SECTION, hash,
+    Account, BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION,
+    POLICIES_SECTION, Policy, TOPIC_SPACES_SECTION, USERS_SECTION, hash,
 };
 use rollcall_state::roster::level::MIGRATION;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -19,19 +19,19 @@ use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
 use crate::state::AdminState;
 
-/// A user.
+/// A user that MQTT clients can authenticate as.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct UserView {
     username: String,
     /// Whether the user may also authenticate with SCRAM-SHA-256.
     scram: bool,
-    /// Whether the user may publish, subscribe and receive whatever the policies say.
+    /// Whether the user may publish, subscribe and receive regardless of the policies.
     superuser: bool,
-    /// How the password is hashed, such as `argon2id` or `bcrypt`.
+    /// The algorithm of the password hash, such as `argon2id` or `bcrypt`.
     hash: String,
 }
 
-/// An entry with its name.
+/// A registry entry with its name.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Named<T> {
     name: String,
@@ -39,19 +39,19 @@ pub struct Named<T> {
     entry: T,
 }
 
-/// Either `password` or `password_hash`.
+/// The credentials and privileges of a user. Give either `password` or `password_hash`.
 #[derive(Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewUser {
-    /// The cluster stores only a hash of it.
+    /// The password. The cluster only stores its hash.
     password: Option<String>,
-    /// The hash of a password, made elsewhere: argon2id as a PHC string, `$argon2id$v=19$m=19456,t=2,p=1$SALT$HASH`;
-    /// Mosquitto's `$6$…` or `$7$…`; bcrypt; `$pbkdf2-sha256$ITERATIONS$SALT$HASH`; or `$salted-sha256$prefix$SALT$HASH`.
+    /// An existing password hash: argon2id as a PHC string (`$argon2id$v=19$m=19456,t=2,p=1$SALT$HASH`), Mosquitto's
+    /// `$6$…` or `$7$…`, bcrypt, `$pbkdf2-sha256$ITERATIONS$SALT$HASH`, or `$salted-sha256$prefix$SALT$HASH`.
     password_hash: Option<String>,
-    /// Whether the user may also authenticate with SCRAM-SHA-256 (MQTT 5.0). Needs `password`.
+    /// Whether the user may also authenticate with SCRAM-SHA-256 (MQTT 5.0). Requires `password`.
     #[serde(default)]
     scram: bool,
-    /// Whether the user may publish, subscribe and receive whatever the policies say.
+    /// Whether the user may publish, subscribe and receive regardless of the policies.
     #[serde(default)]
     superuser: bool,
 }
@@ -71,13 +71,13 @@ fn named_view<T: DeserializeOwned>(name: &str, value: &Bytes) -> Result<Named<T>
     Ok(Named { name: name.to_owned(), entry: decode_entry(name, value)? })
 }
 
-/// Returns whether there was an entry with this name.
+/// Checks the name and stores the entry. Returns whether it existed before.
 async fn store_entry(state: &AdminState, section: &str, name: &str, entry: &impl Serialize) -> Result<bool, Problem> {
     check_name(name, MAX_NAME_CHARS)?;
     write_entry(state, section, name, encode_entry(entry)?).await
 }
 
-/// The routes of one section: `GET` for all entries and for one, `PUT` and `DELETE`. `$a` is the English for one entry.
+/// Defines the list, get, put and delete handlers of one registry section. Their names are the OpenAPI operation ids.
 macro_rules! section {
     ($all:ident, $get:ident, $put:ident, $delete:ident, $path:literal, $one:literal, $all_of:literal, $a:literal, $section:expr,
      $view:ty, $body:ty, $show:expr, $store:expr) => {
@@ -263,7 +263,7 @@ async fn store_space(state: &AdminState, name: &str, space: &TopicSpace) -> Resu
     store_entry(state, TOPIC_SPACES_SECTION, name, space).await
 }
 
-/// The group and the topic space that it names may be created later.
+/// Stores a binding without checking its group and topic space, which may be created later.
 async fn store_binding(state: &AdminState, name: &str, binding: &PermissionBinding) -> Result<bool, Problem> {
     store_entry(state, PERMISSION_BINDINGS_SECTION, name, binding).await
 }
@@ -276,7 +276,7 @@ async fn store_policy(state: &AdminState, name: &str, policy: &Policy) -> Result
     store_entry(state, POLICIES_SECTION, name, policy).await
 }
 
-/// Returns whether there was a rule with this name.
+/// Validates and stores a block rule. Returns whether it existed before.
 pub async fn store_block_rule(state: &AdminState, name: &str, block: &BlockRule) -> Result<bool, Problem> {
     block.check().map_err(Problem::invalid)?;
     if block.needs_migration_level() {
@@ -285,12 +285,12 @@ pub async fn store_block_rule(state: &AdminState, name: &str, block: &BlockRule)
     store_entry(state, BLOCK_RULES_SECTION, name, block).await
 }
 
-/// Returns whether there was a user with this name.
+/// Stores a user's account. Returns whether the user existed before.
 pub async fn store_user(state: &AdminState, name: &str, mut account: Account) -> Result<bool, Problem> {
     if account.needs_migration_level() {
         require_level(state, MIGRATION).await?;
     }
-    // A second import does not bring back a hash that was replaced by a better one.
+    // Importing a user again must not restore a hash that was since upgraded to a stronger one.
     let stored = state.cluster()?.roster().registry_entry(USERS_SECTION, name).and_then(parse_value::<Account>);
     if let Some(mut stored) = stored.filter(|stored| stored.has_replaced(&account)) {
         stored.superuser = account.superuser;
@@ -305,6 +305,7 @@ async fn store_new_user(state: &AdminState, name: &str, user: &NewUser) -> Resul
     store_user(state, name, account).await
 }
 
+/// Fails with 409 unless the cluster has reached this feature level.
 async fn require_level(state: &AdminState, level: u32) -> Result<(), Problem> {
     let is_reached = state.cluster()?.wait_for_level(level).await;
     let reason = "not every node's version can read such an entry: upgrade them all (GET /api/v1/cluster, `level`)";
@@ -322,6 +323,7 @@ async fn account_from_request(user: NewUser) -> Result<Account, Problem> {
     }
 }
 
+/// Hashes a password on a blocking thread, and returns an account with that hash.
 pub async fn account_from_password(password: String, scram: bool) -> Result<Account, Problem> {
     if password.is_empty() {
         return Err(Problem::invalid("password: it must not be empty"));

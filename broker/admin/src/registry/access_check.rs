@@ -1,9 +1,9 @@
-//! What a client may do, and which rule decides it.
+//! The route that evaluates an access request for a client, and reports the deciding rule.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use axum::{Json, extract::State};
-use rollcall_access::{PolicyAction, RuleDecision, AccessRequest};
+use rollcall_access::{AccessRequest, PolicyAction, RuleDecision};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::topic;
 use serde::{Deserialize, Serialize};
@@ -26,12 +26,12 @@ pub struct CheckQuery {
     /// 0, 1 or 2; 0 by default.
     #[serde(default)]
     qos: u8,
-    /// Whether the message is to be retained.
+    /// Whether the message has the retain flag.
     #[serde(default)]
     retain: bool,
-    /// By default that of the client's session.
+    /// The client's username. By default that of its session.
     username: Option<String>,
-    /// The address that the client connects from. By default that of the client's session.
+    /// The client's IP address. By default that of its session.
     #[param(value_type = Option<String>)]
     ip: Option<IpAddr>,
     /// The listener that the client connects to. By default that of its session, or else the first one by name.
@@ -57,35 +57,36 @@ impl CheckQuery {
     }
 }
 
-/// An entry of the registry: `/api/v1/SECTION/NAME`.
+/// A reference to the registry entry at `/api/v1/SECTION/NAME`.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RuleView {
-    /// Such as `policies`.
+    /// The registry section, such as `policies`.
     section: &'static str,
     name: String,
 }
 
-/// Whether a client may do something.
+/// The result of an access check.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct CheckView {
     allowed: bool,
-    /// The rule that decides, such as `the policy own`.
+    /// The deciding rule in words, such as `the policy own`.
     decided_by: String,
-    /// Null if the rule is not an entry of the registry.
+    /// The deciding rule. Null if it is not a registry entry.
     rule: Option<RuleView>,
-    /// Who the client was taken for.
+    /// The username that the check assumed.
     username: Option<String>,
-    /// The address that it was taken to connect from; null if none is known.
+    /// The IP address that the check assumed. Null if none is known.
     #[schema(value_type = Option<String>)]
     ip: Option<IpAddr>,
-    /// The listener that it was taken to connect to.
+    /// The listener that the check assumed.
     listener: String,
 }
 
-/// Tells whether a client may connect, publish, subscribe or receive, and which rule decides it.
+/// Checks whether a client may connect, publish, subscribe or receive, and returns the deciding rule.
 ///
-/// The client counts as having proved its username. What only its token or certificate says is not known here: policies
-/// with `${Claim.…}` or `${Certificate.…}` allow nothing. The server of `access.http` is not asked.
+/// The check assumes that the client has authenticated as its username. The claims of its token and certificate are not
+/// available, so policies with `${Claim.…}` or `${Certificate.…}` allow nothing. The `access.http` server is not
+/// queried.
 #[utoipa::path(
     get, operation_id = "check", path = "/api/v1/access/check", tag = "access", params(CheckQuery),
     responses(

@@ -1,4 +1,4 @@
-//! CA certificates: the authorities that may issue certificates to devices.
+//! Routes for the certificate authorities (CAs) that may issue device certificates.
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
@@ -16,28 +16,29 @@ use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
 use crate::state::AdminState;
 
-/// The registry section of the registration code, its only entry.
+/// The registry section whose only entry is the registration code.
 const REGISTRATION_SECTION: &str = "ca-registration";
 const REGISTRATION_CODE_ENTRY: &str = "code";
 
-/// The registration code.
+/// The code that is needed to register a certificate authority.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Code)] pub struct RegistrationCode {
+#[schema(as = Code)]
+pub struct RegistrationCode {
     /// The common name that the verification certificate must have.
     code: String,
 }
 
-/// An authority to register.
+/// A certificate authority to register.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewAuthority {
-    /// The authority's certificate, as PEM.
+    /// The CA's certificate, as PEM.
     certificate: String,
-    /// PEM: a certificate that the authority has issued, with the registration code as its common name. It proves that you
-    /// have the authority's key.
+    /// A PEM certificate that the CA has issued with the registration code as its common name. It proves that you have
+    /// the CA's private key.
     verification_certificate: String,
-    /// Whether devices with a new certificate from this authority may connect at once. Otherwise an operator has to activate
-    /// the certificate first.
+    /// Whether a device with a new certificate from this CA may connect immediately. Otherwise an operator must
+    /// activate the certificate first.
     #[serde(default)]
     automatic_activation: bool,
 }
@@ -46,11 +47,11 @@ pub struct NewAuthority {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewCrl {
-    /// A certificate revocation list as PEM, signed by the authority. It replaces the previous one.
+    /// The revocation list as PEM, signed by the CA. It replaces the previous one.
     crl: String,
 }
 
-/// A registered authority.
+/// A registered certificate authority.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AuthorityView {
     /// The serial number, in lowercase hexadecimal.
@@ -63,7 +64,7 @@ fn authority_view(sn: &str, value: &Bytes) -> Result<AuthorityView, Problem> {
     Ok(AuthorityView { sn: sn.to_owned(), authority: decode_entry(sn, value)? })
 }
 
-/// Returns the registration code, the common name of the verification certificate for a new authority.
+/// Returns the registration code, which the verification certificate of a new CA must have as its common name.
 #[utoipa::path(
     post, path = "/api/v1/ca-certificates/registration-code", tag = "access",
     responses(
@@ -81,6 +82,7 @@ pub async fn registration_code(State(state): State<AdminState>) -> Result<Json<R
         expected: Some(ExpectedValue { value: None }),
         ..SetRegistryEntry::default()
     };
+    // The write only succeeds if there is no code yet, so a conflict means that the existing one applies.
     let created = cluster.register(register).await;
     match (stored_registration_code(&state)?, created) {
         (Some(code), Ok(_) | Err(OperationError::Rejected(_))) => Ok(Json(RegistrationCode { code })),
@@ -91,10 +93,12 @@ pub async fn registration_code(State(state): State<AdminState>) -> Result<Json<R
 
 fn stored_registration_code(state: &AdminState) -> Result<Option<String>, Problem> {
     let roster = state.cluster()?.roster();
-    Ok(roster.registry_entry(REGISTRATION_SECTION, REGISTRATION_CODE_ENTRY).map(|code| String::from_utf8_lossy(code).into_owned()))
+    Ok(roster
+        .registry_entry(REGISTRATION_SECTION, REGISTRATION_CODE_ENTRY)
+        .map(|code| String::from_utf8_lossy(code).into_owned()))
 }
 
-/// Registers an authority, so that devices can connect with certificates that it issues.
+/// Registers a certificate authority, so that devices can connect with the certificates that it issues.
 #[utoipa::path(
     post, path = "/api/v1/ca-certificates", tag = "access", request_body = NewAuthority,
     responses(
@@ -125,8 +129,7 @@ pub async fn add_authority(
     Ok((StatusCode::CREATED, Json(AuthorityView { sn, authority })))
 }
 
-/// # Errors
-/// What is wrong.
+/// Checks the CA's certificate and the proof of possession. Returns the CA's serial number and its registry entry.
 fn validate_authority(new: &NewAuthority, code: &str) -> Result<(String, CaCertificateEntry), String> {
     let wrong = |field: &str, error: certificate::CertificateError| format!("{field}: {error}");
     let der = certificate::from_pem(&new.certificate).map_err(|error| wrong("certificate", error))?;
@@ -158,7 +161,7 @@ fn validate_authority(new: &NewAuthority, code: &str) -> Result<(String, CaCerti
     Ok((certificate::serial(&parsed), authority))
 }
 
-/// Lists all authorities by serial number.
+/// Lists all certificate authorities by serial number.
 #[utoipa::path(
     get, operation_id = "authorities", path = "/api/v1/ca-certificates", tag = "access", params(ListQuery),
     responses(
@@ -174,7 +177,7 @@ pub async fn list_authorities(
     list_entries(&state, CA_CERTIFICATES_SECTION, &query, authority_view)
 }
 
-/// Shows an authority.
+/// Returns a certificate authority.
 #[utoipa::path(
     get, operation_id = "authority", path = "/api/v1/ca-certificates/{sn}", tag = "access", params(("sn" = String, Path, description = "The serial number")),
     responses(
@@ -191,7 +194,7 @@ pub async fn get_authority(
     show_entry(&state, CA_CERTIFICATES_SECTION, &sn, authority_view)
 }
 
-/// Removes an authority.
+/// Removes a certificate authority.
 ///
 /// Devices with its certificates are disconnected within a second.
 #[utoipa::path(
@@ -212,15 +215,16 @@ pub async fn remove_authority(
     remove_entry(&state, CA_CERTIFICATES_SECTION, &sn).await
 }
 
-/// What to do with an authority.
+/// An action on a certificate authority.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Switch)] pub enum AuthorityAction {
+#[schema(as = Switch)]
+pub enum AuthorityAction {
     Activate,
     Deactivate,
 }
 
-/// Activates or deactivates an authority.
+/// Activates or deactivates a certificate authority.
 ///
 /// After deactivation, devices with its certificates are disconnected within a second.
 #[utoipa::path(
@@ -245,9 +249,9 @@ pub async fn switch_authority(
     update_authority(&state, &sn, |authority| Ok(CaCertificateEntry { status, ..authority })).await
 }
 
-/// Imports the list of certificates that the authority has revoked.
+/// Imports the certificate revocation list of a certificate authority.
 ///
-/// Devices with them are disconnected within a second.
+/// Devices with revoked certificates are disconnected within a second.
 #[utoipa::path(
     put, path = "/api/v1/ca-certificates/{sn}/crl", tag = "access", request_body = NewCrl,
     params(("sn" = String, Path, description = "The serial number")),
@@ -275,6 +279,7 @@ pub async fn set_crl(
     .await
 }
 
+/// Applies `edit` to a CA's entry. Fails with 409 if the entry was changed concurrently.
 async fn update_authority(
     state: &AdminState,
     sn: &str,

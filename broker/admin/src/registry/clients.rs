@@ -1,4 +1,4 @@
-//! Registered clients: whether each may connect, how it has to authenticate, and its attributes.
+//! Routes for registered clients: whether each may connect, how it must authenticate, and its attributes.
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
@@ -18,19 +18,18 @@ use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
 use crate::state::AdminState;
 
-/// Characters of a name.
 const MAX_CLIENT_NAME_CHARS: usize = 128;
 
 /// A registered client.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ClientView {
-    /// Upper and lower case make no difference.
+    /// The client's name. Case-insensitive.
     name: String,
     #[serde(flatten)]
     client: ClientDefinition,
-    /// Milliseconds since 1970.
+    /// When the client was registered, in milliseconds since the Unix epoch.
     created_at: u64,
-    /// Milliseconds since 1970.
+    /// When the client was last changed, in milliseconds since the Unix epoch.
     updated_at: u64,
 }
 
@@ -55,7 +54,7 @@ pub async fn list_clients(
     list_entries(&state, CLIENTS_SECTION, &query, client_view)
 }
 
-/// Shows a registered client.
+/// Returns a registered client.
 #[utoipa::path(
     get, operation_id = "client", path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
     responses(
@@ -72,10 +71,10 @@ pub async fn get_client(
     show_entry(&state, CLIENTS_SECTION, &client_key(&name), client_view)
 }
 
-/// Registers or changes a client.
+/// Registers or updates a client.
 ///
-/// Whoever connects with the client's name as the username then has to authenticate as this client. Within a second this
-/// applies to open connections too: those of a disabled client are closed.
+/// A connection with the client's name as its username must then authenticate as this client. The change applies to
+/// open connections within a second: those of a disabled client are closed.
 #[utoipa::path(
     put, path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
     request_body = ClientDefinition,
@@ -113,7 +112,7 @@ pub async fn set_client(
     Ok(status)
 }
 
-/// Removes a registered client with its sessions.
+/// Removes a registered client and its sessions.
 ///
 /// Its connections are closed within a second.
 #[utoipa::path(
@@ -139,10 +138,11 @@ pub async fn remove_client(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Nobody else may use these sessions. Those that are online end with their connections.
+/// Ends the offline sessions of a removed client, so that nobody else can resume them. Online sessions end with their
+/// connections.
 async fn end_offline_sessions(cluster: &Cluster, name: &str) -> Result<(), Problem> {
     let offline = SessionFilter { online: Some(false), ..SessionFilter::default() };
-    // A copy shares its pages with the original, so the lock is held only for a moment.
+    // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
     let roster = cluster.roster().clone();
     let mut after = None;
     loop {
@@ -155,7 +155,7 @@ async fn end_offline_sessions(cluster: &Cluster, name: &str) -> Result<(), Probl
     }
 }
 
-/// Writes the entry, together with the event about it.
+/// Writes or deletes a client's entry if it is still `before`, together with the lifecycle event for the change.
 async fn write_with_event(
     state: &AdminState,
     key: String,

@@ -1,9 +1,11 @@
-//! Device certificates, each issued by a registered authority.
+//! Routes for device certificates, each of which is issued by a registered certificate authority.
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
-use rollcall_access::certificate::{CaCertificateEntry, DeviceCertificateEntry, RegistrationSource, CertificateStatus};
-use rollcall_access::{CA_CERTIFICATES_SECTION, DEVICE_CERTIFICATES_SECTION, PeerCertificate, certificate, registration_command};
+use rollcall_access::certificate::{CaCertificateEntry, CertificateStatus, DeviceCertificateEntry, RegistrationSource};
+use rollcall_access::{
+    CA_CERTIFICATES_SECTION, DEVICE_CERTIFICATES_SECTION, PeerCertificate, certificate, registration_command,
+};
 use rollcall_proto::schema::roster::{CertificateEvent, CertificateStep, ExpectedValue, SetRegistryEntry};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -15,23 +17,23 @@ use crate::problem::Problem;
 use crate::state::AdminState;
 
 /// A device certificate to register.
-// The name in the released OpenAPI document, which client code is generated from.
+// Keeps the schema name of the released OpenAPI document, because clients are generated from it.
 #[derive(Deserialize, ToSchema)]
 #[schema(as = NewDevice)]
 #[serde(deny_unknown_fields)]
 pub struct NewDeviceCertificate {
     /// The certificate, as PEM.
     certificate: String,
-    /// The serial number of the registered authority that has issued the certificate.
+    /// The serial number of the registered CA that issued the certificate.
     ca_sn: String,
     /// The only client id that may use this certificate. By default any client id may.
     client_id: Option<String>,
-    /// By default `active`.
+    /// The initial status, `active` by default.
     status: Option<CertificateStatus>,
 }
 
 /// A registered device certificate.
-// The name in the released OpenAPI document, which client code is generated from.
+// Keeps the schema name of the released OpenAPI document, because clients are generated from it.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = DeviceView)]
 pub struct DeviceCertificateView {
@@ -66,7 +68,10 @@ pub async fn add_device_certificate(
     let authority: CaCertificateEntry = match authority {
         Some(value) => decode_entry(&new.ca_sn, &value)?,
         None => {
-            return Err(Problem::invalid(format!("ca_sn: there is no {}; see /api/v1/{CA_CERTIFICATES_SECTION}", new.ca_sn)));
+            return Err(Problem::invalid(format!(
+                "ca_sn: there is no {}; see /api/v1/{CA_CERTIFICATES_SECTION}",
+                new.ca_sn
+            )));
         }
     };
     let (presented, device) = validate_certificate(new, &authority).map_err(Problem::invalid)?;
@@ -74,9 +79,11 @@ pub async fn add_device_certificate(
     Ok((StatusCode::CREATED, Json(DeviceCertificateView { sn: presented.sn, device })))
 }
 
-/// # Errors
-/// What is wrong.
-fn validate_certificate(new: NewDeviceCertificate, authority: &CaCertificateEntry) -> Result<(PeerCertificate, DeviceCertificateEntry), String> {
+/// Checks that `authority` issued the certificate. Returns the parsed certificate and its registry entry.
+fn validate_certificate(
+    new: NewDeviceCertificate,
+    authority: &CaCertificateEntry,
+) -> Result<(PeerCertificate, DeviceCertificateEntry), String> {
     let wrong = |error: certificate::CertificateError| format!("certificate: {error}");
     let der = certificate::from_pem(&new.certificate).map_err(wrong)?;
     let issuer = certificate::from_pem(&authority.certificate).map_err(wrong)?;
@@ -115,7 +122,7 @@ pub async fn list_device_certificates(
     list_entries(&state, DEVICE_CERTIFICATES_SECTION, &query, certificate_view)
 }
 
-/// Shows a device certificate.
+/// Returns a device certificate.
 #[utoipa::path(
     get, operation_id = "device", path = "/api/v1/device-certificates/{sn}", tag = "access",
     params(("sn" = String, Path, description = "The serial number")),
@@ -133,10 +140,11 @@ pub async fn get_device_certificate(
     show_entry(&state, DEVICE_CERTIFICATES_SECTION, &sn, certificate_view)
 }
 
-/// What to do with a device certificate.
+/// An action on a device certificate.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Change)] pub enum CertificateAction {
+#[schema(as = Change)]
+pub enum CertificateAction {
     Activate,
     Deactivate,
     /// Cannot be undone.
@@ -145,7 +153,7 @@ pub async fn get_device_certificate(
 
 /// Activates, deactivates or revokes a device certificate.
 ///
-/// If it is no longer active, its device is disconnected within a second.
+/// If the certificate is no longer active, its device is disconnected within a second.
 #[utoipa::path(
     post, operation_id = "change_device", path = "/api/v1/device-certificates/{sn}/{change}", tag = "access",
     params(("sn" = String, Path, description = "The serial number"), ("change" = CertificateAction, Path, description = "The action")),
@@ -184,15 +192,19 @@ pub async fn change_device_certificate(
         (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn remove_device_certificate(State(state): State<AdminState>, ApiPath(sn): ApiPath<String>) -> Result<StatusCode, Problem> {
+pub async fn remove_device_certificate(
+    State(state): State<AdminState>,
+    ApiPath(sn): ApiPath<String>,
+) -> Result<StatusCode, Problem> {
     set_status(&state, &sn, None).await
 }
 
-/// Changes the status of a certificate, or removes it if `status` is `None`; with the event about it.
+/// Sets a certificate's status, or removes it if `status` is `None`, together with the lifecycle event for the change.
 async fn set_status(state: &AdminState, sn: &str, status: Option<CertificateStatus>) -> Result<StatusCode, Problem> {
     let before = find_entry(state, DEVICE_CERTIFICATES_SECTION, sn)?;
     let device: DeviceCertificateEntry = decode_entry(sn, &before)?;
-    if device.status == CertificateStatus::Revoked && status.is_some_and(|status| status != CertificateStatus::Revoked) {
+    if device.status == CertificateStatus::Revoked && status.is_some_and(|status| status != CertificateStatus::Revoked)
+    {
         return Err(Problem::conflict(
             "the certificate is revoked, which cannot be undone: issue another one to the device",
         ));

@@ -1,12 +1,12 @@
-//! Which clients a change of the registry would disconnect.
+//! The route that previews which clients an access control change would disconnect.
 
 use axum::{Json, extract::State};
 use bytes::Bytes;
 use rollcall_access::client::{ClientDefinition, ClientEntry, client_key};
 use rollcall_access::space::{ClientGroup, PermissionBinding, TopicSpace};
 use rollcall_access::{
-    BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, ProposedChange, DisconnectEstimate, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy,
-    TOPIC_SPACES_SECTION, USERS_SECTION,
+    BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, DisconnectEstimate,
+    PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy, ProposedChange, TOPIC_SPACES_SECTION, USERS_SECTION,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -18,10 +18,11 @@ use crate::extract::ApiQuery;
 use crate::problem::Problem;
 use crate::state::AdminState;
 
-/// The part of the registry that changes.
+/// The registry section of the entry that would change.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[schema(as = Section)] pub enum DryRunSection {
+#[schema(as = Section)]
+pub enum DryRunSection {
     Users,
     Policies,
     BlockRules,
@@ -39,7 +40,7 @@ pub struct DryRunQuery {
     section: DryRunSection,
     /// The name of the entry.
     name: String,
-    /// The entry as it would be, as JSON: the body of a `PUT`. Left out: it is removed. For users it is always left out.
+    /// The new entry as JSON, like the body of a `PUT`. Leave it out to preview a removal, and always for users.
     entry: Option<String>,
 }
 
@@ -64,19 +65,25 @@ impl DryRunQuery {
             }
             DryRunSection::ClientGroups => (CLIENT_GROUPS_SECTION, parse_and_encode_entry(entry, ClientGroup::check)?),
             DryRunSection::TopicSpaces => (TOPIC_SPACES_SECTION, parse_and_encode_entry(entry, TopicSpace::check)?),
-            DryRunSection::PermissionBindings => (PERMISSION_BINDINGS_SECTION, parse_and_encode_entry(entry, |_: &PermissionBinding| Ok(()))?),
+            DryRunSection::PermissionBindings => {
+                (PERMISSION_BINDINGS_SECTION, parse_and_encode_entry(entry, |_: &PermissionBinding| Ok(()))?)
+            }
         };
         Ok(ProposedChange { section, name: self.name, value })
     }
 }
 
-fn parse_entry<T: DeserializeOwned>(entry: Option<&str>, check: fn(&T) -> Result<(), String>) -> Result<Option<T>, Problem> {
+/// Parses the `entry` parameter, if there is one, and validates it with `check`.
+fn parse_entry<T: DeserializeOwned>(
+    entry: Option<&str>,
+    check: fn(&T) -> Result<(), String>,
+) -> Result<Option<T>, Problem> {
     let Some(entry) = entry else { return Ok(None) };
     let read = serde_json::from_str::<T>(entry).map_err(|error| error.to_string());
     read.and_then(|entry| check(&entry).map(|()| Some(entry))).map_err(Problem::bad_request)
 }
 
-/// The entry as it would be stored.
+/// Returns the `entry` parameter in the form in which the registry would store it.
 fn parse_and_encode_entry<T: DeserializeOwned + Serialize>(
     entry: Option<&str>,
     check: fn(&T) -> Result<(), String>,
@@ -84,10 +91,10 @@ fn parse_and_encode_entry<T: DeserializeOwned + Serialize>(
     parse_entry(entry, check)?.map_or(Ok(None), |entry| encode_entry(&entry))
 }
 
-/// Tells which clients would be disconnected if an entry that says who may do what were changed or removed. Nothing is changed.
+/// Previews which clients would be disconnected if an access control entry were changed or removed. Nothing is changed.
 ///
-/// All connections of the cluster are considered. A user's clients are always disconnected, because they have to show their
-/// password again.
+/// All connections of the cluster are considered. Any change to a user disconnects its clients, because they must
+/// authenticate again.
 #[utoipa::path(
     get, path = "/api/v1/access/dry-run", tag = "access", params(DryRunQuery),
     responses(

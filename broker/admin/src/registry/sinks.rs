@@ -1,4 +1,4 @@
-//! Sinks: where events and messages go, how far each sink is, and what it did not accept.
+//! Routes for sinks: their definitions, their delivery progress and their dead letters.
 
 pub mod control;
 
@@ -12,70 +12,78 @@ use axum::{
 use bytes::Bytes;
 use rollcall_config::is_valid_name;
 use rollcall_core::events::EventJson;
+use rollcall_sinks::cipher::SecretCipher;
 use rollcall_sinks::definition::Sink;
-use rollcall_sinks::journal::{StoredContent, DEPTHS_SECTION, UNDELIVERED_SECTION, POSITIONS_SECTION, stored_item_key};
+use rollcall_sinks::journal::{DEPTHS_SECTION, POSITIONS_SECTION, StoredContent, UNDELIVERED_SECTION, stored_item_key};
 use rollcall_sinks::messages::sink_client_id;
 use rollcall_sinks::permission::{WEBHOOK_PERMISSIONS_SECTION, WebhookPermission};
 use rollcall_sinks::progress::SinkProgress;
-use rollcall_sinks::cipher::SecretCipher;
-use rollcall_sinks::{PutSinkError, SinkEntry, SINKS_SECTION, journal, redact_stored_outcome};
+use rollcall_sinks::{PutSinkError, SINKS_SECTION, SinkEntry, journal, redact_stored_outcome};
 use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{decode_entry, encode_entry, find_entry, list_entries, entry_not_found, write_entry, write_entries};
+use super::{decode_entry, encode_entry, entry_not_found, find_entry, list_entries, write_entries, write_entry};
 use crate::auth::role::Role;
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{self, List, ListQuery, PageQuery};
 use crate::problem::Problem;
 use crate::state::AdminState;
 
-/// A sink, and how far it is. Secrets are shown as `…`; if you send `…` back, the secret stays the same.
+/// A sink and its delivery progress. Secrets are shown as `…`. Sending `…` back leaves the secret unchanged.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SinkView {
     name: String,
     #[serde(flatten)]
     sink: Sink,
-    /// Only there, and true, while an operator has paused it.
+    /// True while an operator has paused the sink, and otherwise absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     paused: Option<bool>,
     #[serde(flatten)]
     progress: SinkProgress,
 }
 
-/// An event or a message that was given up because the sink did not accept it.
+/// An event or message whose delivery was abandoned because the sink did not accept it.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DeadLetter {
-    /// The number of the event. Messages have numbers of their own.
+    /// The event's sequence number. Messages are numbered separately.
     seq: u64,
-    /// The event, as clients get it on `$events/…`; the message, as a CloudEvent. Viewers get a message without its
-    /// topic and its content.
+    /// The event as published on `$events/…`, or the message as a CloudEvent. Viewers get a message without its topic
+    /// and payload.
     #[schema(value_type = Object)]
     event: Box<RawValue>,
-    /// How often it was sent.
+    /// The number of delivery attempts.
     attempts: u32,
     /// The result of the last attempt.
     outcome: String,
-    /// Milliseconds since 1970.
+    /// The time of the first attempt, in milliseconds since the Unix epoch.
     first_tried: u64,
-    /// Milliseconds since 1970.
+    /// When delivery was abandoned, in milliseconds since the Unix epoch.
     given_up_at: u64,
 }
 
-/// Which dead letters; by default all of them.
+/// Selects the dead letters to act on. By default all of them.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct DeadLetterQuery {
-    /// Only the event with this `seq`.
+    /// Only the dead letter with this `seq`.
     seq: Option<u64>,
 }
 
-/// The attributes of a message's CloudEvent that tell nothing about its topic or its content.
+/// The attributes of a message's CloudEvent that reveal neither its topic nor its payload.
 const VIEWER_VISIBLE_ATTRIBUTES: [&str; 5] = ["specversion", "id", "type", "source", "time"];
 
-fn sink_view(seal: &SecretCipher, roster: &Roster, last_seq: u64, name: &str, value: &Bytes, role: Role) -> Result<SinkView, Problem> {
+/// Builds the view of a sink without its secrets, and without message content unless `role` may read it.
+fn sink_view(
+    seal: &SecretCipher,
+    roster: &Roster,
+    last_seq: u64,
+    name: &str,
+    value: &Bytes,
+    role: Role,
+) -> Result<SinkView, Problem> {
     let SinkEntry { sink, paused, .. } = decode_entry(name, value)?;
     let mut progress = SinkProgress::read(roster, last_seq, name, &sink);
     if !role.may_read_messages() {
@@ -101,10 +109,12 @@ pub async fn list_sinks(
     let cluster = state.cluster()?;
     let last_seq = cluster.events().last();
     let roster = cluster.roster().clone();
-    list_entries(&state, SINKS_SECTION, &query, |name, value| sink_view(state.seal()?, &roster, last_seq.0, name, value, role))
+    list_entries(&state, SINKS_SECTION, &query, |name, value| {
+        sink_view(state.seal()?, &roster, last_seq.0, name, value, role)
+    })
 }
 
-/// Shows a sink.
+/// Returns a sink.
 #[utoipa::path(
     get, operation_id = "sink", path = "/api/v1/sinks/{name}", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     responses(
@@ -125,9 +135,9 @@ pub async fn get_sink(
     sink_view(state.seal()?, &roster, last_seq.0, &name, &find_entry(&state, SINKS_SECTION, &name)?, role).map(Json)
 }
 
-/// Creates or changes a sink.
+/// Creates or updates a sink.
 ///
-/// A new sink gets all events from now on, or those after `after`. A changed sink continues where it was.
+/// A new sink gets all events from now on, or those after `after`. An updated sink continues at its current position.
 #[utoipa::path(
     put, path = "/api/v1/sinks/{name}", tag = "events", params(("name" = String, Path, description = "1 to 64 of a-z A-Z 0-9 . _ -")),
     request_body = Sink,
@@ -167,20 +177,24 @@ pub async fn set_sink(
         (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn remove_sink(State(state): State<AdminState>, ApiPath(name): ApiPath<String>) -> Result<StatusCode, Problem> {
+pub async fn remove_sink(
+    State(state): State<AdminState>,
+    ApiPath(name): ApiPath<String>,
+) -> Result<StatusCode, Problem> {
     let existed = write_entry(&state, SINKS_SECTION, &name, None).await?;
-    // Now that the sink is gone, nobody writes these any more.
+    // With the sink removed, nothing writes these entries any more.
     write_entry(&state, POSITIONS_SECTION, &name, None).await?;
     write_entry(&state, WEBHOOK_PERMISSIONS_SECTION, &name, None).await?;
     state.cluster()?.end_internal_session(&sink_client_id(&name)).await?;
     write_entry(&state, DEPTHS_SECTION, &name, None).await?;
     let roster: Roster = state.cluster()?.roster().clone();
-    let letters = journal::read_stored_items(&roster, &name).into_iter().map(|(seq, _)| (stored_item_key(&name, &seq), None));
+    let letters =
+        journal::read_stored_items(&roster, &name).into_iter().map(|(seq, _)| (stored_item_key(&name, &seq), None));
     write_entries(&state, UNDELIVERED_SECTION, letters.collect()).await?;
     if existed { Ok(StatusCode::NO_CONTENT) } else { Err(entry_not_found(SINKS_SECTION, &name)) }
 }
 
-/// Lists the dead letters of a sink by `seq`: what was given up because the sink did not accept it.
+/// Lists a sink's dead letters by `seq`. These are the events and messages that it did not accept.
 #[utoipa::path(
     get, operation_id = "dead_letters", path = "/api/v1/sinks/{name}/dead-letters", tag = "events",
     params(("name" = String, Path, description = "The name of the sink"), PageQuery),
@@ -202,13 +216,15 @@ pub async fn list_dead_letters(
     let roster: Roster = state.cluster()?.roster().clone();
     let after = query.cursor.unwrap_or_default();
     let dead = journal::read_stored_items(&roster, &name).into_iter().filter(|(seq, _)| *seq > after);
-    let mut dead = dead.filter_map(|(seq, letter_entry)| Some((seq, letter_entry.given_up_at?, letter_entry))).peekable();
+    let mut dead =
+        dead.filter_map(|(seq, letter_entry)| Some((seq, letter_entry.given_up_at?, letter_entry))).peekable();
     let mut items = Vec::new();
     let mut last = None;
     for (seq, given_up_at, letter_entry) in dead.by_ref().take(limit) {
         let event = match &letter_entry.content {
             StoredContent::Message(message) if !role.may_read_messages() => {
-                let neutral = message.attributes.iter().filter(|(name, _)| VIEWER_VISIBLE_ATTRIBUTES.contains(&name.as_str()));
+                let neutral =
+                    message.attributes.iter().filter(|(name, _)| VIEWER_VISIBLE_ATTRIBUTES.contains(&name.as_str()));
                 to_raw_value(&neutral.collect::<BTreeMap<_, _>>()).ok()
             }
             StoredContent::Message(message) => to_raw_value(&message.to_structured()).ok(),
@@ -234,14 +250,15 @@ pub async fn list_dead_letters(
     Ok(Json(List { items, next }))
 }
 
-/// The result of an action on dead letters.
+/// The result of retrying or deleting dead letters.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Moved)] pub struct DeadLetterCount {
-    /// How many events there were.
+#[schema(as = Moved)]
+pub struct DeadLetterCount {
+    /// The number of dead letters that were affected.
     events: usize,
 }
 
-/// Sends dead letters again, as if they had never been sent.
+/// Retries dead letters, as if they had never been sent.
 #[utoipa::path(
     post, operation_id = "retry", path = "/api/v1/sinks/{name}/dead-letters/retry", tag = "events",
     params(("name" = String, Path, description = "The name of the sink"), DeadLetterQuery),
@@ -261,7 +278,8 @@ pub async fn retry_dead_letters(
     find_entry(&state, SINKS_SECTION, &name)?;
     let dead = find_dead_letters(&state, &name, query.seq)?;
     let count = dead.len();
-    let reset_letters = dead.into_iter().map(|(letter, letter_entry)| Ok((letter, encode_entry(&letter_entry.reset_attempts())?)));
+    let reset_letters =
+        dead.into_iter().map(|(letter, letter_entry)| Ok((letter, encode_entry(&letter_entry.reset_attempts())?)));
     write_entries(&state, UNDELIVERED_SECTION, reset_letters.collect::<Result<_, Problem>>()?).await?;
     control::update_sink_entry(&state, &name, |entry| entry.revision += 1).await?;
     Ok(Json(DeadLetterCount { events: count }))
@@ -291,19 +309,19 @@ pub async fn remove_dead_letters(
     Ok(Json(DeadLetterCount { events: count }))
 }
 
-/// The secret part of a link.
+/// The query of a webhook's validation link.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ValidationQuery {
-    /// As it is in the link.
+    /// The secret code from the validation link.
     code: String,
 }
 
-/// Permits the cluster to call a webhook. The webhook gets this link when it is asked for permission, and it is valid
-/// without a token.
+/// Grants the cluster permission to call a webhook.
 ///
-/// The header `WebHook-Allowed-Rate` may say how many requests a minute are allowed.
+/// The webhook receives this link in the validation request, and needs no token for it. The optional header
+/// `WebHook-Allowed-Rate` limits the number of requests per minute.
 #[utoipa::path(
     get, operation_id = "validate", path = "/api/v1/sinks/{name}/validate", tag = "events",
     params(("name" = String, Path, description = "The name of the sink"), ValidationQuery),
@@ -322,17 +340,28 @@ pub async fn validate_webhook(
     headers: HeaderMap,
 ) -> Result<&'static str, Problem> {
     let invalid = || Problem::not_found("this link is not, or no longer, valid");
-    let before = state.cluster()?.roster().registry_entry(WEBHOOK_PERMISSIONS_SECTION, &name).cloned().ok_or_else(invalid)?;
+    let before =
+        state.cluster()?.roster().registry_entry(WEBHOOK_PERMISSIONS_SECTION, &name).cloned().ok_or_else(invalid)?;
     let rate = headers.get("webhook-allowed-rate").and_then(|rate| rate.to_str().ok()?.trim().parse().ok());
     let permission = decode_entry::<WebhookPermission>(&name, &before)?.grant(&query.code, rate).ok_or_else(invalid)?;
-    state.cluster()?.compare_and_swap(WEBHOOK_PERMISSIONS_SECTION, &name, Some(before), encode_entry(&permission)?).await?;
+    state
+        .cluster()?
+        .compare_and_swap(WEBHOOK_PERMISSIONS_SECTION, &name, Some(before), encode_entry(&permission)?)
+        .await?;
     Ok("The webhook is called from now on.\n")
 }
 
-/// The dead letters, by the names of their entries.
-fn find_dead_letters(state: &AdminState, sink: &str, only_seq: Option<u64>) -> Result<Vec<(String, journal::StoredItem)>, Problem> {
+/// Returns a sink's dead letters, or only the one with `only_seq`, each with the name of its registry entry.
+fn find_dead_letters(
+    state: &AdminState,
+    sink: &str,
+    only_seq: Option<u64>,
+) -> Result<Vec<(String, journal::StoredItem)>, Problem> {
     let roster: Roster = state.cluster()?.roster().clone();
-    let dead = journal::read_stored_items(&roster, sink).into_iter().filter(|(_, letter_entry)| letter_entry.given_up_at.is_some());
-    let wanted = dead.filter(|(seq, _)| only_seq.is_none_or(|only_seq| journal::parse_name_number(seq) == Some(only_seq)));
+    let dead = journal::read_stored_items(&roster, sink)
+        .into_iter()
+        .filter(|(_, letter_entry)| letter_entry.given_up_at.is_some());
+    let wanted =
+        dead.filter(|(seq, _)| only_seq.is_none_or(|only_seq| journal::parse_name_number(seq) == Some(only_seq)));
     Ok(wanted.map(|(seq, letter_entry)| (stored_item_key(sink, &seq), letter_entry)).collect())
 }

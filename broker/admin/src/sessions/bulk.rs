@@ -1,4 +1,4 @@
-//! What operators do with several clients at once.
+//! The route that disconnects, blocks or purges many clients in one request.
 
 use axum::{Extension, Json, extract::State};
 use futures_util::future::try_join_all;
@@ -13,23 +13,24 @@ use crate::problem::Problem;
 use crate::registry::{check_name, encode_entry, write_entries};
 use crate::state::AdminState;
 
-/// Characters of the name of a block rule.
 const MAX_RULE_NAME_CHARS: usize = 256;
 
-/// Several clients, and what to do with them.
+/// An action and the clients to apply it to.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = SeveralClients)] pub struct BulkActionRequest {
+#[schema(as = SeveralClients)]
+pub struct BulkActionRequest {
     #[schema(inline)]
     action: ClientAction,
     /// The client ids: 1 to 1000.
     clientids: Vec<String>,
 }
 
+/// The action to apply to each client.
 #[derive(Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ClientAction {
-    /// Close the connection. Most clients connect again.
+    /// Close the connection. Most clients will reconnect.
     Disconnect,
     /// Add a block rule `client ID` for exactly this client. If it is connected, it is disconnected within a second.
     Block,
@@ -37,10 +38,11 @@ pub enum ClientAction {
     Forget,
 }
 
-/// What was done.
+/// The result of a bulk action.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Concerned)] pub struct BulkActionResponse {
-    /// How many clients were blocked, or had a session.
+#[schema(as = Concerned)]
+pub struct BulkActionResponse {
+    /// How many clients were blocked, or for the other actions, how many had a session.
     clients: usize,
 }
 
@@ -78,17 +80,19 @@ pub async fn apply_bulk_action(
         ClientAction::Forget => "end the sessions of",
         ClientAction::Block => "block",
     };
-    let audit_detail = AuditDetail::Description(format!("{verb} {} clients: {}", clientids.len(), clientids.join(", ")));
+    let audit_detail =
+        AuditDetail::Description(format!("{verb} {} clients: {}", clientids.len(), clientids.join(", ")));
     Ok((Extension(audit_detail), Json(BulkActionResponse { clients })))
 }
 
+/// Disconnects all clients, and returns how many of them had a session.
 async fn kick_all(state: &AdminState, clientids: &[String], purge: bool) -> Result<usize, Problem> {
     let cluster = state.cluster()?;
     let ended = try_join_all(clientids.iter().map(|client_id| cluster.kick(client_id, purge))).await?;
     Ok(ended.into_iter().filter(|existed| *existed).count())
 }
 
-/// A block rule, with its name.
+/// Returns the name and the value of a rule that blocks exactly this client id.
 fn block_rule_entry(client_id: &str) -> Result<(String, Option<bytes::Bytes>), Problem> {
     let block = BlockRule::for_client(client_id).ok_or_else(|| {
         let reason =

@@ -1,4 +1,4 @@
-//! The connection that a client has now. Only the node that has it can tell.
+//! The route for a client's current connection. Only the client's node has this data, so other nodes relay the request.
 
 use axum::{
     Json,
@@ -17,24 +17,24 @@ use crate::problem::Problem;
 use crate::relay;
 use crate::state::AdminState;
 
-/// The connection of a client.
+/// The current connection of a client.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ConnectionView {
-    /// The name of the node that has it.
+    /// The name of the node that the client is connected to.
     node: String,
-    /// What the client has sent.
+    /// The traffic received from the client.
     received: TrafficView,
-    /// What the client has got.
+    /// The traffic sent to the client.
     sent: TrafficView,
-    /// The certificate that the client has shown; null if it has none.
+    /// The client's TLS certificate. Null if it presented none.
     certificate: Option<PeerCertificateView>,
 }
 
-/// One direction, since the connection was opened.
+/// The traffic in one direction since the connection was opened.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TrafficView {
     messages: u64,
-    /// Bytes of all packets.
+    /// The total size of all packets, in bytes.
     bytes: u64,
 }
 
@@ -45,17 +45,18 @@ impl From<&ConnectionCounters> for TrafficView {
     }
 }
 
-/// The certificate that a client has shown.
+/// The TLS certificate that a client presented.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = ShownCertificate)] pub struct PeerCertificateView {
-    /// Its serial number.
+#[schema(as = ShownCertificate)]
+pub struct PeerCertificateView {
+    /// The certificate's serial number.
     sn: String,
-    /// The serial number of its authority.
+    /// The serial number of the issuing CA.
     ca_sn: String,
     common_name: String,
     /// SHA-256 of the certificate, in hexadecimal.
     fingerprint: String,
-    /// Milliseconds since 1970.
+    /// When the certificate expires, in milliseconds since the Unix epoch.
     expires_at: u64,
 }
 
@@ -71,7 +72,7 @@ impl From<&PeerCertificate> for PeerCertificateView {
     }
 }
 
-/// Shows what a client has sent and received since it connected, and its certificate.
+/// Returns the traffic counters and the certificate of a client's current connection.
 #[utoipa::path(
     get, operation_id = "connection", path = "/api/v1/sessions/{clientid}/connection", tag = "sessions",
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary")),

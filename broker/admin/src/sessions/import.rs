@@ -1,7 +1,7 @@
-//! What `rollcall import` brings from another broker.
+//! The route through which `rollcall import` migrates data from another broker.
 //!
-//! An import only adds: whatever the cluster has under the same name stays. A request that was carried out completely leaves its
-//! digest in the registry, so that it does not bring back what clients or operators have removed since.
+//! An import only adds, and never overwrites an existing entry. A completed request leaves its digest in the registry,
+//! so that repeating it does not restore what clients or operators have removed since.
 
 mod session;
 mod stored_message;
@@ -14,7 +14,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use ring::digest::{SHA256, digest};
-use rollcall_access::{Account, BLOCK_RULES_SECTION, BlockRule, MAX_NAME_CHARS, POLICIES_SECTION, Policy, USERS_SECTION};
+use rollcall_access::{
+    Account, BLOCK_RULES_SECTION, BlockRule, MAX_NAME_CHARS, POLICIES_SECTION, Policy, USERS_SECTION,
+};
 use rollcall_cluster::{Cluster, OperationError};
 use rollcall_state::roster::level::MIGRATION;
 use serde::{Deserialize, Serialize};
@@ -27,23 +29,26 @@ use crate::problem::Problem;
 use crate::registry::{check_name, encode_entry, write_entry};
 use crate::state::AdminState;
 use session::ImportedSession;
-use stored_message::{ImportedMessage, ImportItemOutcome};
+use stored_message::{ImportItemOutcome, ImportedMessage};
 
-/// The section of the registry with the digests of finished requests.
+/// The registry section with the digests of completed import requests.
 const IMPORTS_SECTION: &str = "imports";
-/// Bytes of a request. A session comes in one piece, with all its messages as Base64.
+/// The largest request body. A session must fit into one request, with all its messages as Base64.
 pub const MAX_BODY_BYTES: usize = 256 << 20;
-/// Each of them counts as a connection meanwhile. Other items are stored all at once, so that they share entries of the logs.
+/// Sessions are limited because each counts as a connection while it is imported. Other items are all stored
+/// concurrently, so that they share log entries.
 const MAX_CONCURRENT_SESSION_IMPORTS: usize = 64;
 
-/// A part of what another broker has stored.
+/// A batch of data from another broker.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = Import)] pub struct ImportRequest {
-    /// At most 1000. They are stored in no particular order.
+#[schema(as = Import)]
+pub struct ImportRequest {
+    /// Up to 1000 items, which are stored in no particular order.
     items: Vec<ImportedItem>,
 }
 
+/// One retained message, session, user, policy or block rule to import.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ImportedItem {
@@ -54,21 +59,23 @@ pub enum ImportedItem {
     BlockRule { name: String, entry: BlockRule },
 }
 
-/// What became of the items.
+/// How many items were added.
 #[derive(Debug, Default, Serialize, ToSchema)]
-#[schema(as = Imported)] pub struct ImportSummary {
+#[schema(as = Imported)]
+pub struct ImportSummary {
     added: usize,
-    /// How many the cluster has already, or has got in an earlier request.
+    /// How many items the cluster already had, or had received in an earlier request.
     known: usize,
+    /// How many items were skipped because they had expired.
     expired: usize,
-    /// The names under which the cluster has something else, which it keeps.
+    /// The names of the items that were skipped because the cluster has different data under the same name.
     kept: Vec<String>,
 }
 
-/// Adds users, rules, retained messages and sessions from another broker.
+/// Imports users, rules, retained messages and sessions from another broker.
 ///
-/// Nothing that the cluster has is replaced, and subscribers are not sent the retained messages. After an error, send the request
-/// again. Once it has succeeded, the same request changes nothing.
+/// Existing data is never replaced, and the retained messages are not sent to subscribers. After an error, send the
+/// same request again. Once it has succeeded, repeating it changes nothing.
 #[utoipa::path(
     post, path = "/api/v1/import", tag = "sessions", request_body = ImportRequest,
     responses(
@@ -80,8 +87,11 @@ pub enum ImportedItem {
         (status = 503, description = "The cluster is starting, is being upgraded, or could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn import(State(state): State<AdminState>, ApiJson(body): ApiJson<Value>) -> Result<Json<ImportSummary>, Problem> {
-    // In its own task: if the HTTP client disconnects early, no session is left half made.
+pub async fn import(
+    State(state): State<AdminState>,
+    ApiJson(body): ApiJson<Value>,
+) -> Result<Json<ImportSummary>, Problem> {
+    // Spawn a task, so that an HTTP client that disconnects cannot leave a session half imported.
     let importing = tokio::spawn(async move { run_import(&state, body).await });
     importing.await.map_err(|error| Problem::internal(error.to_string()))?.map(Json)
 }
@@ -132,11 +142,15 @@ impl ImportedItem {
         }
     }
 
-    /// The work of storing it, which has not begun yet.
+    /// Validates the item, and returns a future that stores it. Nothing is stored until the future is polled.
     fn prepare(self, state: &AdminState) -> Result<BoxFuture<'static, Result<ImportItemOutcome, Problem>>, Problem> {
         let cluster = state.cluster()?.clone();
         let (section, name, value) = match self {
-            Self::Retained(message) => return Ok(stored_message::retain_if_absent(cluster, message.into_delivery(state.max_message_bytes)?).boxed()),
+            Self::Retained(message) => {
+                return Ok(
+                    stored_message::retain_if_absent(cluster, message.into_delivery(state.max_message_bytes)?).boxed()
+                );
+            }
             Self::Session(session) => {
                 return Ok(session.validate(&cluster)?.store(cluster, state.router()?.clone()).boxed());
             }
@@ -167,14 +181,20 @@ impl ImportedItem {
     }
 }
 
-async fn insert_if_absent(cluster: Cluster, section: &str, name: String, value: Option<Bytes>) -> Result<ImportItemOutcome, Problem> {
+/// Creates a registry entry unless one with this name exists.
+async fn insert_if_absent(
+    cluster: Cluster,
+    section: &str,
+    name: String,
+    value: Option<Bytes>,
+) -> Result<ImportItemOutcome, Problem> {
     let present = cluster.roster().registry_entry(section, &name).cloned();
     if present.is_some() {
         return Ok(if present == value { ImportItemOutcome::AlreadyPresent } else { ImportItemOutcome::Conflict });
     }
     match cluster.compare_and_swap(section, &name, None, value).await {
         Ok(_) => Ok(ImportItemOutcome::Added),
-        // Somebody has made it in the meantime.
+        // The entry was created concurrently.
         Err(OperationError::Rejected(_)) => Ok(ImportItemOutcome::Conflict),
         Err(error) => Err(error.into()),
     }

@@ -1,4 +1,5 @@
-//! A client's packets as they come and go, on whatever node it is connected to.
+//! The route that records a client's MQTT packets. It merges the recordings of all nodes, because the client may
+//! connect to any of them.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,15 +21,13 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::events::{SSE_CONTENT_TYPE, SSE_KEEP_ALIVE_INTERVAL, SSE_KEEP_ALIVE_COMMENT, sse_response};
+use crate::events::{SSE_CONTENT_TYPE, SSE_KEEP_ALIVE_COMMENT, SSE_KEEP_ALIVE_INTERVAL, sse_response};
 use crate::extract::{ApiPath, ApiQuery};
 use crate::problem::Problem;
 use crate::relay;
 use crate::state::AdminState;
 
-/// Seconds.
 const DEFAULT_RECORDING_SECS: u64 = 300;
-/// Seconds that one recording may take.
 const MAX_RECORDING_SECS: u64 = 3_600;
 const NDJSON_CONTENT_TYPE: &str = "application/x-ndjson";
 
@@ -40,31 +39,31 @@ pub struct PacketsQuery {
     seconds: Option<u64>,
 }
 
-/// A packet. What else it has depends on its type; what is absent is left out.
+/// A recorded MQTT packet. Its other fields depend on its type, and absent ones are left out.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RecordedPacket {
-    /// Milliseconds since 1970.
+    /// When the packet was recorded, in milliseconds since the Unix epoch.
     at: u64,
     /// `received` from the client, or `sent` to it.
     direction: String,
-    /// Such as `PUBLISH_HEADER`.
+    /// The packet type, such as `PUBLISH`.
     r#type: String,
-    /// The name of the node.
+    /// The name of the node that recorded the packet.
     node: String,
-    /// The first 1024 bytes of a message: as text, or if `encoding` is `base64`, as Base64.
+    /// The first 1024 bytes of a message's payload: as text, or as Base64 if `encoding` is `base64`.
     payload: Option<String>,
-    /// Bytes of the whole message.
+    /// The size of the whole payload, in bytes.
     size: Option<u64>,
     #[serde(flatten)]
     more: BTreeMap<String, Value>,
 }
 
-/// Records the packets of a client as they come and go, one JSON object for each.
+/// Streams the MQTT packets to and from a client, one JSON object per packet.
 ///
-/// The client need not be connected: the recording goes on when it connects again, on any node. Passwords and other data that
-/// prove who a client is are left out. If packets come faster than they are read, up to 1000 wait on each node, and
-/// `{"dropped": N}` tells how many did not. `{"missing": NODE}` names a node whose packets are not in the recording. A node
-/// makes up to 16 recordings at once.
+/// The client need not be connected: the recording continues when it reconnects to any node. Passwords and other
+/// authentication data are left out. If packets are read too slowly, each node buffers up to 1000, and `{"dropped": N}`
+/// reports how many more were lost. `{"missing": NODE}` names a node whose packets are not included. A node supports up
+/// to 16 concurrent recordings.
 #[utoipa::path(
     get, operation_id = "packets", path = "/api/v1/sessions/{clientid}/packets", tag = "sessions",
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary"), PacketsQuery),
@@ -89,7 +88,7 @@ pub async fn record_packets(
     }
     let router = state.router()?;
     let reader = router.recordings.start(&client_id).ok_or_else(|| Problem::too_many_recordings(MAX_RECORDINGS))?;
-    // One that connects from now on finds the recording by itself.
+    // Attach to the current connection. A later one finds the recording by itself.
     if let Some(mailbox) = router.mailbox_of(&client_id) {
         mailbox.notify_recording_started();
     }
@@ -101,23 +100,27 @@ pub async fn record_packets(
     Ok(stream_response(select_all(sources).boxed(), accept.contains(SSE_CONTENT_TYPE)))
 }
 
-/// What this node records.
-fn local_recording(state: &AdminState, reader: RecordingReader, deadline: Instant) -> Result<BoxStream<'static, String>, Problem> {
+/// Streams this node's recording until `deadline`, with the node's name added to each line.
+fn local_recording(
+    state: &AdminState,
+    reader: RecordingReader,
+    deadline: Instant,
+) -> Result<BoxStream<'static, String>, Problem> {
     let node = json!(state.cluster()?.config().node_name).to_string();
     let lines = stream::unfold((reader, node), move |(mut reader, node)| async move {
         if Instant::now() >= deadline {
-            // A busy client would never let it end.
+            // Close explicitly: with a busy client a packet is always ready, so the timeout would never fire.
             reader.close();
         }
         let line = timeout_at(deadline, reader.next()).await.ok().flatten().or_else(|| reader.try_next())?;
-        // It is an object with at least one field.
+        // Each line is a JSON object with at least one field, so another can be appended after a comma.
         let line = format!("{},\"node\":{node}}}", line.strip_suffix('}').unwrap_or(&line));
         Some((line, (reader, node)))
     });
     Ok(lines.boxed())
 }
 
-/// The other nodes that may have the client now or later.
+/// Returns the other nodes that the client may be connected to, now or later.
 fn live_peers(state: &AdminState) -> Result<Vec<(NodeId, String)>, Problem> {
     let cluster = state.cluster()?;
     let roster = cluster.roster();
@@ -126,7 +129,7 @@ fn live_peers(state: &AdminState) -> Result<Vec<(NodeId, String)>, Problem> {
     Ok(others.map(|node| (node.id(), node.name.clone())).collect())
 }
 
-/// What another node records.
+/// Streams another node's recording, or one `missing` line if the node cannot be reached.
 fn remote_recording(state: AdminState, (node, name): (NodeId, String), uri: Uri) -> BoxStream<'static, String> {
     let request = async move {
         let missing = |reason: &str| stream::iter([json!({ "missing": name, "detail": reason }).to_string()]).boxed();
@@ -139,7 +142,7 @@ fn remote_recording(state: AdminState, (node, name): (NodeId, String), uri: Uri)
     stream::once(request).flatten().boxed()
 }
 
-/// The lines of a body, which comes in pieces of any size.
+/// Splits a body, whose chunks may end anywhere, into lines.
 fn split_lines(body: Body) -> BoxStream<'static, String> {
     let chunks = body.into_data_stream();
     let lines = stream::unfold((chunks, Vec::new()), |(mut chunks, mut rest): (_, Vec<u8>)| async move {
@@ -149,14 +152,14 @@ fn split_lines(body: Body) -> BoxStream<'static, String> {
                 rest.truncate(end);
                 return Some((String::from_utf8_lossy(&rest).into_owned(), (chunks, after)));
             }
-            // A node that dies takes no more part.
+            // If the node dies, its stream just ends.
             rest.extend_from_slice(&chunks.next().await?.ok()?);
         }
     });
     lines.boxed()
 }
 
-/// As events, or as lines of JSON.
+/// Sends the lines as server-sent events, or as newline-delimited JSON.
 fn stream_response(lines: BoxStream<'static, String>, as_sse: bool) -> Response {
     if !as_sse {
         let headers = [(header::CONTENT_TYPE, NDJSON_CONTENT_TYPE), (header::CACHE_CONTROL, "no-cache")];

@@ -1,4 +1,4 @@
-//! Finds sessions, of which there may be millions.
+//! Searches the roster for one page of sessions, of which there may be millions.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +8,10 @@ use rollcall_state::roster::{SessionFilter, SessionOrder};
 use super::SessionView;
 use crate::paging::encode_cursor;
 
-/// How long one request may search for matching sessions, if they are not sorted.
+/// How long an unsorted search may run before it returns a short page.
 const MAX_SEARCH_DURATION: Duration = Duration::from_millis(100);
 
-/// A page that is asked for.
+/// A request for one page of sessions.
 pub(super) struct SessionSearch {
     pub filter: SessionFilter,
     pub order: Option<SessionOrder>,
@@ -19,16 +19,19 @@ pub(super) struct SessionSearch {
     pub limit: usize,
 }
 
+/// One page of matching sessions.
 pub(super) struct SessionSearchPage {
     pub items: Vec<SessionView>,
-    /// Where the next page begins.
+    /// The cursor of the next page.
     pub next: Option<String>,
+    /// The number of matches on all pages. Only a sorted search counts them.
     pub total: Option<usize>,
+    /// The `seq` of the last event before the search started.
     pub seq: u64,
 }
 
 impl SessionSearch {
-    /// May take a while.
+    /// Runs the search. It may take long, so call it on a blocking thread.
     pub(super) fn run(&self, cluster: &Cluster) -> SessionSearchPage {
         match self.order {
             Some(order) => self.run_sorted(cluster, order),
@@ -37,7 +40,7 @@ impl SessionSearch {
     }
 
     fn run_sorted(&self, cluster: &Cluster, order: SessionOrder) -> SessionSearchPage {
-        // A copy shares everything with the original, which is locked only while it is made.
+        // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
         let roster = cluster.roster().clone();
         let page = roster.list_sessions_sorted(&self.filter, order, self.after.as_deref(), self.limit);
         SessionSearchPage {
@@ -48,7 +51,7 @@ impl SessionSearch {
         }
     }
 
-    /// Searches in steps, so that the roster is never locked for long, and ends as soon as the page is full.
+    /// Searches in steps, so that the roster is never locked for long, and stops as soon as the page is full.
     fn run_unsorted(&self, cluster: &Cluster) -> SessionSearchPage {
         let started_at = Instant::now();
         let mut after = self.after.clone();
@@ -57,7 +60,7 @@ impl SessionSearch {
             let roster = cluster.roster();
             let page = roster.list_sessions(&self.filter, after.as_deref(), self.limit - found.items.len());
             found.items.extend(page.items.iter().map(|(id, session)| SessionView::new(&roster, id, session)));
-            // The first step has the oldest `seq`.
+            // Keep the `seq` of the first step, which is the lowest.
             found.seq = found.seq.min(page.seq.0);
             found.next = page.next_cursor.as_deref().map(encode_cursor);
             after = page.next_cursor;

@@ -1,7 +1,6 @@
-//! A provider of OpenID Connect: the authorization code flow with PKCE. Requests go only to the configured issuer, and to the
-//! endpoints that it names for itself.
+//! An OpenID Connect client for the authorization code flow with PKCE.
 //!
-//! Everything here blocks.
+//! It only contacts the configured issuer and the endpoints in that issuer's metadata. All requests block.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +10,7 @@ use jsonwebtoken::{Validation, decode, decode_header};
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::{digest, hmac};
-use rollcall_access::keys::{HMAC_ALGORITHMS, VerificationKey, JsonWebKeySet};
+use rollcall_access::keys::{HMAC_ALGORITHMS, JsonWebKeySet, VerificationKey};
 use rollcall_config as config;
 use rollcall_outbound::SecretUrl;
 use rollcall_outbound::web::{self, WebError};
@@ -24,17 +23,18 @@ use ureq::Agent;
 use crate::auth::credentials::API_KEY_PREFIX;
 use crate::auth::role::Role;
 
-/// How long each request to the provider may take.
+/// The timeout of each request to the provider.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long what the provider says about itself is used.
+/// How long the provider's discovery document is cached.
 const METADATA_TTL: Duration = Duration::from_secs(300);
-/// Seconds by which its clock may differ from ours.
+/// How far the provider's clock may differ from this node's.
 const CLOCK_LEEWAY_SECS: u64 = 60;
-/// People who may wait for the provider at the same time.
+/// How many sign-ins may wait for the provider at the same time.
 const MAX_CONCURRENT_SIGN_INS: usize = 16;
-/// Characters of a name that are shown.
+/// The length to which names and error texts from the provider are truncated.
 const MAX_DISPLAY_CHARS: usize = 100;
 
+/// Why an OIDC sign-in failed. The message is shown to the user.
 #[derive(Debug, thiserror::Error)]
 pub enum OidcError {
     #[error("the provider cannot be asked: {0}")]
@@ -66,7 +66,7 @@ pub enum OidcError {
     GroupOverage { user: String, claim: String },
 }
 
-/// What the provider says about itself.
+/// The provider's discovery document.
 #[derive(Clone, Debug, Deserialize)]
 struct ProviderMetadata {
     issuer: String,
@@ -81,12 +81,14 @@ struct ProviderMetadata {
 
 struct OidcTokens {
     id_token: String,
-    /// For the UserInfo endpoint.
+    /// Only needed for the UserInfo endpoint.
     access_token: Option<String>,
 }
 
-/// One attempt to sign in. The browser keeps its ticket in a cookie. What the provider gets follows from it and from a key that all
-/// nodes know, so that any node can finish what another has begun, and nobody else can.
+/// The secrets of one sign-in attempt: `state`, `nonce` and the PKCE verifier.
+///
+/// They are derived from the ticket in the browser's cookie and a key that all nodes share. So any node can finish an
+/// attempt that another one started, and nobody else can.
 pub struct SignInAttempt {
     pub state: String,
     nonce: String,
@@ -101,38 +103,48 @@ impl SignInAttempt {
     }
 }
 
-/// Somebody whom the provider knows.
+/// A user whom the provider has authenticated, and who has a role here.
 #[derive(Debug, PartialEq)]
 pub struct OidcUser {
     pub name: String,
-    /// The provider's own, unchanging id for them.
+    /// The provider's stable id of the user (the `sub` claim).
     pub subject: String,
     pub role: Role,
-    /// Those of their groups that have a role.
+    /// The user's groups that map to a role.
     pub groups: Vec<String>,
 }
 
+/// The configured OpenID Connect provider.
 pub struct OidcProvider {
     config: config::OidcSection,
     issuer: String,
     client_id: String,
-    /// Where people reach the page.
+    /// The external base URL of the web UI.
     url: String,
+    /// The discovery document, and when it was fetched.
     cached_metadata: Mutex<Option<(Instant, ProviderMetadata)>>,
-    /// One for each person who may wait for the provider at the same time.
+    /// Limits the sign-ins that wait for the provider at the same time.
     pub permits: Arc<Semaphore>,
 }
 
 impl OidcProvider {
-    /// `None` if none is configured. `url`: where people reach the page.
+    /// Returns `None` if no provider is configured. `url` is the external base URL of the web UI.
     pub fn new(config: &config::OidcSection, url: &str) -> Option<Self> {
         let issuer = config.issuer.clone()?;
         let client_id = config.client_id.clone()?;
         let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_SIGN_INS));
-        Some(Self { config: config.clone(), issuer, client_id, url: url.to_owned(), cached_metadata: Mutex::default(), permits })
+        Some(Self {
+            config: config.clone(),
+            issuer,
+            client_id,
+            url: url.to_owned(),
+            cached_metadata: Mutex::default(),
+            permits,
+        })
     }
 
-    /// Where a browser begins: at the address to which the provider sends it back, because its cookies are only valid there.
+    /// Returns the URL at which sign-in starts. It has the same host as the redirect URI, because the ticket cookie is
+    /// only sent there.
     pub fn start_url(&self) -> String {
         format!("{}/api/v1/signin/start", self.url)
     }
@@ -141,12 +153,12 @@ impl OidcProvider {
         format!("{}/api/v1/signin/callback", self.url)
     }
 
-    /// Whether browsers reach the page by TLS.
+    /// Returns whether browsers reach the web UI over HTTPS.
     pub fn is_secure(&self) -> bool {
         self.url.starts_with("https://")
     }
 
-    /// The name of its host, for people.
+    /// Returns the issuer's host name, for display.
     pub fn host_name(&self) -> &str {
         let host = self.issuer.rsplit('@').next().unwrap_or(&self.issuer);
         let host = host.split("://").nth(1).unwrap_or(host);
@@ -157,10 +169,10 @@ impl OidcProvider {
         SignInAttempt::new(self.config.session_key.as_deref().unwrap_or_default(), ticket)
     }
 
-    /// Where the browser goes to sign in.
+    /// Returns the provider URL to which the browser is redirected for signing in.
     ///
     /// # Errors
-    /// [`OidcError`], if the provider does not say where.
+    /// If the provider's metadata cannot be fetched or is invalid.
     pub fn authorization_url(&self, attempt: &SignInAttempt) -> Result<String, OidcError> {
         let provider = self.metadata(&self.http_agent()?)?;
         let offers_groups = provider.scopes_supported.iter().any(|scope| scope == "groups");
@@ -182,19 +194,20 @@ impl OidcProvider {
         Ok(format!("{address}{}{query}", if address.contains('?') { '&' } else { '?' }))
     }
 
-    /// Who has signed in: `code` is what the provider gave the browser.
+    /// Redeems the authorization `code`, verifies the ID token, and returns the user.
     ///
     /// # Errors
-    /// [`OidcError`]
+    /// If a request fails, the token is invalid, or the user has no role.
     pub fn complete_sign_in(&self, attempt: &SignInAttempt, code: &str) -> Result<OidcUser, OidcError> {
         let agent = self.http_agent()?;
         let provider = self.metadata(&agent)?;
         let tokens = self.exchange_code(&agent, &provider, attempt, code)?;
-        // Asked for each time: people seldom sign in, and providers change their keys.
+        // Fetch the keys every time: sign-ins are rare, and providers rotate their keys.
         let keys = web::read_ok_body(&provider.jwks_uri.as_str().into(), agent.get(&provider.jwks_uri).call())?;
         let mut claims = self.verify_id_token(&provider.issuer, &keys, &tokens.id_token, &attempt.nonce)?;
         // In the code flow, the claims of the scopes need not be in the ID token [OpenID Connect Core 1.0 §5.4].
-        let lacks_claim = claim_values(&claims, self.role_claim()).is_empty() && !has_overage(&claims, self.role_claim());
+        let lacks_claim =
+            claim_values(&claims, self.role_claim()).is_empty() && !has_overage(&claims, self.role_claim());
         if let (Some(url), Some(token), true) = (&provider.userinfo_endpoint, &tokens.access_token, lacks_claim) {
             let user_info = fetch_user_info(&agent, url, token)?;
             merge_user_info(&mut claims, user_info)?;
@@ -211,6 +224,7 @@ impl OidcProvider {
         Ok(web::custom_agent(REQUEST_TIMEOUT, issuer.as_deref(), 0))
     }
 
+    /// Returns the discovery document, from the cache if that is fresh.
     fn metadata(&self, agent: &Agent) -> Result<ProviderMetadata, OidcError> {
         if let Some((since, metadata)) = &*self.cached_metadata.lock()
             && since.elapsed() < METADATA_TTL
@@ -232,8 +246,14 @@ impl OidcProvider {
         Ok(found)
     }
 
-    /// The tokens for a code.
-    fn exchange_code(&self, agent: &Agent, provider: &ProviderMetadata, attempt: &SignInAttempt, code: &str) -> Result<OidcTokens, OidcError> {
+    /// Redeems an authorization code at the token endpoint.
+    fn exchange_code(
+        &self,
+        agent: &Agent,
+        provider: &ProviderMetadata,
+        attempt: &SignInAttempt,
+        code: &str,
+    ) -> Result<OidcTokens, OidcError> {
         let redirect_uri = self.redirect_uri();
         let mut form = vec![
             ("grant_type", "authorization_code"),
@@ -243,7 +263,7 @@ impl OidcProvider {
         ];
         let mut request = agent.post(&provider.token_endpoint).header("accept", "application/json");
         let methods = provider.token_endpoint_auth_methods_supported.as_deref();
-        // Without this list, it is the header [OpenID Connect Discovery 1.0 §3].
+        // The default method is `client_secret_basic` [OpenID Connect Discovery 1.0 §3].
         let takes_header = methods.is_none_or(|methods| methods.iter().any(|method| method == "client_secret_basic"));
         match &self.config.client_secret {
             Some(secret) if takes_header => {
@@ -257,9 +277,10 @@ impl OidcProvider {
         let (status, body) = web::read_status_and_body(url, request.send_form(form))?;
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         match body["id_token"].as_str() {
-            Some(token) if status == 200 => {
-                Ok(OidcTokens { id_token: token.to_owned(), access_token: body["access_token"].as_str().map(str::to_owned) })
-            }
+            Some(token) if status == 200 => Ok(OidcTokens {
+                id_token: token.to_owned(),
+                access_token: body["access_token"].as_str().map(str::to_owned),
+            }),
             _ if body["error"].is_string() => {
                 Err(OidcError::Refused(format_oauth_error(&body["error"], &body["error_description"])))
             }
@@ -267,15 +288,23 @@ impl OidcProvider {
         }
     }
 
-    /// Checks an ID token [OpenID Connect Core 1.0 §3.1.3.7].
-    fn verify_id_token(&self, issuer: &str, keys: &[u8], token: &str, nonce: &str) -> Result<Map<String, Value>, OidcError> {
+    /// Verifies an ID token against the JWK set `keys`, and returns its claims [OpenID Connect Core 1.0 §3.1.3.7].
+    fn verify_id_token(
+        &self,
+        issuer: &str,
+        keys: &[u8],
+        token: &str,
+        nonce: &str,
+    ) -> Result<Map<String, Value>, OidcError> {
         let invalid = |reason: &str| OidcError::InvalidToken(reason.to_owned());
         let header = decode_header(token).map_err(|_| invalid("it is no signed token"))?;
         if HMAC_ALGORITHMS.contains(&header.alg) {
             return Err(invalid("it is signed with a shared secret: choose a signing key at the provider"));
         }
-        let keys: JsonWebKeySet = serde_json::from_slice(keys).map_err(|_| invalid("the provider's keys cannot be read"))?;
-        let keys = keys.keys.into_iter().filter_map(VerificationKey::from_jwk).filter(|key| key.matches_header(&header));
+        let keys: JsonWebKeySet =
+            serde_json::from_slice(keys).map_err(|_| invalid("the provider's keys cannot be read"))?;
+        let keys =
+            keys.keys.into_iter().filter_map(VerificationKey::from_jwk).filter(|key| key.matches_header(&header));
         let mut last_error = invalid("the provider does not have the key that signed it");
         for key in keys {
             let mut validation = Validation::new(header.alg);
@@ -299,10 +328,11 @@ impl OidcProvider {
         Err(last_error)
     }
 
+    /// Derives the user's display name and role from the claims.
     fn user_from_claims(&self, claims: &Map<String, Value>) -> Result<OidcUser, OidcError> {
         let subject = display_text(claims.get("sub")).unwrap_or_default();
         let names = ["preferred_username", "email", "name"].into_iter();
-        // In the list of changes, tokens are called `http.…` and keys `API key …`: nobody may look like one.
+        // The audit trail names tokens `http.…` and API keys `API key …`, so no user may have such a name.
         let mut names = names
             .filter_map(|name| display_text(claims.get(name)))
             .filter(|name| !name.starts_with("http.") && !name.starts_with(API_KEY_PREFIX));
@@ -311,8 +341,10 @@ impl OidcProvider {
         let found = claim_values(claims, claim);
         let has_role = |group: &&String| Role::from_groups(&self.config, std::slice::from_ref(group)).is_some();
         match Role::from_groups(&self.config, &found) {
-            // Only these are kept, as a cookie has little room.
-            Some(role) => Ok(OidcUser { name, subject, role, groups: found.iter().filter(has_role).cloned().collect() }),
+            // Keep only the groups with a role, because cookies are limited in size.
+            Some(role) => {
+                Ok(OidcUser { name, subject, role, groups: found.iter().filter(has_role).cloned().collect() })
+            }
             None if has_overage(claims, claim) => Err(OidcError::GroupOverage { user: name, claim: claim.to_owned() }),
             None => {
                 let found = if found.is_empty() { "no value".to_owned() } else { found.join(", ") };
@@ -332,13 +364,13 @@ fn fetch_user_info(agent: &Agent, url: &str, access_token: &str) -> Result<Map<S
     Ok(serde_json::from_slice(&body).map_err(|source| WebError::InvalidJson { url, source })?)
 }
 
-/// Adds the claims that the ID token lacks.
+/// Adds the UserInfo claims that the ID token lacks.
 fn merge_user_info(claims: &mut Map<String, Value>, mut user_info: Map<String, Value>) -> Result<(), OidcError> {
     // [OpenID Connect Core 1.0 §5.3.2]
     if user_info.get("sub") != claims.get("sub") {
         return Err(OidcError::InvalidToken("its UserInfo is about another person".into()));
     }
-    // The confirmation of one address must not count for another.
+    // `email_verified` must not be applied to a different address than the one it was issued for.
     if claims.get("email").is_some_and(|email| user_info.get("email") != Some(email)) {
         user_info.remove("email_verified");
     }
@@ -348,25 +380,27 @@ fn merge_user_info(claims: &mut Map<String, Value>, mut user_info: Map<String, V
     Ok(())
 }
 
-/// Whether the token refers to another source for the claim, as Entra ID does for more than 200 groups.
+/// Returns whether the token refers to another source for the claim, as Entra ID does for more than 200 groups.
 fn has_overage(claims: &Map<String, Value>, claim: &str) -> bool {
     let is_elsewhere = claims.get("_claim_names").is_some_and(|names| names.get(claim).is_some());
     is_elsewhere || claim == "groups" && claims.contains_key("hasgroups") && !claims.contains_key(claim)
 }
 
-/// An error as the provider tells it.
+/// Formats the `error` and `error_description` of an OAuth error response.
 pub fn format_oauth_error(error: &Value, description: &Value) -> String {
     let texts = [error, description].into_iter().filter_map(|text| display_text(Some(text)));
     texts.collect::<Vec<_>>().join(": ")
 }
 
-/// A text that others have written, short enough to show.
+/// Makes a string from the provider safe to display: truncated, and without control characters. `None` if nothing
+/// remains.
 fn display_text(value: Option<&Value>) -> Option<String> {
     let text: String = value?.as_str()?.chars().filter(|c| !c.is_control()).take(MAX_DISPLAY_CHARS).collect();
     (!text.is_empty()).then_some(text)
 }
 
-/// The values of a claim; `a.b` is `b` in `a`, unless there is a claim with this whole name.
+/// Returns the values of a claim. `a.b` means the field `b` of `a`, unless a claim has that whole name. An unverified
+/// `email` has no values.
 fn claim_values(claims: &Map<String, Value>, claim: &str) -> Vec<String> {
     let is_verified = claims.get("email_verified").is_some_and(|value| *value == true || *value == "true");
     if claim == "email" && !is_verified {
@@ -469,8 +503,15 @@ mod tests {
     fn all_nodes_derive_the_same_attempt_from_a_ticket() {
         let first_node = provider("groups").derive_attempt("1.a");
         let second_node = provider("groups").derive_attempt("1.a");
-        assert_eq!((&first_node.state, &first_node.nonce, &first_node.verifier), (&second_node.state, &second_node.nonce, &second_node.verifier));
-        assert!(first_node.state != first_node.nonce && first_node.nonce != first_node.verifier && first_node.verifier.len() == 43);
+        assert_eq!(
+            (&first_node.state, &first_node.nonce, &first_node.verifier),
+            (&second_node.state, &second_node.nonce, &second_node.verifier)
+        );
+        assert!(
+            first_node.state != first_node.nonce
+                && first_node.nonce != first_node.verifier
+                && first_node.verifier.len() == 43
+        );
         assert_ne!(first_node.state, provider("groups").derive_attempt("1.b").state);
     }
 }

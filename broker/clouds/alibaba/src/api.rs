@@ -1,5 +1,7 @@
-//! Products: kinds of devices that authenticate like those of Alibaba Cloud's IoT platform. The files below are about their
-//! devices and firmware.
+//! The admin API routes of this crate, and the handlers for products.
+//!
+//! A product is a kind of device that authenticates as on Alibaba Cloud's IoT platform. The submodules have the
+//! handlers for devices, firmware, campaigns and RRPC.
 
 mod campaigns;
 mod devices;
@@ -25,7 +27,7 @@ use utoipa_axum::routes;
 use crate::device::{DEVICES_SECTION, PRODUCTS_SECTION, ProductEntry, RegistrationMode, is_product_key};
 use crate::platform::DevicePlatform;
 
-/// The node's [`DevicePlatform`], once it has started. The admin API is served before that.
+/// Holds the node's [`DevicePlatform`] once it has started. The admin API is served before that.
 #[derive(Clone, Default)]
 pub struct PlatformSlot(Arc<OnceLock<Arc<DevicePlatform>>>);
 
@@ -39,7 +41,7 @@ impl PlatformSlot {
     }
 }
 
-/// All routes about products, their devices and firmware.
+/// Returns the routes for products, devices, firmware, campaigns and RRPC.
 pub fn routes(platform: PlatformSlot) -> ApiRoutes {
     ApiRoutes::new()
         .route(Viewer, routes!(list_products))
@@ -61,15 +63,15 @@ pub fn routes(platform: PlatformSlot) -> ApiRoutes {
         .with_extension(platform)
 }
 
-/// Characters of a secret.
+/// The maximum length of a product secret or device secret.
 const MAX_SECRET_LEN: usize = 128;
 
-/// A product.
+/// A product: a kind of device.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ProductView {
     product_key: String,
     registration: RegistrationMode,
-    /// Whether the product has a secret. The secret itself is never shown.
+    /// Whether the product has a secret. The secret itself is never returned.
     has_secret: bool,
 }
 
@@ -104,7 +106,7 @@ pub(super) async fn list_products(
     list_entries(&state, PRODUCTS_SECTION, &query, product_view)
 }
 
-/// Shows a product.
+/// Returns a product.
 #[utoipa::path(
     get, operation_id = "product", path = "/api/v1/products/{product_key}", tag = "devices", params(("product_key" = String, Path, description = "The product's key")),
     responses(
@@ -121,9 +123,9 @@ pub(super) async fn get_product(
     product_view(&product_key, &find_entry(&state, PRODUCTS_SECTION, &product_key)?).map(Json)
 }
 
-/// Creates or changes a product.
+/// Creates or updates a product.
 ///
-/// If you leave out the secret, it stays the same.
+/// If the secret is left out, the existing one is kept.
 #[utoipa::path(
     put, path = "/api/v1/products/{product_key}", tag = "devices",
     params(("product_key" = String, Path, description = "1 to 64 of a-z A-Z 0-9 _ -")), request_body = ProductEntry,
@@ -151,7 +153,7 @@ pub(super) async fn set_product(
     let existed = match &before {
         Some(existing) if product.product_secret.is_none() => {
             product.product_secret = decode_entry::<ProductEntry>(&product_key, existing)?.product_secret;
-            // Refused if the product was changed meanwhile: otherwise a replaced secret could come back.
+            // Fails if the product was changed concurrently, which could otherwise restore a replaced secret.
             cluster.compare_and_swap(PRODUCTS_SECTION, &product_key, before.clone(), encode_entry(&product)?).await?
         }
         Some(_) | None => write_entry(&state, PRODUCTS_SECTION, &product_key, encode_entry(&product)?).await?,
@@ -176,7 +178,10 @@ pub(super) async fn remove_product(
     ApiPath(product_key): ApiPath<String>,
 ) -> Result<StatusCode, Problem> {
     find_entry(&state, PRODUCTS_SECTION, &product_key)?;
-    let has_devices = entries_with_prefix(&state.cluster()?.roster(), DEVICES_SECTION, &format!("{product_key}/"), None).next().is_some();
+    let has_devices =
+        entries_with_prefix(&state.cluster()?.roster(), DEVICES_SECTION, &format!("{product_key}/"), None)
+            .next()
+            .is_some();
     if has_devices {
         return Err(Problem::conflict("the product has devices: remove them first"));
     }

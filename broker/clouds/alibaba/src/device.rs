@@ -1,16 +1,16 @@
-//! Devices of products, as Alibaba Cloud's IoT platform has them: what the registry holds about each, and how it signs.
+//! Products and devices as on Alibaba Cloud's IoT platform: their registry entries, identities and signatures.
 //!
-//! - `registry`: looks them up; `connected`: one that is online
-//! - `login`: a CONNECT, by the device's secret, by a certificate or by a `ticket`
-//! - `ticket`: what `POST /auth/devicename` gives to a device
-//! - `behind`: the devices that a gateway speaks for
-//! - `registration`: how a device that only has the secret of its product gets its own
+//! - `registry` looks them up, and `connected` represents a device that is online.
+//! - `login` authenticates a CONNECT by the device's secret, a certificate or a ticket.
+//! - `ticket` issues the MQTT credentials that `POST /auth/devicename` returns.
+//! - `sub_device` handles the devices that connect through a gateway.
+//! - `registration` gives a device its own secret in exchange for that of its product.
 
-pub mod sub_device;
 mod connected;
 mod login;
 pub mod registration;
 mod registry;
+pub mod sub_device;
 pub mod ticket;
 
 use std::fmt;
@@ -18,7 +18,7 @@ use std::fmt;
 pub use connected::ConnectedDevice;
 use hmac::{Hmac, KeyInit, Mac};
 use md5::Md5;
-pub use registry::{DEVICES_SECTION, DeviceIndex, DeviceDirectory, PRODUCTS_SECTION};
+pub use registry::{DEVICES_SECTION, DeviceDirectory, DeviceIndex, PRODUCTS_SECTION};
 use rollcall_access::Refusal;
 use rollcall_access::client::ClientState;
 use serde::{Deserialize, Serialize};
@@ -26,19 +26,21 @@ use sha1::Sha1;
 use sha2::Sha256;
 use utoipa::ToSchema;
 
-/// The name of a device and the key of its product; together they are unique.
+/// Identifies a device by its product key and its name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct DeviceId {
     pub product_key: Box<str>,
     pub device_name: Box<str>,
 }
 
-/// Characters of a product key or a device name.
+/// The maximum length of a product key or device name.
 const MAX_NAME_LEN: usize = 64;
 
-/// None of the characters that are allowed has a meaning in a topic or in a username.
+/// Returns whether `text` has a valid length and consists of ASCII letters, digits and `extra_chars`. Callers allow no
+/// character that is special in a topic or username.
 fn is_valid_name(text: &str, extra_chars: &str) -> bool {
-    (1..=MAX_NAME_LEN).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphanumeric() || extra_chars.contains(c))
+    (1..=MAX_NAME_LEN).contains(&text.len())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || extra_chars.contains(c))
 }
 
 pub fn is_product_key(text: &str) -> bool {
@@ -46,59 +48,63 @@ pub fn is_product_key(text: &str) -> bool {
 }
 
 impl DeviceId {
-    /// `None` if one of them is not allowed.
+    /// Returns `None` if the product key or the device name is invalid.
     pub fn new(product_key: &str, device_name: &str) -> Option<Self> {
         let are_names = is_product_key(product_key) && is_valid_name(device_name, "-_@.:");
         are_names.then(|| DeviceId { product_key: product_key.into(), device_name: device_name.into() })
     }
 
-    /// From the username of a CONNECT: `DEVICE&PRODUCT`.
+    /// Parses the username of a CONNECT, `DEVICE&PRODUCT`.
     pub fn from_username(username: &str) -> Option<Self> {
         let (device_name, product_key) = username.split_once('&')?;
         DeviceId::new(product_key, device_name)
     }
 
+    /// Returns the device's MQTT username, `DEVICE&PRODUCT`.
     pub fn username(&self) -> String {
         format!("{}&{}", self.device_name, self.product_key)
     }
 
-    /// The topics on which a device is told something. `_ss=1` in its client id asks for them, so that the device need not
-    /// subscribe to each.
+    /// Returns the filters of the topics on which the platform sends to this device. A device with `_ss=1` in its
+    /// client id is subscribed to them automatically.
     pub fn downstream_filters(&self) -> [String; 3] {
         [format!("/sys/{self}/#"), format!("/shadow/get/{self}"), format!("/ota/device/upgrade/{self}")]
     }
 
-    /// From the name of its entry in the registry: `PRODUCT/DEVICE`.
+    /// Parses the name of a device's registry entry, `PRODUCT/DEVICE`.
     pub fn from_entry_name(name: &str) -> Option<Self> {
         let (product_key, device_name) = name.split_once('/')?;
         DeviceId::new(product_key, device_name)
     }
 }
 
-/// As in the registry and in topics.
+/// Formats the id as `PRODUCT/DEVICE`, as in the registry and in topics.
 impl fmt::Display for DeviceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.product_key, self.device_name)
     }
 }
 
-/// Which devices get a secret of their own if they show that of their product.
+/// No devices.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Registration)] pub enum RegistrationMode {
+#[schema(as = Registration)]
+pub enum RegistrationMode {
     Off,
-    /// Those that an operator has entered, as long as they have never connected.
+    /// Devices that an operator has created, and that have never connected.
     #[default]
     Listed,
-    /// All others too. They are entered at that moment.
+    /// Unknown devices too. They are created when they register.
     Open,
 }
 
+/// The settings of a product.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = Product)] pub struct ProductEntry {
-    /// The secret that all devices of the product have. Left out: none of them can ask for its own. It is never shown
-    /// again.
+#[schema(as = Product)]
+pub struct ProductEntry {
+    /// The secret that all devices of the product share. Without one, no device can register dynamically. It is never
+    /// returned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub product_secret: Option<String>,
     #[serde(default)]
@@ -111,23 +117,25 @@ pub struct DeviceEntry {
     pub device_secret: String,
     #[serde(default)]
     pub state: ClientState,
-    /// Milliseconds since 1970.
+    /// When the device was created, in milliseconds since the Unix epoch.
     pub created_at: u64,
-    /// When it connected for the first time.
+    /// When the device first connected, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub activated_at: Option<u64>,
 }
 
-/// A device that has proved who it is.
+/// A device that has authenticated and was enabled at that time.
 #[derive(Clone)]
 pub struct VerifiedDevice {
     pub id: DeviceId,
+    /// The secret at the time of the login, to detect when it is replaced.
     secret: Box<str>,
-    /// It has never connected before.
+    /// Whether the device has never connected before.
     pub is_new: bool,
 }
 
 impl VerifiedDevice {
+    /// Fails if the device is disabled.
     pub(super) fn new(id: DeviceId, device: DeviceEntry) -> Result<Self, Refusal> {
         let is_new = device.activated_at.is_none();
         match device.state {
@@ -142,13 +150,13 @@ impl VerifiedDevice {
 }
 
 impl fmt::Debug for VerifiedDevice {
-    /// Without the secret.
+    /// Leaves out the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.id)
     }
 }
 
-/// The algorithm of a signature.
+/// The HMAC algorithm of a device's signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SignMethod {
     Md5,
@@ -157,7 +165,7 @@ pub enum SignMethod {
 }
 
 impl SignMethod {
-    /// HMAC-MD5 if none is given.
+    /// Parses the `signmethod` parameter. The default is HMAC-MD5.
     pub fn parse(name: Option<&str>) -> Option<Self> {
         match name.map(str::to_ascii_lowercase).as_deref() {
             None | Some("" | "hmacmd5") => Some(SignMethod::Md5),
@@ -167,7 +175,8 @@ impl SignMethod {
         }
     }
 
-    /// `sign` is hexadecimal, in upper or lower case. The comparison takes constant time.
+    /// Returns whether `sign` is the HMAC of `content`, in hexadecimal of either case. The comparison takes constant
+    /// time.
     pub fn verify_signature(self, secret: &str, content: &str, sign: &str) -> bool {
         let Some(sign) = from_hex(sign) else { return false };
         match self {
@@ -179,7 +188,7 @@ impl SignMethod {
 }
 
 fn verify_mac<M: Mac + KeyInit>(secret: &str, content: &str, sign: &[u8]) -> bool {
-    // A key may have any length.
+    // HMAC accepts keys of any length, so creating it cannot fail.
     M::new_from_slice(secret.as_bytes())
         .is_ok_and(|mac| mac.chain_update(content.as_bytes()).verify_slice(sign).is_ok())
 }
@@ -191,11 +200,11 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
     rest.is_empty().then(|| bytes.collect())?
 }
 
-/// What follows the client id in a device's CONNECT: `NAME=VALUE,…`.
+/// The parameters that follow the client id in a device's CONNECT: `NAME=VALUE,…`.
 pub struct ClientIdParameters<'a>(pub &'a str);
 
 impl<'a> ClientIdParameters<'a> {
-    /// The device wants to be subscribed to [`DeviceId::downstream_filters`].
+    /// Returns whether the device wants to be subscribed to [`DeviceId::downstream_filters`] (`_ss=1`).
     pub fn requests_auto_subscribe(&self) -> bool {
         self.get("_ss") == Some("1")
     }
@@ -212,13 +221,21 @@ mod tests {
 
     #[test]
     fn signature_matches_the_platform_example_in_either_case() {
-        // HMAC-SHA1 of the platform's own example.
+        // The HMAC-SHA1 example from the platform's documentation.
         let content = "clientId12345deviceNamedeviceproductKeypktimestamp789";
         let sign = "FAFD82A3D602B37FB0FA8B7892F24A477F851A14";
         let sha1 = SignMethod::parse(Some("hmacsha1")).expect("a method");
-        assert!(sha1.verify_signature("secret", content, sign) && sha1.verify_signature("secret", content, &sign.to_lowercase()));
-        assert!(!sha1.verify_signature("secret2", content, sign) && !sha1.verify_signature("secret", content, &sign[..38]));
-        assert!(!sha1.verify_signature("secret", content, "no hexadecimal") && !sha1.verify_signature("secret", content, ""));
+        assert!(
+            sha1.verify_signature("secret", content, sign)
+                && sha1.verify_signature("secret", content, &sign.to_lowercase())
+        );
+        assert!(
+            !sha1.verify_signature("secret2", content, sign) && !sha1.verify_signature("secret", content, &sign[..38])
+        );
+        assert!(
+            !sha1.verify_signature("secret", content, "no hexadecimal")
+                && !sha1.verify_signature("secret", content, "")
+        );
         assert_eq!((SignMethod::parse(None), SignMethod::parse(Some("crc"))), (Some(SignMethod::Md5), None));
     }
 

@@ -1,11 +1,11 @@
-//! What a listener with `dialect = "alibaba"` does differently: the platform's protocol limits, signed logins, automatic
-//! subscriptions, replies to what devices post, and gateways.
+//! The behaviour of listeners with `dialect = "alibaba"`: the platform's protocol limits, signed logins, automatic
+//! subscriptions, Alink replies and gateways.
 
 mod gateway;
 
 use std::sync::Arc;
 
-use rollcall_access::{AccessPlugins, DeviceIdentity, AccessRequest};
+use rollcall_access::{AccessPlugins, AccessRequest, DeviceIdentity};
 use rollcall_config::ListenerSection;
 use rollcall_core::connection::ClientHandle;
 use rollcall_core::plugin::{Dialect, PublishAction};
@@ -13,10 +13,11 @@ use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::session::{ConnectRequest, KeepAliveOutOfRange, SessionConfig};
 
-use crate::device::{ConnectedDevice, DeviceDirectory, ClientIdParameters};
+use crate::device::{ClientIdParameters, ConnectedDevice, DeviceDirectory};
 use crate::platform::alink::AlinkRequest;
 use crate::platform::{DevicePlatform, alink};
 
+/// The [`Dialect`] of Alibaba Cloud's IoT platform.
 pub struct AlibabaDialect {
     pub platform: Arc<DevicePlatform>,
     pub devices: DeviceDirectory,
@@ -33,7 +34,7 @@ impl Dialect for AlibabaDialect {
         access.policies_only = true;
     }
 
-    /// What `_ss=1` in a device's client id asks for.
+    /// Returns the downstream topics of a device with `_ss=1` in its client id.
     fn initial_subscriptions(&self, device: &dyn DeviceIdentity, request: &ConnectRequest) -> Option<Vec<String>> {
         let device = ConnectedDevice::downcast(device)?;
         let parameters = ClientIdParameters(request.parameters.as_deref()?);
@@ -56,7 +57,7 @@ impl Dialect for AlibabaDialect {
             return PublishAction::Consume;
         }
         match self.platform.reports.submit(device.id(), message) {
-            // A device does not repeat a firmware report that was acknowledged, so it is stored first.
+            // A device does not resend an acknowledged firmware report, so store it before the PUBACK.
             Some(handled) if message.qos != QoS::AtMostOnce => PublishAction::RouteAfter(handled),
             Some(_) | None => PublishAction::Route,
         }
@@ -78,14 +79,16 @@ impl Dialect for AlibabaDialect {
 }
 
 impl AlibabaDialect {
-    /// Sends the reply that a device expects to a publish. Returns whether the message was for the platform alone.
+    /// Sends the reply that a device expects to a publish, if any. Returns whether the message was only meant for the
+    /// platform and must not be routed.
     fn send_reply(&self, client: &mut ClientHandle<'_>, device: &ConnectedDevice, message: &Message) -> bool {
         if !self.platform.sends_replies() {
             return false;
         }
         let request = alink::classify_topic(&message.topic, device.id()).or_else(|| {
             let sub_device = device.sub_device_of(&message.topic).filter(|_| client.may_publish_as_gateway(message))?;
-            alink::classify_topic(&message.topic, &sub_device).filter(|request| !matches!(request, AlinkRequest::Gateway(_)))
+            alink::classify_topic(&message.topic, &sub_device)
+                .filter(|request| !matches!(request, AlinkRequest::Gateway(_)))
         });
         let reply = match request {
             None => return false,

@@ -1,11 +1,12 @@
-//! Serves devices of Alibaba Cloud's IoT platform with the software that they have.
+//! Compatibility with Alibaba Cloud's IoT platform, so that its devices can connect with their existing firmware.
 //!
-//! - `device`: products and devices in the registry, and how a device authenticates
-//! - `dialect`: what a listener with `dialect = "alibaba"` does differently; `status`: its online and offline messages
-//! - `platform`: replies, calls, firmware, and the HTTPS endpoints for devices
+//! - `device`: products and devices in the registry, and device authentication
+//! - `dialect`: the behaviour of listeners with `dialect = "alibaba"`
+//! - `status`: the online and offline messages
+//! - `platform`: Alink replies, RRPC, firmware upgrades, and the HTTPS endpoints for devices
 //! - `api`: the routes that this crate adds to the admin API
 //!
-//! [`Alibaba`] plugs all of it into a node.
+//! [`AlibabaPlugin`] connects all of it to a node.
 
 mod api;
 mod device;
@@ -15,21 +16,22 @@ mod status;
 
 use std::sync::Arc;
 
-use rollcall_access::{DeviceRegistry, AccessDirectory};
+use rollcall_access::{AccessDirectory, DeviceRegistry};
 use rollcall_admin::ApiRoutes;
 use rollcall_cluster::Cluster;
 use rollcall_config::{self as config, Config};
 use rollcall_core::plugin::Plugins;
 use rollcall_core::router::Router;
-use rollcall_http::server::{HttpServerError, HttpServer};
+use rollcall_http::server::{HttpServer, HttpServerError};
 
 use api::PlatformSlot;
-use device::{DeviceIndex, DeviceDirectory};
+use device::{DeviceDirectory, DeviceIndex};
 use dialect::AlibabaDialect;
 use platform::DevicePlatform;
 use platform::device_api::DeviceApi;
 
-/// The platform's services on one node. The methods are listed in the order in which a starting node calls them.
+/// Installs the platform's services on one node. A starting node calls the methods in the order in which they are
+/// listed.
 #[derive(Default)]
 pub struct AlibabaPlugin {
     index: Arc<DeviceIndex>,
@@ -39,12 +41,13 @@ pub struct AlibabaPlugin {
 }
 
 impl AlibabaPlugin {
-    /// The routes for products, devices and firmware. They answer 503 until [`Self::start`].
+    /// Returns the admin API routes for products, devices and firmware. Those that need the running services respond
+    /// with 503 until [`Self::start`].
     pub fn api_routes(&self) -> ApiRoutes {
         api::routes(self.platform.clone())
     }
 
-    /// For the node's [`AccessDirectory`].
+    /// Returns the device index, to be passed to the node's [`Directory`].
     pub fn device_registry(&self) -> Arc<dyn DeviceRegistry> {
         self.index.clone()
     }

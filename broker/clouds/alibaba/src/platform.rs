@@ -1,13 +1,15 @@
-//! What devices of products get from the broker besides messages, as on Alibaba Cloud's IoT platform: calls that they
-//! answer, and firmware.
+//! The services that Alibaba Cloud's IoT platform offers to devices besides messaging: replies, RRPC and firmware
+//! upgrades.
 //!
-//! - `alink`: what devices ask by publishing, and the replies
+//! - `alink`: parses the requests that devices publish, and builds the replies
 //! - `calls`: a request to one device, and its response (RRPC)
-//! - `firmware`: the files, of which every node keeps a copy; `notice`: how a device learns about a new one
-//! - `campaign`: which devices are to get which firmware, and how far each of them is
-//! - `driver`: notifies devices at a campaign's rate, on the node that leads
-//! - `reports`: what devices say about their firmware; `progress`: what follows from it for their campaigns
-//! - `device_api`: what devices do over HTTPS
+//! - `firmware`: stores firmware files, and copies them to every node
+//! - `notification`: announces new firmware to a device
+//! - `campaign`: which devices get which firmware, and their progress
+//! - `driver`: notifies devices at a campaign's rate, on the leader
+//! - `reports`: queues the firmware reports of devices
+//! - `progress`: applies these reports to the campaigns
+//! - `device_api`: the HTTPS endpoints for devices
 
 pub mod alink;
 pub mod calls;
@@ -32,17 +34,20 @@ use tokio::sync::Semaphore;
 
 use reports::OtaReportQueues;
 
+/// The running device services of one node. The submodules add its methods.
 pub struct DevicePlatform {
     pub cluster: Cluster,
     pub router: Arc<Router>,
     config: config::DevicesSection,
+    /// Limits the RRPC calls in progress (`devices.calls`).
     call_permits: Semaphore,
     pub reports: OtaReportQueues,
-    /// What the URLs of firmware begin with; `None` if this node serves none.
+    /// The base URL of firmware downloads. `None` if this node serves no firmware.
     firmware_base_url: Option<String>,
 }
 
 impl DevicePlatform {
+    /// Creates the platform, and starts its background tasks under the cluster's supervisor.
     pub fn start(config: &Config, cluster: Cluster, router: Arc<Router>) -> Arc<Self> {
         let (reports, report_receivers) = OtaReportQueues::new(config.devices.max_pending_reports);
         let platform = Arc::new(DevicePlatform {
@@ -62,26 +67,33 @@ impl DevicePlatform {
         platform
     }
 
-    /// Whether devices get the platform's replies from the broker, and not from the operator's programs.
+    /// Returns whether the broker sends the platform's replies to devices. If not, the operator's own programs do.
     pub fn sends_replies(&self) -> bool {
         self.config.auto_reply
     }
 
     fn roster_snapshot(&self) -> Roster {
-        // A copy is cheap, and does not hold the lock.
+        // Cloning is cheap, and the copy does not hold the lock.
         self.cluster.roster().clone()
     }
 
-    /// Writes an entry of the registry if the present one is still `before`. The answer: whether it was written.
-    async fn compare_and_store(&self, section: &str, name: &str, before: Option<Bytes>, entry: &impl Serialize) -> bool {
-        // Strings and numbers: it cannot fail.
+    /// Writes a registry entry if the current one is still `before`. Returns whether it was written.
+    async fn compare_and_store(
+        &self,
+        section: &str,
+        name: &str,
+        before: Option<Bytes>,
+        entry: &impl Serialize,
+    ) -> bool {
+        // Serializing strings and numbers cannot fail.
         let value = serde_json::to_vec(entry).ok().map(Bytes::from);
         let written = self.cluster.compare_and_swap(section, name, before, value).await;
         written.inspect_err(|error| tracing::debug!(section, name, %error, "an entry was not written")).is_ok()
     }
 }
 
-/// What the URLs of firmware begin with. Without TLS only on loopback.
+/// Returns the base URL of firmware downloads. Unless `device_http.url` is set, plain HTTP is only offered on a
+/// loopback address.
 fn firmware_base_url(config: &DeviceHttpSection) -> Option<String> {
     if let Some(url) = &config.url {
         return Some(url.trim_end_matches('/').to_owned());

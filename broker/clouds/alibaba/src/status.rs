@@ -1,5 +1,5 @@
-//! Messages that say whether a device is online, as on Alibaba Cloud's IoT platform: on
-//! `/as/mqtt/status/{ProductKey}/{DeviceName}`.
+//! The online and offline messages on `/as/mqtt/status/{ProductKey}/{DeviceName}`, in the format of Alibaba Cloud's IoT
+//! platform.
 
 use std::net::SocketAddr;
 
@@ -19,42 +19,45 @@ struct StatusPayload<'a> {
     status: &'static str,
     product_key: &'a str,
     device_name: &'a str,
-    /// In this machine's time zone.
+    /// The time of the event, in this machine's time zone.
     time: String,
     utc_time: String,
-    /// When the node last received anything from the device. Of two messages, the one with the later time here is
-    /// right.
+    /// When the node last received anything from the device. Of two messages, the one with the later value has the
+    /// current status.
     last_time: String,
     utc_last_time: String,
     client_ip: String,
     iot_id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     offline_reason_code: Option<u16>,
-    /// The number of the event, as on `$events/…`. The platform does not have this field.
+    /// The event's sequence number, as on `$events/…`. The platform does not have this field.
     seq: u64,
 }
 
-/// The device that has connected or disconnected, whether it is online, and when something was last received from it.
+/// For a device's connect or disconnect event, returns the device, whether it is online, and when it was last heard
+/// from.
 fn device_presence(event: &LifecycleEvent) -> Option<(DeviceId, bool, u64)> {
     let (is_online, last_seen_ms) = match &event.body {
         Some(lifecycle_event::Body::Connected(body)) if body.device => (true, event.time_ms),
-        Some(lifecycle_event::Body::Disconnected(body)) if body.device => (false, body.last_seen_ms.unwrap_or(event.time_ms)),
+        Some(lifecycle_event::Body::Disconnected(body)) if body.device => {
+            (false, body.last_seen_ms.unwrap_or(event.time_ms))
+        }
         Some(_) | None => return None,
     };
     Some((DeviceId::from_username(event.username())?, is_online, last_seen_ms))
 }
 
-/// The platform tells a number for each reason, but documents few of them.
+/// Maps a disconnect reason to `offlineReasonCode`. The platform documents few of its codes, so most reasons get 400.
 fn offline_reason_code(reason: Reason) -> u16 {
     match reason {
         Reason::Normal => 200,
-        // Another connection has shown the same device.
+        // Another connection has logged in as the same device.
         Reason::Takeovered => 427,
         _ => 400,
     }
 }
 
-/// The status message for each connect and disconnect of a device.
+/// Produces a status message for each connect and disconnect of a device.
 pub struct DeviceStatusFormat;
 
 impl StatusFormat for DeviceStatusFormat {
@@ -68,7 +71,7 @@ impl StatusFormat for DeviceStatusFormat {
     }
 }
 
-/// Empty if the event is not about a device.
+/// Renders the payload, which is empty if the event is not about a device.
 fn render(event: &LifecycleEvent) -> Bytes {
     let Some((device, is_online, last_seen_ms)) = device_presence(event) else { return Bytes::new() };
     let peer = event.peername.parse::<SocketAddr>();
@@ -89,7 +92,7 @@ fn render(event: &LifecycleEvent) -> Bytes {
         offline_reason_code: reason.map(offline_reason_code),
         seq: event.seq,
     };
-    // Strings and a number: it cannot fail.
+    // Serializing strings and numbers cannot fail.
     serde_json::to_vec(&status).unwrap_or_default().into()
 }
 
@@ -146,7 +149,10 @@ mod tests {
             "{payload}"
         );
         let time = payload["time"].as_str().expect("text");
-        assert!(time.len() == 23 && time.ends_with(":28.205") && payload["lastTime"].as_str() < Some(time), "{payload}");
+        assert!(
+            time.len() == 23 && time.ends_with(":28.205") && payload["lastTime"].as_str() < Some(time),
+            "{payload}"
+        );
     }
 
     #[test]

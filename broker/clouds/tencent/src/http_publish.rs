@@ -1,7 +1,7 @@
-//! Publishing over HTTP, as in Tencent Cloud's TDMQ for MQTT: `POST /topics/TOPIC` at the port of WebSocket clients.
+//! Publishing over HTTP as in Tencent Cloud's TDMQ for MQTT: `POST /topics/TOPIC` on a WebSocket listener's port.
 //!
-//! Each request is judged as a CONNECT and a PUBLISH would be. It takes no session: a client with the same id stays
-//! connected, and there are no events.
+//! Each request is authenticated and authorized like a CONNECT and a PUBLISH. It claims no session, so a client with
+//! the same id stays connected, and there are no lifecycle events.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ use bytestring::ByteString;
 use parking_lot::Mutex;
 use rollcall_access::PeerCertificate;
 use rollcall_access::quota::RateQuota;
-use rollcall_cluster::{HandshakePermit, ClusterError};
+use rollcall_cluster::{ClusterError, HandshakePermit};
 use rollcall_core::connection::{AdmissionError, ListenerContext, NewConnection, SessionlessClient};
 use rollcall_core::listener::handshake::AcceptedConnection;
 use rollcall_core::listener::transport::LayeredStream;
@@ -36,41 +36,47 @@ use tokio::time::{sleep, timeout};
 
 use crate::p2p_recipient;
 
-/// How long the cluster may take. HTTP clients usually wait longer for an answer.
+/// How long the cluster may take to accept a message. It is shorter than the usual timeout of HTTP clients.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An HTTP connection. It can publish many messages.
+/// The state of one HTTP connection, which can publish many messages.
 struct HttpPublisher {
     listener: Arc<ListenerContext>,
     connection_id: u64,
     peername: SocketAddr,
     certificate: Option<Arc<PeerCertificate>>,
-    /// The connection's own.
+    /// The publish rate limit of this connection.
     quota: Mutex<Option<RateQuota>>,
-    /// Limits the connections from one address, until a request of this one was admitted.
+    /// Counts towards the limit of unauthenticated connections per address, until the first request is admitted.
     handshake_permit: Mutex<Option<HandshakePermit>>,
 }
 
-/// Why a message was not published.
+/// The status and plain-text body of an error response.
 type HttpRejection = (StatusCode, String);
 
 fn invalid_parameter(name: &str, reason: impl ToString) -> HttpRejection {
     (StatusCode::BAD_REQUEST, format!("{name}: {}\n", reason.to_string()))
 }
 
-/// No more is said about who may do what than an MQTT client is told.
+/// Builds an error response with only the status text, so that it reveals no more than an MQTT client would learn.
 fn opaque_rejection(status: StatusCode) -> HttpRejection {
     (status, format!("{}\n", status.canonical_reason().unwrap_or_default()))
 }
 
-/// Serves the client until it closes its connection.
+/// Serves an HTTP connection until the client closes it.
 pub async fn serve(connection: NewConnection<Box<dyn LayeredStream>>) {
     let NewConnection { listener, connection_number: connection_id, established, handshake_permit } = connection;
     let AcceptedConnection { transport, peername, accepted_at, certificate, .. } = established;
     let quota = Mutex::new(RateQuota::new(&listener.client_rates, accepted_at));
     let body_limit = DefaultBodyLimit::max(listener.session_config.max_packet_bytes as usize);
-    let publisher =
-        Arc::new(HttpPublisher { listener, connection_id, peername, certificate, quota, handshake_permit: Mutex::new(Some(handshake_permit)) });
+    let publisher = Arc::new(HttpPublisher {
+        listener,
+        connection_id,
+        peername,
+        certificate,
+        quota,
+        handshake_permit: Mutex::new(Some(handshake_permit)),
+    });
     let routes = Router::new().route("/topics/{*topic}", post(publish)).layer(body_limit).with_state(publisher);
     if let Err(error) = serve_connection(transport, HttpConnection::new(peername, routes)).await {
         tracing::debug!(%peername, %error, "an HTTP connection ended");
@@ -105,13 +111,18 @@ impl HttpPublisher {
         let connect = self.build_connect(query, headers)?;
         let mut client = self.admit(connect).await?;
         drop(self.handshake_permit.lock().take());
-        let mut message = query.build_message(topic, payload, client.client_id().clone(), &self.listener.session_config)?;
+        let mut message =
+            query.build_message(topic, payload, client.client_id().clone(), &self.listener.session_config)?;
         if !client.may_publish(&message).await.map_err(|_| opaque_rejection(StatusCode::SERVICE_UNAVAILABLE))? {
             self.listener.meters.dropped.forbidden.increment(1);
             return Err(opaque_rejection(StatusCode::FORBIDDEN));
         }
-        let connection_delay_ms = self.quota.lock().as_mut().map_or(0, |quota| quota.charge_publish(&message, boottime()));
-        sleep(Duration::from_millis(connection_delay_ms.max(self.listener.quotas.charge_publish(&message, boottime())))).await;
+        let connection_delay_ms =
+            self.quota.lock().as_mut().map_or(0, |quota| quota.charge_publish(&message, boottime()));
+        sleep(Duration::from_millis(
+            connection_delay_ms.max(self.listener.quotas.charge_publish(&message, boottime())),
+        ))
+        .await;
         let client_id = p2p_recipient(&message.topic).map(str::to_owned);
         message.retain &= client_id.is_none();
         let router = self.listener.router.clone();
@@ -121,7 +132,7 @@ impl HttpPublisher {
             }
             Ok::<_, ClusterError>(())
         };
-        // In its own task: if the HTTP client disconnects early, a message is not left half delivered.
+        // Spawn a task, so that an HTTP client that disconnects cannot leave the message half delivered.
         match tokio::spawn(timeout(PUBLISH_TIMEOUT, publishing)).await {
             Ok(Ok(Ok(()))) => Ok(()),
             Ok(Ok(Err(error))) => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))),
@@ -130,7 +141,7 @@ impl HttpPublisher {
         }
     }
 
-    /// The CONNECT of an MQTT client with the same credentials.
+    /// Builds the CONNECT that an MQTT client with the same credentials would send.
     fn build_connect(&self, query: &PublishQuery, headers: &HeaderMap) -> Result<Connect, HttpRejection> {
         if query.0.iter().any(|(_, value)| value.contains('\0')) {
             return Err(invalid_parameter("query", "MQTT has no U+0000"));
@@ -140,7 +151,11 @@ impl HttpPublisher {
         let (username, password) = match headers.get(header::AUTHORIZATION) {
             None => (query.get("username").map(ByteString::from), None),
             Some(value) => {
-                let basic = value.to_str().ok().and_then(parse_basic_auth).ok_or_else(|| opaque_rejection(StatusCode::UNAUTHORIZED))?;
+                let basic = value
+                    .to_str()
+                    .ok()
+                    .and_then(parse_basic_auth)
+                    .ok_or_else(|| opaque_rejection(StatusCode::UNAUTHORIZED))?;
                 (Some(basic.0), Some(basic.1))
             }
         };
@@ -157,7 +172,7 @@ impl HttpPublisher {
         })
     }
 
-    /// Finds out who the client is, and what it may do.
+    /// Authenticates the client as the listener would for a CONNECT.
     async fn admit(&self, connect: Connect) -> Result<SessionlessClient, HttpRejection> {
         let admitted =
             SessionlessClient::admit(&self.listener, connect, self.certificate.clone(), self.peername.ip()).await;
@@ -182,7 +197,7 @@ impl HttpPublisher {
     }
 }
 
-/// The username and the password of `Basic …` [RFC 7617].
+/// Parses the username and password of an `Authorization: Basic …` header [RFC 7617].
 fn parse_basic_auth(header: &str) -> Option<(ByteString, Bytes)> {
     let (scheme, encoded) = header.split_once(' ')?;
     let decoded = BASE64_STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
@@ -191,7 +206,7 @@ fn parse_basic_auth(header: &str) -> Option<(ByteString, Bytes)> {
     Some((username.into(), decoded[colon + 1..].to_vec().into()))
 }
 
-/// The fields of the query. The platform's documentation spells some of them in two ways: case does not matter.
+/// The query parameters. Names are case-insensitive, because the platform's documentation spells some in two ways.
 struct PublishQuery(Vec<(String, String)>);
 
 impl PublishQuery {
@@ -200,10 +215,17 @@ impl PublishQuery {
         found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 
-    /// `None` if the field is not there.
-    fn parse<T>(&self, name: &str, allowed: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, HttpRejection> {
-        let value =
-            self.get(name).map(|text| parse(text).ok_or_else(|| invalid_parameter(name, format!("{text:?} is not {allowed}"))));
+    /// Converts a parameter with `parse`. Returns `None` if it is absent. `allowed` describes the valid values for the
+    /// error.
+    fn parse<T>(
+        &self,
+        name: &str,
+        allowed: &str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, HttpRejection> {
+        let value = self
+            .get(name)
+            .map(|text| parse(text).ok_or_else(|| invalid_parameter(name, format!("{text:?} is not {allowed}"))));
         value.transpose()
     }
 
@@ -251,7 +273,7 @@ impl PublishQuery {
         Ok(message)
     }
 
-    /// `UserProp.N.Key` and `UserProp.N.Value`, in the order of N.
+    /// Collects `UserProp.N.Key` and `UserProp.N.Value`, ordered by N.
     fn user_properties(&self) -> Result<UserProperties, HttpRejection> {
         let mut pairs = BTreeMap::<u32, (ByteString, ByteString)>::new();
         for (name, value) in &self.0 {

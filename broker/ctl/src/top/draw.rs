@@ -1,4 +1,4 @@
-//! Draws the screen.
+//! Renders the screen of `rollcall top`: the header, the node table, two charts and the latest events.
 
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -10,8 +10,9 @@ use serde_json::Value;
 
 use super::{ClusterSnapshot, TopScreen};
 use crate::events::format_event_row as event_line;
-use crate::status::{condition_summary, activity_row};
+use crate::status::{activity_row, condition_summary};
 
+/// The heading and width of each column of the node table.
 const NODE_COLUMNS: [(&str, u16); 9] = [
     ("NODE", 16),
     ("STATE", 9),
@@ -23,14 +24,15 @@ const NODE_COLUMNS: [(&str, u16); 9] = [
     ("LEADS", 7),
     ("MQTT", 21),
 ];
-/// Lines of a curve with its title.
+/// The height of a chart in lines, including its title.
 const CHART_HEIGHT: u16 = 5;
 
 pub fn draw(view: &TopScreen, frame: &mut Frame<'_>) {
     let Some(snapshot) = &view.latest else { return };
     let nodes = items(&snapshot.nodes);
     let rows = nodes.len() as u16 + 1;
-    let parts = [Constraint::Length(2), Constraint::Length(rows + 1), Constraint::Length(CHART_HEIGHT), Constraint::Fill(1)];
+    let parts =
+        [Constraint::Length(2), Constraint::Length(rows + 1), Constraint::Length(CHART_HEIGHT), Constraint::Fill(1)];
     let [head, table, curves, events] = Layout::vertical(parts).areas(frame.area());
     frame.render_widget(header(view, snapshot), head);
     draw_nodes(snapshot, nodes, frame, table);
@@ -71,12 +73,14 @@ fn draw_nodes(snapshot: &ClusterSnapshot, nodes: &[Value], frame: &mut Frame<'_>
         let state = if node["silent_since"].is_null() { state } else { "silent".to_owned() };
         let colour = if state == "up" { Color::Green } else { Color::Red };
         let activity = items(&snapshot.activity).iter().find(|other| other["node"] == node["name"]);
-        // Name, connections, in, out, processor, memory.
+        // The cells are name, connections, in, out, CPU and memory.
         let counted = activity.map_or_else(|| vec!["-".to_owned(); 6], activity_row);
         let groups = snapshot.cluster["groups"].as_array().into_iter().flatten();
         let leads = groups.filter(|group| group["leader"] == node["name"]).count();
-        let numbers =
-            [format_value(&node["connections"])].into_iter().chain(counted.into_iter().skip(2)).chain([leads.to_string()]);
+        let numbers = [format_value(&node["connections"])]
+            .into_iter()
+            .chain(counted.into_iter().skip(2))
+            .chain([leads.to_string()]);
         let cells = [Cell::from(format_value(&node["name"])), Cell::from(state).style(colour)];
         let numbers = numbers.map(|number| Cell::from(Text::from(number).right_aligned()));
         Row::new(cells.into_iter().chain(numbers).chain([Cell::from(format_value(&node["mqtt_address"]))]))

@@ -1,4 +1,4 @@
-//! What operators do with a sink without changing it: pause, resume, replay, and a test delivery.
+//! Routes that control a sink without changing its definition: pause, resume, replay and test delivery.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ use rollcall_cluster::{Cluster, OperationError};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::topic;
-use rollcall_sinks::definition::{SinkKind, Sink};
+use rollcall_sinks::definition::{Sink, SinkKind};
 use rollcall_sinks::journal::{POSITIONS_SECTION, SinkPosition};
-use rollcall_sinks::{SinkEntry, SINKS_SECTION};
+use rollcall_sinks::{SINKS_SECTION, SinkEntry};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -18,10 +18,10 @@ use crate::problem::Problem;
 use crate::registry::{decode_entry, encode_entry, find_entry};
 use crate::state::AdminState;
 
-/// How often a replay is tried while the sink stores a newer position at the same moment.
+/// How often a replay is attempted if the sink concurrently stores a newer position.
 const MAX_REPLAY_ATTEMPTS: u32 = 5;
 
-/// Pauses a sink. What it should get waits for it.
+/// Pauses a sink. Its events and messages are kept until it is resumed.
 #[utoipa::path(
     post, path = "/api/v1/sinks/{name}/pause", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     responses(
@@ -32,12 +32,15 @@ const MAX_REPLAY_ATTEMPTS: u32 = 5;
         (status = 409, description = "Somebody else changed the entry at the same time, or a node has an earlier version", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn pause_sink(State(state): State<AdminState>, ApiPath(name): ApiPath<String>) -> Result<StatusCode, Problem> {
+pub async fn pause_sink(
+    State(state): State<AdminState>,
+    ApiPath(name): ApiPath<String>,
+) -> Result<StatusCode, Problem> {
     state.sinks()?.require_bridge_support().await?;
     update_sink_entry(&state, &name, |entry| entry.paused = true).await
 }
 
-/// Lets a paused sink go on where it was.
+/// Resumes a paused sink at its current position.
 #[utoipa::path(
     post, path = "/api/v1/sinks/{name}/resume", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     responses(
@@ -48,11 +51,14 @@ pub async fn pause_sink(State(state): State<AdminState>, ApiPath(name): ApiPath<
         (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn resume_sink(State(state): State<AdminState>, ApiPath(name): ApiPath<String>) -> Result<StatusCode, Problem> {
+pub async fn resume_sink(
+    State(state): State<AdminState>,
+    ApiPath(name): ApiPath<String>,
+) -> Result<StatusCode, Problem> {
     update_sink_entry(&state, &name, |entry| entry.paused = false).await
 }
 
-/// The node that serves a sink starts over whenever its entry changes.
+/// Applies `change` to a sink's entry. Any change to the entry restarts the sink on the node that serves it.
 pub(super) async fn update_sink_entry(
     state: &AdminState,
     name: &str,
@@ -65,19 +71,20 @@ pub(super) async fn update_sink_entry(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Where a replay begins.
+/// The position from which to replay.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = Replay)] pub struct ReplayRequest {
-    /// After the event with this `seq`, or after the message at this position.
+#[schema(as = Replay)]
+pub struct ReplayRequest {
+    /// Replay after the event with this `seq`, or after the message at this position.
     after: Option<u64>,
-    /// For a Kafka source instead: the next offset for some of its `TOPIC/PARTITION`.
+    /// For a Kafka source, instead of `after`: the next offset to read, by `TOPIC/PARTITION`.
     #[serde(default)]
     offsets: BTreeMap<String, u64>,
 }
 
 impl ReplayRequest {
-    /// A position only goes back, so that nothing is skipped.
+    /// Moves `position` back to the requested one. It can never move forward, so nothing is skipped.
     fn rewind(&self, cluster: &Cluster, sink: &Sink, mut position: SinkPosition) -> Result<SinkPosition, String> {
         let check_range = |field: &str, wanted: u64, first: u64, last: u64| {
             (first..=last)
@@ -87,7 +94,8 @@ impl ReplayRequest {
         };
         match (self.after, self.offsets.is_empty(), sink.r#type == SinkKind::KafkaSource) {
             (Some(after), true, false) if sink.receives_events() => {
-                position.after = check_range("after", after, cluster.events().first().0.saturating_sub(1), position.after)?;
+                position.after =
+                    check_range("after", after, cluster.events().first().0.saturating_sub(1), position.after)?;
             }
             (Some(after), true, false) => {
                 let inbox = position.inbox.as_mut().filter(|_| sink.keep > 0);
@@ -111,9 +119,9 @@ impl ReplayRequest {
     }
 }
 
-/// Sends again what a sink has already got, from a position on.
+/// Redelivers what a sink has already received, from a given position on.
 ///
-/// Events can be replayed as long as the log has them, and messages as far as the sink's `keep` reaches.
+/// Events can be replayed as long as the event log has them, and messages as far back as the sink's `keep` allows.
 #[utoipa::path(
     post, path = "/api/v1/sinks/{name}/replay", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     request_body = ReplayRequest,
@@ -132,7 +140,7 @@ pub async fn replay_sink(
     ApiPath(name): ApiPath<String>,
     ApiJson(replay): ApiJson<ReplayRequest>,
 ) -> Result<StatusCode, Problem> {
-    /// A pull sink stores more with its position.
+    /// A stored position, with the extra fields of a pull sink preserved.
     #[derive(Default, Deserialize, Serialize)]
     struct StoredPosition {
         #[serde(flatten)]
@@ -144,7 +152,10 @@ pub async fn replay_sink(
     let SinkEntry { sink, .. } = decode_entry(&name, &find_entry(&state, SINKS_SECTION, &name)?)?;
     for attempt in 1..=MAX_REPLAY_ATTEMPTS {
         let before = cluster.roster().registry_entry(POSITIONS_SECTION, &name).cloned();
-        let new = || StoredPosition { position: SinkPosition::starting_after(sink.after.unwrap_or_default()), ..StoredPosition::default() };
+        let new = || StoredPosition {
+            position: SinkPosition::starting_after(sink.after.unwrap_or_default()),
+            ..StoredPosition::default()
+        };
         let mut stored = before.as_ref().map(|value| decode_entry(&name, value)).transpose()?.unwrap_or_else(new);
         stored.position = replay.rewind(cluster, &sink, stored.position).map_err(Problem::invalid)?;
         match cluster.compare_and_swap(POSITIONS_SECTION, &name, before, encode_entry(&stored)?).await {
@@ -160,15 +171,16 @@ pub async fn replay_sink(
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TestMessage {
-    /// Left out: `rollcall/test`.
+    /// The topic, `rollcall/test` by default.
     topic: Option<String>,
-    /// Left out: `{"test":true}`.
+    /// The payload, `{"test":true}` by default.
     payload: Option<String>,
 }
 
-/// Sends one message from the client `rollcall-test` to a sink, past all that waits for it.
+/// Sends one test message from the client `rollcall-test` to a sink, bypassing its queue.
 ///
-/// A bridge connects, and sends it if its topic goes out. A Kafka source only checks that it can reach its topics.
+/// A bridge connects, and sends the message if its topic is bridged outward. A Kafka source only checks that it can
+/// reach its topics.
 #[utoipa::path(
     post, path = "/api/v1/sinks/{name}/test", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     request_body = TestMessage,
@@ -192,5 +204,7 @@ pub async fn test_sink(
     topic::validate_name(&topic).map_err(|error| Problem::invalid(format!("topic: {error}")))?;
     let message = Message::from_server(topic, payload.unwrap_or_else(|| r#"{"test":true}"#.into()), QoS::AtLeastOnce);
     let tested = state.sinks()?.test(&name, entry, Message { publisher: "rollcall-test".into(), ..message }).await;
-    tested.map(|()| StatusCode::NO_CONTENT).map_err(|reason| Problem::conflict(format!("the test has failed: {reason}")))
+    tested
+        .map(|()| StatusCode::NO_CONTENT)
+        .map_err(|reason| Problem::conflict(format!("the test has failed: {reason}")))
 }

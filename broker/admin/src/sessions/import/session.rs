@@ -1,13 +1,13 @@
-//! A persistent session from another broker. The node connects in its client's place, fills the inbox, subscribes, and leaves.
+//! Imports a persistent session from another broker.
 //!
-//! The session gets its real expiry only when the node leaves. So one that is interrupted ends by itself, and is never taken
-//! for complete.
+//! The node claims the session in place of its client, fills the inbox, subscribes, and releases it. Only the release
+//! sets the real expiry, so an interrupted import expires by itself and is never mistaken for a complete one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use rollcall_cluster::{ClaimOutcome, Cluster, InboxReader, SubscriptionLimits, ClusterError};
+use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError, InboxReader, SubscriptionLimits};
 use rollcall_core::events::reason_name;
 use rollcall_core::router::Router;
 use rollcall_core::router::mailbox::{Mailbox, MailboxLimits};
@@ -22,14 +22,14 @@ use serde::Deserialize;
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
-use super::stored_message::{ImportedMessage, MAX_SUBSCRIPTION_ID, ImportItemOutcome, seconds_until};
+use super::stored_message::{ImportItemOutcome, ImportedMessage, MAX_SUBSCRIPTION_ID, seconds_until};
 use crate::problem::Problem;
 
-/// The address of a session whose own client has not connected yet.
+/// The peer address of an imported session until its real client connects.
 const PLACEHOLDER_ADDRESS: &str = "0.0.0.0:0";
-/// The expiry, in seconds, of a session that is not complete.
+/// The expiry of a session while it is being imported.
 const INCOMPLETE_SESSION_EXPIRY_SECS: u32 = 1;
-/// How long it may take to fill one session.
+/// How long it may take to store one session's messages and subscriptions.
 const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A persistent session whose client is not connected.
@@ -38,15 +38,16 @@ const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 pub struct ImportedSession {
     pub(super) client_id: String,
     username: Option<String>,
-    /// Seconds after which it ends. Left out: never.
+    /// The session expiry interval, in seconds. By default the session never expires.
     session_expiry: Option<u32>,
-    /// When it ends at the latest, in milliseconds since 1970.
+    /// The latest time at which the session expires, in milliseconds since the Unix epoch.
     expires_at: Option<u64>,
     subscriptions: Vec<ImportedSubscription>,
-    /// The oldest first. Those with QoS 0 get QoS 1.
+    /// The queued messages, oldest first. QoS 0 is raised to QoS 1.
     messages: Vec<ImportedMessage>,
 }
 
+/// A subscription of an imported session.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportedSubscription {
@@ -56,12 +57,12 @@ pub struct ImportedSubscription {
     no_local: bool,
     #[serde(default)]
     retain_as_published: bool,
-    /// 0: none.
+    /// The MQTT 5.0 subscription identifier, or 0 for none.
     #[serde(default)]
     subscription_id: u32,
 }
 
-/// A session that is valid, and has room in an inbox.
+/// An imported session that is valid and fits into an inbox.
 pub(super) struct ValidatedSession {
     client_id: String,
     username: Option<String>,
@@ -106,15 +107,19 @@ impl ImportedSession {
 }
 
 impl ValidatedSession {
+    /// Stores the session, unless it has expired or the cluster already has a complete one with this client id.
     pub(super) async fn store(self, cluster: Cluster, router: Arc<Router>) -> Result<ImportItemOutcome, Problem> {
         let is_unfinished = match cluster.roster().session(&self.client_id) {
             _ if self.expiry_secs <= INCOMPLETE_SESSION_EXPIRY_SECS => return Ok(ImportItemOutcome::Expired),
             None => false,
             Some(session) if session.peer.peername() != PLACEHOLDER_ADDRESS => return Ok(ImportItemOutcome::Conflict),
-            Some(session) if session.session_expiry_secs > INCOMPLETE_SESSION_EXPIRY_SECS => return Ok(ImportItemOutcome::AlreadyPresent),
+            Some(session) if session.session_expiry_secs > INCOMPLETE_SESSION_EXPIRY_SECS => {
+                return Ok(ImportItemOutcome::AlreadyPresent);
+            }
             Some(_) => true,
         };
-        // A client that connects meanwhile waits until this mailbox is gone, and so finds its session complete.
+        // A client that connects during the import waits until this mailbox is unregistered, and so finds its session
+        // complete.
         let connection = rand::random::<u64>() | (1 << 63);
         router.register(connection, Arc::new(Mailbox::new(MailboxLimits { max_messages: 1, max_bytes: 1 })));
         let claim = Claim {
@@ -142,7 +147,7 @@ impl ValidatedSession {
                 let filled = timeout(FILL_TIMEOUT, self.fill(cluster, epoch, &inbox)).await;
                 (epoch, filled.unwrap_or(Err(ClusterError::Timeout)).map(|()| ImportItemOutcome::Added))
             }
-            // Its client was a moment faster.
+            // The real client connected first.
             ClaimOutcome::Granted { epoch, .. } => (epoch, Ok(ImportItemOutcome::Conflict)),
         };
         let release = Release {
@@ -155,14 +160,16 @@ impl ValidatedSession {
         };
         cluster.release(release).await;
         let outcome = outcome?;
-        // A release also returns when this node has gone down before it was logged.
+        // `release` also returns if this node went down before the release was committed, so check the roster.
         let roster = cluster.roster();
         let session = roster.session(&self.client_id);
-        let is_complete = session.is_some_and(|session| session.epoch != epoch || session.session_expiry_secs > INCOMPLETE_SESSION_EXPIRY_SECS);
+        let is_complete = session.is_some_and(|session| {
+            session.epoch != epoch || session.session_expiry_secs > INCOMPLETE_SESSION_EXPIRY_SECS
+        });
         if is_complete { Ok(outcome) } else { Err(ClusterError::NodeNotUp.into()) }
     }
 
-    /// Subscribes last, so that no new message comes before an old one.
+    /// Enqueues the messages and then subscribes, in this order so that no new message overtakes an old one.
     async fn fill(&self, cluster: &Cluster, epoch: Epoch, inbox: &InboxReader) -> Result<(), ClusterError> {
         let shard = inbox.shard();
         let incarnation = inbox.incarnation();
@@ -174,7 +181,7 @@ impl ValidatedSession {
             }
             pending_commands.push(cluster.enqueue_for(shard, &self.client_id, incarnation, delivery, None));
         }
-        // Otherwise the client would get all its messages marked as duplicates.
+        // Record that nothing was sent yet. Otherwise the client would receive all messages with the DUP flag.
         let nothing_sent = Acknowledge {
             client_id: self.client_id.clone(),
             incarnation: incarnation.0,

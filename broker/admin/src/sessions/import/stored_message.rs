@@ -1,8 +1,8 @@
-//! A message that another broker has stored.
+//! Imports retained and queued messages from another broker.
 
 use std::sync::Arc;
 
-use rollcall_cluster::{Cluster, ReadLimit, ClusterError};
+use rollcall_cluster::{Cluster, ClusterError, ReadLimit};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::topic;
@@ -10,38 +10,38 @@ use rollcall_util::clock::{boottime, wall_ms};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use crate::message::{PayloadEncoding, MessageProperties};
+use crate::message::{MessageProperties, PayloadEncoding};
 use crate::problem::Problem;
 
-/// What became of one item.
+/// The result of importing one item.
 pub(super) enum ImportItemOutcome {
     Added,
-    /// The cluster has the same.
+    /// The cluster already has the same data.
     AlreadyPresent,
     Expired,
-    /// The cluster has something else under this name.
+    /// The cluster has different data under this name, and keeps it.
     Conflict,
 }
 
-/// A retained message, or one that waits for a session.
+/// A retained message, or a message that is queued for a session.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportedMessage {
     pub(super) topic: String,
-    /// As Base64.
+    /// The payload, as Base64.
     payload: String,
     qos: u8,
-    /// The client that published it.
+    /// The id of the client that published the message.
     #[serde(default)]
     publisher: String,
-    /// Milliseconds since 1970. Left out: never.
+    /// When the message expires, in milliseconds since the Unix epoch. By default never.
     expires_at: Option<u64>,
     #[serde(default)]
     properties: MessageProperties,
-    /// For a session: the RETAIN flag that its client gets.
+    /// For a queued message: the retain flag that it is delivered with.
     #[serde(default)]
     retain: bool,
-    /// For a session: the subscriptions that the message has matched.
+    /// For a queued message: the identifiers of the subscriptions that it matched.
     #[serde(default)]
     subscription_ids: Vec<u32>,
 }
@@ -49,13 +49,13 @@ pub struct ImportedMessage {
 /// The largest subscription identifier [MQTT 5.0 §3.8.2.1.2].
 pub(super) const MAX_SUBSCRIPTION_ID: u32 = 268_435_455;
 
-/// Seconds until a time in milliseconds since 1970; 0 if it has passed.
+/// Returns the seconds from now until the Unix time `time_ms`, or 0 if it has passed.
 pub(super) fn seconds_until(time_ms: u64) -> u32 {
     u32::try_from(time_ms.saturating_sub(wall_ms()).div_ceil(1000)).unwrap_or(u32::MAX)
 }
 
 impl ImportedMessage {
-    /// `most` is the number of bytes that it may have.
+    /// Validates the message, which may have up to `max_bytes`, and converts it.
     pub(super) fn into_delivery(self, max_bytes: u64) -> Result<Delivery, Problem> {
         let Self { topic, payload, qos, publisher, expires_at, properties, retain, subscription_ids } = self;
         topic::validate_name(&topic).map_err(|error| Problem::invalid(format!("topic: {error}")))?;
@@ -82,7 +82,8 @@ impl ImportedMessage {
     }
 }
 
-/// Retains a message unless its topic has one. Subscribers are not told: they have had it from the other broker.
+/// Retains a message unless its topic already has one. It is not sent to subscribers, which received it from the other
+/// broker.
 pub(super) async fn retain_if_absent(cluster: Cluster, delivery: Delivery) -> Result<ImportItemOutcome, Problem> {
     let message = Message { retain: true, ..Arc::unwrap_or_clone(delivery.message) };
     if message.is_expired(boottime()) {
@@ -90,9 +91,15 @@ pub(super) async fn retain_if_absent(cluster: Cluster, delivery: Delivery) -> Re
     }
     let shard = cluster.shard_of(&message.topic);
     let mark = cluster.retained_read_point(shard).await?;
-    let found = cluster.read_retained_page(shard, &message.topic, None, ReadLimit { messages: 1, bytes: usize::MAX }, mark).await?;
+    let found = cluster
+        .read_retained_page(shard, &message.topic, None, ReadLimit { messages: 1, bytes: usize::MAX }, mark)
+        .await?;
     if let Some(present) = found.messages.first() {
-        return Ok(if present.payload == message.payload { ImportItemOutcome::AlreadyPresent } else { ImportItemOutcome::Conflict });
+        return Ok(if present.payload == message.payload {
+            ImportItemOutcome::AlreadyPresent
+        } else {
+            ImportItemOutcome::Conflict
+        });
     }
     if cluster.is_disk_too_full_to_retain(&message) {
         return Err(ClusterError::DiskFull.into());

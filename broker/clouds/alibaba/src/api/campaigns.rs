@@ -1,4 +1,4 @@
-//! Campaigns: each brings a firmware version to the devices of a product.
+//! Routes for firmware campaigns, each of which rolls out one firmware version to the devices of a product.
 
 use axum::Extension;
 use axum::Json;
@@ -8,7 +8,9 @@ use bytes::Bytes;
 use rollcall_access::registry::{entries_with_prefix, parse_value};
 use rollcall_admin::extract::{ApiJson, ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
-use rollcall_admin::registry::{decode_entry, encode_entry, find_entry, list_entries, list_entries_with_prefix, write_entry, write_entries};
+use rollcall_admin::registry::{
+    decode_entry, encode_entry, find_entry, list_entries, list_entries_with_prefix, write_entries, write_entry,
+};
 use rollcall_admin::{AdminState, Problem};
 use rollcall_config::is_valid_name;
 use rollcall_state::roster::Roster;
@@ -17,22 +19,25 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::PlatformSlot;
-use crate::platform::campaign::{CAMPAIGNS_SECTION, Campaign, UpgradeCounts, CampaignEntry, CampaignStage, UpgradeState as UpgradeState, UPGRADES_SECTION, DeviceUpgrade};
-use crate::platform::firmware::{lookup_firmware, is_replicated};
+use crate::platform::campaign::{
+    CAMPAIGNS_SECTION, Campaign, CampaignEntry, CampaignStage, DeviceUpgrade, UPGRADES_SECTION, UpgradeCounts,
+    UpgradeState,
+};
+use crate::platform::firmware::{is_replicated, lookup_firmware};
 
-/// A campaign, and the progress of its devices.
+/// A firmware campaign and the progress of its devices.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct CampaignView {
     name: String,
     state: CampaignStage,
-    /// Milliseconds since 1970.
+    /// When the campaign was created, in milliseconds since the Unix epoch.
     created_at: u64,
     #[serde(flatten)]
     campaign: Campaign,
     devices: UpgradeCounts,
 }
 
-/// The progress of one device.
+/// The progress of one device in a campaign.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct UpgradeView {
     device_name: String,
@@ -64,7 +69,7 @@ pub async fn list_campaigns(
     list_entries(&state, CAMPAIGNS_SECTION, &query, |name, value| campaign_view(&roster, name, value))
 }
 
-/// Shows a campaign and the progress of its devices.
+/// Returns a campaign and the progress of its devices.
 #[utoipa::path(
     get, operation_id = "campaign", path = "/api/v1/campaigns/{name}", tag = "devices", params(("name" = String, Path, description = "The name of the campaign")),
     responses(
@@ -83,9 +88,9 @@ pub async fn get_campaign(
     campaign_view(&roster, &name, &value).map(Json)
 }
 
-/// Starts or changes a campaign.
+/// Starts or updates a firmware campaign.
 ///
-/// A finished campaign continues if the change gives it more to do.
+/// A finished campaign resumes if the update makes more devices eligible.
 #[utoipa::path(
     put, path = "/api/v1/campaigns/{name}", tag = "devices",
     params(("name" = String, Path, description = "1 to 64 of a-z A-Z 0-9 . _ -")), request_body = Campaign,
@@ -153,11 +158,12 @@ pub async fn set_campaign(
     Ok(if existing.is_some() { StatusCode::NO_CONTENT } else { StatusCode::CREATED })
 }
 
-/// What to do with a campaign.
+/// An action on a campaign.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Change)] pub enum CampaignAction {
-    /// No more devices are notified. Those that already were continue.
+#[schema(as = Change)]
+pub enum CampaignAction {
+    /// Stop notifying devices. Those that were already notified continue their upgrade.
     Pause,
     Resume,
     /// Cannot be undone.
@@ -185,12 +191,17 @@ pub async fn change_campaign(
     let stage = match (entry.stage, change) {
         (CampaignStage::Running | CampaignStage::Paused, CampaignAction::Pause) => CampaignStage::Paused,
         (CampaignStage::Running | CampaignStage::Paused, CampaignAction::Resume) => CampaignStage::Running,
-        (CampaignStage::Running | CampaignStage::Paused | CampaignStage::Cancelled, CampaignAction::Cancel) => CampaignStage::Cancelled,
+        (CampaignStage::Running | CampaignStage::Paused | CampaignStage::Cancelled, CampaignAction::Cancel) => {
+            CampaignStage::Cancelled
+        }
         (CampaignStage::Cancelled | CampaignStage::Finished, _) => {
             return Err(Problem::conflict("the campaign has ended: start another one"));
         }
     };
-    state.cluster()?.compare_and_swap(CAMPAIGNS_SECTION, &name, Some(before), encode_entry(&CampaignEntry { stage, ..entry })?).await?;
+    state
+        .cluster()?
+        .compare_and_swap(CAMPAIGNS_SECTION, &name, Some(before), encode_entry(&CampaignEntry { stage, ..entry })?)
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -214,7 +225,9 @@ pub async fn remove_campaign(
     let prefix = format!("{name}/");
     let upgrades: Vec<(String, Option<Bytes>)> = {
         let roster = state.cluster()?.roster();
-        entries_with_prefix(&roster, UPGRADES_SECTION, &prefix, None).map(|(rest, _)| (format!("{prefix}{rest}"), None)).collect()
+        entries_with_prefix(&roster, UPGRADES_SECTION, &prefix, None)
+            .map(|(rest, _)| (format!("{prefix}{rest}"), None))
+            .collect()
     };
     write_entries(&state, UPGRADES_SECTION, upgrades).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -226,7 +239,7 @@ pub async fn remove_campaign(
 pub struct UpgradesQuery {
     /// Only devices in this state.
     state: Option<UpgradeState>,
-    /// Entries on one page: 1 to 1000, 100 by default.
+    /// The page size: 1 to 1000, 100 by default.
     limit: Option<usize>,
     /// The `next` of the previous page.
     cursor: Option<String>,
@@ -251,10 +264,15 @@ pub async fn list_upgrades(
     let CampaignEntry { campaign, .. } = decode_entry(&name, &find_entry(&state, CAMPAIGNS_SECTION, &name)?)?;
     let UpgradesQuery { state: wanted, limit, cursor } = query;
     let prefix = format!("{name}/{}/", campaign.product_key);
-    let Json(mut page) =
-        list_entries_with_prefix(&state, UPGRADES_SECTION, &prefix, &ListQuery { limit, cursor, search: None }, |device_name, value| {
+    let Json(mut page) = list_entries_with_prefix(
+        &state,
+        UPGRADES_SECTION,
+        &prefix,
+        &ListQuery { limit, cursor, search: None },
+        |device_name, value| {
             Ok(UpgradeView { device_name: device_name.to_owned(), upgrade: decode_entry(device_name, value)? })
-        })?;
+        },
+    )?;
     page.items.retain(|item| wanted.is_none_or(|wanted| item.upgrade.state == wanted));
     Ok(Json(page))
 }

@@ -1,4 +1,4 @@
-//! The devices of products.
+//! Routes for the devices of a product, including the import from CSV.
 
 use std::collections::HashMap;
 
@@ -12,7 +12,7 @@ use rollcall_access::client::ClientState;
 use rollcall_access::registry::parse_value;
 use rollcall_admin::extract::{ApiJson, ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
-use rollcall_admin::registry::{decode_entry, find_entry, list_entries_with_prefix, entry_not_found, write_entry};
+use rollcall_admin::registry::{decode_entry, entry_not_found, find_entry, list_entries_with_prefix, write_entry};
 use rollcall_admin::{AdminState, Problem};
 use rollcall_state::roster::Roster;
 use rollcall_util::spreadsheet::CsvTable;
@@ -26,22 +26,22 @@ use utoipa::ToSchema;
 use super::check_secret;
 use crate::device::registration::generate_secret;
 use crate::device::{DEVICES_SECTION, DeviceEntry, DeviceId, PRODUCTS_SECTION};
-use crate::platform::campaign::{VERSIONS_SECTION, ReportedVersion};
+use crate::platform::campaign::{ReportedVersion, VERSIONS_SECTION};
 
-/// Devices of an import that are written at once.
+/// How many devices of an import are written concurrently.
 const MAX_CONCURRENT_IMPORTS: usize = 256;
 
 /// A device of a product.
-// Another schema has had the shorter name since the first release.
+// The schema name `DeviceView` has belonged to device certificates since the first release.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = ProductDeviceView)]
 pub struct DeviceView {
     product_key: String,
     device_name: String,
     state: ClientState,
-    /// Milliseconds since 1970.
+    /// When the device was created, in milliseconds since the Unix epoch.
     created_at: u64,
-    /// When the device first connected, in milliseconds since 1970; null if it never has.
+    /// When the device first connected, in milliseconds since the Unix epoch. Null if it never has.
     activated_at: Option<u64>,
     /// Whether the device is connected.
     online: bool,
@@ -51,20 +51,21 @@ pub struct DeviceView {
     version: Option<String>,
 }
 
-/// What you leave out stays the same.
-// Another schema has had the shorter name since the first release.
+/// The settings of a device. Omitted fields keep their values.
+// The schema name `NewDevice` has belonged to device certificates since the first release.
 #[derive(Deserialize, ToSchema)]
 #[schema(as = NewProductDevice)]
 #[serde(deny_unknown_fields)]
 pub struct NewDevice {
-    /// If you leave it out for a new device, a secret is generated and returned once.
+    /// The device's secret. If it is left out for a new device, one is generated and returned once.
     device_secret: Option<String>,
     state: Option<ClientState>,
 }
 
 /// A secret that was generated for a new device.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Secret)] pub struct GeneratedSecret {
+#[schema(as = Secret)]
+pub struct GeneratedSecret {
     device_secret: String,
 }
 
@@ -108,10 +109,12 @@ pub async fn list_devices(
     find_entry(&state, PRODUCTS_SECTION, &product_key)?;
     let roster: Roster = state.cluster()?.roster().clone();
     let prefix = format!("{product_key}/");
-    list_entries_with_prefix(&state, DEVICES_SECTION, &prefix, &query, |name, value| device_view(&roster, &parse_device_id(&product_key, name)?, value))
+    list_entries_with_prefix(&state, DEVICES_SECTION, &prefix, &query, |name, value| {
+        device_view(&roster, &parse_device_id(&product_key, name)?, value)
+    })
 }
 
-/// Shows a device.
+/// Returns a device.
 #[utoipa::path(
     get, operation_id = "device", path = "/api/v1/products/{product_key}/devices/{device_name}", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key"), ("device_name" = String, Path, description = "The name of the device")),
@@ -137,7 +140,7 @@ fn find_device(state: &AdminState, id: &DeviceId) -> Result<Bytes, Problem> {
     value.ok_or_else(|| entry_not_found(&format!("products/{}/devices", id.product_key), &id.device_name))
 }
 
-/// Creates or changes a device.
+/// Creates or updates a device.
 ///
 /// If its secret changes or it is disabled, it is disconnected within a second.
 #[utoipa::path(
@@ -165,14 +168,16 @@ pub async fn set_device(
     find_entry(&state, PRODUCTS_SECTION, &product_key)?;
     check_secret(device.device_secret.as_ref())?;
     Ok(match save_device(&state, &id, device).await? {
-        SaveOutcome::Created(Some(device_secret)) => (StatusCode::CREATED, Json(GeneratedSecret { device_secret })).into_response(),
+        SaveOutcome::Created(Some(device_secret)) => {
+            (StatusCode::CREATED, Json(GeneratedSecret { device_secret })).into_response()
+        }
         SaveOutcome::Created(None) => StatusCode::CREATED.into_response(),
         SaveOutcome::Changed => StatusCode::NO_CONTENT.into_response(),
     })
 }
 
 enum SaveOutcome {
-    /// With its secret, if one was generated.
+    /// The device is new. Contains its secret if one was generated.
     Created(Option<String>),
     Changed,
 }
@@ -218,8 +223,8 @@ pub async fn remove_device(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// What happened to a line.
-// The name in the released OpenAPI document, which client code is generated from.
+/// What the import did with a line: `made` a device, `changed` one, or `refused` the line.
+// Keeps the schema name of the released OpenAPI document, because clients are generated from it.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]
 #[schema(as = Became)]
 #[serde(rename_all = "lowercase")]
@@ -229,31 +234,34 @@ enum LineOutcome {
     Refused,
 }
 
-/// The result for one line of the file.
+/// The result of importing one line of the CSV file.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Line)] pub struct ImportLineResult {
-    /// The number of the line, from 1.
+#[schema(as = Line)]
+pub struct ImportLineResult {
+    /// The line number, starting at 1.
     line: usize,
     device_name: String,
     result: LineOutcome,
     /// Why the line was refused.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "why")] reason: Option<String>,
+    #[serde(rename = "why")]
+    reason: Option<String>,
     /// The device's secret, if one was generated.
     #[serde(skip_serializing_if = "Option::is_none")]
     device_secret: Option<String>,
 }
 
-/// The result of an import.
+/// The result of a device import, line by line.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Report)] pub struct DeviceImportReport {
+#[schema(as = Report)]
+pub struct DeviceImportReport {
     items: Vec<ImportLineResult>,
 }
 
-/// Creates or changes many devices from a CSV file.
+/// Creates or updates many devices from a CSV file.
 ///
-/// Each line is `DeviceName,DeviceSecret`; if the secret is missing, one is generated for a new device. The first line may
-/// name the columns, as in the files that the IoT platform exports.
+/// Each line is `DeviceName,DeviceSecret`. If the secret is missing, one is generated for a new device. The first line
+/// may be a header, as in the files that the IoT platform exports.
 #[utoipa::path(
     post, operation_id = "import", path = "/api/v1/products/{product_key}/devices/import", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key")),
@@ -279,12 +287,13 @@ pub async fn import_devices(
     Ok(Json(DeviceImportReport { items: stream::iter(importing).buffered(MAX_CONCURRENT_IMPORTS).collect().await }))
 }
 
+/// The cells of one row, by normalized column name.
 type DeviceRow = HashMap<String, String>;
 
-/// The rows with their line numbers; cells by the names of their columns.
+/// Parses the CSV file into rows, each with its line number.
 ///
 /// # Errors
-/// If the columns are named, and none has the devices' names; or if the first line may or may not name them.
+/// If the header has no column for the device name, or it is unclear whether the first line is a header.
 fn parse_csv(text: &str) -> Result<Vec<(usize, DeviceRow)>, Problem> {
     let table = CsvTable::parse(text, is_device_header);
     if let Some(line) = ambiguous_line(&table) {

@@ -1,4 +1,4 @@
-//! Firmware files of products.
+//! Routes that upload, list and remove the firmware of a product.
 
 use axum::Extension;
 use axum::Json;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use rollcall_access::registry::parse_value;
 use rollcall_admin::extract::{ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
-use rollcall_admin::registry::{decode_entry, find_entry, list_entries_with_prefix, entry_not_found, write_entry};
+use rollcall_admin::registry::{decode_entry, entry_not_found, find_entry, list_entries_with_prefix, write_entry};
 use rollcall_admin::{AdminState, Problem};
 use rollcall_config::is_valid_name;
 use rollcall_state::roster::Roster;
@@ -19,7 +19,9 @@ use utoipa::{IntoParams, ToSchema};
 use super::PlatformSlot;
 use crate::device::PRODUCTS_SECTION;
 use crate::platform::campaign::{CAMPAIGNS_SECTION, CampaignEntry, CampaignStage};
-use crate::platform::firmware::{ExpectedFile, FIRMWARE_SECTION, FirmwareEntry, UploadError, nodes_with_copy, is_replicated, firmware_entry_name};
+use crate::platform::firmware::{
+    ExpectedFile, FIRMWARE_SECTION, FirmwareEntry, UploadError, firmware_entry_name, is_replicated, nodes_with_copy,
+};
 
 /// A firmware version of a product.
 #[derive(Debug, Serialize, ToSchema)]
@@ -29,9 +31,9 @@ pub struct FirmwareView {
     size: u64,
     md5: String,
     sha256: String,
-    /// The module of the device that the firmware is for; null for the device itself.
+    /// The device module that the firmware is for. Null for the whole device.
     module: Option<String>,
-    /// Milliseconds since 1970.
+    /// When the firmware was uploaded, in milliseconds since the Unix epoch.
     created_at: u64,
     /// The nodes that have the file.
     nodes: Vec<String>,
@@ -49,7 +51,7 @@ pub struct UploadQuery {
     md5: Option<String>,
     /// The expected SHA-256 checksum, in hexadecimal.
     sha256: Option<String>,
-    /// The module of the device that the firmware is for. By default the device itself.
+    /// The device module that the firmware is for. By default the whole device.
     module: Option<String>,
 }
 
@@ -78,10 +80,12 @@ pub async fn list_firmware(
 ) -> Result<Json<List<FirmwareView>>, Problem> {
     find_entry(&state, PRODUCTS_SECTION, &product_key)?;
     let roster: Roster = state.cluster()?.roster().clone();
-    list_entries_with_prefix(&state, FIRMWARE_SECTION, &format!("{product_key}/"), &query, |version, value| firmware_view(&roster, version, value))
+    list_entries_with_prefix(&state, FIRMWARE_SECTION, &format!("{product_key}/"), &query, |version, value| {
+        firmware_view(&roster, version, value)
+    })
 }
 
-/// Shows a firmware version.
+/// Returns a firmware version.
 #[utoipa::path(
     get, operation_id = "firmware", path = "/api/v1/products/{product_key}/firmware/{version}", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key"), ("version" = String, Path, description = "The firmware's version")),
@@ -102,13 +106,14 @@ pub async fn get_firmware(
 }
 
 fn find_firmware(state: &AdminState, product_key: &str, version: &str) -> Result<Bytes, Problem> {
-    let value = state.cluster()?.roster().registry_entry(FIRMWARE_SECTION, &firmware_entry_name(product_key, version)).cloned();
+    let value =
+        state.cluster()?.roster().registry_entry(FIRMWARE_SECTION, &firmware_entry_name(product_key, version)).cloned();
     value.ok_or_else(|| entry_not_found(&format!("products/{product_key}/firmware"), version))
 }
 
-/// Uploads a firmware version. The body is the file.
+/// Uploads a firmware version. The request body is the file.
 ///
-/// The answer comes when a majority of the nodes has the file.
+/// The response is sent once a majority of the nodes has the file.
 #[utoipa::path(
     put, operation_id = "upload", path = "/api/v1/products/{product_key}/firmware/{version}", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key"),

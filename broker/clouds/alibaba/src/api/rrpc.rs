@@ -1,4 +1,4 @@
-//! RRPC: requests to a device, which answers at once.
+//! The route for RRPC: a synchronous request to a device, and its response.
 
 use std::time::Duration;
 
@@ -15,24 +15,25 @@ use super::PlatformSlot;
 use crate::device::{DEVICES_SECTION, DeviceId};
 use crate::platform::calls::CallError;
 
-/// The longest timeout, in milliseconds.
 const MAX_CALL_TIMEOUT_MS: u64 = 60_000;
 
 /// A request to a device.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = Call)] pub struct RrpcRequest {
+#[schema(as = Call)]
+pub struct RrpcRequest {
     product_key: String,
     device_name: String,
-    /// The content of the request; empty by default.
+    /// The payload of the request. Empty by default.
     #[serde(default)]
     payload: String,
     #[serde(default)]
     encoding: PayloadEncoding,
-    /// One of the device's own topics, such as `/user/get`: the device then gets the request on `/ext/rrpc/ID/user/get`, and
-    /// answers there. By default it gets the request on `/sys/{product_key}/{device_name}/rrpc/request/ID`.
+    /// A custom topic of the device, such as `/user/get`. The device then receives the request on
+    /// `/ext/rrpc/ID/user/get`, and responds there. By default it receives it on
+    /// `/sys/{product_key}/{device_name}/rrpc/request/ID`.
     topic: Option<String>,
-    /// How long the device may take to answer, in milliseconds: 1 to 60000, 5000 by default.
+    /// How long to wait for the response, in milliseconds: 1 to 60000, 5000 by default.
     #[serde(default = "five_seconds")]
     timeout: u64,
 }
@@ -43,9 +44,10 @@ fn five_seconds() -> u64 {
 
 /// The response of the device.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Answered)] pub struct RrpcResponse {
+#[schema(as = Answered)]
+pub struct RrpcResponse {
     payload: String,
-    /// `plain` if the answer is text, otherwise `base64`.
+    /// `plain` if the response is UTF-8 text, otherwise `base64`.
     encoding: PayloadEncoding,
 }
 
@@ -70,7 +72,9 @@ pub async fn call_device(
     let RrpcRequest { product_key, device_name, payload, encoding, topic, timeout } = request;
     let platform = platform.get()?.clone();
     if !(1..=MAX_CALL_TIMEOUT_MS).contains(&timeout) {
-        return Err(Problem::invalid(format!("timeout: {timeout} is not from 1 to {MAX_CALL_TIMEOUT_MS} (milliseconds)")));
+        return Err(Problem::invalid(format!(
+            "timeout: {timeout} is not from 1 to {MAX_CALL_TIMEOUT_MS} (milliseconds)"
+        )));
     }
     if let Some(topic) = &topic {
         rollcall_proto::topic::validate_name(topic)

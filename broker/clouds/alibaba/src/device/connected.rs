@@ -1,4 +1,4 @@
-//! A device for as long as it is connected, with the sub-devices for which it is a gateway.
+//! The per-connection state of a device, including the sub-devices for which it is a gateway.
 
 use std::any::Any;
 use std::fmt;
@@ -6,20 +6,21 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use rollcall_access::{Login, NO_ATTRIBUTES, Refusal, Principal, AccessRequest};
+use rollcall_access::{AccessRequest, Login, NO_ATTRIBUTES, Principal, Refusal};
 
-use super::sub_device::{SubDevices, SubDeviceError, SubDevice, split_at_device};
 use super::login::device_grants;
-use super::{DeviceId, DeviceDirectory, VerifiedDevice};
+use super::sub_device::{SubDevice, SubDeviceError, SubDevices, split_at_device};
+use super::{DeviceDirectory, DeviceId, VerifiedDevice};
 
+/// An authenticated device, for the lifetime of its connection.
 pub struct ConnectedDevice {
     devices: DeviceDirectory,
     identity: VerifiedDevice,
     source_ip: IpAddr,
     listener: Box<str>,
-    /// Only the connection's own task locks it.
+    /// Only the connection's own task locks it, so it is never contended.
     sub_devices: Mutex<SubDevices>,
-    /// It has logged in a sub-device on this connection.
+    /// Whether the device has logged in a sub-device on this connection.
     is_gateway: AtomicBool,
 }
 
@@ -35,7 +36,7 @@ impl ConnectedDevice {
         }
     }
 
-    /// `None` for a device that another crate has authenticated.
+    /// Returns `None` for a device that another crate has authenticated.
     pub fn downcast(device: &dyn rollcall_access::DeviceIdentity) -> Option<&Self> {
         (device as &dyn Any).downcast_ref()
     }
@@ -65,7 +66,7 @@ impl ConnectedDevice {
         Ok(())
     }
 
-    /// Returns whether the sub-device was logged in.
+    /// Logs out a sub-device, and returns whether it was logged in.
     pub fn log_out_sub_device(&self, id: &DeviceId) -> bool {
         let Some(sub_device) = self.sub_devices.lock().remove(id) else { return false };
         self.devices.index.remove_gateway(id, self.id());
@@ -73,7 +74,12 @@ impl ConnectedDevice {
     }
 
     pub fn logged_in_sub_devices(&self) -> Vec<DeviceId> {
-        self.sub_devices.lock().iter_mut().filter(|entry| !entry.is_revoked).map(|entry| entry.identity.id.clone()).collect()
+        self.sub_devices
+            .lock()
+            .iter_mut()
+            .filter(|entry| !entry.is_revoked)
+            .map(|entry| entry.identity.id.clone())
+            .collect()
     }
 
     /// Ends the logins of the sub-devices that were disabled, blocked or removed, and returns them with the reason.
@@ -88,7 +94,7 @@ impl ConnectedDevice {
         revoked
     }
 
-    /// The logged-in sub-device that a topic names.
+    /// Returns the sub-device that a topic names, if it is logged in and still valid.
     pub fn sub_device_of(&self, topic: &str) -> Option<DeviceId> {
         let sub_devices = self.sub_devices.lock();
         let (sub_device, _) = sub_devices.to_gateway_topic(topic, self.id())?;
@@ -96,13 +102,15 @@ impl ConnectedDevice {
             .then(|| sub_device.identity.id.clone())
     }
 
-    /// Whether the gateway may make this request for the sub-device now. The registry is read each time, so that a change takes
-    /// effect before the gateway is revalidated.
+    /// Returns whether the gateway may make this request for the sub-device now.
+    ///
+    /// It reads the registry each time, so that a change takes effect even before the gateway is revalidated.
     fn may_act_for(&self, sub_device: &SubDevice, request: AccessRequest<'_>) -> bool {
         !sub_device.is_revoked && self.check_sub_device(&sub_device.identity, request).is_ok()
     }
 
-    /// A sub-device gets no more through its gateway than it would get itself.
+    /// Checks that the sub-device is still valid and that no rule denies it the request. So it cannot do more through a
+    /// gateway than on its own.
     fn check_sub_device(&self, sub_device: &VerifiedDevice, request: AccessRequest<'_>) -> Result<(), SubDeviceError> {
         self.devices.revalidate(sub_device).map_err(|refusal| match refusal {
             Refusal::Removed => SubDeviceError::Removed,
@@ -147,7 +155,7 @@ impl rollcall_access::DeviceIdentity for ConnectedDevice {
     }
 }
 
-/// Whether every device may subscribe to the topic, as it need not name a device.
+/// Returns whether every device may subscribe to the topic, because such topics need not name a device.
 fn is_common_to_all_devices(topic: &str) -> bool {
     let second_level = topic.strip_prefix("/ext/").and_then(|rest| rest.split('/').next());
     matches!(second_level, Some("rrpc" | "auth" | "register" | "regnwl" | "notify"))

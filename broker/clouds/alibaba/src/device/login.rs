@@ -1,25 +1,25 @@
-//! How a device proves who it is in its CONNECT, and what every device may do.
+//! Authenticates a device's CONNECT, and defines the built-in permissions of all devices.
 
 use std::sync::{Arc, LazyLock};
 
 use futures_util::future::BoxFuture;
-use rollcall_access::{PolicyAction, ClientAttributes, Authenticator, Login, Policy, Proof, Refusal, PeerCertificate};
+use rollcall_access::{Authenticator, ClientAttributes, Login, PeerCertificate, Policy, PolicyAction, Proof, Refusal};
 use serde_json::json;
 
-use super::{ConnectedDevice, DeviceId, ClientIdParameters, VerifiedDevice, SignMethod, registration, ticket};
+use super::{ClientIdParameters, ConnectedDevice, DeviceId, SignMethod, VerifiedDevice, registration, ticket};
 use crate::device::{DeviceDirectory, PRODUCTS_SECTION};
 
-/// The variables that stand for the device in policies.
+/// The policy variables for a device's product key and name.
 const POLICY_VARIABLES: [&str; 2] = ["Device.ProductKey", "Device.Name"];
 
-/// Usernames of devices that have a certificate and do not know their own names.
+/// The usernames of devices that have a certificate, but do not know their own names.
 const NAMELESS_USERNAMES: [&str; 2] = ["", "&"];
-/// The client id of such a device: the platform's SDKs join the names that they do not have.
+/// The client id of a device that does not know its names: the platform's SDKs join the two empty names with a dot.
 const NAMELESS_CLIENT_ID: &str = ".";
-/// Where such a device learns its names.
+/// The topic on which a device that logs in with a certificate receives its names.
 const IDENTITY_TOPIC: &str = "/ext/auth/identity/response";
 
-/// What every device may do.
+/// The policies that apply to every device.
 static DEVICE_POLICIES: LazyLock<Arc<[Policy]>> = LazyLock::new(|| {
     const PUBLISH_AND_SUBSCRIBE: [PolicyAction; 2] = [PolicyAction::Publish, PolicyAction::Subscribe];
     let expand = |topics: &[&str]| -> Vec<String> {
@@ -30,7 +30,8 @@ static DEVICE_POLICIES: LazyLock<Arc<[Policy]>> = LazyLock::new(|| {
     [
         allow(&[PolicyAction::Connect], &[]),
         allow(&PUBLISH_AND_SUBSCRIBE, &["/PK/DN/user/#", "/sys/PK/DN/#", "/ext/session/PK/DN/#", "/ext/ntp/PK/DN/#"]),
-        // Calls on custom topics need not name their device. `ConnectedDevice::is_foreign` keeps those of others away.
+        // RRPC on custom topics need not name the device. `ConnectedDevice::is_foreign` filters out the calls for other
+        // devices.
         allow(&PUBLISH_AND_SUBSCRIBE, &["/ext/rrpc/#"]),
         allow(
             &[PolicyAction::Publish],
@@ -61,17 +62,17 @@ static DEVICE_POLICIES: LazyLock<Arc<[Policy]>> = LazyLock::new(|| {
     .into()
 });
 
-/// What stands for a device in policies, and what every device may do.
+/// Returns a device's policy variables and the built-in policies.
 pub(super) fn device_grants(id: &DeviceId) -> (ClientAttributes, Arc<[Policy]>) {
     let named = POLICY_VARIABLES.into_iter().zip([&id.product_key, &id.device_name]);
     (named.map(|(name, value)| (name.to_owned(), value.to_string())).collect(), DEVICE_POLICIES.clone())
 }
 
 impl DeviceDirectory {
-    /// Checks a device's signature over `content`.
+    /// Verifies a device's signature over `content`.
     ///
     /// # Errors
-    /// [`Refusal`]
+    /// If the device is unknown or disabled, or the signature is wrong.
     pub fn verify_device_signature(
         &self,
         id: DeviceId,
@@ -80,17 +81,17 @@ impl DeviceDirectory {
         sign: &str,
     ) -> Result<VerifiedDevice, Refusal> {
         let device = self.device(&id);
-        // Also for a device that does not exist, so that the answer takes the same time.
+        // Verify even for an unknown device, so that the timing does not reveal which devices exist.
         let secret = device.as_ref().map_or("", |device| &device.device_secret);
         let is_signed = method.verify_signature(secret, content, sign);
         let device = device.filter(|_| is_signed).ok_or(Refusal::Device)?;
         VerifiedDevice::new(id, device)
     }
 
-    /// Whether a connected device may stay, after its entry has changed.
+    /// Checks a connected device against its current registry entry.
     ///
     /// # Errors
-    /// [`Refusal`]
+    /// If the device was removed or disabled, or its secret has changed.
     pub fn revalidate(&self, identity: &VerifiedDevice) -> Result<(), Refusal> {
         let device = self.device(&identity.id).ok_or(Refusal::Removed)?;
         if device.device_secret != *identity.secret {
@@ -99,15 +100,14 @@ impl DeviceDirectory {
         VerifiedDevice::new(identity.id.clone(), device).map(drop)
     }
 
-    /// Which device a CONNECT comes from.
-    ///
-    /// # Errors
-    /// [`Refusal`]
+    /// Authenticates a CONNECT with the method that its certificate and client id `parameters` select.
     async fn authenticate_connect(&self, login: Login<'_>, parameters: &str) -> Result<Proof, Refusal> {
         let Login { request, certificate, host, source, is_encrypted, .. } = login;
         let is_private = is_encrypted || source.is_loopback();
         let parameters = ClientIdParameters(parameters);
-        if let Some(id) = certificate.and_then(|certificate| self.device_for_certificate(certificate, request.username.as_deref())) {
+        if let Some(id) =
+            certificate.and_then(|certificate| self.device_for_certificate(certificate, request.username.as_deref()))
+        {
             self.check_host(host, &id.product_key)?;
             return self.login_with_certificate(id, &request.client_id, login);
         }
@@ -119,7 +119,14 @@ impl DeviceDirectory {
         let identity = match (parameters.get("authType"), parameters.get("securemode")) {
             (Some("register" | "regnwl"), _) => {
                 self.refuse_takeover(&request.client_id)?;
-                return registration::register_via_connect(self, id_from_username()?, &parameters, password, is_private).await;
+                return registration::register_via_connect(
+                    self,
+                    id_from_username()?,
+                    &parameters,
+                    password,
+                    is_private,
+                )
+                .await;
             }
             (Some("connwl"), _) => self.login_with_token(id_from_username()?, password)?,
             (_, Some("-1" | "0")) => self.login_with_ticket(username, password)?,
@@ -140,7 +147,8 @@ impl DeviceDirectory {
         }
     }
 
-    /// The device that has shown its certificate: the registry has a client of its name that must show this one.
+    /// Returns the device that a certificate identifies. The registry must have a client with the device's username
+    /// that is bound to this certificate.
     fn device_for_certificate(&self, certificate: &PeerCertificate, username: Option<&str>) -> Option<DeviceId> {
         let claimed_name = username.filter(|name| !NAMELESS_USERNAMES.contains(name)).map(str::to_owned);
         let name = claimed_name.or_else(|| self.directory.client_with_thumbprint(&certificate.fingerprint));
@@ -148,18 +156,19 @@ impl DeviceDirectory {
         DeviceId::from_username(&entry.name)
     }
 
-    /// The certificate is proof enough, whatever the password is. The device is told who it is.
+    /// Logs in a device by its certificate alone, ignoring the password. The device's first message contains its names.
     fn login_with_certificate(&self, id: DeviceId, client_id: &str, login: Login<'_>) -> Result<Proof, Refusal> {
         let device = self.device(&id).ok_or(Refusal::Device)?;
         let DeviceId { product_key, device_name } = &id;
         let identity = json!({ "productKey": &**product_key, "deviceName": &**device_name });
-        // As the device calls itself once it knows.
+        // Assign the client id that the device would use if it knew its names.
         let client_id = (client_id == NAMELESS_CLIENT_ID).then(|| format!("{product_key}.{device_name}"));
         let first_word = Some((IDENTITY_TOPIC, identity.to_string().into()));
         Ok(Proof { client_id, first_word, ..self.proof_of(VerifiedDevice::new(id, device)?, login) })
     }
 
-    /// All devices of a product know its secret: with that alone, none may take over a session that exists.
+    /// Rejects a registration whose client id already has a session. All devices of a product know its secret, so that
+    /// secret must not allow a takeover.
     fn refuse_takeover(&self, client_id: &str) -> Result<(), Refusal> {
         let cluster = self.directory.cluster().ok_or(Refusal::Busy)?;
         let is_taken = cluster.roster().session(client_id).is_some();
@@ -183,13 +192,14 @@ impl DeviceDirectory {
         self.verify_device_signature(id, method, &content, sign)
     }
 
-    /// A device that was entered when it asked for its secret shows the secret itself.
+    /// Logs in a device that was created by dynamic registration. Its token is the device secret itself.
     fn login_with_token(&self, id: DeviceId, token: &str) -> Result<VerifiedDevice, Refusal> {
         let device = self.device(&id).ok_or(Refusal::Device)?;
         let is_valid = bool::from(subtle::ConstantTimeEq::ct_eq(device.device_secret.as_bytes(), token.as_bytes()));
         if is_valid { VerifiedDevice::new(id, device) } else { Err(Refusal::Device) }
     }
 
+    /// Logs in a device with the credentials from `POST /auth/devicename`.
     fn login_with_ticket(&self, iot_id: &str, iot_token: &str) -> Result<VerifiedDevice, Refusal> {
         let id = self.device_by_iot_id(iot_id).ok_or(Refusal::Ticket)?;
         let device = self.device(&id).ok_or(Refusal::Ticket)?;
@@ -197,7 +207,7 @@ impl DeviceDirectory {
         if is_valid { VerifiedDevice::new(id, device) } else { Err(Refusal::Ticket) }
     }
 
-    /// A product may have a host name of its own, `PRODUCT.…`. Devices of other products must not use it.
+    /// Rejects a device that connects to another product's host name, `PRODUCT.…`.
     fn check_host(&self, host: Option<&str>, product_key: &str) -> Result<(), Refusal> {
         const PRODUCT_HOST_LABEL: &str = "iot-as-mqtt";
         let Some(host) = host else { return Ok(()) };
@@ -209,8 +219,11 @@ impl DeviceDirectory {
         }
         let cluster = self.directory.cluster().ok_or(Refusal::Busy)?;
         let is_product = second == Some(PRODUCT_HOST_LABEL)
-            || cluster.roster().registry_entries(PRODUCTS_SECTION, None).any(|(key, _)| key.eq_ignore_ascii_case(first));
-        // `public.…` is for all products.
+            || cluster
+                .roster()
+                .registry_entries(PRODUCTS_SECTION, None)
+                .any(|(key, _)| key.eq_ignore_ascii_case(first));
+        // All products share the host name `public.…`.
         if is_product && first != "public" { Err(Refusal::OtherProduct) } else { Ok(()) }
     }
 }

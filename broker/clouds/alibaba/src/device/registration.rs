@@ -1,19 +1,19 @@
-//! How a device that only has the secret of its product gets its own.
+//! Dynamic registration: a device that only has its product's secret obtains its own.
 
 use std::sync::{Arc, LazyLock};
 
 use rand::Rng as _;
 use rand::distr::Alphanumeric;
 use rollcall_access::client::ClientState;
-use rollcall_access::{PolicyAction, Policy, Proof, Refusal};
+use rollcall_access::{Policy, PolicyAction, Proof, Refusal};
 use rollcall_cluster::Cluster;
 use rollcall_util::clock::wall_ms;
 use serde_json::json;
 
-use super::{DeviceEntry, DeviceId, ClientIdParameters, RegistrationMode, VerifiedDevice, SignMethod};
+use super::{ClientIdParameters, DeviceEntry, DeviceId, RegistrationMode, SignMethod, VerifiedDevice};
 use crate::device::{DEVICES_SECTION, DeviceDirectory};
 
-/// Why a device gets no secret.
+/// Why dynamic registration failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RegistrationError {
     #[error("the signature is not that of the product")]
@@ -28,11 +28,11 @@ pub enum RegistrationError {
     Unavailable,
 }
 
-/// A device that connects to get its secret may do nothing else.
+/// The permissions of a device that connects to register: it may do nothing else.
 static CONNECT_ONLY_POLICIES: LazyLock<Arc<[Policy]>> =
     LazyLock::new(|| [Policy::allowing(&[PolicyAction::Connect], Vec::new())].into());
 
-/// 32 letters and digits, as on Alibaba Cloud's platform.
+/// Generates a secret of 32 letters and digits, as Alibaba Cloud's platform does.
 pub fn generate_secret() -> String {
     rand::rng().sample_iter(Alphanumeric).take(32).map(char::from).collect()
 }
@@ -42,7 +42,7 @@ impl DeviceEntry {
         DeviceEntry { device_secret, state: ClientState::Enabled, created_at: wall_ms(), activated_at: None }
     }
 
-    /// Writes the device's entry if the present one is still `before`. The answer: whether there was one.
+    /// Writes the device's registry entry if the current one is still `before`. Returns whether an entry existed.
     ///
     /// # Errors
     /// As [`Cluster::register`].
@@ -52,17 +52,17 @@ impl DeviceEntry {
         id: &DeviceId,
         before: Option<bytes::Bytes>,
     ) -> Result<bool, rollcall_cluster::OperationError> {
-        // Strings and numbers: it cannot fail.
+        // Serializing strings and numbers cannot fail.
         let value = serde_json::to_vec(self).ok().map(Into::into);
         cluster.compare_and_swap(DEVICES_SECTION, &id.to_string(), before, value).await
     }
 }
 
 impl DeviceDirectory {
-    /// Gives a device its secret. It has signed its name and something random with the secret of its product.
+    /// Returns a device's secret if it has signed its name and `random` with its product's secret.
     ///
     /// # Errors
-    /// [`RegistrationError`]
+    /// If the signature is wrong, or the product's registration mode or the device's state does not allow it.
     pub async fn register_device(
         &self,
         id: &DeviceId,
@@ -106,7 +106,7 @@ impl DeviceDirectory {
         });
     }
 
-    /// A device has connected for the first time: from now on its secret is no longer given out.
+    /// Records a device's first connection. From then on, registration no longer returns its secret.
     async fn activate(&self, id: &DeviceId) {
         let Some(cluster) = self.directory.cluster() else { return };
         let before = cluster.roster().registry_entry(DEVICES_SECTION, &id.to_string()).cloned();
@@ -115,13 +115,16 @@ impl DeviceDirectory {
         };
         let activated = DeviceEntry { activated_at: Some(wall_ms()), ..device };
         if let Err(error) = activated.compare_and_store(cluster, id, before).await {
-            // The next connection tries again.
+            // The device's next connection retries it.
             tracing::debug!(%id, %error, "the registry does not know yet that a device has connected");
         }
     }
 }
 
-/// Over MQTT: the client may connect, finds its secret in the first message, and is expected to reconnect with it.
+/// Registers a device over MQTT. It may only connect, receives its secret in the first message, and is expected to
+/// reconnect with it.
+///
+/// `is_private` says whether the connection is encrypted or local, which is required.
 pub(super) async fn register_via_connect(
     devices: &DeviceDirectory,
     id: DeviceId,
@@ -136,9 +139,10 @@ pub(super) async fn register_via_connect(
     let random = parameters.get("random").ok_or(Refusal::Malformed)?;
     let secret = devices.register_device(&id, method, random, sign).await.map_err(|error| match error {
         RegistrationError::Unavailable => Refusal::Busy,
-        RegistrationError::BadSignature | RegistrationError::Disabled | RegistrationError::UnknownDevice | RegistrationError::AlreadyActivated => {
-            Refusal::Device
-        }
+        RegistrationError::BadSignature
+        | RegistrationError::Disabled
+        | RegistrationError::UnknownDevice
+        | RegistrationError::AlreadyActivated => Refusal::Device,
     })?;
     let pk = &*id.product_key;
     let dn = &*id.device_name;
@@ -149,5 +153,10 @@ pub(super) async fn register_via_connect(
         ("/ext/register", json!({ "productKey": pk, "deviceName": dn, "deviceSecret": secret }))
     };
     let initial_message = Some((initial_message.0, initial_message.1.to_string().into()));
-    Ok(Proof { username: Some(id.username()), policies: CONNECT_ONLY_POLICIES.clone(), first_word: initial_message, ..Proof::of_bearer() })
+    Ok(Proof {
+        username: Some(id.username()),
+        policies: CONNECT_ONLY_POLICIES.clone(),
+        first_word: initial_message,
+        ..Proof::of_bearer()
+    })
 }

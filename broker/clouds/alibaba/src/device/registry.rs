@@ -1,4 +1,4 @@
-//! Looks devices and products up in the cluster's registry, and follows their changes.
+//! Looks up devices and products in the cluster's registry, and keeps the indexes over them up to date.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -6,18 +6,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rollcall_access::registry::parse_value;
-use rollcall_access::{ClientAttributes, DeviceRegistry, AccessDirectory, Policy};
+use rollcall_access::{AccessDirectory, ClientAttributes, DeviceRegistry, Policy};
 use rollcall_state::roster::RegistryChange;
 
 use super::login::device_grants;
 use super::ticket::IotIdIndex;
 use super::{DeviceEntry, DeviceId, ProductEntry};
 
+/// The registry section of products, by product key.
 pub const PRODUCTS_SECTION: &str = "products";
-/// Entries are named `PRODUCT_KEY/DEVICE_NAME`.
+/// The registry section of devices, named `PRODUCT_KEY/DEVICE_NAME`.
 pub const DEVICES_SECTION: &str = "devices";
 
-/// This node's view of all devices. Cheap to clone.
+/// Looks up and authenticates devices on this node. Cheap to clone.
 #[derive(Clone)]
 pub struct DeviceDirectory {
     pub(super) directory: Arc<AccessDirectory>,
@@ -38,12 +39,12 @@ impl DeviceDirectory {
         self.directory.entry(PRODUCTS_SECTION, key)
     }
 
-    /// The device that was given this `iotId`.
+    /// Returns the device with this `iotId`. The first call builds the index.
     pub(super) fn device_by_iot_id(&self, iot_id: &str) -> Option<DeviceId> {
         let cluster = self.directory.cluster()?;
         let mut tickets = self.index.tickets.lock();
         let tickets = tickets.get_or_insert_with(|| {
-            // A copy is cheap, and does not hold the roster's lock while the index is built.
+            // Clone the roster, which is cheap, so that its lock is not held while the index is built.
             let roster = cluster.roster().clone();
             IotIdIndex::new(&roster)
         });
@@ -51,12 +52,13 @@ impl DeviceDirectory {
     }
 }
 
-/// What is derived from the devices' entries, and must be updated when they change.
+/// This node's indexes over devices, which must be updated when their entries change.
 #[derive(Default)]
 pub struct DeviceIndex {
-    /// `None` until a device logs in with a ticket.
+    /// `None` until the first login with a ticket.
     tickets: Mutex<Option<IotIdIndex>>,
-    /// For each sub-device that is logged in on this node, its gateways. One gateway may be listed twice while it reconnects.
+    /// The gateways of each sub-device that is logged in on this node. A gateway may be listed twice while it
+    /// reconnects.
     gateways: Mutex<HashMap<DeviceId, Vec<DeviceId>>>,
 }
 
@@ -85,7 +87,7 @@ impl DeviceRegistry for DeviceIndex {
         if let Some(tickets) = &mut *self.tickets.lock() {
             tickets.update(&change.name, change.after.is_some());
         }
-        // Other fields do not matter to a connection.
+        // Only the secret and the state affect an open connection.
         let credentials = |value: &Option<Bytes>| {
             value.as_ref().and_then(parse_value::<DeviceEntry>).map(|device| (device.device_secret, device.state))
         };

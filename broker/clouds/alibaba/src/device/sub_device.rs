@@ -1,20 +1,20 @@
-//! The devices behind a gateway: each has shown who it is, and the gateway speaks for it on its own connection.
+//! Sub-devices: devices that authenticate through a gateway, which then acts for them on its own connection.
 
 use std::collections::HashMap;
 
 use rollcall_access::Refusal;
 use serde_json::{Value, json};
 
-use super::{DeviceId, VerifiedDevice, SignMethod};
+use super::{DeviceId, SignMethod, VerifiedDevice};
 use crate::device::DeviceDirectory;
 use crate::platform::calls::CUSTOM_RRPC_PREFIX;
 
-/// Devices that one gateway can speak for at a time.
+/// How many sub-devices one gateway can have logged in at a time.
 const MAX_SUB_DEVICES: usize = 1500;
-/// What a device has signed, in this order.
+/// The fields that a sub-device signs, in this order.
 const SIGNED_FIELDS: [&str; 4] = ["clientId", "deviceName", "productKey", "timestamp"];
 
-/// Why a gateway may not speak for a device, with the platform's codes.
+/// Why a gateway may not act for a sub-device. The discriminants are the platform's error codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubDeviceError {
     #[error("too many devices are behind the gateway")]
@@ -39,19 +39,20 @@ pub enum SubDeviceError {
 #[derive(Debug)]
 pub struct SubDevice {
     pub identity: VerifiedDevice,
-    /// It was disabled, blocked or removed since. It stays listed, so that messages for it are recognized and dropped.
+    /// Whether it was disabled, blocked or removed after its login. It stays listed, so that its messages are
+    /// recognized and dropped.
     pub is_revoked: bool,
 }
 
-/// By `PRODUCT/DEVICE`, as topics name them.
+/// The sub-devices of one gateway, keyed by `PRODUCT/DEVICE` as in topics.
 #[derive(Debug, Default)]
 pub struct SubDevices(HashMap<String, SubDevice>);
 
 impl SubDevices {
-    /// Returns those that were not listed before.
+    /// Adds all devices or none, and returns those that were not listed before.
     ///
     /// # Errors
-    /// [`SubDeviceError::TooMany`]
+    /// [`SubDeviceError::TooMany`] if the gateway would exceed its limit.
     pub fn insert_all(&mut self, devices: Vec<VerifiedDevice>) -> Result<Vec<DeviceId>, SubDeviceError> {
         let added = devices.iter().filter(|device| !self.0.contains_key(&device.id.to_string())).count();
         if self.0.len() + added > MAX_SUB_DEVICES {
@@ -72,15 +73,16 @@ impl SubDevices {
         self.0.values_mut()
     }
 
-    /// The device that a topic or a filter names, and the same topic or filter of the gateway. What the gateway may do there,
-    /// it may do for the device.
+    /// Returns the sub-device that a topic or filter names, and the same topic with the gateway in its place.
+    ///
+    /// The gateway may do on the sub-device's topic what it may do on its own.
     pub fn to_gateway_topic(&self, topic: &str, gateway: &DeviceId) -> Option<(&SubDevice, String)> {
         let (before, name, after) = split_at_device(topic)?;
         Some((self.0.get(name)?, format!("{before}{gateway}{after}")))
     }
 }
 
-/// Splits one of the platform's topics or filters into what precedes `PRODUCT/DEVICE`, these two levels, and the rest.
+/// Splits a platform topic or filter into three parts: what precedes `PRODUCT/DEVICE`, these two levels, and the rest.
 pub fn split_at_device(topic: &str) -> Option<(&str, &str, &str)> {
     let own_topic = match topic.strip_prefix(CUSTOM_RRPC_PREFIX) {
         Some(rest) => &rest[rest.find('/')?..],
@@ -100,27 +102,33 @@ pub fn split_at_device(topic: &str) -> Option<(&str, &str, &str)> {
     Some((&topic[..start], &topic[start..end], &topic[end..]))
 }
 
-/// As the platform names a device in its replies.
+/// Returns the JSON object that identifies a device in the platform's replies.
 pub fn device_to_json(device: &DeviceId) -> Value {
     json!({ "deviceName": &*device.device_name, "productKey": &*device.product_key })
 }
 
-/// The device that a gateway means.
+/// Parses the device that an entry of a gateway's request names.
 ///
 /// # Errors
-/// [`SubDeviceError::Malformed`]
+/// [`SubDeviceError::Malformed`] if a name is missing or invalid.
 pub fn device_from_json(entry: &Value) -> Result<DeviceId, SubDeviceError> {
     let names = entry["productKey"].as_str().zip(entry["deviceName"].as_str());
-    names.and_then(|(product_key, device_name)| DeviceId::new(product_key, device_name)).ok_or(SubDeviceError::Malformed)
+    names
+        .and_then(|(product_key, device_name)| DeviceId::new(product_key, device_name))
+        .ok_or(SubDeviceError::Malformed)
 }
 
 impl DeviceDirectory {
-    /// Whether a device behind a gateway has signed what the gateway says for it. `method` counts for all devices of the
-    /// request.
+    /// Verifies the signature in one entry of a gateway's request. `method`, if given, overrides the entry's own
+    /// signing method.
     ///
     /// # Errors
-    /// [`SubDeviceError`]
-    pub fn authenticate_sub_device(&self, entry: &Value, method: Option<&str>) -> Result<VerifiedDevice, SubDeviceError> {
+    /// If the entry is malformed, the device is unknown or disabled, or the signature is wrong.
+    pub fn authenticate_sub_device(
+        &self,
+        entry: &Value,
+        method: Option<&str>,
+    ) -> Result<VerifiedDevice, SubDeviceError> {
         let id = device_from_json(entry)?;
         let method = method.or(entry["signMethod"].as_str()).or(entry["signmethod"].as_str());
         let (method, sign) = SignMethod::parse(method).zip(entry["sign"].as_str()).ok_or(SubDeviceError::Malformed)?;
@@ -135,7 +143,7 @@ impl DeviceDirectory {
     }
 }
 
-/// Some devices write the time as a number.
+/// Returns a field's part of the signed content. Numbers are accepted because some devices send the timestamp as one.
 fn signed_field(name: &str, value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(format!("{name}{text}")),

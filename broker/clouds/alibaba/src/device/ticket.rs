@@ -1,5 +1,7 @@
-//! What a device is given over HTTPS to connect by MQTT with: `iotId` as username and `iotToken` as password. Both are
-//! computed from the device's name and secret, so that every node can check them and none has to store them.
+//! Tickets: the MQTT credentials that a device obtains over HTTPS, with `iotId` as the username and `iotToken` as the
+//! password.
+//!
+//! Both are derived from the device's name and secret, so every node can verify them without storing them.
 
 use std::collections::HashMap;
 
@@ -13,12 +15,12 @@ use sha2::{Digest as _, Sha256};
 use super::{DeviceId, VerifiedDevice};
 use crate::device::DEVICES_SECTION;
 
-/// Seconds for which a token is valid.
+/// How long an `iotToken` is valid.
 const TOKEN_TTL_SECS: u64 = 7 * 24 * 3600;
-/// A token begins with the time at which it expires: that many hexadecimal digits.
+/// The number of hexadecimal digits at the start of a token that hold its expiry time.
 const EXPIRY_DIGITS: usize = 10;
 
-/// All devices by their `iotId`.
+/// Maps each `iotId` to its device.
 pub struct IotIdIndex(HashMap<String, DeviceId>);
 
 impl IotIdIndex {
@@ -30,7 +32,7 @@ impl IotIdIndex {
         self.0.get(iot_id).cloned()
     }
 
-    /// After the device's entry was written or removed.
+    /// Updates the index after the device entry `name` was written or removed.
     pub fn update(&mut self, name: &str, exists: bool) {
         let Some((iot_id, device)) = index_entry(name) else { return };
         if exists {
@@ -45,12 +47,12 @@ fn index_entry(name: &str) -> Option<(String, DeviceId)> {
     Some((iot_id(name), DeviceId::from_entry_name(name)?))
 }
 
-/// 22 characters.
+/// Derives the 22-character `iotId` from a device's `PRODUCT/DEVICE`.
 pub fn iot_id(device: &str) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(device)[..16])
 }
 
-/// 53 characters: devices in the field have room for 64.
+/// Derives the `iotToken`. It has 53 characters, because deployed devices have a 64-byte buffer for it.
 fn iot_token(secret: &str, iot_id: &str, expires_at: u64) -> String {
     let expiry = format!("{expires_at:0EXPIRY_DIGITS$x}");
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
@@ -58,14 +60,14 @@ fn iot_token(secret: &str, iot_id: &str, expires_at: u64) -> String {
     format!("{expiry}{}", BASE64_URL_SAFE_NO_PAD.encode(tag))
 }
 
-/// `iotId` and `iotToken`.
+/// Returns the `iotId` and a new `iotToken` for a device.
 pub fn issue(device: &VerifiedDevice) -> (String, String) {
     let id = iot_id(&device.id.to_string());
     let token = iot_token(device.secret(), &id, wall_ms() / 1000 + TOKEN_TTL_SECS);
     (id, token)
 }
 
-/// Whether a token belongs to the device with this `iotId` and secret, and has not expired.
+/// Returns whether the token was issued for this `iotId` and secret, and has not expired.
 pub fn is_valid(iot_token: &str, iot_id: &str, secret: &str) -> bool {
     let expiry = iot_token.get(..EXPIRY_DIGITS).and_then(|digits| u64::from_str_radix(digits, 16).ok());
     let Some(expires_at) = expiry else { return false };

@@ -1,14 +1,14 @@
-//! The requests by which a gateway logs its sub-devices in and out, and the errors that it is sent about them.
+//! Handles a gateway's requests to log sub-devices in and out, and sends it errors about them.
 
 use rollcall_core::connection::ClientHandle;
 use rollcall_proto::message::Message;
 use serde_json::Value;
 
 use crate::device::sub_device::{SubDeviceError, device_from_json, split_at_device};
-use crate::device::{ConnectedDevice, DeviceId, DeviceDirectory, ClientIdParameters};
+use crate::device::{ClientIdParameters, ConnectedDevice, DeviceDirectory, DeviceId};
 use crate::platform::alink::{self, GatewayOperation};
 
-/// Carries out a gateway's request, and replies to it.
+/// Executes a gateway's request, and sends the reply.
 pub(super) fn handle_request(
     client: &mut ClientHandle<'_>,
     devices: &DeviceDirectory,
@@ -21,15 +21,21 @@ pub(super) fn handle_request(
     let result = match operation {
         GatewayOperation::Login => log_in(devices, gateway, &sub_devices, request["params"]["signMethod"].as_str()),
         GatewayOperation::Logout => log_out(client, gateway, &sub_devices, true),
-        // The topology is not stored: a sub-device's signature is enough.
-        GatewayOperation::AddTopology => sub_devices.iter().map(|entry| Ok(devices.authenticate_sub_device(entry, None)?.id)).collect(),
+        // The topology is not stored, because a sub-device's signature is sufficient.
+        GatewayOperation::AddTopology => {
+            sub_devices.iter().map(|entry| Ok(devices.authenticate_sub_device(entry, None)?.id)).collect()
+        }
         GatewayOperation::DeleteTopology => log_out(client, gateway, &sub_devices, false),
         GatewayOperation::GetTopology => Ok(gateway.logged_in_sub_devices()),
         GatewayOperation::Register => Err(SubDeviceError::RegistrationUnsupported),
     };
     let topic = alink::reply_topic(&message.topic);
     let reply = alink::gateway_reply(&request, &result, is_single && operation != GatewayOperation::GetTopology);
-    let filters = if operation == GatewayOperation::Login && result.is_ok() { requested_filters(&sub_devices) } else { Vec::new() };
+    let filters = if operation == GatewayOperation::Login && result.is_ok() {
+        requested_filters(&sub_devices)
+    } else {
+        Vec::new()
+    };
     if filters.is_empty() {
         client.send(topic, reply);
     } else {
@@ -37,19 +43,20 @@ pub(super) fn handle_request(
     }
 }
 
-/// Tells a gateway that it has published for a device that is not logged in.
+/// Sends an error to a gateway that has published for a sub-device that is not logged in.
 pub(super) fn report_missing_login(client: &mut ClientHandle<'_>, gateway: &ConnectedDevice, message: &Message) {
     let named = split_at_device(&message.topic).and_then(|(_, name, _)| DeviceId::from_entry_name(name));
     let Some(sub_device) = named.filter(|named| named != gateway.id()) else { return };
     let topic = error_topic(gateway);
-    // The registry does not say which devices are gateways. One that has just reconnected has not logged in anything yet.
+    // The registry does not say which devices are gateways, and one that has just reconnected has no sub-devices yet.
+    // So also infer it from the topic or its subscriptions.
     let is_gateway = gateway.is_gateway() || message.topic.starts_with("/sys/") || client.is_subscribed(&topic);
     if is_gateway && gateway.sub_device_of(&message.topic).is_none() {
         client.send(topic, alink::sub_device_error(&sub_device, SubDeviceError::NotLoggedIn, &message.payload));
     }
 }
 
-/// Ends the logins of sub-devices that were disabled, blocked or removed, and tells the gateway.
+/// Ends the logins of sub-devices that were disabled, blocked or removed, and notifies the gateway.
 pub(super) fn revoke_invalid_logins(client: &mut ClientHandle<'_>, gateway: &ConnectedDevice) {
     for (sub_device, reason) in gateway.revoke_invalid_logins() {
         client.send(error_topic(gateway), alink::sub_device_error(&sub_device, reason, b""));
@@ -60,17 +67,19 @@ fn error_topic(gateway: &ConnectedDevice) -> String {
     format!("/ext/error/{}", gateway.id())
 }
 
-/// The downstream topics of the sub-devices that have `_ss=1` in their client ids.
+/// Returns the downstream filters of the sub-devices that have `_ss=1` in their client ids.
 fn requested_filters(sub_devices: &[Value]) -> Vec<String> {
     let wants_subscriptions = |entry: &&Value| {
         let client_id = entry["clientId"].as_str().and_then(|id| id.split_once('|'));
-        client_id.is_some_and(|(_, parameters)| ClientIdParameters(parameters.trim_end_matches('|')).requests_auto_subscribe())
+        client_id.is_some_and(|(_, parameters)| {
+            ClientIdParameters(parameters.trim_end_matches('|')).requests_auto_subscribe()
+        })
     };
     let ids = sub_devices.iter().filter(wants_subscriptions).filter_map(|entry| device_from_json(entry).ok());
     ids.flat_map(|id| id.downstream_filters()).collect()
 }
 
-/// Logs in all of the sub-devices, or none.
+/// Authenticates and logs in all of the sub-devices, or none.
 fn log_in(
     devices: &DeviceDirectory,
     gateway: &ConnectedDevice,

@@ -1,4 +1,4 @@
-//! What devices ask by publishing in the platform's own format (Alink), and the replies to it.
+//! Alink, the platform's JSON protocol over MQTT: recognizes the requests that devices publish, and builds the replies.
 
 use bytes::Bytes;
 use rollcall_util::clock::wall_ms;
@@ -9,20 +9,22 @@ use crate::device::DeviceId;
 use crate::device::sub_device::{SubDeviceError, device_to_json};
 
 const CODE_SUCCESS: u16 = 200;
-/// The platform's code for what is no JSON.
+/// The platform's error code for a payload that is not JSON.
 const CODE_INVALID_JSON: u16 = 6207;
 const ALINK_VERSION: &str = "1.0";
 
+/// The kind of an Alink request that the broker replies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AlinkRequest {
-    /// What time it is.
+    /// A request for the current time (NTP).
     Time,
-    /// Whether something that it posts has arrived.
+    /// An event or property report that expects an acknowledgement.
     Post,
-    /// The device is a gateway, and asks for others.
+    /// A gateway's request about its sub-devices.
     Gateway(GatewayOperation),
 }
 
+/// What a gateway requests for its sub-devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GatewayOperation {
     Login,
@@ -33,7 +35,8 @@ pub enum GatewayOperation {
     Register,
 }
 
-/// What `device` asks on this topic, if it is one of its own.
+/// Returns the kind of request that `device` makes by publishing on `topic`. `None` unless it is one of the device's
+/// own request topics.
 pub fn classify_topic(topic: &str, device: &DeviceId) -> Option<AlinkRequest> {
     let own = |rest: &str| -> Option<usize> {
         let suffix = rest.strip_prefix(&*device.product_key)?.strip_prefix('/')?.strip_prefix(&*device.device_name)?;
@@ -60,7 +63,7 @@ pub fn classify_topic(topic: &str, device: &DeviceId) -> Option<AlinkRequest> {
     (suffix_after("/ext/ntp/")? == "request").then_some(AlinkRequest::Time)
 }
 
-/// Where the reply to a message on this topic is expected.
+/// Returns the topic on which the reply to a request on `topic` is expected.
 pub fn reply_topic(topic: &str) -> String {
     match topic.strip_suffix("/request") {
         Some(prefix) => format!("{prefix}/response"),
@@ -68,15 +71,17 @@ pub fn reply_topic(topic: &str) -> String {
     }
 }
 
-/// The device computes its clock's error from these times. They are text, as its parser expects.
+/// Builds the reply to a time request, from which the device computes its clock offset. The times are strings, as its
+/// parser expects.
 pub fn time_reply(payload: &[u8]) -> Option<Bytes> {
     let request: Value = serde_json::from_slice(payload).ok()?;
     let now = wall_ms().to_string();
-    let times = json!({ "deviceSendTime": request.get("deviceSendTime")?, "serverRecvTime": now, "serverSendTime": now });
+    let times =
+        json!({ "deviceSendTime": request.get("deviceSendTime")?, "serverRecvTime": now, "serverSendTime": now });
     Some(times.to_string().into())
 }
 
-/// Only what a reply repeats: the rest may be large.
+/// The fields of a post that the reply depends on. The rest may be large, and is skipped.
 #[derive(Deserialize)]
 struct PostEnvelope {
     #[serde(default)]
@@ -87,7 +92,7 @@ struct PostEnvelope {
     sys: Value,
 }
 
-/// `None` if the device wants no reply.
+/// Builds the acknowledgement of a post. Returns `None` if the device opted out with `sys.ack = 0`.
 pub fn post_reply(payload: &[u8]) -> Option<Bytes> {
     let Ok(PostEnvelope { id, method, sys }) = serde_json::from_slice(payload) else {
         return Some(render_reply(CODE_INVALID_JSON, &json!({}), &json!(""), "it is no JSON object", &Value::Null));
@@ -95,7 +100,7 @@ pub fn post_reply(payload: &[u8]) -> Option<Bytes> {
     (sys["ack"] != 0).then(|| render_reply(CODE_SUCCESS, &json!({}), &id, "success", &method))
 }
 
-/// The devices that a gateway names, and whether it names one alone, which is not in a list then.
+/// Returns the device entries in a gateway's request, and whether it has a single entry instead of a list.
 pub fn requested_devices(params: &Value) -> (Vec<Value>, bool) {
     match params["deviceList"].as_array().or(params.as_array()) {
         Some(list) => (list.clone(), false),
@@ -103,7 +108,7 @@ pub fn requested_devices(params: &Value) -> (Vec<Value>, bool) {
     }
 }
 
-/// The reply to a gateway. `is_one`: to a request that names one device alone.
+/// Builds the reply to a gateway's request. With `is_single`, the device is not wrapped in a list.
 pub fn gateway_reply(request: &Value, result: &Result<Vec<DeviceId>, SubDeviceError>, is_single: bool) -> Bytes {
     let id = &request["id"];
     let method = &request["method"];
@@ -117,13 +122,13 @@ pub fn gateway_reply(request: &Value, result: &Result<Vec<DeviceId>, SubDeviceEr
     }
 }
 
-/// The message on `/ext/error/…` about a sub-device. `request` is the payload that has caused it, if any.
+/// Builds the message on `/ext/error/…` about a sub-device. `request` is the payload that caused the error, if any.
 pub fn sub_device_error(sub_device: &DeviceId, reason: SubDeviceError, request: &[u8]) -> Bytes {
     let id = serde_json::from_slice(request).map_or(Value::Null, |posted: PostEnvelope| posted.id);
     render_reply(reason as u16, &device_to_json(sub_device), &id, &reason.to_string(), &Value::Null)
 }
 
-/// Devices look for an id that is text.
+/// Serializes a reply. The id is always a string, as devices expect.
 fn render_reply(code: u16, data: &Value, id: &Value, message: &str, method: &Value) -> Bytes {
     let id = id.as_str().map_or_else(|| if id.is_null() { String::new() } else { id.to_string() }, str::to_owned);
     let mut reply = json!({ "code": code, "data": data, "id": id, "message": message, "version": ALINK_VERSION });
@@ -172,6 +177,9 @@ mod tests {
         assert_eq!(value(post_reply(br#"{"id":7,"sys":{"ack":1}}"#))["id"], "7");
         assert_eq!(post_reply(br#"{"id":"7","sys":{"ack":0}}"#), None);
         assert_eq!(value(post_reply(b"\x01\x02"))["code"], 6207);
-        assert!(time_reply(b"{}").is_none() && value(time_reply(br#"{"deviceSendTime":"1"}"#))["serverSendTime"].is_string());
+        assert!(
+            time_reply(b"{}").is_none()
+                && value(time_reply(br#"{"deviceSendTime":"1"}"#))["serverSendTime"].is_string()
+        );
     }
 }

@@ -1,8 +1,8 @@
-//! A request to one device, and its response (RRPC): on `/sys/{ProductKey}/{DeviceName}/rrpc/request/{id}` and
-//! `…/response/{id}`, or both on `/ext/rrpc/{id}/…`.
+//! RRPC: a request to one device, and its response.
 //!
-//! While it waits, the caller has a mailbox like a connection. The id of the call contains the node and the number of
-//! this mailbox, so that any node can deliver the response to it.
+//! They use `/sys/{ProductKey}/{DeviceName}/rrpc/request/{id}` and `…/response/{id}`, or both use `/ext/rrpc/{id}/…`.
+//! While it waits, the caller has a mailbox like a connection. The call id encodes its node and mailbox, so that any
+//! node can route the response to it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,16 +19,17 @@ use tokio::time::timeout;
 use super::DevicePlatform;
 use crate::device::DeviceId;
 
-/// What the topics of calls on custom topics begin with. The id of the call follows, and then the custom topic.
+/// The prefix of RRPC on custom topics. It is followed by the call id and then the custom topic.
 pub const CUSTOM_RRPC_PREFIX: &str = "/ext/rrpc/";
-/// The highest bit is set in the numbers of callers' mailboxes, and not in those of connections.
+/// Set in the mailbox numbers of callers, to distinguish them from those of connections.
 const CALLER_MAILBOX_BIT: u64 = 1 << 63;
-/// Bits of a call's id that hold the mailbox's number. The next 16 hold the node: devices read the id as a positive
-/// number of 64 bits.
+/// How many low bits of a call id hold the mailbox number. The next 16 hold the node's tag. The top bit stays clear,
+/// because devices parse the id as a signed 64-bit number.
 const MAILBOX_NUMBER_BITS: u32 = 47;
-/// Enough for the one response.
+/// Enough room for the single response.
 const CALLER_MAILBOX_LIMITS: MailboxLimits = MailboxLimits { max_messages: 4, max_bytes: 1 << 20 };
 
+/// Why an RRPC call got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error("the device is not connected")]
@@ -41,7 +42,7 @@ pub enum CallError {
     Unavailable(#[from] ClusterError),
 }
 
-/// Removes the mailbox when it is dropped.
+/// Unregisters a caller's mailbox from the router when it is dropped.
 struct CallerMailboxGuard<'a>(&'a Router, u64);
 
 impl Drop for CallerMailboxGuard<'_> {
@@ -50,11 +51,12 @@ impl Drop for CallerMailboxGuard<'_> {
     }
 }
 
+/// Returns the 16 bits of a node id that go into a call id.
 fn node_tag(node: u64) -> u64 {
     node & 0xffff
 }
 
-/// The id of the call that a device answers by publishing on this topic.
+/// Returns the call id if `topic` is one on which `device` responds to a call.
 fn response_call_id(topic: &str, device: &DeviceId) -> Option<u64> {
     let id = match topic.strip_prefix(CUSTOM_RRPC_PREFIX) {
         Some(rest) => rest.split('/').next()?,
@@ -66,7 +68,7 @@ fn response_call_id(topic: &str, device: &DeviceId) -> Option<u64> {
     id.parse().ok()
 }
 
-/// Delivers a response to the caller. If the caller no longer waits, the response is dropped.
+/// Routes a response to its caller's mailbox. It is dropped if the caller no longer waits.
 fn forward_response(cluster: &Cluster, router: &Router, call: u64, message: &Arc<Message>) {
     let node = call >> MAILBOX_NUMBER_BITS;
     let number = call & ((1 << MAILBOX_NUMBER_BITS) - 1);
@@ -77,18 +79,19 @@ fn forward_response(cluster: &Cluster, router: &Router, call: u64, message: &Arc
 }
 
 impl DevicePlatform {
-    /// Passes a device's response on to the caller. False if the message is no response.
+    /// Forwards the message to the caller if it is an RRPC response. Returns whether it was one.
     pub fn take_response(&self, device: &DeviceId, message: &Arc<Message>) -> bool {
         let Some(call) = response_call_id(&message.topic, device) else { return false };
         forward_response(&self.cluster, &self.router, call, message);
         true
     }
 
-    /// Sends a request to a device and waits for its response. `topic`: a custom one, instead of
+    /// Sends a request to a device and waits for its response. `topic` selects a custom topic instead of
     /// `/sys/…/rrpc/request/…`.
     ///
     /// # Errors
-    /// [`CallError`]
+    /// If the device is offline or does not respond in time, too many calls are in progress, or the cluster is
+    /// unavailable.
     pub async fn call(
         &self,
         device: &DeviceId,
@@ -121,10 +124,10 @@ impl DevicePlatform {
             let mut responses = VecDeque::new();
             loop {
                 if mailbox.take(&mut responses).is_some() {
-                    // This node has lost its lease.
+                    // The mailbox was closed because this node lost its lease.
                     return Err(CallError::Unavailable(ClusterError::NodeNotUp));
                 }
-                // Another device may have guessed the id.
+                // Check the sender, because another device may have guessed the call id.
                 let own = responses.drain(..).find(|response| *response.message.publisher == *client_id);
                 if let Some(response) = own {
                     return Ok(response.message.payload.clone());

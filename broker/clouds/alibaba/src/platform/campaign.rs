@@ -1,4 +1,4 @@
-//! Which devices are to get which firmware, and how far each of them is.
+//! The data model of firmware campaigns: which devices get which firmware, and the progress of each device.
 
 use rollcall_access::registry::{entries_with_prefix, parse_value};
 use rollcall_state::roster::Roster;
@@ -9,29 +9,29 @@ use utoipa::ToSchema;
 
 use crate::device::DeviceId;
 
-/// The section with all campaigns, by their names.
+/// The registry section of campaigns, by name.
 pub const CAMPAIGNS_SECTION: &str = "campaigns";
-/// How far each device is: `CAMPAIGN/PRODUCT_KEY/DEVICE_NAME`.
+/// The registry section of each device's progress, named `CAMPAIGN/PRODUCT_KEY/DEVICE_NAME`.
 pub const UPGRADES_SECTION: &str = "upgrades";
-/// The versions that devices run: `PRODUCT_KEY/DEVICE_NAME`, or `PRODUCT_KEY/DEVICE_NAME/MODULE` for a part of a
-/// device.
+/// The registry section of reported firmware versions, named `PRODUCT_KEY/DEVICE_NAME`, or
+/// `PRODUCT_KEY/DEVICE_NAME/MODULE` for a module.
 pub const VERSIONS_SECTION: &str = "device-versions";
 
-/// Gives devices of a product a version of its firmware, if they run another one.
+/// A firmware campaign. It upgrades the devices of a product that run a different version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Campaign {
     pub product_key: String,
-    /// A version of the product's firmware.
+    /// The firmware version to upgrade to.
     pub version: String,
-    /// How many of the product's devices take part, in percent: 1 to 100. With a higher number, more devices join those
-    /// that already did.
+    /// The percentage of the product's devices to upgrade: 1 to 100. Raising it adds devices to those that were already
+    /// selected.
     #[serde(default = "all")]
     pub percent: u8,
-    /// How many devices are notified each second: 1 to 10000.
+    /// How many devices are notified per second: 1 to 10000.
     #[serde(default = "some")]
     pub rate: u32,
-    /// Only devices that run one of these versions. Left out: all that run another one than `version`.
+    /// Only upgrade devices that run one of these versions. By default all that do not run `version`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub from: Vec<String>,
 }
@@ -44,15 +44,17 @@ fn some() -> u32 {
     50
 }
 
+/// The state of a campaign.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Stage)] pub enum CampaignStage {
+#[schema(as = Stage)]
+pub enum CampaignStage {
     #[default]
     Running,
-    /// No more devices are notified. Those that were can go on.
+    /// No more devices are notified. Those that were already notified continue their upgrade.
     Paused,
     Cancelled,
-    /// Every device has the firmware, or has failed.
+    /// Every targeted device has upgraded or failed.
     Finished,
 }
 
@@ -62,21 +64,23 @@ pub struct CampaignEntry {
     pub campaign: Campaign,
     #[serde(default)]
     pub stage: CampaignStage,
-    /// Milliseconds since 1970.
+    /// When the campaign was created, in milliseconds since the Unix epoch.
     pub created_at: u64,
 }
 
-/// The version that a device has reported.
+/// The firmware version that a device has reported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportedVersion {
     pub version: String,
-    /// Milliseconds since 1970.
+    /// When the device first reported this version, in milliseconds since the Unix epoch.
     pub reported_at: u64,
 }
 
+/// The state of a device's firmware upgrade. `told` means that the device was notified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = State)] pub enum UpgradeState {
+#[schema(as = State)]
+pub enum UpgradeState {
     /// The device was notified.
     #[serde(rename = "told")]
     Notified,
@@ -89,20 +93,24 @@ pub struct ReportedVersion {
 
 /// The progress of one device in a campaign.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Upgrade)] pub struct DeviceUpgrade {
+#[schema(as = Upgrade)]
+pub struct DeviceUpgrade {
     pub state: UpgradeState,
-    /// The last progress that it has reported, in percent. Numbers below 0 are errors.
+    /// The last progress that the device reported, in percent. Negative numbers are error codes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<i32>,
+    /// The device's description of the last step, or the reason for a failure.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,
-    /// Milliseconds since 1970.
+    /// When the progress last changed, in milliseconds since the Unix epoch.
     pub changed_at: u64,
 }
 
 impl Campaign {
+    /// Checks the numeric settings.
+    ///
     /// # Errors
-    /// What is wrong with it, and what to do.
+    /// If `percent` or `rate` is out of range.
     pub fn validate(&self) -> Result<(), String> {
         if !(1..=100).contains(&self.percent) {
             return Err(format!("percent: {} is not from 1 to 100", self.percent));
@@ -113,13 +121,14 @@ impl Campaign {
         Ok(())
     }
 
-    /// Whether a device that runs `version` takes part.
+    /// Returns whether the campaign `name` should upgrade a device that runs `version`.
     pub fn targets(&self, name: &str, device: &DeviceId, version: &str) -> bool {
         version != self.version
             && (self.from.is_empty() || self.from.iter().any(|from| from == version))
             && self.is_in_rollout_percentage(name, device)
     }
 
+    /// Selects devices by a hash, so that the selection is stable and only grows with `percent`.
     fn is_in_rollout_percentage(&self, name: &str, device: &DeviceId) -> bool {
         let digest = Sha256::digest(format!("{name}/{device}"));
         let number = digest.first_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes));
@@ -136,21 +145,26 @@ impl DeviceUpgrade {
         matches!(self.state, UpgradeState::Notified | UpgradeState::Upgrading)
     }
 
-    /// After the device has reported progress. `None` if that is not worth an entry in the registry.
+    /// Returns the state after a progress report, or `None` if the report is not worth a registry write.
     pub fn with_progress(&self, step: i32, detail: &str) -> Option<Self> {
-        /// In percent. Devices may report each single one.
+        /// In percent. Devices may report every single percent.
         const MIN_STORED_PROGRESS_DELTA: i32 = 10;
-        let is_significant = !(0..100).contains(&step) || self.step.is_none_or(|known| (step - known).abs() >= MIN_STORED_PROGRESS_DELTA);
+        let is_significant = !(0..100).contains(&step)
+            || self.step.is_none_or(|known| (step - known).abs() >= MIN_STORED_PROGRESS_DELTA);
         if !self.is_in_progress() || !is_significant || self.step == Some(step) {
             return None;
         }
         let state = if step < 0 { UpgradeState::Failed } else { UpgradeState::Upgrading };
         let detail = if detail.is_empty() { failure_reason(step) } else { detail };
-        Some(DeviceUpgrade { step: Some(step), detail: detail.chars().take(200).collect(), ..DeviceUpgrade::new(state) })
+        Some(DeviceUpgrade {
+            step: Some(step),
+            detail: detail.chars().take(200).collect(),
+            ..DeviceUpgrade::new(state)
+        })
     }
 }
 
-/// What the steps below 0 mean.
+/// Describes the platform's negative progress codes.
 fn failure_reason(step: i32) -> &'static str {
     match step {
         -1 => "the upgrade failed",
@@ -161,12 +175,15 @@ fn failure_reason(step: i32) -> &'static str {
     }
 }
 
-/// How many devices are in which state.
+/// How many of a campaign's devices are in each state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
-#[schema(as = Counts)] pub struct UpgradeCounts {
-    /// Not notified yet: they are offline, or it is not their turn.
+#[schema(as = Counts)]
+pub struct UpgradeCounts {
+    /// Devices that were not notified yet, because they are offline or the rate limit has not reached them.
     waiting: u64,
-    #[serde(rename = "told")] notified: u64,
+    /// Devices that were notified, but have not reported progress.
+    #[serde(rename = "told")]
+    notified: u64,
     upgrading: u64,
     succeeded: u64,
     failed: u64,
@@ -180,8 +197,10 @@ pub fn version_entry_name(device: &DeviceId, module: Option<&str>) -> String {
     module.map_or_else(|| device.to_string(), |module| format!("{device}/{module}"))
 }
 
-/// The versions that devices of a product run, with the rest of the entry's name; only those after `after`. `module`:
-/// of that part of the devices, and not of the devices themselves.
+/// Iterates over the reported versions of a product's devices, each with the entry's name after `prefix`.
+///
+/// `prefix` is `PRODUCT_KEY/`, and `after` is the name to continue after. With `module`, it returns the versions of
+/// that module instead of those of the whole devices.
 pub fn reported_versions<'a>(
     roster: &'a Roster,
     prefix: &'a str,
@@ -190,7 +209,8 @@ pub fn reported_versions<'a>(
 ) -> impl Iterator<Item = (&'a str, DeviceId, ReportedVersion)> {
     let product_key = prefix.trim_end_matches('/');
     entries_with_prefix(roster, VERSIONS_SECTION, prefix, after).filter_map(move |(rest, value)| {
-        let (device_name, entry_module) = rest.split_once('/').map_or((rest, None), |(name, module)| (name, Some(module)));
+        let (device_name, entry_module) =
+            rest.split_once('/').map_or((rest, None), |(name, module)| (name, Some(module)));
         if entry_module != module {
             return None;
         }
@@ -199,6 +219,7 @@ pub fn reported_versions<'a>(
 }
 
 impl UpgradeCounts {
+    /// Counts the devices of the campaign `name` by state.
     pub fn compute(roster: &Roster, name: &str, campaign: &Campaign, module: Option<&str>) -> Self {
         let mut counts = UpgradeCounts::default();
         for (_, value) in entries_with_prefix(roster, UPGRADES_SECTION, &format!("{name}/"), None) {
@@ -234,8 +255,9 @@ mod tests {
     #[test]
     fn rollout_selection_is_stable_and_grows_with_the_percentage() {
         let devices: Vec<_> = (0..1_000).filter_map(|n| DeviceId::new("pk", &format!("d{n}"))).collect();
-        let chosen =
-            |percent| -> Vec<_> { devices.iter().filter(|device| campaign(percent).targets("c", device, "1")).collect() };
+        let chosen = |percent| -> Vec<_> {
+            devices.iter().filter(|device| campaign(percent).targets("c", device, "1")).collect()
+        };
         let few = chosen(10);
         let more = chosen(30);
         assert!((50..200).contains(&few.len()) && few.iter().all(|device| more.contains(device)));
@@ -249,7 +271,10 @@ mod tests {
     fn only_significant_progress_is_stored() {
         let notified = DeviceUpgrade::new(UpgradeState::Notified);
         let begun = notified.with_progress(1, "").expect("the first");
-        assert_eq!((begun.state, begun.with_progress(5, ""), begun.with_progress(1, "")), (UpgradeState::Upgrading, None, None));
+        assert_eq!(
+            (begun.state, begun.with_progress(5, ""), begun.with_progress(1, "")),
+            (UpgradeState::Upgrading, None, None)
+        );
         assert_eq!(begun.with_progress(100, "").expect("the last").state, UpgradeState::Upgrading);
         let failed = begun.with_progress(-2, "").expect("an end");
         assert_eq!((failed.state, &*failed.detail), (UpgradeState::Failed, "the download failed"));

@@ -1,8 +1,7 @@
-//! What devices do over HTTPS: get the credentials to connect by MQTT, get a secret of their own, download their
-//! firmware.
+//! The HTTPS endpoints at which devices get MQTT credentials, register, and download firmware.
 //!
-//! Answers are short, because devices have small buffers, and begin with `code`. Their HTTP status is always 200, as
-//! devices only look at the code. Only downloads have other statuses.
+//! Responses are short and start with `code`, because devices have small buffers. Except for downloads, the HTTP status
+//! is always 200, because devices only check `code`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,33 +23,34 @@ use tower::ServiceExt as _;
 use tower_http::services::ServeFile;
 
 use super::DevicePlatform;
-use super::firmware::{lookup_firmware, firmware_entry_name};
+use super::firmware::{firmware_entry_name, lookup_firmware};
 use super::notification::url_signature;
 use crate::device::registration::RegistrationError;
-use crate::device::{DeviceId, DeviceDirectory, SignMethod, ticket};
+use crate::device::{DeviceDirectory, DeviceId, SignMethod, ticket};
 
-/// Anybody can send a request, and a parsed form takes many times its size.
+/// Requests are not authenticated before they are parsed, and a parsed form takes many times its size.
 const MAX_BODY_BYTES: usize = 16 << 10;
 
+/// The state of the HTTPS endpoints for devices.
 #[derive(Clone)]
 pub struct DeviceApi {
     platform: Arc<DevicePlatform>,
     devices: DeviceDirectory,
-    /// The host and port at which devices connect by MQTT.
+    /// The host and port of the MQTT listener that devices are directed to.
     mqtt_endpoint: (Arc<str>, u16),
 }
 
 /// The errors that the platform has codes for.
 #[derive(Clone, Copy)]
 enum DeviceApiError {
-    /// The product key, the device's name or its secret is wrong.
+    /// The product key, the device name or the device secret is wrong.
     BadCredentials,
-    /// The signature by the product's secret is wrong.
+    /// The signature with the product's secret is wrong.
     BadProductSignature,
     InvalidParameter,
     Internal,
     UnknownDevice,
-    /// The product or the request does not allow this.
+    /// The product's settings do not allow the request, or the requested resource is not served.
     NotAllowed,
 }
 
@@ -97,15 +97,16 @@ impl DeviceApi {
     }
 }
 
-/// `device_http.mqtt`; if that is not set, this node's first listener for such devices; if there is none, its first
-/// listener.
+/// Returns the MQTT endpoint for devices: `device_http.mqtt`, or else this node's first Alibaba listener, or else its
+/// first listener.
 fn mqtt_address(config: &Config) -> (String, u16) {
     let given = config.device_http.advertise_mqtt.as_deref().and_then(|address| address.rsplit_once(':'));
     if let Some((host, port)) = given.and_then(|(host, port)| Some((host, port.parse().ok()?))) {
         return (host.to_owned(), port);
     }
     let mut listeners = config.listeners.values();
-    let own = listeners.clone().find(|listener| listener.dialect == ListenerDialect::Alibaba).or_else(|| listeners.next());
+    let own =
+        listeners.clone().find(|listener| listener.dialect == ListenerDialect::Alibaba).or_else(|| listeners.next());
     own.map_or_else(Default::default, |listener| {
         let address = reachable_address(listener.bind);
         let advertised = config.node.advertise_mqtt.as_deref().and_then(|address| address.rsplit_once(':'));
@@ -113,8 +114,8 @@ fn mqtt_address(config: &Config) -> (String, u16) {
     })
 }
 
-/// Where a device connects by MQTT, which it may ask before anything else. The answer is the same for all, so nobody
-/// learns which devices there are.
+/// Returns the MQTT endpoint, which a device may request before anything else. The response is the same for all
+/// devices, so it does not reveal which exist.
 async fn bootstrap(State(api): State<DeviceApi>, fields: FormFields) -> Response {
     let device =
         |fields: &BTreeMap<String, String>| DeviceId::new(fields.get("productKey")?, fields.get("deviceName")?);
@@ -124,16 +125,19 @@ async fn bootstrap(State(api): State<DeviceApi>, fields: FormFields) -> Response
     DeviceApiError::InvalidParameter.to_response("request parameter error")
 }
 
-/// There are no regions: all nodes are good for all devices.
+/// Returns the MQTT endpoint. The region is ignored, because every node serves every device.
 async fn bootstrap_in_region(State(api): State<DeviceApi>) -> Response {
     api.mqtt_endpoint_response()
 }
 
-/// The fields that are not signed; all others are, in the order of their names.
+/// The form fields that are not signed. All others are, in the order of their names.
 const UNSIGNED_FIELDS: [&str; 4] = ["version", "sign", "resources", "signmethod"];
 
+/// Verifies a device's signature, and returns a ticket for connecting over MQTT.
 async fn authenticate(State(api): State<DeviceApi>, fields: FormFields) -> Response {
-    let Ok(Form(fields)) = fields else { return DeviceApiError::InvalidParameter.to_response("request parameter error") };
+    let Ok(Form(fields)) = fields else {
+        return DeviceApiError::InvalidParameter.to_response("request parameter error");
+    };
     let field = |name: &str| fields.get(name).map(String::as_str).filter(|text| !text.is_empty());
     let method = field("signmethod").or(field("signMethod"));
     let (Some(product_key), Some(device_name), Some(sign), Some(_), Some(method)) =
@@ -148,15 +152,20 @@ async fn authenticate(State(api): State<DeviceApi>, fields: FormFields) -> Respo
     let content: String = signed.flat_map(|(name, value)| [name.as_str(), value.as_str()]).collect();
     let device = DeviceId::new(product_key, device_name)
         .and_then(|id| api.devices.verify_device_signature(id, method, &content, sign).ok());
-    let Some(device) = device else { return DeviceApiError::BadCredentials.to_response("ProductKey, DeviceName or DeviceSecret is wrong") };
+    let Some(device) = device else {
+        return DeviceApiError::BadCredentials.to_response("ProductKey, DeviceName or DeviceSecret is wrong");
+    };
     let (iot_id, iot_token) = ticket::issue(&device);
     let mqtt = json!({ "host": &*api.mqtt_endpoint.0, "port": api.mqtt_endpoint.1 });
     let data = json!({ "iotId": iot_id, "iotToken": iot_token, "resources": { "mqtt": mqtt } });
     json_response(&json!({ "code": 200, "data": data, "message": "success" }))
 }
 
+/// Returns a device's own secret in exchange for a signature with its product's secret.
 async fn register(State(api): State<DeviceApi>, fields: FormFields) -> Response {
-    let Ok(Form(fields)) = fields else { return DeviceApiError::InvalidParameter.to_response("request parameter error") };
+    let Ok(Form(fields)) = fields else {
+        return DeviceApiError::InvalidParameter.to_response("request parameter error");
+    };
     let field = |name: &str| fields.get(name).map(String::as_str).filter(|text| !text.is_empty());
     let method = SignMethod::parse(field("signMethod").or(field("signmethod")));
     let id = field("productKey").zip(field("deviceName")).and_then(|(pk, dn)| DeviceId::new(pk, dn));
@@ -188,7 +197,7 @@ struct DownloadQuery {
     signature: String,
 }
 
-/// Sends the whole file, or the ranges that are asked for.
+/// Serves a firmware file, or the requested ranges of it, if the URL's signature is valid.
 async fn download(
     State(api): State<DeviceApi>,
     Path((product_key, version)): Path<(String, String)>,
@@ -204,7 +213,7 @@ async fn download(
         return (StatusCode::FORBIDDEN, "the address is not good, or no longer: ask for another").into_response();
     }
     let Some(path) = cluster.files().path(&found.sha256) else {
-        // This node is still fetching it from another one.
+        // This node is still fetching the file from another one.
         let retry_after = [(header::RETRY_AFTER, "1")];
         return (StatusCode::SERVICE_UNAVAILABLE, retry_after, "this node does not have it yet").into_response();
     };

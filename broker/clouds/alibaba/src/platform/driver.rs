@@ -1,5 +1,6 @@
-//! Notifies devices about new firmware, at the rate of each campaign. The node that leads does this. When another one
-//! leads, it goes on from what the registry holds.
+//! Runs the firmware campaigns: notifies devices at each campaign's rate, and times out their upgrades.
+//!
+//! Only the leader does this. After a leader change, the new one continues from what is in the registry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,46 +12,51 @@ use rollcall_state::roster::Roster;
 use rollcall_util::clock::wall_ms;
 
 use super::DevicePlatform;
-use super::campaign::{CAMPAIGNS_SECTION, Campaign, CampaignEntry, CampaignStage, UpgradeState, UPGRADES_SECTION, DeviceUpgrade, upgrade_entry_name, reported_versions};
+use super::campaign::{
+    CAMPAIGNS_SECTION, Campaign, CampaignEntry, CampaignStage, DeviceUpgrade, UPGRADES_SECTION, UpgradeState,
+    reported_versions, upgrade_entry_name,
+};
 use super::firmware::{FirmwareEntry, lookup_firmware};
 use crate::device::DeviceId;
 
-/// Between two looks at the running campaigns.
+/// The interval at which running campaigns are advanced.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
-/// What one notification takes from [`CampaignScan::rate_tokens`].
+/// What one notification costs in [`CampaignScan::rate_tokens`].
 const TOKENS_PER_NOTIFICATION: u64 = 1_000;
-/// Devices that are looked at before the next campaign has its turn.
+/// How many devices of one campaign are examined per tick, so that the other campaigns are not starved.
 const MAX_DEVICES_PER_TICK: usize = 5_000;
 
-/// The progress of one campaign through its devices. It begins again at the first device after each round.
+/// The position of a campaign's scan over its devices. After each round, it restarts at the first device.
 struct CampaignScan {
+    /// When this node started driving the campaign, in milliseconds since the Unix epoch.
     started_at_ms: u64,
-    /// The last device that was looked at.
+    /// The last device that was examined.
     after: Option<String>,
-    /// In this round, a device was found that has yet to be notified or is upgrading.
+    /// Whether this round has found a device that is upgrading or has yet to be notified.
     has_pending_device: bool,
-    /// A device of the product has reported its version. Before that, the campaign cannot be finished.
+    /// Whether any device of the product has reported its version. Until then, the campaign cannot finish.
     has_devices: bool,
-    /// How many devices may be notified now, in thousandths.
+    /// The token bucket for the campaign's rate, in thousandths of a notification.
     rate_tokens: u64,
 }
 
-/// What has to be done about one device.
+/// What the driver has to do for one device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DueAction {
     Nothing,
-    /// It is upgrading, or offline.
+    /// The device is upgrading or offline.
     Wait,
     Notify,
-    /// The node that led before has noted that it was notified, but may have died before that was done.
+    /// The previous leader recorded the notification, but may have died before it sent it.
     NotifyAgain,
-    /// It has not reported anything for too long.
+    /// The device has reported nothing for `devices.upgrade_timeout`.
     MarkFailed,
-    /// It runs the new version, but the registry does not say so yet.
+    /// The device runs the new version, but its upgrade is not recorded as successful yet.
     MarkSucceeded,
 }
 
 impl DevicePlatform {
+    /// The background task that advances all running campaigns.
     pub(super) async fn drive_campaigns(self: Arc<Self>) {
         let mut scans = BTreeMap::<String, CampaignScan>::new();
         let mut pace = self.cluster.replica().ticker(TICK_INTERVAL);
@@ -59,13 +65,19 @@ impl DevicePlatform {
             let running = self.running_campaigns();
             scans.retain(|name, _| running.iter().any(|(running, _)| running == name));
             for (name, entry) in running {
-                let new = CampaignScan { started_at_ms: wall_ms(), after: None, has_pending_device: false, has_devices: false, rate_tokens: 0 };
+                let new = CampaignScan {
+                    started_at_ms: wall_ms(),
+                    after: None,
+                    has_pending_device: false,
+                    has_devices: false,
+                    rate_tokens: 0,
+                };
                 self.tick_campaign(scans.entry(name.clone()).or_insert(new), &name, entry).await;
             }
         }
     }
 
-    /// The running campaigns; none if another node leads.
+    /// Returns the running campaigns, or none unless this node is the leader and ready.
     fn running_campaigns(&self) -> Vec<(String, CampaignEntry)> {
         if self.cluster.leader_term().is_none() || self.cluster.readiness().is_err() {
             return Vec::new();
@@ -76,22 +88,26 @@ impl DevicePlatform {
         entries.filter(|(_, entry)| entry.stage == CampaignStage::Running).collect()
     }
 
+    /// Examines the campaign's next devices and acts on them. Finishes the campaign after a round without pending
+    /// devices.
     async fn tick_campaign(&self, scan: &mut CampaignScan, name: &str, entry: CampaignEntry) {
         let campaign = &entry.campaign;
         let roster = self.roster_snapshot();
-        // The firmware was removed. Operators see that in the campaign.
+        // The firmware was removed, which operators can see in the campaign.
         let Some(firmware) = lookup_firmware(&roster, &campaign.product_key, &campaign.version) else { return };
         let tokens_per_tick = u64::from(campaign.rate) * TICK_INTERVAL.as_millis() as u64;
         scan.rate_tokens = (scan.rate_tokens + tokens_per_tick).min(u64::from(campaign.rate) * TOKENS_PER_NOTIFICATION);
-        let (work, is_round_over) = self.collect_due_actions(scan, &roster, (name, campaign), firmware.module.as_deref());
+        let (work, is_round_over) =
+            self.collect_due_actions(scan, &roster, (name, campaign), firmware.module.as_deref());
         if is_round_over && !std::mem::take(&mut scan.has_pending_device) && scan.has_devices {
             self.finish_campaign(name, &entry).await;
         }
-        join_all(work.into_iter().map(|(device, due)| self.execute_action(name, campaign, &firmware, device, due))).await;
+        join_all(work.into_iter().map(|(device, due)| self.execute_action(name, campaign, &firmware, device, due)))
+            .await;
     }
 
-    /// What has to be done about the next devices, and whether the round is over. It stops when no more devices may be
-    /// notified now.
+    /// Returns the actions for the next devices, and whether the round is complete. Stops early when the rate limit is
+    /// reached.
     fn collect_due_actions(
         &self,
         scan: &mut CampaignScan,
@@ -132,7 +148,9 @@ impl DevicePlatform {
         device: &DeviceId,
         version: &str,
     ) -> DueAction {
-        let upgrade = roster.registry_entry(UPGRADES_SECTION, &upgrade_entry_name(name, device)).and_then(parse_value::<DeviceUpgrade>);
+        let upgrade = roster
+            .registry_entry(UPGRADES_SECTION, &upgrade_entry_name(name, device))
+            .and_then(parse_value::<DeviceUpgrade>);
         let is_online = || {
             let session = roster.session_of_device(&device.username());
             session.is_some_and(|(_, session)| session.owner.is_some())
@@ -146,44 +164,68 @@ impl DevicePlatform {
             Some(upgrade) if upgrade.changed_at + self.config.upgrade_timeout.as_millis() as u64 <= wall_ms() => {
                 DueAction::MarkFailed
             }
-            Some(upgrade) if upgrade.state == UpgradeState::Notified && upgrade.changed_at < started_at_ms && is_online() => {
+            Some(upgrade)
+                if upgrade.state == UpgradeState::Notified && upgrade.changed_at < started_at_ms && is_online() =>
+            {
                 DueAction::NotifyAgain
             }
             Some(_) => DueAction::Wait,
         }
     }
 
-    async fn execute_action(&self, name: &str, campaign: &Campaign, firmware: &FirmwareEntry, device: DeviceId, due: DueAction) {
+    async fn execute_action(
+        &self,
+        name: &str,
+        campaign: &Campaign,
+        firmware: &FirmwareEntry,
+        device: DeviceId,
+        due: DueAction,
+    ) {
         match due {
             DueAction::Nothing | DueAction::Wait => {}
-            // The entry is written first, because the device's reports are added to it.
+            // Write the entry first, because the device's progress reports update it.
             DueAction::Notify => {
-                if self.compare_and_store(UPGRADES_SECTION, &upgrade_entry_name(name, &device), None, &DeviceUpgrade::new(UpgradeState::Notified)).await {
+                if self
+                    .compare_and_store(
+                        UPGRADES_SECTION,
+                        &upgrade_entry_name(name, &device),
+                        None,
+                        &DeviceUpgrade::new(UpgradeState::Notified),
+                    )
+                    .await
+                {
                     self.notify_device(&device, &campaign.version, firmware).await;
                 }
             }
             DueAction::NotifyAgain => {
-                let again =
-                    |upgrade: &DeviceUpgrade| (upgrade.state == UpgradeState::Notified).then(|| DeviceUpgrade::new(UpgradeState::Notified));
+                let again = |upgrade: &DeviceUpgrade| {
+                    (upgrade.state == UpgradeState::Notified).then(|| DeviceUpgrade::new(UpgradeState::Notified))
+                };
                 self.update_upgrade(name, &device, again).await;
                 self.notify_device(&device, &campaign.version, firmware).await;
             }
             DueAction::MarkFailed => {
                 let detail = "it said nothing for too long (devices.upgrade_timeout)".to_owned();
                 let fail = |upgrade: &DeviceUpgrade| {
-                    let failed = DeviceUpgrade { detail: detail.clone(), step: upgrade.step, ..DeviceUpgrade::new(UpgradeState::Failed) };
+                    let failed = DeviceUpgrade {
+                        detail: detail.clone(),
+                        step: upgrade.step,
+                        ..DeviceUpgrade::new(UpgradeState::Failed)
+                    };
                     upgrade.is_in_progress().then_some(failed)
                 };
                 self.update_upgrade(name, &device, fail).await;
             }
             DueAction::MarkSucceeded => {
-                let succeed = |upgrade: &DeviceUpgrade| upgrade.is_in_progress().then(|| DeviceUpgrade::new(UpgradeState::Succeeded));
+                let succeed = |upgrade: &DeviceUpgrade| {
+                    upgrade.is_in_progress().then(|| DeviceUpgrade::new(UpgradeState::Succeeded))
+                };
                 self.update_upgrade(name, &device, succeed).await;
             }
         }
     }
 
-    /// After a round in which there was no device to wait for.
+    /// Marks the campaign as finished, unless it was changed in the meantime.
     async fn finish_campaign(&self, name: &str, entry: &CampaignEntry) {
         let before = self.cluster.roster().registry_entry(CAMPAIGNS_SECTION, name).cloned();
         if before.as_ref().and_then(parse_value::<CampaignEntry>).as_ref() == Some(entry) {

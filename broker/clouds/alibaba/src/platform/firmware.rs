@@ -1,4 +1,4 @@
-//! Firmware files. Every node keeps a copy, so that devices can download them from any node.
+//! Stores and replicates firmware files. Every node keeps a copy, so that devices can download them from any node.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,32 +22,33 @@ use tokio::time::{Instant, timeout};
 use super::DevicePlatform;
 use crate::device::registration::generate_secret;
 
-/// `PRODUCT_KEY/VERSION`.
+/// The registry section of firmware versions, named `PRODUCT_KEY/VERSION`.
 pub const FIRMWARE_SECTION: &str = "firmware";
-/// Which nodes have which files: `SHA256/NODE_NAME`.
+/// The registry section that records which node has which file, named `SHA256/NODE_NAME`.
 pub const FIRMWARE_COPIES_SECTION: &str = "firmware-copies";
-/// Between two looks for files that this node lacks.
+/// The interval at which a node checks for firmware files that it lacks.
 const SYNC_INTERVAL: Duration = Duration::from_millis(500);
-/// Unused files that are younger are kept: they may belong to an upload that is not finished.
+/// Unused files are kept for this long, because they may belong to an upload in progress.
 const UNUSED_FILE_RETENTION: Duration = Duration::from_secs(3600);
 /// How long an upload waits until a majority of the nodes has the file.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// A firmware version as it is stored in the registry.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct FirmwareEntry {
     pub size: u64,
     pub md5: String,
     pub sha256: String,
-    /// The part of the device that it is for; left out: the whole device.
+    /// The device module that the firmware is for. `None` for the whole device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub module: Option<String>,
-    /// The key that its URLs are signed with.
+    /// The key that signs its download URLs.
     pub key: String,
-    /// Milliseconds since 1970.
+    /// When the firmware was uploaded, in milliseconds since the Unix epoch.
     pub created_at: u64,
 }
 
-/// What the operator has said about an uploaded file. It must be true.
+/// What the uploader has declared about a file. The upload fails if the size or a checksum does not match.
 #[derive(Default)]
 pub struct ExpectedFile {
     pub size: Option<u64>,
@@ -56,6 +57,7 @@ pub struct ExpectedFile {
     pub module: Option<String>,
 }
 
+/// Why a firmware upload failed.
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
     #[error("it has more than the {0} bytes that firmware may have (devices.firmware_size)")]
@@ -82,24 +84,24 @@ pub fn lookup_firmware(roster: &Roster, product_key: &str, version: &str) -> Opt
     parse_value(roster.registry_entry(FIRMWARE_SECTION, &firmware_entry_name(product_key, version))?)
 }
 
-/// The names of the members that have a file.
+/// Returns the names of the nodes that have a file, except those that are leaving the cluster.
 pub fn nodes_with_copy(roster: &Roster, sha256: &str) -> Vec<String> {
     let prefix = format!("{sha256}/");
     let names = entries_with_prefix(roster, FIRMWARE_COPIES_SECTION, &prefix, None).map(|(node, _)| node.to_owned());
     names.filter(|node| roster.node_named(node).is_some_and(|node| !node.leaving)).collect()
 }
 
-/// Whether a file survives the loss of any minority of the nodes.
+/// Returns whether a majority of the nodes has a file, so that it survives the loss of any minority.
 pub fn is_replicated(roster: &Roster, sha256: &str) -> bool {
     let members = roster.nodes().filter(|node| !node.leaving).count();
     nodes_with_copy(roster, sha256).len() > members / 2
 }
 
 impl DevicePlatform {
-    /// Stores a file and waits until a majority of the nodes has it.
+    /// Stores a file, and waits until a majority of the nodes has it. Uploading the same file again is harmless.
     ///
     /// # Errors
-    /// [`UploadError`]
+    /// If the file is rejected, cannot be stored, or is not replicated in time.
     pub async fn upload_firmware<E: ToString>(
         &self,
         product_key: &str,
@@ -132,7 +134,7 @@ impl DevicePlatform {
         }
     }
 
-    /// Writes the file to disk. Returns its size, MD5 and SHA-256.
+    /// Writes the body to disk and checks it against `expected`. Returns its size, MD5 and SHA-256.
     async fn receive_file<E: ToString>(
         &self,
         expected: &ExpectedFile,
@@ -156,8 +158,9 @@ impl DevicePlatform {
         }
         let size = file.len();
         let md5 = hex(&md5.finalize());
-        let differs =
-            |declared: &Option<String>, found: &str| declared.as_ref().is_some_and(|declared| !declared.eq_ignore_ascii_case(found));
+        let differs = |declared: &Option<String>, found: &str| {
+            declared.as_ref().is_some_and(|declared| !declared.eq_ignore_ascii_case(found))
+        };
         if size == 0 || expected.size.is_some_and(|declared| declared != size) {
             return Err(UploadError::Mismatch(format!("size is {size}")));
         }
@@ -168,25 +171,29 @@ impl DevicePlatform {
         let finishing = spawn_blocking(move || file.finish(sha256.as_deref()));
         match finishing.await.map_err(io::Error::other)? {
             Ok(sha256) => Ok((size, md5, sha256)),
-            Err(FileStoreError::HashMismatch { found, .. }) => Err(UploadError::Mismatch(format!("SHA-256 is {found}"))),
+            Err(FileStoreError::HashMismatch { found, .. }) => {
+                Err(UploadError::Mismatch(format!("SHA-256 is {found}")))
+            }
             Err(FileStoreError::Io(error)) => Err(error.into()),
         }
     }
 
-    /// Fetches the files that this node lacks from others, and removes those that are no longer used.
+    /// The background task that fetches missing firmware files from other nodes, and removes unused ones.
     pub(super) async fn sync_firmware_files(self: Arc<Self>) {
         let mut synced_index = LogIndex(0);
         let mut last_cleanup = None::<Instant>;
         loop {
             next_tick(SYNC_INTERVAL).await;
-            // Nothing has changed since no file was missing.
+            // Skip the check if nothing was applied since this node last had all files.
             let applied = *self.cluster.replica().applied().borrow();
             if applied == synced_index || self.cluster.readiness().is_err() {
                 continue;
             }
             let wanted: BTreeSet<String> = {
                 let roster = self.cluster.roster();
-                let all = roster.registry_entries(FIRMWARE_SECTION, None).filter_map(|(_, value)| parse_value::<FirmwareEntry>(value));
+                let all = roster
+                    .registry_entries(FIRMWARE_SECTION, None)
+                    .filter_map(|(_, value)| parse_value::<FirmwareEntry>(value));
                 all.map(|firmware| firmware.sha256).collect()
             };
             let mut is_complete = true;
@@ -203,7 +210,7 @@ impl DevicePlatform {
         }
     }
 
-    /// Fetches a file if this node lacks it, and notes in the registry that it is here. True if both are done.
+    /// Fetches a file if this node lacks it, and records the copy in the registry. Returns whether both succeeded.
     async fn ensure_local_copy(&self, sha256: &str) -> bool {
         let local_name = &self.cluster.config().node_name;
         let name = format!("{sha256}/{local_name}");
@@ -211,9 +218,11 @@ impl DevicePlatform {
         if self.cluster.roster().registry_entry(FIRMWARE_COPIES_SECTION, &name).is_some() == is_local {
             return is_local;
         }
-        // It is new here. Or it is gone, because the disk was replaced or a backup restored.
+        // The registry is out of date: the file is new here, or it is gone because the disk was replaced or a backup
+        // restored.
         let value = is_local.then(|| Bytes::from_static(b"{}"));
-        let register = SetRegistryEntry { section: FIRMWARE_COPIES_SECTION.into(), name, value, ..SetRegistryEntry::default() };
+        let register =
+            SetRegistryEntry { section: FIRMWARE_COPIES_SECTION.into(), name, value, ..SetRegistryEntry::default() };
         self.cluster.register(register).await.is_ok() && is_local
     }
 

@@ -1,4 +1,4 @@
-//! What a device is sent about its firmware: a URL that is valid for a while, and the size and digests of the file.
+//! Sends firmware notifications to devices: a signed, expiring download URL, and the file's size and checksums.
 
 use std::sync::Arc;
 
@@ -14,17 +14,18 @@ use super::DevicePlatform;
 use super::firmware::{FirmwareEntry, firmware_entry_name};
 use crate::device::DeviceId;
 
-/// Bytes of the signature that are used, because URLs have to fit into the buffers of devices.
+/// The URL signature is truncated to this length, because URLs must fit into the buffers of devices.
 const URL_SIGNATURE_BYTES: usize = 16;
 
-/// The signature in a firmware's URL. `expires` is in seconds since 1970.
+/// Computes the signature of a download URL. `expires` is in seconds since the Unix epoch.
 pub fn url_signature(firmware: &FirmwareEntry, name: &str, expires: u64) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, firmware.key.as_bytes());
-    BASE64_URL_SAFE_NO_PAD.encode(&hmac::sign(&key, format!("{name}?{expires}").as_bytes()).as_ref()[..URL_SIGNATURE_BYTES])
+    BASE64_URL_SAFE_NO_PAD
+        .encode(&hmac::sign(&key, format!("{name}?{expires}").as_bytes()).as_ref()[..URL_SIGNATURE_BYTES])
 }
 
 impl DevicePlatform {
-    /// The URL; `None` if this node serves no firmware.
+    /// Returns a signed download URL, or `None` if this node serves no firmware.
     fn download_url(&self, firmware: &FirmwareEntry, name: &str) -> Option<String> {
         let expires = wall_ms() / 1000 + self.config.firmware_url_ttl.as_secs();
         let signature = url_signature(firmware, name, expires);
@@ -50,22 +51,29 @@ impl DevicePlatform {
         data
     }
 
-    /// Notifies a device that has not asked. True if it is online.
+    /// Sends an upgrade notification to a device. Returns whether the device is online.
     pub(super) async fn notify_device(&self, device: &DeviceId, version: &str, firmware: &FirmwareEntry) -> bool {
         let data = self.firmware_json(&device.product_key, version, firmware);
         let notice = json!({ "code": "1000", "data": data, "id": wall_ms(), "message": "success" });
         self.send_to_device(device, format!("/ota/device/upgrade/{device}"), &notice).await
     }
 
-    /// Answers a device that has asked on its topic `…/get`. If there is no firmware for it, `data` is empty.
-    pub(super) async fn reply_to_firmware_get(&self, device: &DeviceId, id: &Value, found: Option<(&str, &FirmwareEntry)>) {
-        let data =
-            found.map_or_else(|| json!({}), |(version, firmware)| self.firmware_json(&device.product_key, version, firmware));
+    /// Replies to a device's request on `…/firmware/get`. If there is no firmware for it, `data` is empty.
+    pub(super) async fn reply_to_firmware_get(
+        &self,
+        device: &DeviceId,
+        id: &Value,
+        found: Option<(&str, &FirmwareEntry)>,
+    ) {
+        let data = found.map_or_else(
+            || json!({}),
+            |(version, firmware)| self.firmware_json(&device.product_key, version, firmware),
+        );
         let reply = json!({ "id": id, "code": 200, "data": data });
         self.send_to_device(device, format!("/sys/{device}/thing/ota/firmware/get_reply"), &reply).await;
     }
 
-    /// Publishes to one device. True if it is online.
+    /// Publishes a message to one device. Returns whether the device is online.
     async fn send_to_device(&self, device: &DeviceId, topic: String, payload: &Value) -> bool {
         let client_id = {
             let roster = self.cluster.roster();

@@ -1,4 +1,5 @@
-//! What follows from a device's report about its firmware: its entries in the registry, and the answers to it.
+//! Handles the firmware reports of devices: updates their versions and upgrade progress in the registry, and replies to
+//! their requests.
 
 use std::sync::Arc;
 
@@ -9,21 +10,23 @@ use tokio::sync::mpsc;
 
 use super::DevicePlatform;
 use super::campaign::{
-    CAMPAIGNS_SECTION, CampaignEntry, CampaignStage, UpgradeState, UPGRADES_SECTION, DeviceUpgrade, VERSIONS_SECTION, ReportedVersion, upgrade_entry_name, version_entry_name,
+    CAMPAIGNS_SECTION, CampaignEntry, CampaignStage, DeviceUpgrade, ReportedVersion, UPGRADES_SECTION, UpgradeState,
+    VERSIONS_SECTION, upgrade_entry_name, version_entry_name,
 };
 use super::firmware::{FirmwareEntry, lookup_firmware};
-use super::reports::{OtaReportKind, OtaReport};
+use super::reports::{OtaReport, OtaReportKind};
 use crate::device::DeviceId;
 
-/// Characters of a version, and bytes of a module's name.
+/// The maximum length of a version in characters, and of a module name in bytes.
 const MAX_NAME_LEN: usize = 64;
 
-/// Some devices write the number as text.
+/// Parses the progress in percent, which some devices send as a string.
 fn parse_step(params: &Value) -> Option<i32> {
     let step = &params["step"];
     step.as_str().map_or_else(|| step.as_i64().and_then(|step| step.try_into().ok()), |text| text.trim().parse().ok())
 }
 
+/// Returns the module that a report is about. `None` means the whole device, which invalid names count as.
 fn parse_module(params: &Value) -> Option<&str> {
     params["module"]
         .as_str()
@@ -31,6 +34,7 @@ fn parse_module(params: &Value) -> Option<&str> {
 }
 
 impl DevicePlatform {
+    /// The background task that handles the reports of one queue, in order.
     pub(super) async fn handle_reports(self: Arc<Self>, mut reports: mpsc::Receiver<OtaReport>) {
         while let Some(OtaReport { device, kind, payload, handled }) = reports.recv().await {
             let Ok(body) = serde_json::from_slice::<Value>(&payload) else {
@@ -47,8 +51,10 @@ impl DevicePlatform {
         }
     }
 
-    /// The device runs the version of its campaign, which is a success. Or it still runs another one after it was
-    /// notified: it may have missed that, and is notified again.
+    /// Stores a reported version, and updates the device's campaigns.
+    ///
+    /// If it is a campaign's version, the upgrade has succeeded. If a notified device still runs another one, it may
+    /// have missed the notification and gets it again.
     async fn on_version_reported(&self, device: &DeviceId, params: &Value) {
         let version =
             params["version"].as_str().filter(|version| !version.is_empty() && version.chars().count() <= MAX_NAME_LEN);
@@ -57,16 +63,26 @@ impl DevicePlatform {
         let name = version_entry_name(device, parse_module(params));
         let before = self.cluster.roster().registry_entry(VERSIONS_SECTION, &name).cloned();
         if before.as_ref().and_then(parse_value::<ReportedVersion>).is_none_or(|known| known.version != version) {
-            self.compare_and_store(VERSIONS_SECTION, &name, before, &ReportedVersion { version: version.into(), reported_at: wall_ms() }).await;
+            self.compare_and_store(
+                VERSIONS_SECTION,
+                &name,
+                before,
+                &ReportedVersion { version: version.into(), reported_at: wall_ms() },
+            )
+            .await;
         }
         for (name, entry, firmware) in self.active_campaigns(device, module) {
             let runs_target_version = entry.campaign.version == version;
             let changed = self.update_upgrade(&name, device, |upgrade| {
                 let has_just_succeeded = runs_target_version && upgrade.state != UpgradeState::Succeeded;
-                has_just_succeeded.then(|| DeviceUpgrade { step: upgrade.step, ..DeviceUpgrade::new(UpgradeState::Succeeded) })
+                has_just_succeeded
+                    .then(|| DeviceUpgrade { step: upgrade.step, ..DeviceUpgrade::new(UpgradeState::Succeeded) })
             });
             let upgrade = changed.await;
-            if !runs_target_version && entry.stage == CampaignStage::Running && upgrade.is_some_and(|upgrade| upgrade.is_in_progress()) {
+            if !runs_target_version
+                && entry.stage == CampaignStage::Running
+                && upgrade.is_some_and(|upgrade| upgrade.is_in_progress())
+            {
                 self.notify_device(device, &entry.campaign.version, &firmware).await;
             }
         }
@@ -85,17 +101,21 @@ impl DevicePlatform {
         let module = parse_module(params);
         let known = || {
             let roster = self.cluster.roster();
-            parse_value::<ReportedVersion>(roster.registry_entry(VERSIONS_SECTION, &version_entry_name(device, module))?).map(|known| known.version)
+            parse_value::<ReportedVersion>(
+                roster.registry_entry(VERSIONS_SECTION, &version_entry_name(device, module))?,
+            )
+            .map(|known| known.version)
         };
         let version = params["version"].as_str().map(str::to_owned).or_else(known).unwrap_or_default();
         let campaigns = self.active_campaigns(device, module);
-        let found = campaigns
-            .iter()
-            .find(|(name, entry, _)| entry.stage == CampaignStage::Running && entry.campaign.targets(name, device, &version));
+        let found = campaigns.iter().find(|(name, entry, _)| {
+            entry.stage == CampaignStage::Running && entry.campaign.targets(name, device, &version)
+        });
         if let Some((name, ..)) = found {
             let name = upgrade_entry_name(name, device);
             if self.cluster.roster().registry_entry(UPGRADES_SECTION, &name).is_none() {
-                self.compare_and_store(UPGRADES_SECTION, &name, None, &DeviceUpgrade::new(UpgradeState::Notified)).await;
+                self.compare_and_store(UPGRADES_SECTION, &name, None, &DeviceUpgrade::new(UpgradeState::Notified))
+                    .await;
             }
         }
         let found = found.map(|(_, entry, firmware)| (&*entry.campaign.version, firmware));
@@ -106,12 +126,15 @@ impl DevicePlatform {
         }
     }
 
-    /// The campaigns for the device's product that are not over, with their firmware.
+    /// Returns the running and paused campaigns for the device's product and module, with their firmware.
     fn active_campaigns(&self, device: &DeviceId, module: Option<&str>) -> Vec<(String, CampaignEntry, FirmwareEntry)> {
         let roster = self.cluster.roster();
-        let entries = roster.registry_entries(CAMPAIGNS_SECTION, None).filter_map(|(name, value)| Some((name, parse_value::<CampaignEntry>(value)?)));
+        let entries = roster
+            .registry_entries(CAMPAIGNS_SECTION, None)
+            .filter_map(|(name, value)| Some((name, parse_value::<CampaignEntry>(value)?)));
         let open = entries.filter(|(_, entry)| {
-            *entry.campaign.product_key == *device.product_key && matches!(entry.stage, CampaignStage::Running | CampaignStage::Paused)
+            *entry.campaign.product_key == *device.product_key
+                && matches!(entry.stage, CampaignStage::Running | CampaignStage::Paused)
         });
         let with_firmware = open.filter_map(|(name, entry)| {
             let firmware = lookup_firmware(&roster, &entry.campaign.product_key, &entry.campaign.version)?;
@@ -120,8 +143,8 @@ impl DevicePlatform {
         with_firmware.collect()
     }
 
-    /// Changes the progress of a device in a campaign, and returns it. `change` is called again if somebody else has
-    /// changed the entry in the meantime.
+    /// Applies `change` to a device's progress in a campaign, and returns the result. `change` is called again if the
+    /// entry was modified concurrently.
     pub(super) async fn update_upgrade(
         &self,
         campaign: &str,

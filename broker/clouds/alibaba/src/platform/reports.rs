@@ -1,5 +1,5 @@
-//! What devices say about their firmware, as it arrives: which version they run, how far an upgrade is, whether there
-//! is a new version.
+//! Recognizes and queues the firmware (OTA) reports that devices publish: their version, their progress, and requests
+//! for firmware.
 
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -11,34 +11,37 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::device::DeviceId;
 
-/// Queues, and so reports that are handled at the same time.
+/// The number of queues, and so of reports that are handled concurrently.
 const REPORT_QUEUE_COUNT: usize = 64;
 
+/// The kind of a firmware report, which follows from its topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OtaReportKind {
     Version,
     Progress,
-    /// The device asks for firmware. `Get` is answered even if there is none.
+    /// A request for firmware, which only gets a reply if there is some.
     Request,
+    /// A request for firmware, which always gets a reply.
     Get,
 }
 
+/// A firmware report that is waiting to be handled.
 pub struct OtaReport {
     pub device: DeviceId,
     pub kind: OtaReportKind,
     pub payload: Bytes,
-    /// Dropped once the report was handled.
+    /// Dropped once the report is handled, which wakes the publisher.
     pub handled: oneshot::Sender<()>,
 }
 
-/// All reports of one device go through the same queue, and so stay in order.
+/// The queues of firmware reports. All reports of one device use the same queue, and so stay in order.
 pub struct OtaReportQueues {
     queues: Vec<mpsc::Sender<OtaReport>>,
     hasher: RandomState,
     dropped: Counter,
 }
 
-/// Only topics of the device itself count: `/ota/device/…/{ProductKey}/{DeviceName}` and
+/// Returns the kind of report on one of the device's own topics: `/ota/device/…/{ProductKey}/{DeviceName}` or
 /// `/sys/{ProductKey}/{DeviceName}/…`.
 fn classify_topic(topic: &str, device: &DeviceId) -> Option<OtaReportKind> {
     let (rest, is_ota) = match topic.strip_prefix("/ota/device/") {
@@ -51,7 +54,8 @@ fn classify_topic(topic: &str, device: &DeviceId) -> Option<OtaReportKind> {
         return (rest == "/thing/ota/firmware/get").then_some(OtaReportKind::Get);
     }
     let (kind, device_levels) = rest.split_once('/')?;
-    let is_own = device_levels.strip_prefix(&**product_key).and_then(|device_levels| device_levels.strip_prefix('/')) == Some(&**device_name);
+    let is_own = device_levels.strip_prefix(&**product_key).and_then(|device_levels| device_levels.strip_prefix('/'))
+        == Some(&**device_name);
     match kind {
         "inform" if is_own => Some(OtaReportKind::Version),
         "progress" if is_own => Some(OtaReportKind::Progress),
@@ -61,18 +65,23 @@ fn classify_topic(topic: &str, device: &DeviceId) -> Option<OtaReportKind> {
 }
 
 impl OtaReportQueues {
-    /// `room`: how many reports may wait.
+    /// Creates queues for `capacity` reports in total, and returns their receivers.
     pub fn new(capacity: usize) -> (Self, Vec<mpsc::Receiver<OtaReport>>) {
-        let (queues, receivers) = (0..REPORT_QUEUE_COUNT).map(|_| mpsc::channel(capacity.div_ceil(REPORT_QUEUE_COUNT))).unzip();
-        (OtaReportQueues { queues, hasher: RandomState::new(), dropped: table::DEVICE_REPORTS_DROPPED.counter(&[]) }, receivers)
+        let (queues, receivers) =
+            (0..REPORT_QUEUE_COUNT).map(|_| mpsc::channel(capacity.div_ceil(REPORT_QUEUE_COUNT))).unzip();
+        (
+            OtaReportQueues { queues, hasher: RandomState::new(), dropped: table::DEVICE_REPORTS_DROPPED.counter(&[]) },
+            receivers,
+        )
     }
 
-    /// `None` if the message is no report. The channel closes once the report was handled, or dropped.
+    /// Queues the message if it is a report. The returned channel closes once the report is handled, or dropped because
+    /// its queue is full.
     pub fn submit(&self, device: &DeviceId, message: &Message) -> Option<oneshot::Receiver<()>> {
         let kind = classify_topic(&message.topic, device)?;
         let (handled, waiting) = oneshot::channel();
         let queue = &self.queues[self.hasher.hash_one(device) as usize % REPORT_QUEUE_COUNT];
-        // A copy, because the payload is a part of a larger buffer that would be kept with it.
+        // Copy the payload, because it is a slice of a larger buffer that it would keep alive.
         let report =
             OtaReport { device: device.clone(), kind, payload: Bytes::copy_from_slice(&message.payload), handled };
         if queue.try_send(report).is_err() {
