@@ -35,6 +35,7 @@ use super::{
     relay,
     state::AdminState,
 };
+use crate::responses::{BadRequest, NodeStarting};
 use journal::{AuditEntry, AuditJournal};
 
 /// How long the audit list waits for another node's entries.
@@ -183,9 +184,8 @@ pub struct AuditList {
     get, operation_id = "audit", path = "/api/v1/audit", tag = "cluster", params(AuditQuery),
     responses(
         (status = 200, description = "One page of the list", body = AuditList),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 500, description = "The file cannot be read", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        (status = 500, description = "The audit files cannot be read"),
+        BadRequest, NodeStarting,
     )
 )]
 pub(super) async fn list_audit_entries(

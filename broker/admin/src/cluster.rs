@@ -23,6 +23,7 @@ use super::{
     state::AdminState,
     warnings::{self, ClusterWarning},
 };
+use crate::responses::{BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NodeStarting};
 use nodes::node_name;
 
 /// The status of the cluster, as seen by the responding node.
@@ -94,8 +95,7 @@ const MAX_SESSIONS_HASHED_BY_DEFAULT: usize = 100_000;
     get, operation_id = "cluster", path = "/api/v1/cluster", tag = "cluster", params(ClusterQuery),
     responses(
         (status = 200, description = "The cluster", body = ClusterView),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub(super) async fn get_cluster(
@@ -200,7 +200,7 @@ pub struct LimitsBody {
     get, operation_id = "limits", path = "/api/v1/limits", tag = "cluster",
     responses(
         (status = 200, description = "The limits", body = LimitsBody),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        NodeStarting,
     )
 )]
 pub(super) async fn get_limits(State(state): State<AdminState>) -> Result<Json<LimitsBody>, Problem> {
@@ -215,11 +215,8 @@ pub(super) async fn get_limits(State(state): State<AdminState>) -> Result<Json<L
 #[utoipa::path(
     put, path = "/api/v1/limits", tag = "cluster", request_body = LimitsBody,
     responses(
-        (status = 200, description = "The limits now in force", body = LimitsBody),
-        (status = 400, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body was not sent as application/json", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "A limit in the body is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The new limits", body = LimitsBody),
+        BadRequest, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub(super) async fn set_limits(

@@ -21,6 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{extract::ApiQuery, paging, problem::Problem, state::AdminState};
+use crate::responses::BadRequest;
 
 const MAX_EVENTS_PER_PAGE: usize = 10_000;
 /// How many events one request scans for matches before it returns a short page.
@@ -100,10 +101,10 @@ pub struct EventList {
         (status = 200, description = "One page of events, or a stream of them", content(
             (EventList = "application/json"), (String = "text/event-stream")
         )),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 410, description = "These events are no longer stored", body = Problem, content_type = "application/problem+json"),
-        (status = 500, description = "The event log could not be read", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting, or has too many streams", body = Problem, content_type = "application/problem+json"),
+        (status = 410, description = "These events are no longer stored"),
+        (status = 500, description = "The event log could not be read"),
+        (status = 503, description = "The node is still starting, or has too many streams"),
+        BadRequest,
     )
 )]
 pub(super) async fn list_events(

@@ -19,7 +19,7 @@ pub struct HealthResponse {
     get, path = "/healthz", tag = "health",
     responses(
         (status = 200, description = "The process is running", body = HealthResponse),
-        (status = 503, description = "The node has failed, and is about to exit", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "The node has failed, and is about to exit"),
     )
 )]
 pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<HealthResponse>, Problem> {
@@ -34,7 +34,7 @@ pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<Heal
     get, path = "/readyz", tag = "health",
     responses(
         (status = 200, description = "The node can serve clients", body = HealthResponse),
-        (status = 503, description = "The node cannot serve clients; the body says why", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "The node cannot serve clients; `detail` has the reason"),
     )
 )]
 pub(super) async fn readyz(State(state): State<AdminState>) -> Result<Json<HealthResponse>, Problem> {

@@ -26,6 +26,7 @@ mod reasons;
 pub mod registry;
 mod relay;
 pub mod reloader;
+pub mod responses;
 mod retained;
 mod routes;
 mod sessions;

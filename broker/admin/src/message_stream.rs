@@ -30,6 +30,7 @@ use super::{
     problem::Problem,
     state::{AdminState, MAX_MESSAGE_STREAMS},
 };
+use crate::responses::BadRequest;
 
 const MAX_FILTERS: usize = 100;
 /// Longer payloads are truncated to this size.
@@ -77,8 +78,8 @@ pub struct ReceivedView {
     get, operation_id = "messages", path = "/api/v1/messages", tag = "messages", params(MessagesQuery),
     responses(
         (status = 200, description = "A stream of messages", body = ReceivedView, content_type = "text/event-stream"),
-        (status = 400, description = "A filter is missing or not valid, or a query parameter is unknown", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node cannot serve clients, or has too many streams", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "The node cannot serve clients, or has too many streams"),
+        BadRequest,
     )
 )]
 pub(super) async fn stream_messages(

@@ -10,7 +10,7 @@ use axum::{
 use utoipa::{
     OpenApi,
     openapi::{
-        Components, ContentBuilder, Info, OpenApiBuilder, PathItem, Ref, RefOr, Response, ResponseBuilder,
+        Components, ContentBuilder, Info, OpenApiBuilder, PathItem, Ref, RefOr, Response,
         path::Operation,
         security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme},
     },
@@ -36,7 +36,7 @@ pub(super) fn base_document() -> utoipa::openapi::OpenApi {
     let info = Info::builder()
         .title("Rollcall")
         .version(env!("CARGO_PKG_VERSION"))
-        .description(Some("The HTTP interface of the MQTT broker Rollcall: its cluster, clients, events, and who may do what. Errors are RFC 9457 problem JSON."))
+        .description(Some("The admin API of the Rollcall MQTT broker: cluster, clients, events and access control. Errors are RFC 9457 problem details."))
         .build();
     let mut components = CommonSchemas::openapi().components.unwrap_or_else(Components::new);
     components.add_security_scheme("token", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
@@ -50,12 +50,26 @@ pub(super) fn add_security(document: &mut utoipa::openapi::OpenApi, roles: &Rout
             let Some(required_role) = roles.required_role(&method, Some(path)) else { continue };
             operation.security = Some(vec![SecurityRequirement::new("token", Vec::<String>::new())]);
             let mut add_response = |status: &str, description: &str| {
-                let refusal = RefOr::T(problem_response(description));
-                operation.responses.responses.entry(status.to_owned()).or_insert(refusal);
+                let response = RefOr::T(Response::new(description));
+                operation.responses.responses.entry(status.to_owned()).or_insert(response);
             };
-            add_response("401", "The token is missing or wrong");
+            add_response("401", "The token is missing or invalid");
             if required_role > Role::Metrics {
-                add_response("403", &format!("This needs the role {required_role}; the token is for a lesser one"));
+                add_response("403", &format!("This requires the role {required_role}"));
+            }
+        }
+    }
+}
+
+/// Gives every 4xx and 5xx response the [`Problem`] body, so that routes only declare a status and a description.
+pub(super) fn add_error_bodies(document: &mut utoipa::openapi::OpenApi) {
+    let problem = ContentBuilder::new().schema(Some(Ref::from_schema_name("Problem"))).build();
+    for (_, operation) in document.paths.paths.values_mut().flat_map(operations) {
+        for (status, response) in &mut operation.responses.responses {
+            if let RefOr::T(response) = response
+                && status.starts_with(['4', '5'])
+            {
+                response.content.insert(PROBLEM_CONTENT_TYPE.to_owned(), problem.clone());
             }
         }
     }
@@ -71,11 +85,6 @@ pub(super) fn operations(item: &mut PathItem) -> impl Iterator<Item = (Method, &
         (Method::PATCH, &mut item.patch),
     ];
     all.into_iter().filter_map(|(method, operation)| Some((method, operation.as_mut()?)))
-}
-
-fn problem_response(description: &str) -> Response {
-    let content = ContentBuilder::new().schema(Some(Ref::from_schema_name("Problem"))).build();
-    ResponseBuilder::new().description(description).content(PROBLEM_CONTENT_TYPE, content).build()
 }
 
 /// Returns this OpenAPI document.

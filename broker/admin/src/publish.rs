@@ -21,6 +21,7 @@ use super::{
     sessions::session_not_found,
     state::AdminState,
 };
+use crate::responses::{BadRequest, BodyNotJson, BodyTooLarge, ClusterUnavailable, InvalidBody};
 
 /// How long the cluster may take to accept a message. It is shorter than the usual timeout of HTTP clients.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -70,12 +71,8 @@ pub struct PublishResponse {
     post, path = "/api/v1/publish", tag = "messages", request_body = PublishRequest,
     responses(
         (status = 200, description = "The message was published", body = PublishResponse),
-        (status = 400, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such client", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body was not sent as application/json", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "The topic or the body is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "There is no such client"),
+        BadRequest, BodyTooLarge, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub(super) async fn publish(

@@ -21,6 +21,7 @@ use super::{
     publish::publish_and_wait,
     state::AdminState,
 };
+use crate::responses::{BadRequest, ClusterUnavailable};
 
 /// How many bytes of messages one shard may contribute to a page.
 const MAX_PAGE_BYTES_PER_SHARD: usize = 1 << 20;
@@ -76,8 +77,7 @@ impl From<&Message> for RetainedView {
     get, operation_id = "retained", path = "/api/v1/retained", tag = "messages", params(RetainedQuery),
     responses(
         (status = 200, description = "One page of the list", body = RetainedList),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting, or the cluster did not answer in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, ClusterUnavailable,
     )
 )]
 pub(super) async fn list_retained(
@@ -118,8 +118,7 @@ pub struct ClearResponse {
     delete, operation_id = "clear", path = "/api/v1/retained", tag = "messages", params(ClearQuery),
     responses(
         (status = 200, description = "The messages were cleared", body = ClearResponse),
-        (status = 400, description = "The filter is missing or not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting, or the cluster did not answer in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, ClusterUnavailable,
     )
 )]
 pub(super) async fn clear_retained(

@@ -79,6 +79,8 @@ impl ApiRoutes {
         let (router, mut document) =
             OpenApiRouter::with_openapi(openapi::base_document()).merge(self.router).split_for_parts();
         openapi::add_security(&mut document, &self.roles);
+        // After the security, so that 401 and 403 get a body too.
+        openapi::add_error_bodies(&mut document);
         (router, document, self.roles)
     }
 }

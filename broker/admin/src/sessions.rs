@@ -22,6 +22,7 @@ use super::{
     problem::Problem,
     state::AdminState,
 };
+use crate::responses::{BadRequest, ClusterUnavailable, NodeStarting, NotFound};
 use search::{SessionSearch, SessionSearchPage};
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -259,8 +260,7 @@ fn add_disconnect_reasons(cluster: &Cluster, sessions: &mut [SessionView]) {
     get, operation_id = "sessions", path = "/api/v1/sessions", tag = "sessions", params(SessionsQuery),
     responses(
         (status = 200, description = "One page of the list", body = SessionList),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub(super) async fn list_sessions(
@@ -296,9 +296,7 @@ pub(super) async fn list_sessions(
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary")),
     responses(
         (status = 200, description = "The session", body = SessionDetails),
-        (status = 400, description = "The client id is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such session", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub(super) async fn get_session(
@@ -329,9 +327,7 @@ pub(super) struct KickQuery {
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary"), KickQuery),
     responses(
         (status = 204, description = "The client was disconnected"),
-        (status = 400, description = "The request is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such session", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, ClusterUnavailable,
     )
 )]
 pub(super) async fn kick_session(

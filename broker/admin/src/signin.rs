@@ -64,7 +64,7 @@ pub struct SignInStatus {
 /// Returns the caller's identity and the available sign-in methods.
 #[utoipa::path(
     get, operation_id = "signin", path = "/api/v1/signin", tag = "operators",
-    responses((status = 200, description = "Who asks, with their role", body = SignInStatus))
+    responses((status = 200, description = "The sign-in status", body = SignInStatus))
 )]
 pub(super) async fn get_sign_in_status(
     State(state): State<AdminState>,
@@ -88,7 +88,7 @@ pub(super) async fn get_sign_in_status(
 /// token with each request instead.
 #[utoipa::path(
     post, path = "/api/v1/signin", tag = "operators",
-    responses((status = 204, description = "The answer sets the cookie, unless nobody has to sign in"))
+    responses((status = 204, description = "The response sets the cookie, unless authentication is disabled"))
 )]
 pub(super) async fn sign_in(
     State(state): State<AdminState>,
@@ -108,9 +108,9 @@ pub(super) async fn sign_in(
 #[utoipa::path(
     delete, path = "/api/v1/signin", tag = "operators",
     responses(
-        (status = 204, description = "Nobody is signed in any more"),
-        (status = 409, description = "Too many sessions were signed out in a short time", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time. The browser has lost its cookie, but a copy of it would be accepted", body = Problem, content_type = "application/problem+json"),
+        (status = 204, description = "The session has ended"),
+        (status = 409, description = "Too many sessions were signed out in a short time"),
+        (status = 503, description = "The cluster timed out. The cookie was cleared, but a copy of it is still valid"),
     )
 )]
 pub(super) async fn sign_out(

@@ -11,6 +11,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::extract::ApiQuery;
 use crate::problem::Problem;
+use crate::responses::{BadRequest, NodeStarting};
 use crate::state::AdminState;
 use crate::warnings::wall_ms_ago;
 
@@ -117,8 +118,7 @@ impl ActivityView {
     get, operation_id = "activity", path = "/api/v1/activity", tag = "cluster", params(ActivityQuery),
     responses(
         (status = 200, description = "The samples of each node", body = ActivityList),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn list_activity(

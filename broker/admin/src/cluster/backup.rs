@@ -23,9 +23,9 @@ const MAX_BUFFERED_CHUNKS: usize = 4;
 #[utoipa::path(
     get, operation_id = "backup", path = "/api/v1/backup", tag = "cluster",
     responses(
-        (status = 200, description = "The content of the file", body = String, content_type = "application/octet-stream"),
-        (status = 409, description = "This node is sending a backup already", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting, or a Raft group has no leader", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The backup file", body = String, content_type = "application/octet-stream"),
+        (status = 409, description = "This node is already sending a backup"),
+        (status = 503, description = "The node is still starting, or a Raft group has no leader"),
     )
 )]
 pub async fn download_backup(State(state): State<AdminState>) -> Result<Response, Problem> {

@@ -7,6 +7,7 @@ use utoipa::ToSchema;
 
 use crate::extract::ApiPath;
 use crate::problem::Problem;
+use crate::responses::{BadRequest, NodeStarting};
 use crate::state::AdminState;
 
 /// The outcome of a change.
@@ -24,12 +25,11 @@ pub struct ChangeView {
 /// Returns the outcome of a change whose request failed with 503 and a change number.
 #[utoipa::path(
     get, path = "/api/v1/changes/{change}", tag = "cluster",
-    params(("change" = u32, Path, description = "The number from that answer")),
+    params(("change" = u32, Path, description = "The change number from the 503 response")),
     responses(
-        (status = 200, description = "What this node knows about the change", body = ChangeView),
-        (status = 400, description = "The path does not end in a number", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "This node has no change with this number", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The outcome, as far as this node knows it", body = ChangeView),
+        (status = 404, description = "This node has no change with this number"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn change(

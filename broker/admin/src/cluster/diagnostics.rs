@@ -14,6 +14,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::nodes::node_id_by_name;
 use crate::extract::{ApiPath, ApiQuery};
 use crate::problem::Problem;
+use crate::responses::{BadRequest, NotFound};
 use crate::state::AdminState;
 use crate::{paging, relay};
 
@@ -80,12 +81,11 @@ impl LogLine {
 /// role.
 #[utoipa::path(
     get, operation_id = "log", path = "/api/v1/nodes/{name}/log", tag = "nodes",
-    params(("name" = String, Path, description = "The node"), LogQuery),
+    params(("name" = String, Path, description = "The name of the node"), LogQuery),
     responses(
         (status = 200, description = "The lines", body = LogLineList),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such node", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node cannot be reached", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "The node cannot be reached"),
+        BadRequest, NotFound,
     )
 )]
 pub async fn get_node_log(
@@ -120,11 +120,11 @@ pub struct SettingList {
 /// Returns a node's effective configuration, without secrets.
 #[utoipa::path(
     get, operation_id = "configuration", path = "/api/v1/nodes/{name}/configuration", tag = "nodes",
-    params(("name" = String, Path, description = "The node")),
+    params(("name" = String, Path, description = "The name of the node")),
     responses(
         (status = 200, description = "All keys and their values", body = SettingList),
-        (status = 404, description = "There is no such node", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node cannot be reached", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "The node cannot be reached"),
+        NotFound,
     )
 )]
 pub async fn get_node_configuration(

@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 
 use crate::extract::ApiPath;
 use crate::problem::Problem;
+use crate::responses::{ClusterUnavailable, NodeStarting, NotFound, StateConflict};
 use crate::state::AdminState;
 use crate::warnings::wall_ms_ago;
 
@@ -92,7 +93,7 @@ fn state_name(state: NodeState) -> &'static str {
     get, operation_id = "nodes", path = "/api/v1/nodes", tag = "cluster",
     responses(
         (status = 200, description = "The nodes", body = NodeList),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        NodeStarting,
     )
 )]
 pub async fn list_nodes(State(state): State<AdminState>) -> Result<Json<NodeList>, Problem> {
@@ -108,12 +109,12 @@ pub async fn list_nodes(State(state): State<AdminState>) -> Result<Json<NodeList
 /// The node stops accepting connections, moves its clients to other nodes at `drain.rate`, and then exits. It remains a
 /// member of the cluster. Its `state` and `connections` show the progress.
 #[utoipa::path(
-    post, operation_id = "drain", path = "/api/v1/nodes/{name}/drain", tag = "cluster", params(("name" = String, Path, description = "The node")),
+    post, operation_id = "drain", path = "/api/v1/nodes/{name}/drain", tag = "cluster", params(("name" = String, Path, description = "The name of the node")),
     responses(
-        (status = 202, description = "The node was asked to drain", body = NodeView),
-        (status = 404, description = "There is no such node", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The node is not up", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node cannot be reached", body = Problem, content_type = "application/problem+json"),
+        (status = 202, description = "The node has started to drain", body = NodeView),
+        (status = 409, description = "The node is not up"),
+        (status = 503, description = "The node cannot be reached"),
+        NotFound,
     )
 )]
 pub async fn drain_node(
@@ -132,12 +133,10 @@ pub async fn drain_node(
 /// directory cannot be reused. The request is rejected if the remaining nodes would have no majority. The removal is
 /// complete when the node is no longer listed.
 #[utoipa::path(
-    delete, operation_id = "remove", path = "/api/v1/nodes/{name}", tag = "cluster", params(("name" = String, Path, description = "The node")),
+    delete, operation_id = "remove", path = "/api/v1/nodes/{name}", tag = "cluster", params(("name" = String, Path, description = "The name of the node")),
     responses(
-        (status = 202, description = "The node has begun to leave the cluster", body = NodeView),
-        (status = 404, description = "There is no such node", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The cluster refuses the change in its present state", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 202, description = "The node has started to leave the cluster", body = NodeView),
+        NotFound, StateConflict, ClusterUnavailable,
     )
 )]
 pub async fn remove_node(
@@ -177,7 +176,7 @@ pub struct RebalanceResponse {
     post, path = "/api/v1/rebalance", tag = "cluster",
     responses(
         (status = 202, description = "Clients are being moved", body = RebalanceResponse),
-        (status = 503, description = "A node cannot be reached", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "A node cannot be reached"),
     )
 )]
 pub async fn rebalance(State(state): State<AdminState>) -> Result<(StatusCode, Json<RebalanceResponse>), Problem> {
@@ -227,9 +226,9 @@ fn node_view(cluster: &Cluster, id: NodeId, name: &str) -> Result<Json<NodeView>
 #[utoipa::path(
     post, path = "/api/v1/reload", tag = "nodes",
     responses(
-        (status = 200, description = "The keys whose values have changed, by whether the new value is in force", body = Changes),
-        (status = 422, description = "The configuration is not valid; nothing was changed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The changed keys, grouped by whether the new value is in effect", body = Changes),
+        (status = 422, description = "The configuration is not valid; nothing was changed"),
+        NodeStarting,
     )
 )]
 pub async fn reload(State(state): State<AdminState>) -> Result<Json<Changes>, Problem> {

@@ -17,6 +17,9 @@ use super::{check_name, decode_entry, encode_entry, list_entries, remove_entry, 
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
+use crate::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NodeStarting, NotFound, UpgradeRequired,
+};
 use crate::state::AdminState;
 
 /// A user that MQTT clients can authenticate as.
@@ -86,8 +89,7 @@ macro_rules! section {
             summary = concat!("Lists all ", $all_of, " by name."),
             responses(
                 (status = 200, description = "One page of the list", body = List<$view>),
-                (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-                (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+                BadRequest, NodeStarting,
             )
         )]
         pub async fn $all(
@@ -102,9 +104,7 @@ macro_rules! section {
             summary = concat!("Shows ", $a, "."),
             responses(
                 (status = 200, description = "The entry", body = $view),
-                (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-                (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-                (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+                BadRequest, NotFound, NodeStarting,
             )
         )]
         pub async fn $get(
@@ -117,17 +117,12 @@ macro_rules! section {
         #[utoipa::path(
             put, path = $one, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
             summary = concat!("Creates or changes ", $a, "."),
-            description = "Within a second this applies to open connections too.",
+            description = "The change applies to open connections within a second.",
             request_body = $body,
             responses(
                 (status = 201, description = "The entry was created"),
                 (status = 204, description = "The entry was changed"),
-                (status = 400, description = "The name or the body is not valid", body = Problem, content_type = "application/problem+json"),
-                (status = 409, description = "A node of an earlier version does not know this yet: upgrade it first", body = Problem,
-                 content_type = "application/problem+json"),
-                (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-                (status = 422, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
-                (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+                BadRequest, UpgradeRequired, BodyNotJson, InvalidBody, ClusterUnavailable,
             )
         )]
         pub async fn $put(
@@ -142,14 +137,10 @@ macro_rules! section {
         #[utoipa::path(
             delete, path = $one, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
             summary = concat!("Removes ", $a, "."),
-            description = "Within a second this applies to open connections too.",
+            description = "The change applies to open connections within a second.",
             responses(
                 (status = 204, description = "The entry was removed"),
-                (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-                (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-                (status = 409, description = "A node of an earlier version does not know this yet: upgrade it first", body = Problem,
-                 content_type = "application/problem+json"),
-                (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+                BadRequest, NotFound, UpgradeRequired, ClusterUnavailable,
             )
         )]
         pub async fn $delete(

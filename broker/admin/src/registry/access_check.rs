@@ -11,6 +11,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::extract::ApiQuery;
 use crate::problem::Problem;
+use crate::responses::{BadRequest, NodeStarting};
 use crate::state::AdminState;
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -91,8 +92,7 @@ pub struct CheckView {
     get, operation_id = "check", path = "/api/v1/access/check", tag = "access", params(CheckQuery),
     responses(
         (status = 200, description = "The decision", body = CheckView),
-        (status = 400, description = "A query parameter is missing, unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn check_access(

@@ -14,6 +14,9 @@ use super::{decode_entry, encode_entry, find_entry, list_entries, remove_entry, 
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
+use crate::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NodeStarting, NotFound, StateConflict,
+};
 use crate::state::AdminState;
 
 /// The registry section whose only entry is the registration code.
@@ -69,8 +72,7 @@ fn authority_view(sn: &str, value: &Bytes) -> Result<AuthorityView, Problem> {
     post, path = "/api/v1/ca-certificates/registration-code", tag = "access",
     responses(
         (status = 200, description = "The code; it never changes", body = RegistrationCode),
-        (status = 409, description = "The cluster refuses the change in its present state", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        StateConflict, ClusterUnavailable,
     )
 )]
 pub async fn registration_code(State(state): State<AdminState>) -> Result<Json<RegistrationCode>, Problem> {
@@ -103,11 +105,8 @@ fn stored_registration_code(state: &AdminState) -> Result<Option<String>, Proble
     post, path = "/api/v1/ca-certificates", tag = "access", request_body = NewAuthority,
     responses(
         (status = 201, description = "The certificate was registered", body = AuthorityView),
-        (status = 400, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The certificate is registered already", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "A value in the body is not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "The certificate is already registered"),
+        BadRequest, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub async fn add_authority(
@@ -166,8 +165,7 @@ fn validate_authority(new: &NewAuthority, code: &str) -> Result<(String, CaCerti
     get, operation_id = "authorities", path = "/api/v1/ca-certificates", tag = "access", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<AuthorityView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn list_authorities(
@@ -182,9 +180,7 @@ pub async fn list_authorities(
     get, operation_id = "authority", path = "/api/v1/ca-certificates/{sn}", tag = "access", params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 200, description = "The entry", body = AuthorityView),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn get_authority(
@@ -202,10 +198,7 @@ pub async fn get_authority(
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The cluster refuses the change in its present state", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, StateConflict, ClusterUnavailable,
     )
 )]
 pub async fn remove_authority(
@@ -232,10 +225,7 @@ pub enum AuthorityAction {
     params(("sn" = String, Path, description = "The serial number"), ("switch" = AuthorityAction, Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
-        (status = 400, description = "The path is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, ConcurrentChange, ClusterUnavailable,
     )
 )]
 pub async fn switch_authority(
@@ -257,12 +247,7 @@ pub async fn switch_authority(
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 204, description = "The list was imported"),
-        (status = 400, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "A value in the body is not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, ConcurrentChange, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub async fn set_crl(

@@ -16,6 +16,9 @@ use super::{check_name, decode_entry, encode_entry, find_entry, list_entries, sh
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
+use crate::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NodeStarting, NotFound,
+};
 use crate::state::AdminState;
 
 const MAX_CLIENT_NAME_CHARS: usize = 128;
@@ -43,8 +46,7 @@ fn client_view(name: &str, value: &Bytes) -> Result<ClientView, Problem> {
     get, operation_id = "clients", path = "/api/v1/clients", tag = "access", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<ClientView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn list_clients(
@@ -59,9 +61,7 @@ pub async fn list_clients(
     get, operation_id = "client", path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
     responses(
         (status = 200, description = "The entry", body = ClientView),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn get_client(
@@ -81,12 +81,8 @@ pub async fn get_client(
     responses(
         (status = 201, description = "The entry was created"),
         (status = 204, description = "The entry was changed"),
-        (status = 400, description = "The name or the body is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time, or a node of an earlier version does not know this yet", body = Problem,
-         content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "A value in the body is not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "The entry was changed concurrently, or a node must be upgraded first"),
+        BadRequest, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub async fn set_client(
@@ -119,10 +115,7 @@ pub async fn set_client(
     delete, path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, ConcurrentChange, ClusterUnavailable,
     )
 )]
 pub async fn remove_client(

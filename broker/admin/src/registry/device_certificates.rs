@@ -14,6 +14,9 @@ use super::{decode_entry, encode_entry, find_entry, list_entries, show_entry};
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
+use crate::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NodeStarting, NotFound,
+};
 use crate::state::AdminState;
 
 /// A device certificate to register.
@@ -52,11 +55,8 @@ fn certificate_view(sn: &str, value: &Bytes) -> Result<DeviceCertificateView, Pr
     post, operation_id = "add_device", path = "/api/v1/device-certificates", tag = "access", request_body = NewDeviceCertificate,
     responses(
         (status = 201, description = "The certificate was registered", body = DeviceCertificateView),
-        (status = 400, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The certificate is registered already", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "A value in the body is not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "The certificate is already registered"),
+        BadRequest, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub async fn add_device_certificate(
@@ -111,8 +111,7 @@ fn validate_certificate(
     get, operation_id = "devices", path = "/api/v1/device-certificates", tag = "access", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<DeviceCertificateView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn list_device_certificates(
@@ -128,9 +127,7 @@ pub async fn list_device_certificates(
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 200, description = "The entry", body = DeviceCertificateView),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn get_device_certificate(
@@ -159,11 +156,8 @@ pub enum CertificateAction {
     params(("sn" = String, Path, description = "The serial number"), ("change" = CertificateAction, Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
-        (status = 400, description = "The path is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The certificate is revoked, or somebody else changed it at the same time", body = Problem,
-         content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "The certificate is revoked, or was changed concurrently"),
+        BadRequest, NotFound, ClusterUnavailable,
     )
 )]
 pub async fn change_device_certificate(
@@ -186,10 +180,7 @@ pub async fn change_device_certificate(
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, ConcurrentChange, ClusterUnavailable,
     )
 )]
 pub async fn remove_device_certificate(

@@ -16,6 +16,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::encode_entry;
 use crate::extract::ApiQuery;
 use crate::problem::Problem;
+use crate::responses::{BadRequest, NodeStarting};
 use crate::state::AdminState;
 
 /// The registry section of the entry that would change.
@@ -99,8 +100,7 @@ fn parse_and_encode_entry<T: DeserializeOwned + Serialize>(
     get, path = "/api/v1/access/dry-run", tag = "access", params(DryRunQuery),
     responses(
         (status = 200, description = "The clients that the change would disconnect", body = DisconnectEstimate),
-        (status = 400, description = "A query parameter is missing, unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn dry_run(

@@ -29,6 +29,9 @@ use crate::auth::role::Role;
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{self, List, ListQuery, PageQuery};
 use crate::problem::Problem;
+use crate::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NodeStarting, NotFound, UpgradeRequired,
+};
 use crate::state::AdminState;
 
 /// A sink and its delivery progress. Secrets are shown as `…`. Sending `…` back leaves the secret unchanged.
@@ -97,8 +100,7 @@ fn sink_view(
     get, operation_id = "sinks", path = "/api/v1/sinks", tag = "events", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<SinkView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn list_sinks(
@@ -119,9 +121,7 @@ pub async fn list_sinks(
     get, operation_id = "sink", path = "/api/v1/sinks/{name}", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     responses(
         (status = 200, description = "The entry", body = SinkView),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn get_sink(
@@ -144,11 +144,7 @@ pub async fn get_sink(
     responses(
         (status = 201, description = "The entry was created"),
         (status = 204, description = "The entry was changed"),
-        (status = 400, description = "The name or the body is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "A value in the body is not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, ConcurrentChange, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub async fn set_sink(
@@ -171,10 +167,7 @@ pub async fn set_sink(
     delete, path = "/api/v1/sinks/{name}", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "A node of an earlier version does not know this yet: upgrade it first", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, UpgradeRequired, ClusterUnavailable,
     )
 )]
 pub async fn remove_sink(
@@ -200,9 +193,7 @@ pub async fn remove_sink(
     params(("name" = String, Path, description = "The name of the sink"), PageQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<DeadLetter>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such sink", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn list_dead_letters(
@@ -263,11 +254,8 @@ pub struct DeadLetterCount {
     post, operation_id = "retry", path = "/api/v1/sinks/{name}/dead-letters/retry", tag = "events",
     params(("name" = String, Path, description = "The name of the sink"), DeadLetterQuery),
     responses(
-        (status = 200, description = "The events will be sent again", body = DeadLetterCount),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such sink", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The dead letters will be retried", body = DeadLetterCount),
+        BadRequest, NotFound, ConcurrentChange, ClusterUnavailable,
     )
 )]
 pub async fn retry_dead_letters(
@@ -290,11 +278,8 @@ pub async fn retry_dead_letters(
     delete, operation_id = "remove_dead", path = "/api/v1/sinks/{name}/dead-letters", tag = "events",
     params(("name" = String, Path, description = "The name of the sink"), DeadLetterQuery),
     responses(
-        (status = 200, description = "The events were deleted", body = DeadLetterCount),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such sink", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "A node of an earlier version does not know this yet: upgrade it first", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The dead letters were deleted", body = DeadLetterCount),
+        BadRequest, NotFound, UpgradeRequired, ClusterUnavailable,
     )
 )]
 pub async fn remove_dead_letters(
@@ -326,11 +311,10 @@ pub struct ValidationQuery {
     get, operation_id = "validate", path = "/api/v1/sinks/{name}/validate", tag = "events",
     params(("name" = String, Path, description = "The name of the sink"), ValidationQuery),
     responses(
-        (status = 200, description = "The webhook is called from now on", body = String, content_type = "text/plain"),
-        (status = 400, description = "There is no code", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "The link is not, or no longer, valid", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else opened the link at the same time", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "Permission was granted", body = String, content_type = "text/plain"),
+        (status = 404, description = "The link is invalid or has expired"),
+        (status = 409, description = "The link was used concurrently"),
+        BadRequest, ClusterUnavailable,
     )
 )]
 pub async fn validate_webhook(

@@ -11,6 +11,7 @@ use crate::extract::ApiJson;
 use crate::paging;
 use crate::problem::Problem;
 use crate::registry::{check_name, encode_entry, write_entries};
+use crate::responses::{BodyNotJson, BodyTooLarge, ClusterUnavailable};
 use crate::state::AdminState;
 
 const MAX_RULE_NAME_CHARS: usize = 256;
@@ -50,12 +51,10 @@ pub struct BulkActionResponse {
 #[utoipa::path(
     post, operation_id = "change", path = "/api/v1/sessions", tag = "sessions", request_body = BulkActionRequest,
     responses(
-        (status = 200, description = "It was done", body = BulkActionResponse),
-        (status = 400, description = "The body is not JSON, or a client id cannot be part of a rule's name", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body was not sent as application/json", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "The body is not valid, or a client cannot be blocked by its id", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The action was applied", body = BulkActionResponse),
+        (status = 400, description = "The body is not JSON, or a client id is not valid in the name of a block rule"),
+        (status = 422, description = "The body is not valid, or a client cannot be blocked by its id"),
+        BodyTooLarge, BodyNotJson, ClusterUnavailable,
     )
 )]
 pub async fn apply_bulk_action(

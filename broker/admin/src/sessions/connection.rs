@@ -15,6 +15,7 @@ use crate::cluster::nodes::node_name;
 use crate::extract::ApiPath;
 use crate::problem::Problem;
 use crate::relay;
+use crate::responses::BadRequest;
 use crate::state::AdminState;
 
 /// The current connection of a client.
@@ -78,9 +79,9 @@ impl From<&PeerCertificate> for PeerCertificateView {
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary")),
     responses(
         (status = 200, description = "The connection", body = ConnectionView),
-        (status = 400, description = "The client id is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "The client is not connected", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting, or the client's node does not answer", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "The client is not connected"),
+        (status = 503, description = "The node is still starting, or the client's node does not respond"),
+        BadRequest,
     )
 )]
 pub async fn get_connection(

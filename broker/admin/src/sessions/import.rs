@@ -27,6 +27,7 @@ use crate::extract::ApiJson;
 use crate::paging;
 use crate::problem::Problem;
 use crate::registry::{check_name, encode_entry, write_entry};
+use crate::responses::{BadRequest, BodyNotJson, BodyTooLarge};
 use crate::state::AdminState;
 use session::ImportedSession;
 use stored_message::{ImportItemOutcome, ImportedMessage};
@@ -79,12 +80,10 @@ pub struct ImportSummary {
 #[utoipa::path(
     post, path = "/api/v1/import", tag = "sessions", request_body = ImportRequest,
     responses(
-        (status = 200, description = "What became of the items", body = ImportSummary),
-        (status = 400, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body was not sent as application/json", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "An item is not valid, or too large for this cluster; nothing was stored", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster is starting, is being upgraded, or could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The result of the import", body = ImportSummary),
+        (status = 422, description = "An item is not valid, or too large for this cluster; nothing was stored"),
+        (status = 503, description = "The cluster is starting, is being upgraded, or timed out"),
+        BadRequest, BodyTooLarge, BodyNotJson,
     )
 )]
 pub async fn import(

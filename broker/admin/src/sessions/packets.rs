@@ -25,6 +25,7 @@ use crate::events::{SSE_CONTENT_TYPE, SSE_KEEP_ALIVE_COMMENT, SSE_KEEP_ALIVE_INT
 use crate::extract::{ApiPath, ApiQuery};
 use crate::problem::Problem;
 use crate::relay;
+use crate::responses::BadRequest;
 use crate::state::AdminState;
 
 const DEFAULT_RECORDING_SECS: u64 = 300;
@@ -68,11 +69,11 @@ pub struct RecordedPacket {
     get, operation_id = "packets", path = "/api/v1/sessions/{clientid}/packets", tag = "sessions",
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary"), PacketsQuery),
     responses(
-        (status = 200, description = "The packets, until the time is over", content(
+        (status = 200, description = "A stream of packets, for the requested time", content(
             (RecordedPacket = "application/x-ndjson"), (String = "text/event-stream")
         )),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting, or makes too many recordings", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "The node is still starting, or has too many recordings"),
+        BadRequest,
     )
 )]
 pub async fn record_packets(

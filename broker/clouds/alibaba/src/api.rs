@@ -19,6 +19,9 @@ use rollcall_admin::Role::{Admin, Operator, Viewer};
 use rollcall_admin::extract::{ApiJson, ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
 use rollcall_admin::registry::{decode_entry, encode_entry, find_entry, list_entries, write_entry};
+use rollcall_admin::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NodeStarting, NotFound, StateConflict,
+};
 use rollcall_admin::{AdminState, ApiRoutes, Problem};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -95,8 +98,7 @@ fn check_secret(secret: Option<&String>) -> Result<(), Problem> {
     get, operation_id = "products", path = "/api/v1/products", tag = "devices", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<ProductView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub(super) async fn list_products(
@@ -111,9 +113,7 @@ pub(super) async fn list_products(
     get, operation_id = "product", path = "/api/v1/products/{product_key}", tag = "devices", params(("product_key" = String, Path, description = "The product's key")),
     responses(
         (status = 200, description = "The entry", body = ProductView),
-        (status = 400, description = "The key is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub(super) async fn get_product(
@@ -132,11 +132,7 @@ pub(super) async fn get_product(
     responses(
         (status = 201, description = "The entry was created"),
         (status = 204, description = "The entry was changed"),
-        (status = 400, description = "The key or the body is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The cluster refuses the change in its present state", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, StateConflict, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub(super) async fn set_product(
@@ -167,10 +163,8 @@ pub(super) async fn set_product(
     params(("product_key" = String, Path, description = "The product's key")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The key is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The product still has devices", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "The product still has devices"),
+        BadRequest, NotFound, ClusterUnavailable,
     )
 )]
 pub(super) async fn remove_product(

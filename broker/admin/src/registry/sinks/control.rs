@@ -16,6 +16,7 @@ use utoipa::ToSchema;
 use crate::extract::{ApiJson, ApiPath};
 use crate::problem::Problem;
 use crate::registry::{decode_entry, encode_entry, find_entry};
+use crate::responses::{BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NotFound};
 use crate::state::AdminState;
 
 /// How often a replay is attempted if the sink concurrently stores a newer position.
@@ -26,10 +27,8 @@ const MAX_REPLAY_ATTEMPTS: u32 = 5;
     post, path = "/api/v1/sinks/{name}/pause", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     responses(
         (status = 204, description = "The sink is paused"),
-        (status = 400, description = "The request is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such sink", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time, or a node has an earlier version", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "The entry was changed concurrently, or a node must be upgraded first"),
+        BadRequest, NotFound, ClusterUnavailable,
     )
 )]
 pub async fn pause_sink(
@@ -45,10 +44,7 @@ pub async fn pause_sink(
     post, path = "/api/v1/sinks/{name}/resume", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     responses(
         (status = 204, description = "The sink is not paused"),
-        (status = 400, description = "The request is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such sink", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, ConcurrentChange, ClusterUnavailable,
     )
 )]
 pub async fn resume_sink(
@@ -126,13 +122,9 @@ impl ReplayRequest {
     post, path = "/api/v1/sinks/{name}/replay", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     request_body = ReplayRequest,
     responses(
-        (status = 204, description = "The sink goes on from there"),
-        (status = 400, description = "The request is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such sink", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "The sink cannot go back to this position", body = Problem, content_type = "application/problem+json"),
+        (status = 204, description = "The sink continues from this position"),
+        (status = 422, description = "The sink cannot be rewound to this position"),
+        BadRequest, NotFound, ConcurrentChange, BodyNotJson, ClusterUnavailable,
     )
 )]
 pub async fn replay_sink(
@@ -185,13 +177,9 @@ pub struct TestMessage {
     post, path = "/api/v1/sinks/{name}/test", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     request_body = TestMessage,
     responses(
-        (status = 204, description = "It has worked"),
-        (status = 400, description = "The request is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such sink", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "It has not worked; the detail says why", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "The topic is not valid", body = Problem, content_type = "application/problem+json"),
+        (status = 204, description = "The test succeeded"),
+        (status = 409, description = "The test failed; `detail` has the reason"),
+        BadRequest, NotFound, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub async fn test_sink(

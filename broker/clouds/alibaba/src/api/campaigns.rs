@@ -11,6 +11,9 @@ use rollcall_admin::paging::{List, ListQuery};
 use rollcall_admin::registry::{
     decode_entry, encode_entry, find_entry, list_entries, list_entries_with_prefix, write_entries, write_entry,
 };
+use rollcall_admin::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NodeStarting, NotFound, StateConflict,
+};
 use rollcall_admin::{AdminState, Problem};
 use rollcall_config::is_valid_name;
 use rollcall_state::roster::Roster;
@@ -57,8 +60,7 @@ fn campaign_view(roster: &Roster, name: &str, value: &Bytes) -> Result<CampaignV
     get, operation_id = "campaigns", path = "/api/v1/campaigns", tag = "devices", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<CampaignView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn list_campaigns(
@@ -74,9 +76,7 @@ pub async fn list_campaigns(
     get, operation_id = "campaign", path = "/api/v1/campaigns/{name}", tag = "devices", params(("name" = String, Path, description = "The name of the campaign")),
     responses(
         (status = 200, description = "The entry", body = CampaignView),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn get_campaign(
@@ -97,11 +97,7 @@ pub async fn get_campaign(
     responses(
         (status = 201, description = "The campaign was started"),
         (status = 204, description = "The entry was changed"),
-        (status = 400, description = "The name or the body is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The cluster refuses the change in its present state", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "A value in the body is not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, StateConflict, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub async fn set_campaign(
@@ -176,10 +172,8 @@ pub enum CampaignAction {
     params(("name" = String, Path, description = "The name of the campaign"), ("change" = CampaignAction, Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
-        (status = 400, description = "The name is not valid, or there is no such action", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The campaign has ended already", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "The campaign has already ended"),
+        BadRequest, NotFound, ClusterUnavailable,
     )
 )]
 pub async fn change_campaign(
@@ -210,10 +204,7 @@ pub async fn change_campaign(
     delete, path = "/api/v1/campaigns/{name}", tag = "devices", params(("name" = String, Path, description = "The name of the campaign")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The cluster refuses the change in its present state", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, StateConflict, ClusterUnavailable,
     )
 )]
 pub async fn remove_campaign(
@@ -250,10 +241,8 @@ pub struct UpgradesQuery {
     get, operation_id = "upgrades", path = "/api/v1/campaigns/{name}/devices", tag = "devices",
     params(("name" = String, Path, description = "The name of the campaign"), UpgradesQuery),
     responses(
-        (status = 200, description = "One page of the list; with `state` a page may have fewer entries than `limit` although more follow", body = List<UpgradeView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such campaign", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "One page of the list; with `state`, it may be short although more follow", body = List<UpgradeView>),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn list_upgrades(

@@ -13,6 +13,9 @@ use rollcall_access::registry::parse_value;
 use rollcall_admin::extract::{ApiJson, ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
 use rollcall_admin::registry::{decode_entry, entry_not_found, find_entry, list_entries_with_prefix, write_entry};
+use rollcall_admin::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NodeStarting, NotFound, StateConflict,
+};
 use rollcall_admin::{AdminState, Problem};
 use rollcall_state::roster::Roster;
 use rollcall_util::spreadsheet::CsvTable;
@@ -96,9 +99,7 @@ fn parse_device_id(product_key: &str, device_name: &str) -> Result<DeviceId, Pro
     params(("product_key" = String, Path, description = "The product's key"), ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<DeviceView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such product", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn list_devices(
@@ -120,9 +121,7 @@ pub async fn list_devices(
     params(("product_key" = String, Path, description = "The product's key"), ("device_name" = String, Path, description = "The name of the device")),
     responses(
         (status = 200, description = "The entry", body = DeviceView),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn get_device(
@@ -151,12 +150,7 @@ fn find_device(state: &AdminState, id: &DeviceId) -> Result<Bytes, Problem> {
     responses(
         (status = 201, description = "The device was created; the body has its secret if one was generated", body = GeneratedSecret),
         (status = 204, description = "The device was changed"),
-        (status = 400, description = "The name or the body is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such product", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, ConcurrentChange, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub async fn set_device(
@@ -206,10 +200,7 @@ async fn save_device(state: &AdminState, id: &DeviceId, request: NewDevice) -> R
     params(("product_key" = String, Path, description = "The product's key"), ("device_name" = String, Path, description = "The name of the device")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The cluster refuses the change in its present state", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, StateConflict, ClusterUnavailable,
     )
 )]
 pub async fn remove_device(
@@ -268,9 +259,8 @@ pub struct DeviceImportReport {
     request_body(content = String, content_type = "text/csv"),
     responses(
         (status = 200, description = "The result for each line of the file", body = DeviceImportReport),
-        (status = 400, description = "The body is not text", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such product", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        (status = 400, description = "The body is not a valid CSV file"),
+        NotFound, NodeStarting,
     )
 )]
 pub async fn import_devices(

@@ -10,6 +10,7 @@ use rollcall_access::registry::parse_value;
 use rollcall_admin::extract::{ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
 use rollcall_admin::registry::{decode_entry, entry_not_found, find_entry, list_entries_with_prefix, write_entry};
+use rollcall_admin::responses::{BadRequest, BodyTooLarge, ClusterUnavailable, NodeStarting, NotFound};
 use rollcall_admin::{AdminState, Problem};
 use rollcall_config::is_valid_name;
 use rollcall_state::roster::Roster;
@@ -68,9 +69,7 @@ fn firmware_view(roster: &Roster, version: &str, value: &Bytes) -> Result<Firmwa
     params(("product_key" = String, Path, description = "The product's key"), ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<FirmwareView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such product", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn list_firmware(
@@ -91,9 +90,7 @@ pub async fn list_firmware(
     params(("product_key" = String, Path, description = "The product's key"), ("version" = String, Path, description = "The firmware's version")),
     responses(
         (status = 200, description = "The entry", body = FirmwareView),
-        (status = 400, description = "The version is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn get_firmware(
@@ -121,13 +118,11 @@ fn find_firmware(state: &AdminState, product_key: &str, version: &str) -> Result
     request_body(content = String, content_type = "application/octet-stream"),
     responses(
         (status = 201, description = "The firmware was stored", body = FirmwareView),
-        (status = 400, description = "The version is not valid, or the upload broke off", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such product", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "There is a different file of this version already", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "The file does not match the given checksum", body = Problem, content_type = "application/problem+json"),
-        (status = 500, description = "The disk failed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 400, description = "The version is not valid, or the upload was interrupted"),
+        (status = 409, description = "This version already exists with different content"),
+        (status = 422, description = "The file does not match the given checksum"),
+        (status = 500, description = "The disk failed"),
+        NotFound, BodyTooLarge, ClusterUnavailable,
     )
 )]
 pub async fn upload_firmware(
@@ -163,10 +158,8 @@ pub async fn upload_firmware(
     params(("product_key" = String, Path, description = "The product's key"), ("version" = String, Path, description = "The firmware's version")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The version is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "A campaign still uses this firmware", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "A campaign still uses this firmware"),
+        BadRequest, NotFound, ClusterUnavailable,
     )
 )]
 pub async fn remove_firmware(

@@ -8,6 +8,7 @@ use rollcall_admin::Problem;
 use rollcall_admin::extract::ApiJson;
 use rollcall_admin::message::PayloadEncoding;
 use rollcall_admin::registry::entry_not_found;
+use rollcall_admin::responses::{BadRequest, BodyNotJson, InvalidBody};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -56,13 +57,11 @@ pub struct RrpcResponse {
     post, operation_id = "call", path = "/api/v1/rrpc", tag = "devices", request_body = RrpcRequest,
     responses(
         (status = 200, description = "The response", body = RrpcResponse),
-        (status = 400, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such device", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The device is not connected", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body was not sent as application/json", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "There are too many requests at the moment, or the node reaches no majority", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "The device did not answer in time", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "There is no such device"),
+        (status = 409, description = "The device is not connected"),
+        (status = 503, description = "Too many calls are in progress, or the node has no majority"),
+        (status = 504, description = "The device did not respond in time"),
+        BadRequest, BodyNotJson, InvalidBody,
     )
 )]
 pub async fn call_device(

@@ -1,0 +1,36 @@
+//! The error responses that many routes have in common, for the `responses(...)` list of `#[utoipa::path]`.
+//!
+//! A route lists these by name, and an error of its own as `(status = 409, description = "...")`. Neither states a
+//! body: every error is a [`Problem`](crate::Problem), which is added when the OpenAPI document is built.
+
+use std::collections::BTreeMap;
+
+use utoipa::IntoResponses;
+use utoipa::openapi::{RefOr, Response};
+
+/// Defines a marker type for each `Name = (status, description)`.
+macro_rules! error_responses {
+    ($($name:ident = ($status:literal, $description:literal);)*) => {$(
+        #[doc = concat!($status, ": ", $description, ".")]
+        pub struct $name;
+
+        impl IntoResponses for $name {
+            fn responses() -> BTreeMap<String, RefOr<Response>> {
+                BTreeMap::from([($status.to_string(), RefOr::T(Response::new($description)))])
+            }
+        }
+    )*};
+}
+
+error_responses! {
+    BadRequest = (400, "The request is malformed, or a parameter is missing, unknown or invalid");
+    NotFound = (404, "The resource that the path names does not exist");
+    ConcurrentChange = (409, "The entry was changed concurrently; try again");
+    StateConflict = (409, "The cluster rejects the change in its current state");
+    UpgradeRequired = (409, "A node runs an earlier version that does not support this; upgrade it first");
+    BodyTooLarge = (413, "The request body is too large");
+    BodyNotJson = (415, "The request body was not sent as application/json");
+    InvalidBody = (422, "A field in the request body is missing, unknown or invalid");
+    NodeStarting = (503, "The node is still starting");
+    ClusterUnavailable = (503, "The node is still starting, or the cluster did not complete the request in time");
+}
