@@ -13,6 +13,7 @@ use axum::{
 };
 use futures_util::{FutureExt as _, StreamExt as _};
 use rollcall_cluster::{RelayError, RelayHandler, RelayResponse};
+use rollcall_http::with_request_span;
 use rollcall_proto::ids::NodeId;
 use tower::ServiceExt as _;
 
@@ -46,7 +47,7 @@ pub(super) fn path_and_query(uri: &Uri) -> &str {
 /// has done that.
 pub(super) fn relay_handler(mut state: AdminState, routes: Router<AdminState>) -> RelayHandler {
     state.is_relayed = true;
-    let router = routes.with_state(state);
+    let router = with_request_span(routes.with_state(state));
     Box::new(move |path_and_query| handle_relayed_request(router.clone(), path_and_query).boxed())
 }
 

@@ -3,6 +3,9 @@
 mod body;
 mod idle;
 pub mod server;
+mod span;
+
+pub use span::with_request_span;
 
 /// A file that is compiled into the program, and served without authentication.
 #[derive(Clone, Copy, Debug)]

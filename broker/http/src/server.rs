@@ -30,6 +30,7 @@ use tower::ServiceExt as _;
 
 use crate::body::{RequestBody, ResponseBody};
 use crate::idle::{IdleConnections, IdleTracker, MIN_IDLE_TIME};
+use crate::span::with_request_span;
 
 /// The pause after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -108,7 +109,7 @@ impl HttpServer {
         // Box the future, so that hyper's server is compiled once here and not in each crate that awaits it.
         Box::pin(async move {
             let certificate_reload = OptionFuture::from(self.certificate_reload.lock().take());
-            tokio::join!(self.accept_connections(router), certificate_reload).0
+            tokio::join!(self.accept_connections(with_request_span(router)), certificate_reload).0
         })
     }
 
@@ -178,6 +179,7 @@ pub struct HttpConnection {
 impl HttpConnection {
     /// Creates the parameters for a connection that another server has accepted, and whose limits that server enforces.
     pub fn new(peer: SocketAddr, router: Router) -> Self {
+        let router = with_request_span(router);
         HttpConnection { peer, handshake_permit: None, tracker: None, router, title_case: false }
     }
 }
