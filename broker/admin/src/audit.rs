@@ -17,10 +17,10 @@ use axum::{
     http::{HeaderMap, Request, StatusCode},
 };
 use futures_util::future::join_all;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rollcall_cluster::Cluster;
 use rollcall_proto::schema::roster::NodeState;
 use rollcall_util::clock::wall_ms;
+use rollcall_util::percent;
 use rollcall_util::text::escape_controls;
 use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::timeout};
@@ -224,7 +224,7 @@ async fn query_peers(
     query: &AuditQuery,
 ) -> Vec<(String, Option<AuditList>)> {
     let cursor = query.cursor.map(|cursor| format!("&cursor={cursor}")).unwrap_or_default();
-    let search = utf8_percent_encode(query.search.as_deref().unwrap_or_default(), NON_ALPHANUMERIC);
+    let search = percent::encode(query.search.as_deref().unwrap_or_default());
     // Request one extra entry, to find out whether there is another page.
     let path = format!("/api/v1/audit?limit={}&search={search}{cursor}", (limit + 1).min(paging::MAX_PAGE_SIZE));
     let roster = cluster.roster().clone();

@@ -1,6 +1,5 @@
 //! Pagination of lists: query parameters, page sizes and cursors.
 
-use rollcall_util::text::hex;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -55,17 +54,13 @@ pub(super) fn validate_limit(requested: Option<usize>, max: usize) -> Result<usi
 
 /// Encodes the last key of a page as the cursor of the next one. Hexadecimal makes any key safe in a URL.
 pub(super) fn encode_cursor(after: &str) -> String {
-    hex(after.as_bytes())
+    hex::encode(after)
 }
 
 /// Decodes a cursor from [`encode_cursor`]. An invalid one is a 400 error.
 pub(super) fn decode_cursor(cursor: &str) -> Result<String, Problem> {
     let invalid = || Problem::bad_request("cursor: send the `next` of the previous page, unchanged");
-    if !cursor.is_ascii() || !cursor.len().is_multiple_of(2) {
-        return Err(invalid());
-    }
-    let bytes = (0..cursor.len()).step_by(2).map(|at| u8::from_str_radix(&cursor[at..at + 2], 16));
-    let bytes = bytes.collect::<Result<Vec<u8>, _>>().map_err(|_| invalid())?;
+    let bytes = hex::decode(cursor).map_err(|_| invalid())?;
     String::from_utf8(bytes).map_err(|_| invalid())
 }
 

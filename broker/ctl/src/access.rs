@@ -6,10 +6,11 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use rollcall_terminal::{format_value, parse_duration_arg};
 use rollcall_util::clock::wall_ms;
+use rollcall_util::percent;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::client::{AdminClient, encoded, query_suffix};
+use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
 use super::input::{read_entry, strip_read_only_fields};
 
@@ -203,7 +204,7 @@ impl AdminClient<'_> {
             ("ip", ip.as_deref()),
             ("listener", listener.as_deref()),
         ]);
-        let query = format!("clientid={}&action={action}&qos={qos}&retain={retain}{given}", encoded(client_id));
+        let query = format!("clientid={}&action={action}&qos={qos}&retain={retain}{given}", percent::encode(client_id));
         self.show(&format!("access/check?{query}"), |response| {
             let decision = if response["allowed"] == true { "allowed" } else { "denied" };
             println!("{decision} by {}", format_value(&response["decided_by"]));
@@ -293,7 +294,7 @@ impl AdminClient<'_> {
     }
 
     fn set_client_state(&self, name: &str, state: &str) -> Result<(), CtlError> {
-        let mut client = strip_read_only_fields(self.get(&format!("clients/{}", encoded(name)))?);
+        let mut client = strip_read_only_fields(self.get(&format!("clients/{}", percent::encode(name)))?);
         client["state"] = json!(state);
         self.set_entry("clients", name, &client)
     }

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use clap::{Subcommand, ValueEnum};
+use rollcall_util::percent;
 use serde_json::json;
 
-use super::client::{AdminClient, encoded};
+use super::client::AdminClient;
 use super::error::CtlError;
 use super::input::read_pem;
 
@@ -131,7 +132,7 @@ impl AdminClient<'_> {
             AuthorityCommand::Crl { sn, file } => {
                 self.send_json(
                     "PUT",
-                    &format!("{CA_CERTIFICATES_PATH}/{}/crl", encoded(sn)),
+                    &format!("{CA_CERTIFICATES_PATH}/{}/crl", percent::encode(sn)),
                     &json!({ "crl": read_pem(file, "X509 CRL")? }),
                 )?;
                 self.print_confirmation(sn, "has a new revocation list");
@@ -163,7 +164,7 @@ impl AdminClient<'_> {
         action: &str,
         confirmation: &str,
     ) -> Result<(), CtlError> {
-        self.send("POST", &format!("{section}/{}/{action}", encoded(sn)), "application/json")?;
+        self.send("POST", &format!("{section}/{}/{action}", percent::encode(sn)), "application/json")?;
         self.print_confirmation(sn, confirmation);
         Ok(())
     }

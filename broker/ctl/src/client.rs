@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use rollcall_outbound::web;
 use rollcall_terminal::{TextTable, print_all_fields, print_json};
+use rollcall_util::percent;
 use rollcall_util::text;
 use serde_json::Value;
 use ureq::http::{Request, Response, request};
@@ -265,7 +266,7 @@ impl<'a> AdminClient<'a> {
                 self.print(item, &mut print_human);
             }
             let Some(next) = page["next"].as_str() else { return Ok(()) };
-            cursor = format!("&cursor={}", encoded(next));
+            cursor = format!("&cursor={}", percent::encode(next));
         }
     }
 
@@ -278,7 +279,7 @@ impl<'a> AdminClient<'a> {
 
     /// Prints a registry entry.
     pub(super) fn show_entry(&self, section: &str, name: &str) -> Result<(), CtlError> {
-        self.show(&format!("{section}/{}", encoded(name)), print_all_fields)
+        self.show(&format!("{section}/{}", percent::encode(name)), print_all_fields)
     }
 
     /// Creates or replaces a registry entry, or previews that with `--dry-run`.
@@ -286,7 +287,7 @@ impl<'a> AdminClient<'a> {
         if self.dry_run {
             return self.dry_run_entry(section, name, Some(entry));
         }
-        let response = self.send_json("PUT", &format!("{section}/{}", encoded(name)), entry)?;
+        let response = self.send_json("PUT", &format!("{section}/{}", percent::encode(name)), entry)?;
         self.print_confirmation(name, if response.status() == 201 { "was created" } else { "was changed" });
         Ok(())
     }
@@ -296,7 +297,7 @@ impl<'a> AdminClient<'a> {
         if self.dry_run {
             return self.dry_run_entry(section, name, None);
         }
-        self.send("DELETE", &format!("{section}/{}", encoded(name)), JSON_CONTENT_TYPE)?;
+        self.send("DELETE", &format!("{section}/{}", percent::encode(name)), JSON_CONTENT_TYPE)?;
         self.print_confirmation(name, "was removed");
         Ok(())
     }
@@ -317,13 +318,7 @@ pub fn parse_url(text: &str) -> Result<String, &'static str> {
 
 /// Returns `&name=value` for each parameter that has a value, to be appended to a query string.
 pub(super) fn query_suffix(given: &[(&str, Option<&str>)]) -> String {
-    given.iter().filter_map(|(name, value)| Some(format!("&{name}={}", encoded((*value)?)))).collect()
-}
-
-/// Percent-encodes a segment of a path, or a value of a query.
-pub(super) fn encoded(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes().map(|b| if plain(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
+    given.iter().filter_map(|(name, value)| Some(format!("&{name}={}", percent::encode((*value)?)))).collect()
 }
 
 #[cfg(test)]

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use rollcall_terminal::{format_value, parse_duration_arg, print_scalar_fields, progress_bar};
+use rollcall_util::percent;
 use rollcall_util::spreadsheet::credentials::{AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, is_device_header};
 use rollcall_util::spreadsheet::{CsvTable, escape_cell};
 use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
-use super::client::{AdminClient, encoded};
+use super::client::AdminClient;
 use super::error::CtlError;
 use super::input::{read_secret, read_text_file};
 
@@ -74,7 +75,7 @@ pub(super) enum DeviceCommand {
 }
 
 pub(super) fn device_path(product: &str, device: &str) -> String {
-    format!("products/{}/devices/{}", encoded(product), encoded(device))
+    format!("products/{}/devices/{}", percent::encode(product), percent::encode(device))
 }
 
 impl AdminClient<'_> {
@@ -98,7 +99,7 @@ impl AdminClient<'_> {
         match command {
             DeviceCommand::List { product } => {
                 let columns = ["device_name", "state", "online", "version", "clientid", "activated_at"];
-                self.print_list(&format!("products/{}/devices", encoded(product)), "", &columns)
+                self.print_list(&format!("products/{}/devices", percent::encode(product)), "", &columns)
             }
             DeviceCommand::Show { product, device } => self.show(&device_path(product, device), print_scalar_fields),
             DeviceCommand::Add { product, device } => self.add_device(product, device),
@@ -161,7 +162,7 @@ impl AdminClient<'_> {
         let mut results = Vec::new();
         for (part, lines) in (0..).zip(lines[first..].chunks(IMPORT_LINES_PER_REQUEST)) {
             let body: Vec<&str> = [header].into_iter().chain(lines.iter().copied()).collect();
-            let path = format!("products/{}/devices/import", encoded(product));
+            let path = format!("products/{}/devices/import", percent::encode(product));
             let response = self.read_json(&path, self.send_text(&path, "text/csv", body.join("\n"))?)?;
             for mut item in response["items"].as_array().cloned().unwrap_or_default() {
                 // The response numbers the lines within this batch, including its header.

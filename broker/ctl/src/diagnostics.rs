@@ -2,9 +2,10 @@
 
 use clap::Args;
 use rollcall_terminal::{TextTable, format_field, format_value};
+use rollcall_util::percent;
 use serde_json::Value;
 
-use super::client::{AdminClient, encoded, query_suffix};
+use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
 
 #[derive(Debug, Args)]
@@ -26,7 +27,7 @@ impl AdminClient<'_> {
     pub(super) fn show_log(&self, args: &LogArgs) -> Result<(), CtlError> {
         let LogArgs { name, level, search, last } = args;
         let more = query_suffix(&[("level", level.as_deref()), ("search", search.as_deref())]);
-        let list = self.get(&format!("nodes/{}/log?limit={last}{more}", encoded(name)))?;
+        let list = self.get(&format!("nodes/{}/log?limit={last}{more}", percent::encode(name)))?;
         for line in list["items"].as_array().into_iter().flatten() {
             self.print(line, print_log_line);
         }
@@ -34,7 +35,7 @@ impl AdminClient<'_> {
     }
 
     pub(super) fn show_configuration(&self, name: &str, changed: bool) -> Result<(), CtlError> {
-        let list = self.get(&format!("nodes/{}/configuration", encoded(name)))?;
+        let list = self.get(&format!("nodes/{}/configuration", percent::encode(name)))?;
         let mut table = TextTable::new(&["key", "value", "origin"]);
         let is_shown = |setting: &&Value| !changed || setting["is_default"] == false;
         for setting in list["items"].as_array().into_iter().flatten().filter(is_shown) {

@@ -5,9 +5,10 @@ use std::num::NonZeroUsize;
 
 use clap::Args;
 use rollcall_terminal::format_value;
+use rollcall_util::percent;
 use serde_json::Value;
 
-use super::client::{AdminClient, encoded};
+use super::client::AdminClient;
 use super::error::CtlError;
 use super::retained::with_payload_preview;
 
@@ -26,7 +27,8 @@ pub(super) struct MessagesArgs {
 
 impl AdminClient<'_> {
     pub(super) fn stream_messages(&self, args: &MessagesArgs) -> Result<(), CtlError> {
-        let filters: String = args.filters.iter().map(|filter| format!("&filter={}", encoded(filter))).collect();
+        let filters: String =
+            args.filters.iter().map(|filter| format!("&filter={}", percent::encode(filter))).collect();
         let path = format!("messages?retained={}{filters}", args.retained);
         let response = self.send("GET", &path, "text/event-stream")?;
         let mut remaining = args.count.map_or(usize::MAX, NonZeroUsize::get);

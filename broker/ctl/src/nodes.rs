@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use rollcall_terminal::{format_value, progress_bar, spinner};
+use rollcall_util::percent;
 use serde_json::{Value, json};
 
-use super::client::{AdminClient, encoded};
+use super::client::AdminClient;
 use super::error::CtlError;
 
 /// The interval between two progress requests.
@@ -71,7 +72,7 @@ impl AdminClient<'_> {
     /// Starts draining a node. With `wait`, returns when it has stopped.
     pub(super) fn drain_node(&self, name: &str, wait: bool) -> Result<(), CtlError> {
         let before = self.get("nodes")?;
-        self.send("POST", &format!("nodes/{}/drain", encoded(name)), "application/json")?;
+        self.send("POST", &format!("nodes/{}/drain", percent::encode(name)), "application/json")?;
         if !wait {
             self.print_confirmation(name, "is asked to drain");
             return Ok(());
@@ -94,7 +95,7 @@ impl AdminClient<'_> {
     /// Starts removing a node. With `wait`, returns when it is no longer listed.
     pub(super) fn remove_node(&self, name: &str, wait: bool) -> Result<(), CtlError> {
         let before = self.get("nodes")?;
-        self.send("DELETE", &format!("nodes/{}", encoded(name)), "application/json")?;
+        self.send("DELETE", &format!("nodes/{}", percent::encode(name)), "application/json")?;
         if !wait {
             self.print_confirmation(name, "is leaving the cluster");
             return Ok(());

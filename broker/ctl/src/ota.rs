@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use rollcall_terminal::{format_value, print_all_fields, progress_bar};
+use rollcall_util::percent;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::client::{AdminClient, encoded};
+use super::client::AdminClient;
 use super::error::CtlError;
 
 /// The interval between two requests for a campaign's progress.
@@ -84,13 +85,13 @@ pub(super) struct CampaignArgs {
 }
 
 fn firmware_path(product: &str, version: &str) -> String {
-    format!("products/{}/firmware/{}", encoded(product), encoded(version))
+    format!("products/{}/firmware/{}", percent::encode(product), percent::encode(version))
 }
 
 impl AdminClient<'_> {
     pub(super) fn run_ota(&self, command: &OtaCommand) -> Result<(), CtlError> {
         let change = |campaign: &str, change: &str, done: &str| {
-            self.send("POST", &format!("campaigns/{}/{change}", encoded(campaign)), "application/json")?;
+            self.send("POST", &format!("campaigns/{}/{change}", percent::encode(campaign)), "application/json")?;
             self.print_confirmation(campaign, done);
             Ok(())
         };
@@ -100,7 +101,7 @@ impl AdminClient<'_> {
             }
             OtaCommand::Firmware { product, version: None } => {
                 let columns = ["version", "size", "module", "sha256", "safe", "nodes"];
-                self.print_list(&format!("products/{}/firmware", encoded(product)), "", &columns)
+                self.print_list(&format!("products/{}/firmware", percent::encode(product)), "", &columns)
             }
             OtaCommand::Upload { product, version, file, module } => {
                 self.upload_firmware(product, version, file, module.as_deref())
@@ -126,7 +127,7 @@ impl AdminClient<'_> {
             OtaCommand::Devices { campaign, state } => {
                 let query = state.as_ref().map_or_else(String::new, |state| format!("&state={state}"));
                 let columns = ["device_name", "state", "step", "detail"];
-                self.print_list(&format!("campaigns/{}/devices", encoded(campaign)), &query, &columns)
+                self.print_list(&format!("campaigns/{}/devices", percent::encode(campaign)), &query, &columns)
             }
         }
     }
@@ -135,7 +136,7 @@ impl AdminClient<'_> {
         let failed = |cause| CtlError::Io { name: file.display().to_string(), cause };
         let opened = File::open(file).map_err(failed)?;
         let size = opened.metadata().map_err(failed)?.len();
-        let module = module.map_or_else(String::new, |module| format!("&module={}", encoded(module)));
+        let module = module.map_or_else(String::new, |module| format!("&module={}", percent::encode(module)));
         let path = format!("{}?size={size}{module}", firmware_path(product, version));
         let progress = progress_bar(size, "{wide_bar} {pos} of {len} bytes, {eta} left");
         let response = self.upload(&path, progress.wrap_read(opened));
@@ -149,7 +150,7 @@ impl AdminClient<'_> {
     fn watch_campaign(&self, campaign: &str) -> Result<(), CtlError> {
         let progress = progress_bar(0, "{wide_bar} {pos} of {len} devices, {eta} left {msg}");
         loop {
-            let now = self.get(&format!("campaigns/{}", encoded(campaign)))?;
+            let now = self.get(&format!("campaigns/{}", percent::encode(campaign)))?;
             let count = |name: &str| now["devices"][name].as_u64().unwrap_or_default();
             let done = count("succeeded") + count("failed");
             progress.set_length(done + count("waiting") + count("told") + count("upgrading"));

@@ -2,9 +2,10 @@
 
 use clap::Subcommand;
 use rollcall_terminal::TextTable;
+use rollcall_util::percent;
 use serde_json::{Value, json};
 
-use super::client::{AdminClient, encoded, query_suffix};
+use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
 
 /// How many characters of a payload are shown in a table.
@@ -39,7 +40,7 @@ impl AdminClient<'_> {
     }
 
     fn clear_retained(&self, filter: &str) -> Result<(), CtlError> {
-        let path = format!("retained?filter={}", encoded(filter));
+        let path = format!("retained?filter={}", percent::encode(filter));
         let mut cleared = 0;
         loop {
             let response = self.request_json("DELETE", &path)?;

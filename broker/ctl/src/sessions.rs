@@ -4,9 +4,10 @@ use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
 
 use rollcall_terminal::{print_json, print_json_table, print_scalar_fields};
+use rollcall_util::percent;
 use serde_json::json;
 
-use super::client::{AdminClient, encoded};
+use super::client::AdminClient;
 use super::error::CtlError;
 use super::events::{EVENT_TABLE_HEADER, format_event_row};
 
@@ -15,7 +16,7 @@ const RECENT_EVENT_COUNT: usize = 10;
 
 impl AdminClient<'_> {
     pub(super) fn show_session(&self, client_id: &str) -> Result<(), CtlError> {
-        let session = match self.get(&format!("sessions/{}", encoded(client_id))) {
+        let session = match self.get(&format!("sessions/{}", percent::encode(client_id))) {
             Ok(session) => Some(session),
             Err(CtlError::Refused { status: 404, detail }) if !self.json => {
                 println!("{detail}");
@@ -24,7 +25,7 @@ impl AdminClient<'_> {
             Err(error) => return Err(error),
         };
         if let Some(mut session) = session {
-            let path = format!("sessions/{}/connection", encoded(client_id));
+            let path = format!("sessions/{}/connection", percent::encode(client_id));
             if session["online"] == true
                 && let Ok(connection) = self.get(&path)
             {
@@ -38,7 +39,8 @@ impl AdminClient<'_> {
             });
         }
         if !self.json {
-            let (latest, _) = self.newest_events(RECENT_EVENT_COUNT, &format!("&clientid={}", encoded(client_id)))?;
+            let (latest, _) =
+                self.newest_events(RECENT_EVENT_COUNT, &format!("&clientid={}", percent::encode(client_id)))?;
             println!("\n{}", EVENT_TABLE_HEADER.join("  "));
             latest.iter().for_each(|event| println!("{}", format_event_row(event)));
         }
@@ -51,7 +53,7 @@ impl AdminClient<'_> {
         }
         if let [client_id] = client_ids {
             let purge = if purge { "?purge=true" } else { "" };
-            self.send("DELETE", &format!("sessions/{}{purge}", encoded(client_id)), "application/json")?;
+            self.send("DELETE", &format!("sessions/{}{purge}", percent::encode(client_id)), "application/json")?;
             self.print_confirmation(client_id, "is disconnected");
             return Ok(());
         }
@@ -64,7 +66,7 @@ impl AdminClient<'_> {
 
     /// Prints a client's packets for the given time.
     pub(super) fn record_packets(&self, client_id: &str, time: Duration) -> Result<(), CtlError> {
-        let path = format!("sessions/{}/packets?seconds={}", encoded(client_id), time.as_secs().max(1));
+        let path = format!("sessions/{}/packets?seconds={}", percent::encode(client_id), time.as_secs().max(1));
         // Request server-sent events, whose keep-alive comments prevent a read timeout while the client is idle.
         let response = self.send("GET", &path, "text/event-stream")?;
         for line in BufReader::new(response.into_body().into_reader()).lines() {

@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use rollcall_util::percent;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::client::{AdminClient, encoded};
+use super::client::AdminClient;
 use super::error::CtlError;
 use super::input::{read_entry, read_secret};
 
@@ -216,7 +217,7 @@ impl AdminClient<'_> {
             SinkCommand::Remove { name } => self.remove_entry("sinks", name),
             SinkCommand::DeadLetters { name } => {
                 let columns = ["seq", "event", "attempts", "outcome", "given_up_at"];
-                self.print_list(&format!("sinks/{}/dead-letters", encoded(name)), "", &columns)
+                self.print_list(&format!("sinks/{}/dead-letters", percent::encode(name)), "", &columns)
             }
             SinkCommand::Retry { name, seq } => {
                 self.change_dead_letters("POST", name, "/retry", *seq, "will be sent again")
@@ -226,7 +227,7 @@ impl AdminClient<'_> {
     }
 
     fn control_sink(&self, name: &str, action: &str, body: &Value, confirmation: &str) -> Result<(), CtlError> {
-        self.send_json("POST", &format!("sinks/{}/{action}", encoded(name)), body)?;
+        self.send_json("POST", &format!("sinks/{}/{action}", percent::encode(name)), body)?;
         self.print_confirmation(name, confirmation);
         Ok(())
     }
@@ -241,7 +242,7 @@ impl AdminClient<'_> {
     ) -> Result<(), CtlError> {
         let query = seq.map_or_else(String::new, |seq| format!("?seq={seq}"));
         let response =
-            self.request_json(method, &format!("sinks/{}/dead-letters{path_suffix}{query}", encoded(name)))?;
+            self.request_json(method, &format!("sinks/{}/dead-letters{path_suffix}{query}", percent::encode(name)))?;
         self.print(&response, |response| println!("{} events {confirmation}", response["events"]));
         Ok(())
     }

@@ -11,12 +11,13 @@ use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use rollcall_access::{LineError, hash, mosquitto};
 use rollcall_terminal::progress_bar;
+use rollcall_util::percent;
 use rollcall_util::spreadsheet::credentials::{ambiguous_line, is_header, name_column, secret_column};
 use rollcall_util::spreadsheet::{CsvRow, CsvTable};
 use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
-use super::client::{AdminClient, encoded};
+use super::client::AdminClient;
 use super::error::CtlError;
 use super::input::{read_secret, read_text_file};
 
@@ -133,7 +134,8 @@ impl AdminClient<'_> {
         let next = AtomicUsize::new(0);
         let work = || {
             while let Some(user) = users.get(next.fetch_add(1, Ordering::Relaxed)) {
-                if let Err(cause) = self.send_json("PUT", &format!("users/{}", encoded(&user.name)), &user.credentials)
+                if let Err(cause) =
+                    self.send_json("PUT", &format!("users/{}", percent::encode(&user.name)), &user.credentials)
                 {
                     // Stop the other threads.
                     next.store(users.len(), Ordering::Relaxed);

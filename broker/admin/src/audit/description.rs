@@ -2,7 +2,7 @@
 
 use axum::extract::Query;
 use axum::http::Uri;
-use percent_encoding::percent_decode_str;
+use rollcall_util::percent;
 
 use crate::sessions::KickQuery;
 
@@ -72,7 +72,7 @@ pub fn describe_request(method: &str, uri: &Uri) -> String {
     // Parse the query as the handler does, so that percent-encoding cannot hide a purge.
     let is_purge = method == "DELETE" && Query::<KickQuery>::try_from_uri(uri).is_ok_and(|query| query.purge);
     if let Some(name) = path.strip_prefix("/api/v1/sessions/").filter(|_| is_purge) {
-        return format!("end the session of {}", decoded(name));
+        return format!("end the session of {}", percent::decode_lossy(name));
     }
     let relative_path = path.trim_start_matches("/api/v1/");
     let describe_route = |(route_method, route, template): &(&str, &str, &str)| {
@@ -91,7 +91,7 @@ pub fn describe_request(method: &str, uri: &Uri) -> String {
     };
     let noun = COLLECTION_NOUNS.iter().find(|(list, _)| *list == parts[0]).map(|(_, noun)| noun);
     match (verb, noun) {
-        (Some(verb), Some(noun)) => format!("{verb} {noun} {}", decoded(parts[1])),
+        (Some(verb), Some(noun)) => format!("{verb} {noun} {}", percent::decode_lossy(parts[1])),
         _ => format!("{method} {path}"),
     }
 }
@@ -104,7 +104,7 @@ fn match_route(route: &str, path: &str) -> Option<Vec<String>> {
     loop {
         match (expected.next(), actual.next()) {
             (None, None) => return Some(names),
-            (Some("{}"), Some(name)) => names.push(decoded(name)),
+            (Some("{}"), Some(name)) => names.push(percent::decode_lossy(name)),
             (Some(expected), Some(actual)) if expected == "*" || expected == actual => {}
             _ => return None,
         }
@@ -114,10 +114,6 @@ fn match_route(route: &str, path: &str) -> Option<Vec<String>> {
 /// Replaces each `{}` in `template` with the next name.
 fn fill_template(template: &str, names: &[String]) -> String {
     names.iter().fold(template.to_owned(), |text, name| text.replacen("{}", &name.replace("{}", ""), 1))
-}
-
-fn decoded(name: &str) -> String {
-    percent_decode_str(name).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

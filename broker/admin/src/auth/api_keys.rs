@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use rollcall_util::clock::wall_ms;
-use rollcall_util::text::{self, hex};
+use rollcall_util::text;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
@@ -62,7 +62,7 @@ fn parse_salted_hash(hash: &str) -> Option<(u32, String)> {
 }
 
 fn hash_secret(salt: u32, secret: &str) -> String {
-    hex(&Sha256::new().chain_update(salt.to_be_bytes()).chain_update(secret).finalize())
+    hex::encode(Sha256::new().chain_update(salt.to_be_bytes()).chain_update(secret).finalize())
 }
 
 /// The configured API keys, by name.

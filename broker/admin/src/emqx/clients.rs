@@ -9,12 +9,12 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures_util::{StreamExt as _, stream};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rollcall_core::system_topics::cluster_stats::offline_session_node;
 use rollcall_core::system_topics::emqx::{format_rfc3339, protocol_name, split_address};
 use rollcall_proto::schema::roster::SubscriptionOptions;
 use rollcall_proto::topic::{self, TopicFilter};
 use rollcall_state::roster::{Roster, RosterSession, SessionFilter};
+use rollcall_util::percent;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -99,7 +99,7 @@ async fn add_counters(state: &AdminState, client: &mut Value) -> Option<()> {
         client["mqueue_len"] = inbox.len().into();
         client["mqueue_dropped"] = inbox.dropped().into();
     }
-    let path = format!("/api/v1/sessions/{}/connection", utf8_percent_encode(&client_id, NON_ALPHANUMERIC));
+    let path = format!("/api/v1/sessions/{}/connection", percent::encode(&client_id));
     let uri = path.parse().ok()?;
     let response = get_connection(State(state.clone()), ApiPath(client_id), uri).await.ok()?;
     let traffic = read_json_body(response).await;

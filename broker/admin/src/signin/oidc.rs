@@ -8,13 +8,12 @@ use std::time::{Duration, Instant};
 use base64::{Engine as _, prelude::BASE64_STANDARD, prelude::BASE64_URL_SAFE_NO_PAD as BASE64_URL};
 use jsonwebtoken::{Validation, decode, decode_header};
 use parking_lot::Mutex;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::{digest, hmac};
 use rollcall_access::keys::{HMAC_ALGORITHMS, JsonWebKeySet, VerificationKey};
 use rollcall_config as config;
 use rollcall_outbound::SecretUrl;
 use rollcall_outbound::web::{self, WebError};
-use rollcall_util::text;
+use rollcall_util::{percent, text};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
@@ -189,7 +188,7 @@ impl OidcProvider {
             ("code_challenge", &challenge),
             ("code_challenge_method", "S256"),
         ];
-        let query = query.map(|(name, value)| format!("{name}={}", encoded(value))).join("&");
+        let query = query.map(|(name, value)| format!("{name}={}", percent::encode(value))).join("&");
         let address = provider.authorization_endpoint;
         Ok(format!("{address}{}{query}", if address.contains('?') { '&' } else { '?' }))
     }
@@ -267,7 +266,7 @@ impl OidcProvider {
         let takes_header = methods.is_none_or(|methods| methods.iter().any(|method| method == "client_secret_basic"));
         match &self.config.client_secret {
             Some(secret) if takes_header => {
-                let both = format!("{}:{}", encoded(&self.client_id), encoded(secret));
+                let both = format!("{}:{}", percent::encode(&self.client_id), percent::encode(secret));
                 request = request.header("authorization", format!("Basic {}", BASE64_STANDARD.encode(both)));
             }
             Some(secret) => form.extend([("client_id", self.client_id.as_str()), ("client_secret", secret)]),
@@ -415,11 +414,6 @@ fn claim_values(claims: &Map<String, Value>, claim: &str) -> Vec<String> {
         Some(Value::Array(items)) => items.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
         _ => Vec::new(),
     }
-}
-
-fn encoded(text: &str) -> String {
-    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]

@@ -178,7 +178,7 @@ impl SignMethod {
     /// Returns whether `sign` is the HMAC of `content`, in hexadecimal of either case. The comparison takes constant
     /// time.
     pub fn verify_signature(self, secret: &str, content: &str, sign: &str) -> bool {
-        let Some(sign) = from_hex(sign) else { return false };
+        let Ok(sign) = hex::decode(sign) else { return false };
         match self {
             SignMethod::Md5 => verify_mac::<Hmac<Md5>>(secret, content, &sign),
             SignMethod::Sha1 => verify_mac::<Hmac<Sha1>>(secret, content, &sign),
@@ -191,13 +191,6 @@ fn verify_mac<M: Mac + KeyInit>(secret: &str, content: &str, sign: &[u8]) -> boo
     // HMAC accepts keys of any length, so creating it cannot fail.
     M::new_from_slice(secret.as_bytes())
         .is_ok_and(|mac| mac.chain_update(content.as_bytes()).verify_slice(sign).is_ok())
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| (byte as char).to_digit(16).map(|digit| digit as u8);
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let bytes = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?));
-    rest.is_empty().then(|| bytes.collect())?
 }
 
 /// The parameters that follow the client id in a device's CONNECT: `NAME=VALUE,…`.

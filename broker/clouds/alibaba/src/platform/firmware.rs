@@ -14,7 +14,6 @@ use rollcall_proto::ids::LogIndex;
 use rollcall_proto::schema::roster::SetRegistryEntry;
 use rollcall_state::roster::Roster;
 use rollcall_util::clock::wall_ms;
-use rollcall_util::text::hex;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
@@ -157,7 +156,7 @@ impl DevicePlatform {
             (file, md5) = writing.await.map_err(io::Error::other)??;
         }
         let size = file.len();
-        let md5 = hex(&md5.finalize());
+        let md5 = hex::encode(md5.finalize());
         let differs = |declared: &Option<String>, found: &str| {
             declared.as_ref().is_some_and(|declared| !declared.eq_ignore_ascii_case(found))
         };
