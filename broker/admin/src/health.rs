@@ -24,7 +24,7 @@ pub struct HealthResponse {
 )]
 pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<HealthResponse>, Problem> {
     match state.cluster().ok().and_then(|cluster| cluster.supervisor().failure()) {
-        Some(failure) => Err(Problem::not_ready(failure.to_string())),
+        Some(failure) => Err(Problem::not_ready(failure)),
         None => Ok(Json(HealthResponse { status: "ok" })),
     }
 }
@@ -40,7 +40,7 @@ pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<Heal
 pub(super) async fn readyz(State(state): State<AdminState>) -> Result<Json<HealthResponse>, Problem> {
     match state.cluster()?.readiness() {
         Ok(()) => Ok(Json(HealthResponse { status: "ok" })),
-        Err(reason) => Err(Problem::not_ready(reason.to_string())),
+        Err(reason) => Err(Problem::not_ready(reason)),
     }
 }
 

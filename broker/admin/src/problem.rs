@@ -1,5 +1,7 @@
 //! The admin API's error type, which is sent as RFC 9457 problem details.
 
+use std::fmt::Display;
+
 use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
@@ -37,12 +39,12 @@ impl Problem {
         Self::not_ready("the node is still starting: try again in a moment")
     }
 
-    fn new(status: StatusCode, kind: &str, title: &'static str, detail: impl Into<String>) -> Self {
-        Self { kind: format!("urn:rollcall:problem:{kind}"), title, status, detail: detail.into(), change: None }
+    fn new(status: StatusCode, kind: &str, title: &'static str, detail: impl Display) -> Self {
+        Self { kind: format!("urn:rollcall:problem:{kind}"), title, status, detail: detail.to_string(), change: None }
     }
 
     /// 400: the path, query or a header is invalid.
-    pub fn bad_request(detail: impl Into<String>) -> Self {
+    pub fn bad_request(detail: impl Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad-request", "The request cannot be understood", detail)
     }
 
@@ -53,7 +55,7 @@ impl Problem {
     }
 
     /// 403: the caller's role is too low.
-    pub fn forbidden(detail: impl Into<String>) -> Self {
+    pub fn forbidden(detail: impl Display) -> Self {
         Self::new(StatusCode::FORBIDDEN, "forbidden", "The token's role may not do this", detail)
     }
 
@@ -64,7 +66,7 @@ impl Problem {
     }
 
     /// 404: the resource does not exist.
-    pub fn not_found(detail: impl Into<String>) -> Self {
+    pub fn not_found(detail: impl Display) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not-found", "Not found", detail)
     }
 
@@ -86,43 +88,43 @@ impl Problem {
     }
 
     /// 422: a value in the body is invalid.
-    pub fn invalid(detail: impl Into<String>) -> Self {
+    pub fn invalid(detail: impl Display) -> Self {
         Self::unprocessable(StatusCode::UNPROCESSABLE_ENTITY, detail)
     }
 
     /// The body was rejected with `status`, such as 413, 415 or 422.
-    pub fn unprocessable(status: StatusCode, detail: impl Into<String>) -> Self {
+    pub fn unprocessable(status: StatusCode, detail: impl Display) -> Self {
         Self::new(status, "bad-body", "The body cannot be understood", detail)
     }
 
     /// 409: the request conflicts with the cluster's current state.
-    pub fn conflict(detail: impl Into<String>) -> Self {
+    pub fn conflict(detail: impl Display) -> Self {
         Self::new(StatusCode::CONFLICT, "not-now", "The cluster refuses this in its present state", detail)
     }
 
     /// 422: a reload found the configuration invalid.
-    pub fn configuration_refused(detail: impl Into<String>) -> Self {
+    pub fn configuration_refused(detail: impl Display) -> Self {
         let title = "The configuration is refused; nothing was changed";
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "configuration-refused", title, detail)
     }
 
     /// 410: the requested events have been deleted by retention.
-    pub fn events_gone(detail: impl Into<String>) -> Self {
+    pub fn events_gone(detail: impl Display) -> Self {
         Self::new(StatusCode::GONE, "events-gone", "These events are no longer stored", detail)
     }
 
     /// 503: this node cannot serve clients at the moment.
-    pub fn not_ready(detail: impl Into<String>) -> Self {
+    pub fn not_ready(detail: impl Display) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "not-ready", "The node cannot serve clients", detail)
     }
 
     /// 503: the cluster cannot commit changes at the moment.
-    pub fn unavailable(detail: impl Into<String>) -> Self {
+    pub fn unavailable(detail: impl Display) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", "The cluster cannot decide at the moment", detail)
     }
 
     /// 504: something behind the broker, such as a device, did not respond in time.
-    pub fn gateway_timeout(detail: impl Into<String>) -> Self {
+    pub fn gateway_timeout(detail: impl Display) -> Self {
         Self::new(StatusCode::GATEWAY_TIMEOUT, "too-late", "There was no answer in time", detail)
     }
 
@@ -158,7 +160,7 @@ impl Problem {
     }
 
     /// 500: an unexpected failure.
-    pub fn internal(detail: impl Into<String>) -> Self {
+    pub fn internal(detail: impl Display) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", "Internal error", detail)
     }
 
@@ -172,7 +174,7 @@ impl From<OperationError> for Problem {
     fn from(cause: OperationError) -> Self {
         match cause {
             OperationError::Rejected(reason) => Self::conflict(reason),
-            OperationError::Unreachable(_) => Self::unavailable(cause.to_string()),
+            OperationError::Unreachable(_) => Self::unavailable(cause),
             OperationError::Unavailable(cause) => cause.into(),
         }
     }
@@ -186,7 +188,7 @@ impl From<ClusterError> for Problem {
                 let undecided = Self::new(StatusCode::SERVICE_UNAVAILABLE, "undecided", "Not decided yet", detail);
                 Self { change: Some(change), ..undecided }
             }
-            _ => Self::unavailable(cause.to_string()),
+            _ => Self::unavailable(cause),
         }
     }
 }

@@ -80,7 +80,7 @@ pub(super) async fn publish(
     ApiJson(body): ApiJson<PublishRequest>,
 ) -> Result<Json<PublishResponse>, Problem> {
     let router = state.router()?.clone();
-    state.cluster()?.readiness().map_err(|reason| Problem::not_ready(reason.to_string()))?;
+    state.cluster()?.readiness().map_err(Problem::not_ready)?;
     let (client_id, message) = body.into_message(state.max_message_bytes)?;
     publish_and_wait(router, client_id, message).await.map(Json)
 }
@@ -98,7 +98,7 @@ pub(super) async fn publish_and_wait(
         Ok(Err(_)) => Err(Problem::unavailable(
             "the message was not accepted in time, at least not by all nodes: publish it again",
         )),
-        Err(error) => Err(Problem::internal(error.to_string())),
+        Err(error) => Err(Problem::internal(error)),
     }
 }
 

@@ -68,17 +68,25 @@ struct BrokerProperties<'a> {
     delivery_count: u32,
 }
 
-/// An error response in Azure's format: the HTTP status, the error code and the message.
+/// An error response in Azure's format.
 #[derive(Debug)]
-pub(super) struct EventGridError(StatusCode, &'static str, String);
+pub(super) struct EventGridError {
+    status: StatusCode,
+    code: &'static str,
+    message: String,
+}
 
 impl EventGridError {
+    fn new(status: StatusCode, code: &'static str, message: impl ToString) -> Self {
+        Self { status, code, message: message.to_string() }
+    }
+
     fn bad_request(message: impl ToString) -> Self {
-        EventGridError(StatusCode::BAD_REQUEST, "BadRequest", message.to_string())
+        EventGridError::new(StatusCode::BAD_REQUEST, "BadRequest", message)
     }
 
     fn unavailable(message: impl ToString) -> Self {
-        EventGridError(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", message.to_string())
+        EventGridError::new(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", message)
     }
 }
 
@@ -96,7 +104,7 @@ impl From<PullError> for EventGridError {
 
 impl IntoResponse for EventGridError {
     fn into_response(self) -> Response {
-        let EventGridError(status, code, message) = self;
+        let EventGridError { status, code, message } = self;
         let mut response = (status, Json(json!({ "error": { "code": code, "message": message } }))).into_response();
         if status == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, header::HeaderValue::from_static(AUTH_SCHEME));
@@ -131,7 +139,7 @@ pub(super) async fn handle_pull_request(
             let message = format!(
                 "there is no sink {name} of the type pull with this access key: send the header `Authorization: {AUTH_SCHEME} KEY`"
             );
-            EventGridError(StatusCode::UNAUTHORIZED, "Unauthorized", message)
+            EventGridError::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
         })
     };
     let subscription = authenticate()?;
@@ -153,7 +161,7 @@ pub(super) async fn handle_pull_request(
         _ => {
             let message =
                 "after the name of the subscription comes :receive, :acknowledge, :release, :reject or :renewLock";
-            return Err(EventGridError(StatusCode::NOT_FOUND, "NotFound", message.into()));
+            return Err(EventGridError::new(StatusCode::NOT_FOUND, "NotFound", message));
         }
     };
     let SettleRequest { lock_tokens } = serde_json::from_slice(&body).map_err(EventGridError::bad_request)?;

@@ -103,7 +103,7 @@ pub fn decode_entry<T: DeserializeOwned>(name: &str, value: &Bytes) -> Result<T,
 
 /// Serializes an entry into the value that [`write_entry`] takes. The result is never `None`.
 pub fn encode_entry(entry: &impl Serialize) -> Result<Option<Bytes>, Problem> {
-    let value = serde_json::to_vec(entry).map_err(|error| Problem::internal(error.to_string()))?;
+    let value = serde_json::to_vec(entry).map_err(Problem::internal)?;
     Ok(Some(value.into()))
 }
 

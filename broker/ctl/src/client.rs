@@ -14,7 +14,7 @@ use serde_json::Value;
 use ureq::http::{Request, Response, request};
 use ureq::{Agent, AsSendBody, Body, SendBody};
 
-use super::error::CtlError;
+use super::error::{ArgumentError, CtlError};
 
 /// How long a response may stall. Nodes send keep-alive comments on idle streams more often than this.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -311,9 +311,9 @@ fn is_untrusted_certificate(cause: &ureq::Error) -> bool {
 }
 
 /// Parses a node's URL from the command line, and adds `http://` if the scheme is missing.
-pub fn parse_url(text: &str) -> Result<String, &'static str> {
+pub fn parse_url(text: &str) -> Result<String, ArgumentError> {
     let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
-    if web::is_url(&url) { Ok(url) } else { Err("an address such as http://127.0.0.1:8080") }
+    if web::is_url(&url) { Ok(url) } else { Err(ArgumentError::InvalidUrl) }
 }
 
 /// Returns `&name=value` for each parameter that has a value, to be appended to a query string.

@@ -1,4 +1,4 @@
-//! The error type of `rollcall ctl` and its HTTP client.
+//! The errors of `rollcall ctl` and its HTTP client.
 
 /// Why a command failed. The messages are for operators, and suggest a remedy where there is one.
 #[derive(Debug, thiserror::Error)]
@@ -43,4 +43,15 @@ pub enum CtlError {
         "{file}, line {line}: {cause}\n{imported} of {total} users were imported: correct this, and import the file again"
     )]
     ImportAborted { file: String, line: usize, cause: Box<CtlError>, imported: u64, total: usize },
+}
+
+/// Why the value of a command-line option is invalid. clap prints the message after the option's name.
+#[derive(Debug, thiserror::Error)]
+pub enum ArgumentError {
+    #[error("an address such as http://127.0.0.1:8080")]
+    InvalidUrl,
+    #[error("a whole number, or none")]
+    InvalidLimit,
+    #[error("write a name, then =, then its value")]
+    InvalidPair,
 }

@@ -32,7 +32,7 @@ use serde_json::Value;
 use client::query_suffix;
 
 pub use client::{AdminClient, ConnectArgs, parse_url};
-pub use error::CtlError;
+pub use error::{ArgumentError, CtlError};
 
 /// The arguments of `rollcall ctl`.
 #[derive(Debug, Args)]

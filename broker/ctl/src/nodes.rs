@@ -9,7 +9,7 @@ use rollcall_util::percent;
 use serde_json::{Value, json};
 
 use super::client::AdminClient;
-use super::error::CtlError;
+use super::error::{ArgumentError, CtlError};
 
 /// The interval between two progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,10 +35,10 @@ pub(super) struct LimitsArgs {
 #[derive(Clone, Copy, Debug)]
 struct ConnectionLimit(Option<u64>);
 
-fn parse_limit(text: &str) -> Result<ConnectionLimit, &'static str> {
+fn parse_limit(text: &str) -> Result<ConnectionLimit, ArgumentError> {
     match text {
         "none" => Ok(ConnectionLimit(None)),
-        number => number.parse().map(|number| ConnectionLimit(Some(number))).map_err(|_| "a whole number, or none"),
+        number => number.parse().map(|number| ConnectionLimit(Some(number))).map_err(|_| ArgumentError::InvalidLimit),
     }
 }
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::client::AdminClient;
-use super::error::CtlError;
+use super::error::{ArgumentError, CtlError};
 use super::input::{read_entry, read_secret};
 
 #[derive(Debug, Subcommand)]
@@ -146,9 +146,9 @@ pub(super) struct SinkArgs {
     keep: Option<usize>,
 }
 
-fn parse_pair<T: FromStr>(text: &str) -> Result<(String, T), &'static str> {
+fn parse_pair<T: FromStr>(text: &str) -> Result<(String, T), ArgumentError> {
     let parse_pair = text.split_once('=').and_then(|(name, value)| Some((name.to_owned(), value.parse().ok()?)));
-    parse_pair.ok_or("write a name, then =, then its value")
+    parse_pair.ok_or(ArgumentError::InvalidPair)
 }
 
 impl SinkArgs {

@@ -1,6 +1,7 @@
 //! The `users` commands, including the import from CSV and Mosquitto password files.
 
 use std::collections::HashSet;
+use std::error::Error;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,7 +10,7 @@ use std::thread;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
-use rollcall_access::{LineError, hash, mosquitto};
+use rollcall_access::{hash, mosquitto};
 use rollcall_terminal::progress_bar;
 use rollcall_util::percent;
 use rollcall_util::spreadsheet::credentials::{ambiguous_line, is_header, name_column, secret_column};
@@ -60,7 +61,7 @@ pub(super) enum UserCommand {
     Import {
         file: PathBuf,
         #[command(flatten)]
-        salted: HashFormatArgs,
+        hash_format: HashFormatArgs,
         /// Treat the first line as a header
         #[arg(long, conflicts_with = "no_header")]
         header: bool,
@@ -93,14 +94,13 @@ pub(super) struct HashFormatArgs {
 
 impl HashFormatArgs {
     /// Combines a hexadecimal hash and its salt into the `password_hash` format of the API.
-    fn encode_hash(&self, hex: &str, salt: &str) -> Result<String, &'static str> {
+    fn encode_hash(&self, hex_digest: &str, salt: &str) -> Result<String, UserLineError> {
         let prefix = match (&self.hash, &self.salt, self.iterations) {
             (Some(function), Some(position), _) => format!("$salted-{function}${position}"),
             (Some(function), None, Some(iterations)) => format!("$pbkdf2-{function}${iterations}"),
-            _ => return Err("say how this hash was made: give --hash, and --salt or --iterations"),
+            _ => return Err(UserLineError::UnknownHashFormat),
         };
-        let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
-        let bytes: Vec<u8> = bytes.collect::<Option<_>>().ok_or("the hash is not hexadecimal")?;
+        let bytes = hex::decode(hex_digest).map_err(|_| UserLineError::HashNotHexadecimal)?;
         Ok(format!("{prefix}${}${}", BASE64_STANDARD.encode(salt), BASE64_STANDARD.encode(bytes)))
     }
 }
@@ -119,17 +119,27 @@ impl AdminClient<'_> {
                 self.set_entry("users", username, &user)
             }
             UserCommand::Remove { username } => self.remove_entry("users", username),
-            UserCommand::Import { file, salted, header, no_header } => {
-                self.import_users(file, salted, (header | no_header).then_some(*header))
+            UserCommand::Import { file, hash_format, header, no_header } => {
+                self.import_users(file, hash_format, (header | no_header).then_some(*header))
             }
         }
     }
 
     /// Imports a file. It is validated completely before the first user is sent.
-    fn import_users(&self, file: &Path, salted: &HashFormatArgs, has_header: Option<bool>) -> Result<(), CtlError> {
+    fn import_users(
+        &self,
+        file: &Path,
+        hash_format: &HashFormatArgs,
+        has_header: Option<bool>,
+    ) -> Result<(), CtlError> {
         let name = file.display().to_string();
-        let UserFile { users, header_line } = parse_user_file(&read_text_file(file)?, salted, has_header)
-            .map_err(|LineError { line, reason }| CtlError::InvalidLine { file: name.clone(), line, reason })?;
+        let invalid_line = |InvalidUserLine { line, cause }| CtlError::InvalidLine {
+            file: name.clone(),
+            line,
+            reason: cause.to_string(),
+        };
+        let text = read_text_file(file)?;
+        let UserFile { users, header_line } = parse_user_file(&text, hash_format, has_header).map_err(invalid_line)?;
         let bar = progress_bar(users.len() as u64, "{wide_bar} {pos} of {len} users, {eta} left");
         let next = AtomicUsize::new(0);
         let work = || {
@@ -206,19 +216,56 @@ fn prompt_password(username: &str) -> Result<String, CtlError> {
     }
 }
 
-const AMBIGUOUS_HEADER_MESSAGE: &str = "this line could be a user, or not: add --header if the first line names the columns, or --no-header if \
-                        every line is a user";
-const MISSING_COLUMN_MESSAGE: &str = "this is not username,password";
-const TOO_MANY_COLUMNS_MESSAGE: &str = "there are more than two columns: name them in the first line, such as username,password, or put passwords that \
-                     contain a comma in double quotes";
+/// The first invalid line of an import file.
+#[derive(Debug)]
+struct InvalidUserLine {
+    line: usize,
+    cause: UserLineError,
+}
+
+/// Why a line of an import file is invalid.
+#[derive(Debug, thiserror::Error)]
+enum UserLineError {
+    #[error(
+        "this line could be a user, or not: add --header if the first line names the columns, or --no-header if \
+         every line is a user"
+    )]
+    AmbiguousHeader,
+    #[error("this is not username,password")]
+    MissingColumn,
+    #[error(
+        "there are more than two columns: name them in the first line, such as username,password, or put passwords \
+         that contain a comma in double quotes"
+    )]
+    TooManyColumns,
+    #[error("neither the username nor the password may be empty")]
+    EmptyField,
+    #[error("this user is in the file twice")]
+    DuplicateUser,
+    #[error("say how this hash was made: give --hash, and --salt or --iterations")]
+    UnknownHashFormat,
+    #[error("the hash is not hexadecimal")]
+    HashNotHexadecimal,
+    /// The parser of password hashes or of Mosquitto's file has rejected the line.
+    #[error(transparent)]
+    InvalidCredentials(Box<dyn Error + Send + Sync>),
+}
 
 /// Parses a Mosquitto password file or a CSV file. `has_header` is `Some` if `--header` or `--no-header` was given.
-fn parse_user_file(text: &str, salted: &HashFormatArgs, has_header: Option<bool>) -> Result<UserFile, LineError> {
+fn parse_user_file(
+    text: &str,
+    hash_format: &HashFormatArgs,
+    has_header: Option<bool>,
+) -> Result<UserFile, InvalidUserLine> {
     let first = mosquitto::content_lines(text).next().and_then(|(_, line)| line.split_once(':'));
     if !first.is_some_and(|(_, rest)| hash::has_hash_prefix(rest.trim())) {
-        return users_from_table(read_table(text, has_header)?, salted);
+        return users_from_table(read_table(text, has_header)?, hash_format);
     }
-    let users = mosquitto::content_lines(text).zip(mosquitto::parse_password_file(text)?);
+    let accounts = mosquitto::parse_password_file(text).map_err(|error| InvalidUserLine {
+        line: error.line,
+        cause: UserLineError::InvalidCredentials(error.reason.into()),
+    })?;
+    let users = mosquitto::content_lines(text).zip(accounts);
     let users = users.map(|((line, _), (name, account))| UserLine {
         line,
         name,
@@ -227,19 +274,19 @@ fn parse_user_file(text: &str, salted: &HashFormatArgs, has_header: Option<bool>
     Ok(UserFile { users: users.collect(), header_line: None })
 }
 
-fn read_table(text: &str, has_header: Option<bool>) -> Result<CsvTable, LineError> {
+fn read_table(text: &str, has_header: Option<bool>) -> Result<CsvTable, InvalidUserLine> {
     if has_header == Some(false) {
         return Ok(CsvTable::parse(text, |_| false));
     }
     let table = CsvTable::parse(text, is_header);
     match (has_header, ambiguous_line(&table)) {
-        (None, Some(line)) => Err(LineError { line, reason: AMBIGUOUS_HEADER_MESSAGE.into() }),
+        (None, Some(line)) => Err(InvalidUserLine { line, cause: UserLineError::AmbiguousHeader }),
         (Some(true), _) if table.header_line.is_none() => Ok(CsvTable::parse(text, |columns| columns.len() > 1)),
         _ => Ok(table),
     }
 }
 
-fn users_from_table(table: CsvTable, salted: &HashFormatArgs) -> Result<UserFile, LineError> {
+fn users_from_table(table: CsvTable, hash_format: &HashFormatArgs) -> Result<UserFile, InvalidUserLine> {
     let column_index =
         |columns: &[String], names: &[&str]| columns.iter().position(|column| names.contains(&column.as_str()));
     let salt_at = column_index(&table.columns, &["salt"]);
@@ -248,33 +295,33 @@ fn users_from_table(table: CsvTable, salted: &HashFormatArgs) -> Result<UserFile
     let name_at = name_column(&table.columns).unwrap_or(usize::from(named_secret == Some(0)));
     let secret_at = named_secret.unwrap_or(usize::from(name_at == 0));
     let width = table.columns.len().max(2);
-    let mut known = HashSet::new();
+    let mut seen_names = HashSet::new();
     let mut users = Vec::new();
     for CsvRow { line, cells } in table.rows {
-        let line_error = |why: &str| LineError { line, reason: why.to_owned() };
+        let line_error = |cause| InvalidUserLine { line, cause };
         let (Some(name), Some(secret)) = (cells.get(name_at), cells.get(secret_at)) else {
-            return Err(line_error(MISSING_COLUMN_MESSAGE));
+            return Err(line_error(UserLineError::MissingColumn));
         };
         // Hashes may contain commas and are often not quoted, so extra cells are joined back into the hash.
-        let more = cells.len().saturating_sub(width);
-        if more > 0 && !secret.starts_with('$') {
-            return Err(line_error(TOO_MANY_COLUMNS_MESSAGE));
+        let extra_cells = cells.len().saturating_sub(width);
+        if extra_cells > 0 && !secret.starts_with('$') {
+            return Err(line_error(UserLineError::TooManyColumns));
         }
-        let mut secret = cells[secret_at..=secret_at + more].join(&table.separator.to_string());
+        let mut secret = cells[secret_at..=secret_at + extra_cells].join(&table.separator.to_string());
         if name.is_empty() || secret.is_empty() {
-            return Err(line_error("neither the username nor the password may be empty"));
+            return Err(line_error(UserLineError::EmptyField));
         }
-        if !known.insert(name.clone()) {
-            return Err(line_error("this user is in the file twice"));
+        if !seen_names.insert(name.clone()) {
+            return Err(line_error(UserLineError::DuplicateUser));
         }
         let cell = |at: Option<usize>| {
-            at.and_then(|at| cells.get(if at > secret_at { at + more } else { at })).map_or("", String::as_str)
+            at.and_then(|at| cells.get(if at > secret_at { at + extra_cells } else { at })).map_or("", String::as_str)
         };
-        if !hash::has_hash_prefix(&secret) && (salt_at.is_some() || salted.hash.is_some()) {
-            secret = salted.encode_hash(&secret, cell(salt_at)).map_err(line_error)?;
+        if !hash::has_hash_prefix(&secret) && (salt_at.is_some() || hash_format.hash.is_some()) {
+            secret = hash_format.encode_hash(&secret, cell(salt_at)).map_err(line_error)?;
         }
         if hash::has_hash_prefix(&secret) {
-            hash::check(&secret).map_err(|why| line_error(&why))?;
+            hash::check(&secret).map_err(|error| line_error(UserLineError::InvalidCredentials(error.into())))?;
         }
         let superuser = cell(superuser_at).eq_ignore_ascii_case("true") || cell(superuser_at) == "1";
         users.push(UserLine { line, name: name.clone(), credentials: credentials_json(&secret, superuser) });
@@ -288,7 +335,7 @@ mod tests {
 
     fn parse(text: &str) -> Result<Vec<(String, Value)>, (usize, String)> {
         parse_user_file(text, &HashFormatArgs::default(), None)
-            .map_err(|error| (error.line, error.reason))
+            .map_err(|error| (error.line, error.cause.to_string()))
             .map(|file| file.users.into_iter().map(|user| (user.name, user.credentials)).collect())
     }
 
@@ -327,7 +374,7 @@ mod tests {
     #[test]
     fn ambiguous_header_is_rejected_unless_a_flag_resolves_it() {
         let text = "meter,password\neve,s3cret";
-        assert_eq!(parse(text), Err((1, AMBIGUOUS_HEADER_MESSAGE.to_owned())));
+        assert_eq!(parse(text), Err((1, UserLineError::AmbiguousHeader.to_string())));
         let names = |has_header| {
             let file = parse_user_file(text, &HashFormatArgs::default(), Some(has_header)).expect("users");
             file.users.into_iter().map(|user| user.name).collect::<Vec<_>>()

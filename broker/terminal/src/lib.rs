@@ -9,9 +9,14 @@ use rollcall_config::parse_duration;
 use rollcall_util::text::{escape_controls, escape_controls_in_json};
 use serde_json::{Map, Value};
 
+/// A command-line argument is not a duration.
+#[derive(Debug, thiserror::Error)]
+#[error("a whole number and a unit: ms, s, m, h or d")]
+pub struct InvalidDurationArg;
+
 /// Parses a command-line duration such as `30s`, as a clap value parser.
-pub fn parse_duration_arg(text: &str) -> Result<Duration, &'static str> {
-    parse_duration(text).ok_or("a whole number and a unit: ms, s, m, h or d")
+pub fn parse_duration_arg(text: &str) -> Result<Duration, InvalidDurationArg> {
+    parse_duration(text).ok_or(InvalidDurationArg)
 }
 
 /// Creates a progress bar with an indicatif `template`.

@@ -1,6 +1,7 @@
 //! API keys for `/api/v5`, read from a file in EMQX's bootstrap format: one `NAME:SECRET:ROLE` per line.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 
 use rollcall_util::clock::wall_ms;
@@ -17,6 +18,32 @@ const HASHED_SECRET_PREFIX: &str = "$emqx$";
 const SALT_DIGITS: usize = 8;
 const DIGEST_DIGITS: usize = 64;
 
+/// Why the API key file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum ApiKeyFileError {
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error("line {number}: {cause}")]
+    InvalidLine { number: usize, cause: ApiKeyLineError },
+}
+
+/// Why a line of the API key file is invalid. No variant quotes the line, because any part of it may be a secret.
+#[derive(Debug, thiserror::Error)]
+pub enum ApiKeyLineError {
+    #[error("write NAME:SECRET or NAME:SECRET:ROLE")]
+    Malformed,
+    #[error("the role must be administrator, operator, publisher or viewer")]
+    UnknownRole,
+    #[error("only expires=SECONDS may follow the role; scopes are not supported")]
+    UnsupportedSuffix,
+    #[error("{HASHED_SECRET_PREFIX} must be followed by 72 hexadecimal digits")]
+    InvalidHash,
+    #[error("an earlier line has the same name")]
+    DuplicateName,
+    #[error("a file may have {MAX_API_KEYS} keys")]
+    TooManyKeys,
+}
+
 /// One API key: its permissions, its expiry and the salted hash of its secret.
 pub struct ApiKey {
     pub role: Role,
@@ -30,24 +57,23 @@ pub struct ApiKey {
 }
 
 impl ApiKey {
-    /// Parses the fields after the name. Errors never quote them, because any of them may be part of the secret.
-    fn parse(secret: &str, rest: &[&str]) -> Result<Self, &'static str> {
+    /// Parses the fields of a line that follow the name.
+    fn parse(secret: &str, rest: &[&str]) -> Result<Self, ApiKeyLineError> {
         let (role, is_publish_only) = match rest.first().copied() {
             None | Some("administrator") => (Role::Admin, false),
             Some("operator") => (Role::Operator, false),
             Some("publisher") => (Role::Operator, true),
             Some("viewer") => (Role::Viewer, false),
-            Some(_) => return Err("the role must be administrator, operator, publisher or viewer"),
+            Some(_) => return Err(ApiKeyLineError::UnknownRole),
         };
         let expires_at_secs = match rest {
             [] | [_] => Some(u64::MAX),
             [_, last] => last.strip_prefix("expires=").and_then(|seconds| seconds.parse().ok()),
             _ => None,
         };
-        let expires_at_secs =
-            expires_at_secs.ok_or("only expires=SECONDS may follow the role; scopes are not supported")?;
+        let expires_at_secs = expires_at_secs.ok_or(ApiKeyLineError::UnsupportedSuffix)?;
         let (salt, digest) = match secret.strip_prefix(HASHED_SECRET_PREFIX) {
-            Some(hash) => parse_salted_hash(hash).ok_or("$emqx$ must be followed by 72 hexadecimal digits")?,
+            Some(hash) => parse_salted_hash(hash).ok_or(ApiKeyLineError::InvalidHash)?,
             None => (0, hash_secret(0, secret)),
         };
         Ok(Self { role, is_publish_only, salt, digest, expires_at_secs })
@@ -74,30 +100,30 @@ impl ApiKeys {
     ///
     /// # Errors
     /// If the file cannot be read, or a line is invalid.
-    pub fn read(path: &Path) -> Result<Self, String> {
-        Self::parse(&text::read(path).map_err(|error| error.to_string())?)
+    pub fn read(path: &Path) -> Result<Self, ApiKeyFileError> {
+        Self::parse(&text::read(path)?)
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, ApiKeyFileError> {
         let mut keys = Self::default();
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             if !line.is_empty() && !line.starts_with('#') {
-                keys.add_line(line).map_err(|why| format!("line {number}: {why}"))?;
+                keys.add_line(line).map_err(|cause| ApiKeyFileError::InvalidLine { number, cause })?;
             }
         }
         Ok(keys)
     }
 
-    fn add_line(&mut self, line: &str) -> Result<(), String> {
+    fn add_line(&mut self, line: &str) -> Result<(), ApiKeyLineError> {
         let fields: Vec<&str> = line.split(':').map(str::trim).collect();
         let (name, key) = match &fields[..] {
             [name, secret, rest @ ..] if !name.is_empty() && !secret.is_empty() => (name, ApiKey::parse(secret, rest)?),
-            _ => return Err("write NAME:SECRET or NAME:SECRET:ROLE".into()),
+            _ => return Err(ApiKeyLineError::Malformed),
         };
         if self.0.insert((*name).to_owned(), key).is_some() {
-            return Err("an earlier line has the same name".into());
+            return Err(ApiKeyLineError::DuplicateName);
         }
-        if self.0.len() > MAX_API_KEYS { Err(format!("a file may have {MAX_API_KEYS} keys")) } else { Ok(()) }
+        if self.0.len() > MAX_API_KEYS { Err(ApiKeyLineError::TooManyKeys) } else { Ok(()) }
     }
 
     /// Returns the key with this name, unless it has expired.
@@ -127,7 +153,8 @@ mod tests {
             "b:s3cret:viewer:monitoring",
             "b:s3cret:viewer:expires=1:more",
         ] {
-            let error = ApiKeys::parse(&format!("# keys\na:good\n{invalid_line}\n")).err().expect(invalid_line);
+            let error =
+                ApiKeys::parse(&format!("# keys\na:good\n{invalid_line}\n")).err().expect(invalid_line).to_string();
             assert!(error.starts_with("line 3: ") && !error.contains("s3cret"), "{error}");
         }
     }

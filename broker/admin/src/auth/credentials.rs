@@ -180,7 +180,8 @@ fn load_api_keys(config: &config::HttpSection) -> Result<ApiKeys, ConfigErrors> 
             "http.api_keys_file needs it, because API keys only protect /api/v5: `openssl rand -hex 32` makes one";
         return Err(ConfigErrors(vec![ConfigError::MissingKey { key: "http.token".into(), rule: rule.into() }]));
     }
-    ApiKeys::read(path).map_err(|reason| {
+    ApiKeys::read(path).map_err(|error| {
+        let reason = error.to_string();
         ConfigErrors(vec![ConfigError::File { key: "http.api_keys_file", path: path.clone(), reason }])
     })
 }

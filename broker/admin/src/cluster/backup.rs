@@ -32,7 +32,7 @@ pub async fn download_backup(State(state): State<AdminState>) -> Result<Response
     let busy =
         |_| Problem::conflict("this node is already sending a backup: wait until it is done, or ask another node");
     let permit = state.backup_permits.clone().try_acquire_owned().map_err(busy)?;
-    let backup = state.cluster()?.backup().await.map_err(|cause| Problem::unavailable(cause.to_string()))?;
+    let backup = state.cluster()?.backup().await.map_err(Problem::unavailable)?;
     let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     tokio::spawn(async move {
         backup.send(sender).await;

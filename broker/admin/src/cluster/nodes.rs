@@ -233,5 +233,5 @@ fn node_view(cluster: &Cluster, id: NodeId, name: &str) -> Result<Json<NodeView>
 )]
 pub async fn reload(State(state): State<AdminState>) -> Result<Json<Changes>, Problem> {
     let changes = state.reloader()?.reload().await;
-    changes.map(Json).map_err(|problems| Problem::configuration_refused(problems.to_string()))
+    changes.map(Json).map_err(Problem::configuration_refused)
 }

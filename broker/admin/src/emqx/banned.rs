@@ -102,7 +102,7 @@ impl BanEntry {
 
     fn to_block_rule(&self) -> Result<BlockRule, Problem> {
         let rule = json!({ self.kind.rule_field_and_prefix().0: self.target, "literal": has_wildcard(&self.target), "expires_at": self.until_ms });
-        BlockRule::deserialize(rule).map_err(|error| Problem::internal(error.to_string()))
+        BlockRule::deserialize(rule).map_err(Problem::internal)
     }
 
     fn into_json(self) -> Value {

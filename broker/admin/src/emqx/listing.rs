@@ -75,7 +75,7 @@ pub async fn scan_roster<T: Send + 'static>(
     scan: impl FnOnce(&Roster) -> Result<T, Problem> + Send + 'static,
 ) -> Result<T, Problem> {
     let roster = state.cluster()?.roster().clone();
-    spawn_blocking(move || scan(&roster)).await.map_err(|cause| Problem::internal(cause.to_string()))?
+    spawn_blocking(move || scan(&roster)).await.map_err(Problem::internal)?
 }
 
 /// Parses an RFC 3339 time, or a Unix timestamp in units of `unit_ms`, into milliseconds since the Unix epoch.

@@ -320,6 +320,6 @@ pub async fn account_from_password(password: String, scram: bool) -> Result<Acco
         return Err(Problem::invalid("password: it must not be empty"));
     }
     let hashed = spawn_blocking(move || Account::with_password(&password, scram)).await;
-    let hashed = hashed.map_err(|error| Problem::internal(error.to_string()))?;
+    let hashed = hashed.map_err(Problem::internal)?;
     hashed.map_err(|error| Problem::internal(format!("the password cannot be hashed: {error}")))
 }

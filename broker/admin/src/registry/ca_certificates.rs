@@ -2,7 +2,7 @@
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
-use rollcall_access::certificate::{CaCertificateEntry, CertificateStatus};
+use rollcall_access::certificate::{CaCertificateEntry, CertificateError, CertificateStatus};
 use rollcall_access::{CA_CERTIFICATES_SECTION, certificate};
 use rollcall_cluster::OperationError;
 use rollcall_proto::schema::roster::{ExpectedValue, SetRegistryEntry};
@@ -128,26 +128,42 @@ pub async fn add_authority(
     Ok((StatusCode::CREATED, Json(AuthorityView { sn, authority })))
 }
 
+/// Why a CA cannot be registered. Each message starts with the request field that it is about.
+#[derive(Debug, thiserror::Error)]
+enum NewAuthorityError {
+    #[error("certificate: {0}")]
+    InvalidCertificate(CertificateError),
+    #[error("certificate: this is not the certificate of an authority (basic constraints CA:TRUE)")]
+    NotCa,
+    #[error("certificate: it has expired")]
+    Expired,
+    #[error("verification_certificate: {0}")]
+    InvalidProof(CertificateError),
+    #[error("verification_certificate: it was not issued by this authority")]
+    ProofFromOtherIssuer,
+    #[error("verification_certificate: its common name must be the registration code, {code}")]
+    ProofWithoutCode { code: String },
+}
+
 /// Checks the CA's certificate and the proof of possession. Returns the CA's serial number and its registry entry.
-fn validate_authority(new: &NewAuthority, code: &str) -> Result<(String, CaCertificateEntry), String> {
-    let wrong = |field: &str, error: certificate::CertificateError| format!("{field}: {error}");
-    let der = certificate::from_pem(&new.certificate).map_err(|error| wrong("certificate", error))?;
-    let parsed = certificate::parse(&der).map_err(|error| wrong("certificate", error))?;
+fn validate_authority(new: &NewAuthority, code: &str) -> Result<(String, CaCertificateEntry), NewAuthorityError> {
+    let der = certificate::from_pem(&new.certificate).map_err(NewAuthorityError::InvalidCertificate)?;
+    let parsed = certificate::parse(&der).map_err(NewAuthorityError::InvalidCertificate)?;
     if !parsed.is_ca() {
-        return Err("certificate: this is not the certificate of an authority (basic constraints CA:TRUE)".into());
+        return Err(NewAuthorityError::NotCa);
     }
     let expires_at = certificate::expires_at_ms(&parsed);
     if expires_at <= wall_ms() {
-        return Err("certificate: it has expired".into());
+        return Err(NewAuthorityError::Expired);
     }
     let proof = certificate::from_pem(&new.verification_certificate);
-    let proof = proof.map_err(|error| wrong("verification_certificate", error))?;
-    let proof = certificate::parse(&proof).map_err(|error| wrong("verification_certificate", error))?;
+    let proof = proof.map_err(NewAuthorityError::InvalidProof)?;
+    let proof = certificate::parse(&proof).map_err(NewAuthorityError::InvalidProof)?;
     if proof.verify_signature(Some(parsed.public_key())).is_err() {
-        return Err("verification_certificate: it was not issued by this authority".into());
+        return Err(NewAuthorityError::ProofFromOtherIssuer);
     }
     if certificate::common_name(proof.subject()) != code {
-        return Err(format!("verification_certificate: its common name must be the registration code, {code}"));
+        return Err(NewAuthorityError::ProofWithoutCode { code: code.to_owned() });
     }
     let authority = CaCertificateEntry {
         certificate: new.certificate.clone(),
@@ -256,8 +272,8 @@ pub async fn set_crl(
     ApiJson(NewCrl { crl }): ApiJson<NewCrl>,
 ) -> Result<StatusCode, Problem> {
     update_authority(&state, &sn, |authority| {
-        let der = certificate::from_pem(&authority.certificate).map_err(|error| Problem::invalid(error.to_string()))?;
-        let parsed = certificate::parse(&der).map_err(|error| Problem::invalid(error.to_string()))?;
+        let der = certificate::from_pem(&authority.certificate).map_err(Problem::invalid)?;
+        let parsed = certificate::parse(&der).map_err(Problem::invalid)?;
         certificate::parse_revoked_serials(&crl, &parsed).map_err(|error| Problem::invalid(format!("crl: {error}")))?;
         Ok(CaCertificateEntry { crl: Some(crl), ..authority })
     })

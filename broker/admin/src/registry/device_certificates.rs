@@ -2,7 +2,9 @@
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
-use rollcall_access::certificate::{CaCertificateEntry, CertificateStatus, DeviceCertificateEntry, RegistrationSource};
+use rollcall_access::certificate::{
+    CaCertificateEntry, CertificateError, CertificateStatus, DeviceCertificateEntry, RegistrationSource,
+};
 use rollcall_access::{
     CA_CERTIFICATES_SECTION, DEVICE_CERTIFICATES_SECTION, PeerCertificate, certificate, registration_command,
 };
@@ -79,20 +81,28 @@ pub async fn add_device_certificate(
     Ok((StatusCode::CREATED, Json(DeviceCertificateView { sn: presented.sn, device })))
 }
 
+/// Why a device certificate cannot be registered.
+#[derive(Debug, thiserror::Error)]
+enum NewDeviceCertificateError {
+    #[error("certificate: {0}")]
+    Invalid(#[from] CertificateError),
+    #[error("certificate: it was not issued by {ca_sn}")]
+    OtherIssuer { ca_sn: String },
+}
+
 /// Checks that `authority` issued the certificate. Returns the parsed certificate and its registry entry.
 fn validate_certificate(
     new: NewDeviceCertificate,
     authority: &CaCertificateEntry,
-) -> Result<(PeerCertificate, DeviceCertificateEntry), String> {
-    let wrong = |error: certificate::CertificateError| format!("certificate: {error}");
-    let der = certificate::from_pem(&new.certificate).map_err(wrong)?;
-    let issuer = certificate::from_pem(&authority.certificate).map_err(wrong)?;
-    let issuer = certificate::parse(&issuer).map_err(wrong)?;
-    let parsed = certificate::parse(&der).map_err(wrong)?;
+) -> Result<(PeerCertificate, DeviceCertificateEntry), NewDeviceCertificateError> {
+    let der = certificate::from_pem(&new.certificate)?;
+    let issuer = certificate::from_pem(&authority.certificate)?;
+    let issuer = certificate::parse(&issuer)?;
+    let parsed = certificate::parse(&der)?;
     if parsed.verify_signature(Some(issuer.public_key())).is_err() {
-        return Err(format!("certificate: it was not issued by {}", new.ca_sn));
+        return Err(NewDeviceCertificateError::OtherIssuer { ca_sn: new.ca_sn });
     }
-    let mut presented = PeerCertificate::from_chain(&der, &[]).map_err(wrong)?;
+    let mut presented = PeerCertificate::from_chain(&der, &[])?;
     presented.set_issuer(&new.ca_sn);
     let device = DeviceCertificateEntry {
         fingerprint: presented.fingerprint.clone(),

@@ -1,5 +1,8 @@
 //! The route that previews which clients an access control change would disconnect.
 
+use std::convert::Infallible;
+use std::fmt::Display;
+
 use axum::{Json, extract::State};
 use bytes::Bytes;
 use rollcall_access::client::{ClientDefinition, ClientEntry, client_key};
@@ -50,9 +53,7 @@ impl DryRunQuery {
         let entry = self.entry.as_deref();
         let (section, value) = match self.section {
             DryRunSection::Users if entry.is_some() => {
-                return Err(Problem::bad_request(
-                    "entry: leave it out for users, as passwords must not be in addresses",
-                ));
+                return Err(Problem::bad_request("entry: leave it out for users, as passwords must not be in URLs"));
             }
             DryRunSection::Users => (USERS_SECTION, None),
             DryRunSection::Policies => (POLICIES_SECTION, parse_and_encode_entry(entry, Policy::check)?),
@@ -67,7 +68,8 @@ impl DryRunQuery {
             DryRunSection::ClientGroups => (CLIENT_GROUPS_SECTION, parse_and_encode_entry(entry, ClientGroup::check)?),
             DryRunSection::TopicSpaces => (TOPIC_SPACES_SECTION, parse_and_encode_entry(entry, TopicSpace::check)?),
             DryRunSection::PermissionBindings => {
-                (PERMISSION_BINDINGS_SECTION, parse_and_encode_entry(entry, |_: &PermissionBinding| Ok(()))?)
+                let accept_any = |_: &PermissionBinding| Ok::<_, Infallible>(());
+                (PERMISSION_BINDINGS_SECTION, parse_and_encode_entry(entry, accept_any)?)
             }
         };
         Ok(ProposedChange { section, name: self.name, value })
@@ -75,19 +77,20 @@ impl DryRunQuery {
 }
 
 /// Parses the `entry` parameter, if there is one, and validates it with `check`.
-fn parse_entry<T: DeserializeOwned>(
+fn parse_entry<T: DeserializeOwned, E: Display>(
     entry: Option<&str>,
-    check: fn(&T) -> Result<(), String>,
+    check: fn(&T) -> Result<(), E>,
 ) -> Result<Option<T>, Problem> {
     let Some(entry) = entry else { return Ok(None) };
-    let read = serde_json::from_str::<T>(entry).map_err(|error| error.to_string());
-    read.and_then(|entry| check(&entry).map(|()| Some(entry))).map_err(Problem::bad_request)
+    let entry: T = serde_json::from_str(entry).map_err(Problem::bad_request)?;
+    check(&entry).map_err(Problem::bad_request)?;
+    Ok(Some(entry))
 }
 
 /// Returns the `entry` parameter in the form in which the registry would store it.
-fn parse_and_encode_entry<T: DeserializeOwned + Serialize>(
+fn parse_and_encode_entry<T: DeserializeOwned + Serialize, E: Display>(
     entry: Option<&str>,
-    check: fn(&T) -> Result<(), String>,
+    check: fn(&T) -> Result<(), E>,
 ) -> Result<Option<Bytes>, Problem> {
     parse_entry(entry, check)?.map_or(Ok(None), |entry| encode_entry(&entry))
 }

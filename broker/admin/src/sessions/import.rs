@@ -92,14 +92,14 @@ pub async fn import(
 ) -> Result<Json<ImportSummary>, Problem> {
     // Spawn a task, so that an HTTP client that disconnects cannot leave a session half imported.
     let importing = tokio::spawn(async move { run_import(&state, body).await });
-    importing.await.map_err(|error| Problem::internal(error.to_string()))?.map(Json)
+    importing.await.map_err(Problem::internal)?.map(Json)
 }
 
 async fn run_import(state: &AdminState, body: Value) -> Result<ImportSummary, Problem> {
     let cluster = state.cluster()?;
-    cluster.readiness().map_err(|error| Problem::not_ready(error.to_string()))?;
+    cluster.readiness().map_err(Problem::not_ready)?;
     let request_digest = BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, body.to_string().as_bytes()));
-    let ImportRequest { items } = serde_json::from_value(body).map_err(|error| Problem::invalid(error.to_string()))?;
+    let ImportRequest { items } = serde_json::from_value(body).map_err(Problem::invalid)?;
     if items.len() > paging::MAX_PAGE_SIZE {
         return Err(Problem::invalid(format!("items: send at most {} of them", paging::MAX_PAGE_SIZE)));
     }

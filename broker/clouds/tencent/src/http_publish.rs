@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -32,6 +32,7 @@ use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::session::SessionConfig;
 use rollcall_proto::topic;
 use rollcall_util::clock::boottime;
+use tokio::task::JoinError;
 use tokio::time::{sleep, timeout};
 
 use crate::p2p_recipient;
@@ -51,16 +52,40 @@ struct HttpPublisher {
     handshake_permit: Mutex<Option<HandshakePermit>>,
 }
 
-/// The status and plain-text body of an error response.
-type HttpRejection = (StatusCode, String);
-
-fn invalid_parameter(name: &str, reason: impl ToString) -> HttpRejection {
-    (StatusCode::BAD_REQUEST, format!("{name}: {}\n", reason.to_string()))
+/// Why a message was not published. The error's text is the body of the response.
+#[derive(Debug, thiserror::Error)]
+enum HttpPublishError {
+    #[error("{name}: {reason}")]
+    InvalidParameter { name: String, reason: String },
+    /// Only the status is reported, so that it reveals no more than an MQTT client would learn.
+    #[error("{}", .0.canonical_reason().unwrap_or_default())]
+    Rejected(StatusCode),
+    #[error(transparent)]
+    NodeNotReady(AdmissionError),
+    #[error(transparent)]
+    ClusterUnavailable(ClusterError),
+    #[error("not accepted in time: publish it again")]
+    Timeout,
+    #[error(transparent)]
+    TaskFailed(JoinError),
 }
 
-/// Builds an error response with only the status text, so that it reveals no more than an MQTT client would learn.
-fn opaque_rejection(status: StatusCode) -> HttpRejection {
-    (status, format!("{}\n", status.canonical_reason().unwrap_or_default()))
+impl IntoResponse for HttpPublishError {
+    fn into_response(self) -> Response {
+        let status = match self {
+            Self::InvalidParameter { .. } => StatusCode::BAD_REQUEST,
+            Self::Rejected(status) => status,
+            Self::NodeNotReady(_) | Self::ClusterUnavailable(_) | Self::Timeout => StatusCode::SERVICE_UNAVAILABLE,
+            Self::TaskFailed(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        let challenge =
+            (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Basic realm=\"MQTT\"")]);
+        (status, challenge, format!("{self}\n")).into_response()
+    }
+}
+
+fn invalid_parameter(name: &str, reason: impl ToString) -> HttpPublishError {
+    HttpPublishError::InvalidParameter { name: name.to_owned(), reason: reason.to_string() }
 }
 
 /// Serves an HTTP connection until the client closes it.
@@ -92,11 +117,7 @@ async fn publish(
 ) -> Response {
     match publisher.publish(topic, &PublishQuery(query), &headers, payload).await {
         Ok(()) => [("x-message-id", format!("{:032X}", rand::random::<u128>()))].into_response(),
-        Err((StatusCode::UNAUTHORIZED, reason)) => {
-            let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"MQTT\"")];
-            (StatusCode::UNAUTHORIZED, challenge, reason).into_response()
-        }
-        Err(rejection) => rejection.into_response(),
+        Err(error) => error.into_response(),
     }
 }
 
@@ -107,22 +128,24 @@ impl HttpPublisher {
         query: &PublishQuery,
         headers: &HeaderMap,
         payload: Bytes,
-    ) -> Result<(), HttpRejection> {
+    ) -> Result<(), HttpPublishError> {
         let connect = self.build_connect(query, headers)?;
         let mut client = self.admit(connect).await?;
         drop(self.handshake_permit.lock().take());
         let mut message =
             query.build_message(topic, payload, client.client_id().clone(), &self.listener.session_config)?;
-        if !client.may_publish(&message).await.map_err(|_| opaque_rejection(StatusCode::SERVICE_UNAVAILABLE))? {
+        if !client
+            .may_publish(&message)
+            .await
+            .map_err(|_| HttpPublishError::Rejected(StatusCode::SERVICE_UNAVAILABLE))?
+        {
             self.listener.meters.dropped.forbidden.increment(1);
-            return Err(opaque_rejection(StatusCode::FORBIDDEN));
+            return Err(HttpPublishError::Rejected(StatusCode::FORBIDDEN));
         }
         let connection_delay_ms =
             self.quota.lock().as_mut().map_or(0, |quota| quota.charge_publish(&message, boottime()));
-        sleep(Duration::from_millis(
-            connection_delay_ms.max(self.listener.quotas.charge_publish(&message, boottime())),
-        ))
-        .await;
+        let listener_delay_ms = self.listener.quotas.charge_publish(&message, boottime());
+        sleep(Duration::from_millis(connection_delay_ms.max(listener_delay_ms))).await;
         let client_id = p2p_recipient(&message.topic).map(str::to_owned);
         message.retain &= client_id.is_none();
         let router = self.listener.router.clone();
@@ -134,15 +157,14 @@ impl HttpPublisher {
         };
         // Spawn a task, so that an HTTP client that disconnects cannot leave the message half delivered.
         match tokio::spawn(timeout(PUBLISH_TIMEOUT, publishing)).await {
-            Ok(Ok(Ok(()))) => Ok(()),
-            Ok(Ok(Err(error))) => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))),
-            Ok(Err(_)) => Err((StatusCode::SERVICE_UNAVAILABLE, "not accepted in time: publish it again\n".into())),
-            Err(error) => Err((StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n"))),
+            Ok(Ok(published)) => published.map_err(HttpPublishError::ClusterUnavailable),
+            Ok(Err(_)) => Err(HttpPublishError::Timeout),
+            Err(error) => Err(HttpPublishError::TaskFailed(error)),
         }
     }
 
     /// Builds the CONNECT that an MQTT client with the same credentials would send.
-    fn build_connect(&self, query: &PublishQuery, headers: &HeaderMap) -> Result<Connect, HttpRejection> {
+    fn build_connect(&self, query: &PublishQuery, headers: &HeaderMap) -> Result<Connect, HttpPublishError> {
         if query.0.iter().any(|(_, value)| value.contains('\0')) {
             return Err(invalid_parameter("query", "MQTT has no U+0000"));
         }
@@ -151,12 +173,9 @@ impl HttpPublisher {
         let (username, password) = match headers.get(header::AUTHORIZATION) {
             None => (query.get("username").map(ByteString::from), None),
             Some(value) => {
-                let basic = value
-                    .to_str()
-                    .ok()
-                    .and_then(parse_basic_auth)
-                    .ok_or_else(|| opaque_rejection(StatusCode::UNAUTHORIZED))?;
-                (Some(basic.0), Some(basic.1))
+                let credentials = value.to_str().ok().and_then(parse_basic_auth);
+                let (username, password) = credentials.ok_or(HttpPublishError::Rejected(StatusCode::UNAUTHORIZED))?;
+                (Some(username), Some(password))
             }
         };
         Ok(Connect {
@@ -173,18 +192,16 @@ impl HttpPublisher {
     }
 
     /// Authenticates the client as the listener would for a CONNECT.
-    async fn admit(&self, connect: Connect) -> Result<SessionlessClient, HttpRejection> {
+    async fn admit(&self, connect: Connect) -> Result<SessionlessClient, HttpPublishError> {
         let admitted =
             SessionlessClient::admit(&self.listener, connect, self.certificate.clone(), self.peername.ip()).await;
         admitted.map_err(|error| match error {
-            AdmissionError::NotReady(_) | AdmissionError::NoLease => {
-                (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
-            }
-            AdmissionError::RateLimited => opaque_rejection(StatusCode::TOO_MANY_REQUESTS),
+            AdmissionError::NotReady(_) | AdmissionError::NoLease => HttpPublishError::NodeNotReady(error),
+            AdmissionError::RateLimited => HttpPublishError::Rejected(StatusCode::TOO_MANY_REQUESTS),
             AdmissionError::InvalidClientId => invalid_parameter("client_id", "the listener does not accept it"),
             AdmissionError::Refused(refusal) => {
                 tracing::debug!(peername = %self.peername, %refusal, "a publish over HTTP was refused");
-                opaque_rejection(match refusal.reason() {
+                HttpPublishError::Rejected(match refusal.reason() {
                     DisconnectReason::NotAuthenticated | DisconnectReason::AuthenticationExpired => {
                         StatusCode::UNAUTHORIZED
                     }
@@ -222,7 +239,7 @@ impl PublishQuery {
         name: &str,
         allowed: &str,
         parse: impl Fn(&str) -> Option<T>,
-    ) -> Result<Option<T>, HttpRejection> {
+    ) -> Result<Option<T>, HttpPublishError> {
         let value = self
             .get(name)
             .map(|text| parse(text).ok_or_else(|| invalid_parameter(name, format!("{text:?} is not {allowed}"))));
@@ -235,7 +252,7 @@ impl PublishQuery {
         payload: Bytes,
         publisher: ByteString,
         config: &SessionConfig,
-    ) -> Result<Message, HttpRejection> {
+    ) -> Result<Message, HttpPublishError> {
         topic::validate_name(&topic).map_err(|error| invalid_parameter("topic", error))?;
         let qos = self.parse("qos", "0, 1 or 2", |text| QoS::from_bits(text.parse().ok()?))?;
         let qos = qos.unwrap_or(QoS::AtLeastOnce);
@@ -268,13 +285,13 @@ impl PublishQuery {
         let publish = Publish { dup: false, qos, retain, topic, packet_id: None, properties, payload };
         let message = Message::from_publish(publish, publisher, boottime());
         if message.content_len() > config.max_packet_bytes as usize {
-            return Err(opaque_rejection(StatusCode::PAYLOAD_TOO_LARGE));
+            return Err(HttpPublishError::Rejected(StatusCode::PAYLOAD_TOO_LARGE));
         }
         Ok(message)
     }
 
     /// Collects `UserProp.N.Key` and `UserProp.N.Value`, ordered by N.
-    fn user_properties(&self) -> Result<UserProperties, HttpRejection> {
+    fn user_properties(&self) -> Result<UserProperties, HttpPublishError> {
         let mut pairs = BTreeMap::<u32, (ByteString, ByteString)>::new();
         for (name, value) in &self.0 {
             let lower = name.to_ascii_lowercase();

@@ -79,37 +79,52 @@ pub struct ReplayRequest {
     offsets: BTreeMap<String, u64>,
 }
 
+/// Why a sink cannot be rewound to the requested position.
+#[derive(Debug, thiserror::Error)]
+enum ReplayError {
+    #[error("{field}: it can be from {first} to {last}")]
+    OutOfRange { field: String, first: u64, last: u64 },
+    #[error("this sink has kept no messages that have arrived: see its field keep")]
+    NoMessagesKept,
+    #[error("the source has no partition {0}")]
+    UnknownPartition(String),
+    #[error("give offsets for a Kafka source, and after for any other sink")]
+    PositionKindMismatch,
+}
+
+fn check_range(field: &str, value: u64, first: u64, last: u64) -> Result<(), ReplayError> {
+    if (first..=last).contains(&value) {
+        Ok(())
+    } else {
+        Err(ReplayError::OutOfRange { field: field.to_owned(), first, last })
+    }
+}
+
 impl ReplayRequest {
     /// Moves `position` back to the requested one. It can never move forward, so nothing is skipped.
-    fn rewind(&self, cluster: &Cluster, sink: &Sink, mut position: SinkPosition) -> Result<SinkPosition, String> {
-        let check_range = |field: &str, wanted: u64, first: u64, last: u64| {
-            (first..=last)
-                .contains(&wanted)
-                .then_some(wanted)
-                .ok_or(format!("{field}: it can be from {first} to {last}"))
-        };
-        match (self.after, self.offsets.is_empty(), sink.r#type == SinkKind::KafkaSource) {
+    fn rewind(&self, cluster: &Cluster, sink: &Sink, mut position: SinkPosition) -> Result<SinkPosition, ReplayError> {
+        let is_kafka_source = sink.r#type == SinkKind::KafkaSource;
+        match (self.after, self.offsets.is_empty(), is_kafka_source) {
             (Some(after), true, false) if sink.receives_events() => {
-                position.after =
-                    check_range("after", after, cluster.events().first().0.saturating_sub(1), position.after)?;
+                let earliest = cluster.events().first().0.saturating_sub(1);
+                check_range("after", after, earliest, position.after)?;
+                position.after = after;
             }
             (Some(after), true, false) => {
-                let inbox = position.inbox.as_mut().filter(|_| sink.keep > 0);
-                let inbox = inbox.ok_or("this sink has kept no messages that have arrived: see its field keep")?;
-                inbox.kept -=
-                    inbox.after - check_range("after", after, inbox.after.saturating_sub(inbox.kept), inbox.after)?;
+                let inbox = position.inbox.as_mut().filter(|_| sink.keep > 0).ok_or(ReplayError::NoMessagesKept)?;
+                check_range("after", after, inbox.after.saturating_sub(inbox.kept), inbox.after)?;
+                inbox.kept -= inbox.after - after;
                 inbox.after = after;
             }
             (None, false, true) => {
                 for (partition, offset) in &self.offsets {
-                    let next = position
-                        .offsets
-                        .get_mut(partition)
-                        .ok_or(format!("the source has no partition {partition}"))?;
-                    *next = check_range(partition, *offset, 0, *next as u64)? as i64;
+                    let next = position.offsets.get_mut(partition);
+                    let next = next.ok_or_else(|| ReplayError::UnknownPartition(partition.clone()))?;
+                    check_range(partition, *offset, 0, *next as u64)?;
+                    *next = *offset as i64;
                 }
             }
-            _ => return Err("give offsets for a Kafka source, and after for any other sink".into()),
+            _ => return Err(ReplayError::PositionKindMismatch),
         }
         Ok(position)
     }

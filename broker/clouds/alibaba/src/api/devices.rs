@@ -270,7 +270,7 @@ pub async fn import_devices(
 ) -> Result<Json<DeviceImportReport>, Problem> {
     let bytes =
         bytes.map_err(|error| Problem::bad_request(format!("{error}; send the file in parts of at most 2 MB")))?;
-    let text = decode(&bytes).map_err(|error| Problem::bad_request(error.to_string()))?;
+    let text = decode(&bytes).map_err(Problem::bad_request)?;
     find_entry(&state, PRODUCTS_SECTION, &product_key)?;
     let rows = parse_csv(&text)?;
     let importing = rows.into_iter().map(|(line, row)| import_row(&state, &product_key, line, row));

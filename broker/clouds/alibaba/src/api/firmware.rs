@@ -140,12 +140,12 @@ pub async fn upload_firmware(
     let expected = ExpectedFile { size, md5, sha256, module: module.filter(|module| module != "default") };
     let uploaded = platform.get()?.upload_firmware(&product_key, &version, expected, body.into_data_stream()).await;
     uploaded.map_err(|error| match error {
-        UploadError::TooLarge(_) => Problem::unprocessable(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
-        UploadError::Mismatch(_) => Problem::unprocessable(StatusCode::UNPROCESSABLE_ENTITY, error.to_string()),
-        UploadError::Interrupted(_) => Problem::bad_request(error.to_string()),
-        UploadError::Disk(_) => Problem::internal(error.to_string()),
-        UploadError::VersionExists => Problem::conflict(error.to_string()),
-        UploadError::NotReplicated | UploadError::Unavailable => Problem::unavailable(error.to_string()),
+        UploadError::TooLarge(_) => Problem::unprocessable(StatusCode::PAYLOAD_TOO_LARGE, error),
+        UploadError::Mismatch(_) => Problem::unprocessable(StatusCode::UNPROCESSABLE_ENTITY, error),
+        UploadError::Interrupted(_) => Problem::bad_request(error),
+        UploadError::Disk(_) => Problem::internal(error),
+        UploadError::VersionExists => Problem::conflict(error),
+        UploadError::NotReplicated | UploadError::Unavailable => Problem::unavailable(error),
     })?;
     let value = find_firmware(&state, &product_key, &version)?;
     let roster: Roster = state.cluster()?.roster().clone();

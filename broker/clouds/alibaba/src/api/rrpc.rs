@@ -85,9 +85,9 @@ pub async fn call_device(
     let payload = encoding.decode(payload)?;
     let response = platform.call(&device, topic.as_deref(), payload, Duration::from_millis(timeout)).await;
     let response = response.map_err(|error| match error {
-        CallError::Offline => Problem::conflict(error.to_string()),
-        CallError::Timeout => Problem::gateway_timeout(error.to_string()),
-        CallError::TooManyCalls | CallError::Unavailable(_) => Problem::unavailable(error.to_string()),
+        CallError::Offline => Problem::conflict(error),
+        CallError::Timeout => Problem::gateway_timeout(error),
+        CallError::TooManyCalls | CallError::Unavailable(_) => Problem::unavailable(error),
     })?;
     let (payload, encoding) = PayloadEncoding::encode(&response);
     Ok(Json(RrpcResponse { payload, encoding }))

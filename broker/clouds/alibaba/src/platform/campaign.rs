@@ -26,21 +26,21 @@ pub struct Campaign {
     pub version: String,
     /// The percentage of the product's devices to upgrade: 1 to 100. Raising it adds devices to those that were already
     /// selected.
-    #[serde(default = "all")]
+    #[serde(default = "default_percent")]
     pub percent: u8,
     /// How many devices are notified per second: 1 to 10000.
-    #[serde(default = "some")]
+    #[serde(default = "default_rate")]
     pub rate: u32,
     /// Only upgrade devices that run one of these versions. By default all that do not run `version`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub from: Vec<String>,
 }
 
-fn all() -> u8 {
+fn default_percent() -> u8 {
     100
 }
 
-fn some() -> u32 {
+fn default_rate() -> u32 {
     50
 }
 
@@ -106,17 +106,26 @@ pub struct DeviceUpgrade {
     pub changed_at: u64,
 }
 
+/// A numeric setting of a campaign is out of range.
+#[derive(Debug, thiserror::Error)]
+pub enum CampaignError {
+    #[error("percent: {0} is not from 1 to 100")]
+    PercentOutOfRange(u8),
+    #[error("rate: {0} is not from 1 to 10000")]
+    RateOutOfRange(u32),
+}
+
 impl Campaign {
     /// Checks the numeric settings.
     ///
     /// # Errors
     /// If `percent` or `rate` is out of range.
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), CampaignError> {
         if !(1..=100).contains(&self.percent) {
-            return Err(format!("percent: {} is not from 1 to 100", self.percent));
+            return Err(CampaignError::PercentOutOfRange(self.percent));
         }
         if !(1..=10_000).contains(&self.rate) {
-            return Err(format!("rate: {} is not from 1 to 10000", self.rate));
+            return Err(CampaignError::RateOutOfRange(self.rate));
         }
         Ok(())
     }
