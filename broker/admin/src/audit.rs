@@ -200,7 +200,7 @@ pub(super) async fn list_audit_entries(
     let peer_pages = if state.is_relayed { Vec::new() } else { query_peers(&state, cluster, limit, &query).await };
     let local_entries = local_entries.await.unwrap_or_else(|cause| Err(std::io::Error::other(cause)));
     let mut items =
-        local_entries.map_err(|cause| Problem::internal(format!("the list of changes cannot be read: {cause}")))?;
+        local_entries.map_err(|cause| Problem::internal(format!("the audit trail cannot be read: {cause}")))?;
     let mut missing = Vec::new();
     let mut has_more = false;
     for (node, response) in peer_pages {

@@ -183,7 +183,7 @@ impl MessageProperties {
                 let data = BASE64_STANDARD.decode(data);
                 Some(data.map_err(|error| invalid(&format!("correlation_data_base64: {error}")))?.into())
             }
-            (Some(_), Some(_)) => return Err(invalid("correlation_data: there are two of them")),
+            (Some(_), Some(_)) => return Err(invalid("correlation_data: give either this or correlation_data_base64")),
         };
         if correlation_data.as_ref().is_some_and(|data| data.len() > MAX_PROPERTY_BYTES) {
             return Err(invalid(&format!("correlation_data: MQTT allows {MAX_PROPERTY_BYTES} bytes")));
@@ -250,6 +250,6 @@ mod tests {
         assert_eq!(truncate_payload("aüb".as_bytes(), 3), "aü".as_bytes());
         assert_eq!(truncate_payload("aüb".as_bytes(), 4), "aüb".as_bytes());
         assert_eq!(truncate_payload(&[0xff, 0xfe, 0xfd], 2), [0xff, 0xfe]);
-        assert_eq!(truncate_payload(&[b'a', 0xc3], 2), [b'a', 0xc3], "it is whole");
+        assert_eq!(truncate_payload(&[b'a', 0xc3], 2), [b'a', 0xc3], "a payload within the limit is not truncated");
     }
 }

@@ -255,7 +255,7 @@ fn write_sse_data(text: &mut BytesMut, data: &impl Serialize) {
     text.put_slice(b"data: ");
     // Cannot fail in practice: the data has only strings and numbers, and the buffer grows as needed.
     if let Err(error) = serde_json::to_writer((&mut *text).writer(), data) {
-        tracing::error!(%error, "a message cannot be written as JSON");
+        tracing::error!(%error, "failed to serialize message as JSON");
     }
     text.put_slice(b"\n\n");
 }

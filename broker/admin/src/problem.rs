@@ -154,8 +154,7 @@ impl Problem {
 
     /// 503: the node has reached its limit of `max` packet recordings.
     pub fn too_many_recordings(max: usize) -> Self {
-        let detail =
-            format!("packets are already recorded for {max} readers, which is the most: end one of them first");
+        let detail = format!("this node already has {max} packet recordings: end one of them first");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "too-many-recordings", "Too many recordings", detail)
     }
 
@@ -184,7 +183,7 @@ impl From<ClusterError> for Problem {
     fn from(cause: ClusterError) -> Self {
         match cause {
             ClusterError::Undecided(change) => {
-                let detail = format!("{cause}; `rollcall ctl change {change}` shows what became of it");
+                let detail = format!("{cause}; `rollcall ctl change {change}` shows its outcome");
                 let undecided = Self::new(StatusCode::SERVICE_UNAVAILABLE, "undecided", "Not decided yet", detail);
                 Self { change: Some(change), ..undecided }
             }

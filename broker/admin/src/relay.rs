@@ -22,7 +22,7 @@ use super::{AdminState, problem::Problem};
 /// Forwards a GET request to another node, and streams its response back. The caller must already be authorized.
 pub(super) async fn forward_get(state: &AdminState, node: NodeId, path_and_query: &str) -> Result<Response, Problem> {
     if state.is_relayed {
-        return Err(Problem::not_ready("what this is about has just moved to another node: try again"));
+        return Err(Problem::not_ready("the resource has just moved to another node: try again"));
     }
     let cluster = state.cluster()?;
     let relayed = cluster.relay(node, path_and_query).await.map_err(|error| match error {

@@ -40,9 +40,11 @@ impl ConfigReloader {
             Ok(Changes { applied, needs_restart, only_seeds }) => {
                 let [applied, needs_restart, only_seeds] =
                     [applied, needs_restart, only_seeds].map(|keys| keys.join(", "));
-                tracing::info!(applied, needs_restart, only_seeds, "the configuration was reloaded");
+                tracing::info!(applied, needs_restart, only_seeds, "reloaded configuration");
             }
-            Err(problems) => tracing::error!(%problems, "the configuration is refused, and nothing was changed"),
+            Err(problems) => {
+                tracing::error!(error = %problems, "rejected invalid configuration; keeping the current one")
+            }
         }
         reloaded
     }

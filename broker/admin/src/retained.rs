@@ -201,7 +201,11 @@ mod tests {
     #[test]
     fn shard_pages_merge_without_gaps() {
         let pages = || vec![page(&["a", "d", "e"], None), page(&["b", "c"], Some("c")), page(&[], None)];
-        assert_eq!(merged(pages(), 9), (["a", "b", "c"].map(Into::into).into(), Some("c".into())), "d may not be next");
+        assert_eq!(
+            merged(pages(), 9),
+            (["a", "b", "c"].map(Into::into).into(), Some("c".into())),
+            "the second shard may have topics between c and d"
+        );
         assert_eq!(merged(pages(), 2), (["a", "b"].map(Into::into).into(), Some("b".into())));
         assert_eq!(merged(vec![page(&["b"], None), page(&["a"], None)], 2), (["a", "b"].map(Into::into).into(), None));
         assert_eq!(merged(vec![page(&["b"], None), page(&[], Some("a"))], 2), (vec![], Some("a".into())));

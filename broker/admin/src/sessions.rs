@@ -242,7 +242,8 @@ fn add_disconnect_reasons(cluster: &Cluster, sessions: &mut [SessionView]) {
             return;
         }
         Err(error) => {
-            return tracing::warn!(%error, "the event log cannot be read: it is not known why clients have left");
+            tracing::warn!(%error, "failed to read disconnect reasons from the event log");
+            return;
         }
     };
     for (session, end) in offline.iter_mut().zip(ends) {

@@ -136,7 +136,7 @@ async fn revoke_session(state: &AdminState, session: &LoginSession) -> Result<()
     let (expired, unexpired): (Vec<_>, Vec<_>) = ended.into_iter().partition(|(_, until)| *until < now);
     if unexpired.len() >= MAX_SIGNED_OUT_SESSIONS {
         return Err(Problem::conflict(
-            "too many people have signed out in a short time: close the browser, and keep its cookies to yourself",
+            "too many sessions were signed out recently: this one stays valid until it expires, so keep its cookie private",
         ));
     }
     registry::write_entry(state, SIGNED_OUT_SECTION, &session.id, registry::encode_entry(&session.ends)?).await?;
@@ -188,7 +188,7 @@ async fn finish_oidc_sign_in(State(state): State<AdminState>, request: Request) 
     let is_fresh = ticket.split('.').next().and_then(|ends| ends.parse().ok()) > Some(wall_ms() / 1000);
     let returned_state = query.state.unwrap_or_default();
     if !is_fresh || !bool::from(returned_state.as_bytes().ct_eq(attempt.state.as_bytes())) {
-        let reason = "This was not begun in this browser, or more than 10 minutes ago. Please sign in again.";
+        let reason = "This sign-in was started in another browser, or more than 10 minutes ago. Please sign in again.";
         return Ok(error_page(StatusCode::BAD_REQUEST, reason));
     }
     let is_secure = provider.is_secure();
@@ -243,7 +243,7 @@ fn redirect_with_session(state: &AdminState, person: OidcUser, is_secure: bool) 
 
 /// Logs a failed OIDC sign-in and explains it to the user.
 fn oidc_error_page(error: &OidcError) -> Response {
-    tracing::warn!(%error, "somebody could not sign in at the provider");
+    tracing::warn!(%error, "OIDC sign-in failed");
     let status = match error {
         OidcError::Refused(_)
         | OidcError::InvalidToken(_)

@@ -89,7 +89,7 @@ pub fn collect_warnings(
     let failing = roster.registry_entries(SINKS_SECTION, None).filter_map(|(name, _)| {
         let position = journal::read_position(roster, name)?;
         let error = position.error.unwrap_or_default();
-        let text = format!("the sink {name} takes nothing: {}", strip_sensitive_details(&error));
+        let text = format!("the sink {name} is failing: {}", strip_sensitive_details(&error));
         let runbook = Some("/docs/runbooks#rollcallsinkfailing");
         Some(ClusterWarning { about: WarningKind::SinkFailing, since: Some(position.failing_since?), text, runbook })
     });

@@ -97,7 +97,9 @@ impl ReadyNode {
             session_expiry_secs: 3_600,
             ..Claim::default()
         };
-        let ClaimOutcome::Granted { epoch, .. } = self.cluster.claim(claim).await.unwrap() else { panic!("refused") };
+        let ClaimOutcome::Granted { epoch, .. } = self.cluster.claim(claim).await.unwrap() else {
+            panic!("claim was refused")
+        };
         let subscription = Subscription {
             filter: "told/+".into(),
             options: Some(SubscriptionOptions { qos: 1, ..SubscriptionOptions::default() }),
@@ -228,7 +230,7 @@ async fn session_can_be_listed_shown_kicked_and_purged() {
     assert_eq!(list["items"].as_array().unwrap().len(), 1, "{list}");
     assert_eq!(list["items"][0]["clientid"], "a/strange id?");
     assert_eq!(list["next"], Value::Null);
-    assert_eq!(list["seq"], 2, "true behind the connected and the subscribed");
+    assert_eq!(list["seq"], 2, "seq must include the connected and subscribed events");
     let path = "/api/v1/sessions/a%2Fstrange%20id%3F";
     let json = node.get(path).await.json();
     assert_eq!((&json["epoch"], &json["online"], &json["node"]), (&json!(epoch), &json!(true), &json!("node-0")));
@@ -298,7 +300,7 @@ async fn event_stream_resumes_at_last_event_id_and_streams_are_limited() {
     second.assert_problem(StatusCode::SERVICE_UNAVAILABLE);
     drop(chunks);
     let third = router(node.state.clone(), ApiRoutes::new()).oneshot(sse_request("1")).await.unwrap();
-    assert_eq!(third.status(), StatusCode::OK, "a follower that left makes room");
+    assert_eq!(third.status(), StatusCode::OK, "closing a stream must free its permit");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -311,7 +313,7 @@ async fn cluster_and_node_routes_report_current_state() {
     let before = group["state_hash"].clone();
     node.connect("one").await;
     let after = node.get("/api/v1/cluster").await.json()["groups"][0]["state_hash"].clone();
-    assert_ne!(before, after, "another state has another hash");
+    assert_ne!(before, after, "the hash must change with the state");
     let nodes = node.get("/api/v1/nodes").await.json();
     assert_eq!((&nodes["items"][0]["name"], &nodes["items"][0]["state"]), (&json!("node-0"), &json!("up")), "{nodes}");
     assert_eq!(node.get("/readyz").await.status, StatusCode::OK);

@@ -85,7 +85,7 @@ impl AdminClient<'_> {
             ProductCommand::Show { product } => self.show_entry("products", product),
             ProductCommand::Set { product, registration } => {
                 let mut entry = json!({ "registration": registration });
-                let secret = read_secret(&format!("secret of {product} (empty: as it is)"))?;
+                let secret = read_secret(&format!("secret of {product} (leave empty to keep it)"))?;
                 if !secret.is_empty() {
                     entry["product_secret"] = json!(secret);
                 }

@@ -15,7 +15,7 @@ pub enum CtlError {
     UntrustedCertificate { url: String, cause: Box<ureq::Error> },
     #[error("{url} does not answer like a Rollcall node: {cause}")]
     UnexpectedResponse { url: String, cause: String },
-    #[error("{0} clients did not move: they do not go where they are sent, or their load balancer sends them back")]
+    #[error("{0} clients did not move: they ignore the redirect, or their load balancer sends them back")]
     RebalanceStalled(u64),
     #[error("{0} does not end in a number like node-3, so there are no nodes above it")]
     UnnumberedNodeName(String),

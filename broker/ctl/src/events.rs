@@ -111,8 +111,8 @@ pub(super) const EVENT_TABLE_HEADER: [&str; 6] = [
     "TIME               ",
     "EVENT              ",
     "NODE                ",
-    "ABOUT               ",
-    "WHAT",
+    "SUBJECT             ",
+    "DETAIL",
 ];
 
 /// Formats an event as one row under [`EVENT_TABLE_HEADER`].

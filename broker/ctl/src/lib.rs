@@ -356,8 +356,8 @@ impl AdminClient<'_> {
 /// Prints each key that a reload found changed, and whether the new value is in effect.
 fn print_reload_result(changes: &Value) {
     let results = [
-        ("applied", "in force"),
-        ("needs_restart", "in force after the next start"),
+        ("applied", "applied"),
+        ("needs_restart", "applied after a restart"),
         ("only_seeds", "no effect: this applies only when a cluster is formed; use `rollcall ctl limits` instead"),
     ];
     let mut none = true;

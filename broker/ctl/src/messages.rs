@@ -37,7 +37,7 @@ impl AdminClient<'_> {
             let Some(data) = line.strip_prefix("data:") else { continue };
             let Ok(message) = serde_json::from_str::<Value>(data) else { continue };
             if let Some(dropped) = message["dropped"].as_u64() {
-                eprintln!("{dropped} messages are missing here: they came faster than they were read");
+                eprintln!("{dropped} messages were dropped: they arrived faster than they were read");
                 continue;
             }
             self.print(&message, |message| {

@@ -74,7 +74,7 @@ impl AdminClient<'_> {
         let before = self.get("nodes")?;
         self.send("POST", &format!("nodes/{}/drain", percent::encode(name)), "application/json")?;
         if !wait {
-            self.print_confirmation(name, "is asked to drain");
+            self.print_confirmation(name, "has started to drain");
             return Ok(());
         }
         let connections = find_node(&before, name).map_or(0, |node| node["connections"].as_u64().unwrap_or(0));

@@ -121,7 +121,7 @@ impl AdminClient<'_> {
             }
             OtaCommand::Watch { campaign } => self.watch_campaign(campaign),
             OtaCommand::Pause { campaign } => change(campaign, "pause", "is paused"),
-            OtaCommand::Resume { campaign } => change(campaign, "resume", "continues"),
+            OtaCommand::Resume { campaign } => change(campaign, "resume", "is resumed"),
             OtaCommand::Cancel { campaign } => change(campaign, "cancel", "is cancelled"),
             OtaCommand::Forget { campaign } => self.remove_entry("campaigns", campaign),
             OtaCommand::Devices { campaign, state } => {
@@ -142,7 +142,7 @@ impl AdminClient<'_> {
         let response = self.upload(&path, progress.wrap_read(opened));
         progress.finish_and_clear();
         let stored = self.read_json(&path, response?)?;
-        self.print(&stored, |stored| println!("{version} is there, on {}", format_value(&stored["nodes"])));
+        self.print(&stored, |stored| println!("{version} is stored on {}", format_value(&stored["nodes"])));
         Ok(())
     }
 

@@ -46,7 +46,7 @@ impl AdminClient<'_> {
         self.print(&response, |response| {
             println!(
                 "{}",
-                if response["matched"] == true { "published" } else { "published, but there is nobody to receive it" }
+                if response["matched"] == true { "published" } else { "published, but no subscriber matched" }
             );
         });
         Ok(())

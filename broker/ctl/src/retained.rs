@@ -50,7 +50,7 @@ impl AdminClient<'_> {
             }
         }
         self.print(&json!({ "cleared": cleared }), |_| match cleared {
-            0 => println!("nothing is retained there"),
+            0 => println!("no retained message matched"),
             1 => println!("1 message was cleared"),
             _ => println!("{cleared} messages were cleared"),
         });

@@ -175,7 +175,7 @@ impl SinkArgs {
         entry["columns"] = self.column.iter().cloned().collect();
         if self.pull || self.password {
             let secret_name = if self.pull { "access key" } else { "password" };
-            let secret = read_secret(&format!("{secret_name} of {name} (empty: as it is)"))?;
+            let secret = read_secret(&format!("{secret_name} of {name} (leave empty to keep it)"))?;
             entry["secret"] = json!(if secret.is_empty() { REDACTED_SECRET } else { &secret });
         }
         if let Some(fields) = entry.as_object_mut() {
@@ -206,13 +206,13 @@ impl AdminClient<'_> {
             SinkCommand::Set { name, from: Some(file), .. } => self.set_entry("sinks", name, &read_entry(file)?),
             SinkCommand::Set { name, from: None, sink } => self.set_entry("sinks", name, &sink.to_entry(name)?),
             SinkCommand::Test { name, topic, payload } => {
-                self.control_sink(name, "test", &json!({ "topic": topic, "payload": payload }), "works")
+                self.control_sink(name, "test", &json!({ "topic": topic, "payload": payload }), "passed the test")
             }
             SinkCommand::Pause { name } => self.control_sink(name, "pause", &json!({}), "is paused"),
-            SinkCommand::Resume { name } => self.control_sink(name, "resume", &json!({}), "goes on"),
+            SinkCommand::Resume { name } => self.control_sink(name, "resume", &json!({}), "is resumed"),
             SinkCommand::Replay { name, after, offset } => {
                 let offsets: Value = offset.iter().cloned().collect();
-                self.control_sink(name, "replay", &json!({ "after": after, "offsets": offsets }), "goes on from there")
+                self.control_sink(name, "replay", &json!({ "after": after, "offsets": offsets }), "is replaying")
             }
             SinkCommand::Remove { name } => self.remove_entry("sinks", name),
             SinkCommand::DeadLetters { name } => {

@@ -30,7 +30,7 @@ impl AdminClient<'_> {
             for remedy in list["items"].as_array().into_iter().flatten() {
                 let text = |name: &str| remedy[name].as_str().unwrap_or_default().replace('`', "");
                 let detail = if remedy["with_detail"] == true { ", with a detail" } else { "" };
-                println!("{}{detail}\n  why: {}\n  what to do: {}", text("reason"), text("why"), text("remedy"));
+                println!("{}{detail}\n  cause: {}\n  remedy: {}", text("reason"), text("why"), text("remedy"));
             }
         })
     }
@@ -39,7 +39,7 @@ impl AdminClient<'_> {
         self.show(&format!("audit?limit={last}{}", query_suffix(&[("search", search)])), |list| {
             print_json_table(&list["items"], &["time", "user", "role", "what", "status", "address", "node"]);
             for node in list["missing"].as_array().into_iter().flatten() {
-                eprintln!("{} does not answer: what was changed through it is missing", format_value(node));
+                eprintln!("{} does not respond: its audit entries are missing", format_value(node));
             }
         })
     }
@@ -101,7 +101,7 @@ impl AdminClient<'_> {
 
     pub(super) fn show_activity(&self) -> Result<(), CtlError> {
         self.show(RECENT_ACTIVITY_PATH, |list| {
-            let columns = ["node", "connections", "received/s", "sent/s", "processor", "memory"];
+            let columns = ["node", "connections", "received/s", "sent/s", "cpu", "memory"];
             let mut table = TextTable::new(&columns);
             list["items"].as_array().into_iter().flatten().for_each(|node| table.push_row(activity_row(node)));
             print!("{table}");

@@ -209,7 +209,7 @@ fn credentials_json(secret: &str, superuser: bool) -> Value {
 /// could read that.
 fn prompt_password(username: &str) -> Result<String, CtlError> {
     let password = read_secret(&format!("password of {username}"))?;
-    if !io::stdin().is_terminal() || read_secret("once more")? == password {
+    if !io::stdin().is_terminal() || read_secret("repeat the password")? == password {
         Ok(password)
     } else {
         Err(CtlError::PasswordsDiffer)
@@ -351,7 +351,7 @@ mod tests {
             password("x,y", "say \"hi\", then go"),
             password("z", "\"half"),
         ];
-        assert_eq!(parse(&text).expect("users"), expected);
+        assert_eq!(parse(&text).expect("failed to parse users"), expected);
     }
 
     #[test]
@@ -367,7 +367,7 @@ mod tests {
         ] {
             assert_eq!(parse(text).expect(text), eve, "{text}");
         }
-        assert_eq!(parse("eve,s3cret,false").expect_err("which one?").0, 1);
+        assert_eq!(parse("eve,s3cret,false").expect_err("an unnamed third column must be rejected").0, 1);
         assert!(parse("username,password_hash,salt\neve,abc,def").is_err());
     }
 
@@ -376,7 +376,8 @@ mod tests {
         let text = "meter,password\neve,s3cret";
         assert_eq!(parse(text), Err((1, UserLineError::AmbiguousHeader.to_string())));
         let names = |has_header| {
-            let file = parse_user_file(text, &HashFormatArgs::default(), Some(has_header)).expect("users");
+            let file =
+                parse_user_file(text, &HashFormatArgs::default(), Some(has_header)).expect("failed to parse users");
             file.users.into_iter().map(|user| user.name).collect::<Vec<_>>()
         };
         assert_eq!(names(true), ["eve"]);

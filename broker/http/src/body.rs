@@ -126,7 +126,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_upload_succeeds_and_trickle_times_out() {
-        assert_eq!(read_slow_body(300).await.expect("it is fast enough").len(), 30_000);
+        assert_eq!(read_slow_body(300).await.expect("upload must not time out").len(), 30_000);
         let started_at = Instant::now();
         assert!(read_slow_body(1).await.is_err());
         assert!(started_at.elapsed() < 2 * BODY_TIMEOUT);

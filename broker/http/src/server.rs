@@ -118,14 +118,14 @@ impl HttpServer {
             let (stream, peer) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "HTTP cannot accept; a limit of the system may be reached");
+                    tracing::warn!(%error, "failed to accept HTTP connection; a system limit may be reached");
                     sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
             let Some(handshake_permit) = self.handshake_limiter.try_acquire(peer.ip(), self.max_handshakes_per_ip)
             else {
-                tracing::debug!(%peer, "too many HTTP connections from its address have asked for nothing yet");
+                tracing::debug!(%peer, "rejected HTTP connection: too many pending handshakes from its address");
                 continue;
             };
             let permit = self.acquire_connection_permit().await;
@@ -141,9 +141,9 @@ impl HttpServer {
             tokio::spawn(async move {
                 tokio::select! {
                     served = handshake_and_serve(stream, tls, connection) => if let Err(error) = served {
-                        tracing::debug!(%peer, %error, "an HTTP connection ended");
+                        tracing::debug!(%peer, %error, "HTTP connection failed");
                     },
-                    () = tracker.evicted() => tracing::debug!(%peer, "closed an idle HTTP connection for a new one"),
+                    () = tracker.evicted() => tracing::debug!(%peer, "evicted idle HTTP connection"),
                 }
                 drop(permit);
             });

@@ -133,7 +133,7 @@ mod tests {
             ("PUT", "limits", "change the limits on connections"),
             ("POST", "something/new", "POST /api/v1/something/new"),
         ] {
-            assert_eq!(describe_request(method, &format!("/api/v1/{path}").parse().expect("a URI")), expected);
+            assert_eq!(describe_request(method, &format!("/api/v1/{path}").parse().expect("invalid URI")), expected);
         }
     }
 }

@@ -109,7 +109,7 @@ impl AuditJournal {
         };
         let mut pending_lines = file.pending_lines.lock();
         if pending_lines.len() >= MAX_PENDING_ENTRIES {
-            tracing::warn!("the disk is too slow for the list of changes: this one is only in the log");
+            tracing::warn!(path = %file.path.display(), "audit journal queue is full; entry was only logged");
             return;
         }
         pending_lines.extend(serde_json::to_string(entry));
@@ -119,7 +119,7 @@ impl AuditJournal {
         }
         let write = move || {
             if let Err(error) = file.flush() {
-                tracing::warn!(%error, file = %file.path.display(), "a change is missing from the list of changes");
+                tracing::warn!(%error, path = %file.path.display(), "failed to write audit journal");
             }
         };
         match Handle::try_current() {
@@ -222,10 +222,13 @@ mod tests {
 
     #[test]
     fn lower_roles_and_rejected_requests_do_not_evict_admin_entries() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         let set = vec![format!("node.data_dir={}", dir.path().display())];
         let journal = AuditJournal::new(
-            &EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("it is good").config.node,
+            &EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() })
+                .expect("invalid configuration")
+                .config
+                .node,
         );
         journal.open();
         journal.append(&AuditEntry { role: Some(Role::Admin), ..entry(1, "ann") });
@@ -235,15 +238,16 @@ mod tests {
                 journal.append(&AuditEntry { role: Some(role), status: Some(status), ..entry(2, &long) })
             });
         }
-        assert_eq!(journal.read_newest(5, None, "ann").expect("it is read").len(), 1);
+        assert_eq!(journal.read_newest(5, None, "ann").expect("failed to read journal").len(), 1);
     }
 
     #[test]
     fn newest_entries_survive_restart_and_file_size_is_bounded() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         let set = vec![format!("node.data_dir={}", dir.path().display())];
-        let config =
-            EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("it is good").config;
+        let config = EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() })
+            .expect("invalid configuration")
+            .config;
         let open = || {
             let journal = AuditJournal::new(&config.node);
             journal.open();
@@ -256,14 +260,14 @@ mod tests {
         }
         journal.append(&entry(3_000, "ann"));
         let journal = open();
-        let found = journal.read_newest(2, None, "").expect("it is read");
+        let found = journal.read_newest(2, None, "").expect("failed to read journal");
         assert_eq!(found.iter().map(|entry| entry.time).collect::<Vec<_>>(), [3_000, 2_999]);
-        assert_eq!(journal.read_newest(5, None, "ann").expect("it is read").len(), 1);
-        assert_eq!(journal.read_newest(5, None, "user eve").expect("it is read").len(), 5);
-        assert_eq!(journal.read_newest(1, Some(2_000), "").expect("it is read")[0].time, 1_999);
+        assert_eq!(journal.read_newest(5, None, "ann").expect("failed to read journal").len(), 1);
+        assert_eq!(journal.read_newest(5, None, "user eve").expect("failed to read journal").len(), 5);
+        assert_eq!(journal.read_newest(1, Some(2_000), "").expect("failed to read journal")[0].time, 1_999);
         let sizes = fs::read_dir(dir.path().join("audit"))
-            .expect("a folder")
-            .map(|file| file.and_then(|file| file.metadata()).expect("a file").len());
+            .expect("failed to list audit dir")
+            .map(|file| file.and_then(|file| file.metadata()).expect("failed to read file metadata").len());
         let sizes: Vec<u64> = sizes.collect();
         assert!(sizes.len() == 2 && sizes.iter().sum::<u64>() < 2 * MAX_FILE_BYTES + 10_000, "{sizes:?}");
     }

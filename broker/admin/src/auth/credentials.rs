@@ -194,8 +194,8 @@ mod tests {
     fn credentials(set: &[&str]) -> AdminCredentials {
         let set = set.iter().map(ToString::to_string).collect();
         let effective =
-            EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("a good configuration");
-        AdminCredentials::new(&effective.config.http).expect("no file is read")
+            EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("invalid configuration");
+        AdminCredentials::new(&effective.config.http).expect("failed to load credentials")
     }
 
     const OIDC: [&str; 4] = [
@@ -209,8 +209,9 @@ mod tests {
     fn cookie_is_valid_only_on_nodes_with_the_same_key() {
         let issuing_node = credentials(&OIDC);
         let other_node = credentials(&OIDC);
-        let (session, cookie) =
-            issuing_node.issue_oidc_session("ann".into(), Role::Admin, vec!["ops".into()]).expect("a session");
+        let (session, cookie) = issuing_node
+            .issue_oidc_session("ann".into(), Role::Admin, vec!["ops".into()])
+            .expect("failed to issue session");
         assert_eq!(other_node.verify_cookie(&cookie), Some(session));
         let other =
             credentials(&[&OIDC[..3], &["http.oidc.session_key=another-key-with-32-characters-or-more"]].concat());
@@ -222,23 +223,24 @@ mod tests {
     #[test]
     fn token_holder_cannot_forge_another_user_or_role() {
         let both = credentials(&["http.token=adm1n", "http.viewer_token=v1ewer"]);
-        let (session, cookie) = both.issue_token_session(Role::Viewer).expect("a session");
+        let (session, cookie) = both.issue_token_session(Role::Viewer).expect("failed to issue session");
         assert_eq!(
-            (session.user.as_str(), both.verify_cookie(&cookie).expect("it is good").role),
+            (session.user.as_str(), both.verify_cookie(&cookie).expect("cookie must be valid").role),
             ("http.viewer_token", Role::Viewer)
         );
         for (user, role) in [("http.token", Role::Admin), ("http.token", Role::Viewer), ("ann", Role::Viewer)] {
-            let forged = both.issue_session("viewer", user.into(), role, Vec::new()).expect("it is signed").1;
+            let forged = both.issue_session("viewer", user.into(), role, Vec::new()).expect("failed to sign session").1;
             assert_eq!(both.verify_cookie(&forged), None, "{user} as {role}");
         }
         let changed = credentials(&["http.token=adm1n", "http.viewer_token=another"]);
-        assert_eq!(changed.verify_cookie(&cookie), None, "with its token the session ends");
+        assert_eq!(changed.verify_cookie(&cookie), None, "changing the token must end the session");
     }
 
     #[test]
     fn oidc_role_follows_the_current_group_mapping() {
         let groups = vec!["ops".to_owned(), "staff".to_owned()];
-        let (_, cookie) = credentials(&OIDC).issue_oidc_session("ann".into(), Role::Admin, groups).expect("a session");
+        let (_, cookie) =
+            credentials(&OIDC).issue_oidc_session("ann".into(), Role::Admin, groups).expect("failed to issue session");
         let role_with =
             |change: &[&str]| credentials(&[&OIDC, change].concat()).verify_cookie(&cookie).map(|session| session.role);
         assert_eq!(role_with(&[]), Some(Role::Admin));
@@ -250,7 +252,7 @@ mod tests {
     fn session_expires_after_its_ttl() {
         let mut credentials = credentials(&["http.token=adm1n"]);
         credentials.session_ttl = Duration::ZERO;
-        let (session, cookie) = credentials.issue_token_session(Role::Admin).expect("a session");
+        let (session, cookie) = credentials.issue_token_session(Role::Admin).expect("failed to issue session");
         while wall_ms() / 1000 <= session.ends {
             std::thread::sleep(Duration::from_millis(50));
         }

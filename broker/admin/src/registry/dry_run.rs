@@ -117,5 +117,5 @@ pub async fn dry_run(
         result.examples.sort_unstable();
         Ok(Json(result))
     });
-    task.await.map_err(|cause| Problem::internal(format!("the sessions cannot be looked at: {cause}")))?
+    task.await.map_err(|cause| Problem::internal(format!("the dry run failed: {cause}")))?
 }

@@ -36,20 +36,20 @@ const MAX_DISPLAY_CHARS: usize = 100;
 /// Why an OIDC sign-in failed. The message is shown to the user.
 #[derive(Debug, thiserror::Error)]
 pub enum OidcError {
-    #[error("the provider cannot be asked: {0}")]
+    #[error("the request to the provider failed: {0}")]
     Request(#[from] WebError),
     #[error("http.oidc.ca cannot be read: {0}")]
     ReadCaFile(std::io::Error),
     #[error("{url} says that its issuer is {found}: http.oidc.issuer has to be exactly that")]
     IssuerMismatch { url: SecretUrl, found: String },
-    #[error("the provider names {0}, which is not protected by https://")]
+    #[error("the provider's endpoint {0} is not protected by https://")]
     InsecureEndpoint(String),
     #[error("too many people are signing in at the moment: try again")]
     TooManySignIns,
     #[error("the provider refuses: {0}")]
     Refused(String),
     #[error(
-        "what the provider says about you is not valid ({0}). Try again; if it stays so, an administrator has to look at http.oidc"
+        "the provider's ID token is not valid ({0}). Try again; if the error persists, an administrator has to check http.oidc"
     )]
     InvalidToken(String),
     #[error(
@@ -296,7 +296,7 @@ impl OidcProvider {
         nonce: &str,
     ) -> Result<Map<String, Value>, OidcError> {
         let invalid = |reason: &str| OidcError::InvalidToken(reason.to_owned());
-        let header = decode_header(token).map_err(|_| invalid("it is no signed token"))?;
+        let header = decode_header(token).map_err(|_| invalid("it is not a signed token"))?;
         if HMAC_ALGORITHMS.contains(&header.alg) {
             return Err(invalid("it is signed with a shared secret: choose a signing key at the provider"));
         }
@@ -435,11 +435,14 @@ mod tests {
             viewers: vec!["staff".into()],
             ca: None,
         };
-        OidcProvider::new(&config, "https://mqtt.example.org").expect("it is configured")
+        OidcProvider::new(&config, "https://mqtt.example.org").expect("OIDC must be configured")
     }
 
     fn role(claim: &str, claims: Value) -> Option<Role> {
-        provider(claim).user_from_claims(claims.as_object().expect("an object")).ok().map(|user| user.role)
+        provider(claim)
+            .user_from_claims(claims.as_object().expect("claims must be an object"))
+            .ok()
+            .map(|user| user.role)
     }
 
     #[test]
@@ -459,7 +462,7 @@ mod tests {
     }
 
     fn object(value: Value) -> Map<String, Value> {
-        serde_json::from_value(value).expect("an object")
+        serde_json::from_value(value).expect("claims must be an object")
     }
 
     #[test]
@@ -467,21 +470,23 @@ mod tests {
         let mut claims = object(json!({ "sub": "1", "email": "ann@example.org" }));
         assert!(merge_user_info(&mut claims, object(json!({ "sub": "2", "groups": ["ops"] }))).is_err());
         let user_info = json!({ "sub": "1", "groups": ["ops"], "email": "eve@example.org", "email_verified": true });
-        merge_user_info(&mut claims, object(user_info)).expect("the same person");
+        merge_user_info(&mut claims, object(user_info)).expect("subjects must match");
         assert_eq!(claims, object(json!({ "sub": "1", "email": "ann@example.org", "groups": ["ops"] })));
     }
 
     #[test]
     fn group_overage_error_suggests_app_roles() {
         let claims = object(json!({ "sub": "1", "_claim_names": { "groups": "src1" } }));
-        let error = provider("groups").user_from_claims(&claims).expect_err("no role").to_string();
+        let error = provider("groups").user_from_claims(&claims).expect_err("user must have no role").to_string();
         assert!(error.contains("group overage") && error.contains("app roles"), "{error}");
     }
 
     #[test]
     fn user_name_cannot_impersonate_a_token() {
         let claims = json!({ "sub": "7", "preferred_username": "http.token", "name": "Ann", "groups": ["ops"] });
-        let user = provider("groups").user_from_claims(claims.as_object().expect("an object")).expect("she has a role");
+        let user = provider("groups")
+            .user_from_claims(claims.as_object().expect("claims must be an object"))
+            .expect("user must have a role");
         assert_eq!((user.name.as_str(), user.subject.as_str()), ("Ann", "7"));
     }
 

@@ -217,7 +217,7 @@ mod tests {
         // The HMAC-SHA1 example from the platform's documentation.
         let content = "clientId12345deviceNamedeviceproductKeypktimestamp789";
         let sign = "FAFD82A3D602B37FB0FA8B7892F24A477F851A14";
-        let sha1 = SignMethod::parse(Some("hmacsha1")).expect("a method");
+        let sha1 = SignMethod::parse(Some("hmacsha1")).expect("unknown signing method");
         assert!(
             sha1.verify_signature("secret", content, sign)
                 && sha1.verify_signature("secret", content, &sign.to_lowercase())
@@ -239,7 +239,7 @@ mod tests {
         {
             assert_eq!(DeviceId::new(product, device), None, "{product} {device}");
         }
-        let id = DeviceId::from_username("dev-01.a:b@c&a1B2").expect("a device");
+        let id = DeviceId::from_username("dev-01.a:b@c&a1B2").expect("invalid device id");
         assert_eq!((id.to_string(), id.username()), ("a1B2/dev-01.a:b@c".into(), "dev-01.a:b@c&a1B2".into()));
         assert_eq!(DeviceId::from_entry_name("a1B2/dev-01.a:b@c"), Some(id));
     }

@@ -88,7 +88,7 @@ impl DevicePlatform {
         // Serializing strings and numbers cannot fail.
         let value = serde_json::to_vec(entry).ok().map(Bytes::from);
         let written = self.cluster.compare_and_swap(section, name, before, value).await;
-        written.inspect_err(|error| tracing::debug!(section, name, %error, "an entry was not written")).is_ok()
+        written.inspect_err(|error| tracing::debug!(section, name, %error, "failed to write registry entry")).is_ok()
     }
 }
 

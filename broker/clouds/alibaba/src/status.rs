@@ -133,7 +133,7 @@ mod tests {
         let disconnected = DisconnectedEvent { device: true, last_seen_ms, reason, ..DisconnectedEvent::default() };
         let disconnected = event(lifecycle_event::Body::Disconnected(disconnected));
         assert_eq!(DeviceStatusFormat.topic(&disconnected).as_deref(), Some("/as/mqtt/status/a1B2/dev01"));
-        let payload: Value = serde_json::from_slice(&render(&disconnected)).expect("JSON");
+        let payload: Value = serde_json::from_slice(&render(&disconnected)).expect("invalid JSON");
         assert_eq!(
             (&payload["status"], &payload["utcTime"], &payload["utcLastTime"], &payload["clientIp"]),
             (
@@ -148,7 +148,7 @@ mod tests {
             (&427.into(), Some(22)),
             "{payload}"
         );
-        let time = payload["time"].as_str().expect("text");
+        let time = payload["time"].as_str().expect("time must be a string");
         assert!(
             time.len() == 23 && time.ends_with(":28.205") && payload["lastTime"].as_str() < Some(time),
             "{payload}"

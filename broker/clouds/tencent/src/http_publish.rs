@@ -104,7 +104,7 @@ pub async fn serve(connection: NewConnection<Box<dyn LayeredStream>>) {
     });
     let routes = Router::new().route("/topics/{*topic}", post(publish)).layer(body_limit).with_state(publisher);
     if let Err(error) = serve_connection(transport, HttpConnection::new(peername, routes)).await {
-        tracing::debug!(%peername, %error, "an HTTP connection ended");
+        tracing::debug!(%peername, %error, "HTTP connection failed");
     }
 }
 
@@ -200,7 +200,7 @@ impl HttpPublisher {
             AdmissionError::RateLimited => HttpPublishError::Rejected(StatusCode::TOO_MANY_REQUESTS),
             AdmissionError::InvalidClientId => invalid_parameter("client_id", "the listener does not accept it"),
             AdmissionError::Refused(refusal) => {
-                tracing::debug!(peername = %self.peername, %refusal, "a publish over HTTP was refused");
+                tracing::debug!(peername = %self.peername, error = %refusal, "rejected HTTP publish");
                 HttpPublishError::Rejected(match refusal.reason() {
                     DisconnectReason::NotAuthenticated | DisconnectReason::AuthenticationExpired => {
                         StatusCode::UNAUTHORIZED

@@ -19,7 +19,7 @@ const NODE_COLUMNS: [(&str, u16); 9] = [
     ("CONNECTIONS", 11),
     ("IN/S", 9),
     ("OUT/S", 9),
-    ("PROCESSOR", 9),
+    ("CPU", 9),
     ("MEMORY", 9),
     ("LEADS", 7),
     ("MQTT", 21),
@@ -49,7 +49,7 @@ fn items(list: &Value) -> &[Value] {
 fn header(view: &TopScreen, snapshot: &ClusterSnapshot) -> Text<'static> {
     let cluster = &snapshot.cluster;
     let summary = format!(
-        "{}: {} connected, {} sessions, event {}, as {} sees it",
+        "{}: {} connected, {} sessions, event {}, as seen by {}",
         format_value(&cluster["name"]),
         cluster["connections"],
         cluster["sessions"],
@@ -97,8 +97,8 @@ fn draw_nodes(snapshot: &ClusterSnapshot, nodes: &[Value], frame: &mut Frame<'_>
 fn draw_chart(title: &str, rates: &std::collections::VecDeque<u64>, frame: &mut Frame<'_>, area: Rect) {
     let newest = rates.back().copied().unwrap_or_default();
     let block = Block::new().title(format!("{title}: {newest} per second"));
-    let shown = rates.len().min(usize::from(area.width));
-    let curve = Sparkline::default().data(rates.range(rates.len() - shown..)).style(Color::Cyan);
+    let visible_points = rates.len().min(usize::from(area.width));
+    let curve = Sparkline::default().data(rates.range(rates.len() - visible_points..)).style(Color::Cyan);
     frame.render_widget(curve.block(block), area);
 }
 

@@ -331,7 +331,7 @@ mod tests {
     #[test]
     fn csv_header_may_list_columns_in_any_order() {
         let parse = |text: &str| -> Vec<(usize, Option<String>, Option<String>)> {
-            let rows = parse_csv(text).expect("devices").into_iter();
+            let rows = parse_csv(text).expect("failed to parse CSV").into_iter();
             rows.map(|(line, row)| (line, row.get("devicename").cloned(), row.get("devicesecret").cloned())).collect()
         };
         let some = |text: &str| Some(text.to_owned());
@@ -343,6 +343,6 @@ mod tests {
         ] {
             assert_eq!(parse(exported), [(2, some("d1"), some("s"))]);
         }
-        assert!(parse_csv("DeviceSecret\n6b1f4d3c").is_err(), "a secret is no name");
+        assert!(parse_csv("DeviceSecret\n6b1f4d3c").is_err(), "a header without a name column must be rejected");
     }
 }

@@ -243,6 +243,6 @@ mod tests {
 
     #[test]
     fn built_in_device_policies_are_valid() {
-        DEVICE_POLICIES.iter().for_each(|policy| policy.check().expect("a good one"));
+        DEVICE_POLICIES.iter().for_each(|policy| policy.check().expect("invalid built-in policy"));
     }
 }

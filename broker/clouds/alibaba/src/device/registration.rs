@@ -116,7 +116,7 @@ impl DeviceDirectory {
         let activated = DeviceEntry { activated_at: Some(wall_ms()), ..device };
         if let Err(error) = activated.compare_and_store(cluster, id, before).await {
             // The device's next connection retries it.
-            tracing::debug!(%id, %error, "the registry does not know yet that a device has connected");
+            tracing::debug!(device = %id, %error, "failed to record device activation");
         }
     }
 }

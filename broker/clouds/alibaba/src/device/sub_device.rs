@@ -159,11 +159,12 @@ mod tests {
 
     #[test]
     fn sub_device_topic_maps_to_the_equivalent_gateway_topic() {
-        let id = |name: &str| DeviceId::new("pk", name).expect("a device");
+        let id = |name: &str| DeviceId::new("pk", name).expect("invalid device id");
         let gateway = id("gateway");
-        let valve = VerifiedDevice::new(id("valve"), DeviceEntry::new("secret".into())).expect("it is enabled");
+        let valve =
+            VerifiedDevice::new(id("valve"), DeviceEntry::new("secret".into())).expect("device must be enabled");
         let mut sub_devices = SubDevices::default();
-        sub_devices.insert_all(vec![valve]).expect("there is room");
+        sub_devices.insert_all(vec![valve]).expect("failed to add sub-device");
         for (topic, own) in [
             ("/sys/pk/valve/thing/event/property/post", Some("/sys/pk/gateway/thing/event/property/post")),
             ("/ota/device/inform/pk/valve", Some("/ota/device/inform/pk/gateway")),

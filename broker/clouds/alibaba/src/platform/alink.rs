@@ -143,12 +143,12 @@ mod tests {
     use super::*;
 
     fn value(reply: Option<Bytes>) -> Value {
-        serde_json::from_slice(&reply.expect("a reply")).expect("JSON")
+        serde_json::from_slice(&reply.expect("expected a reply")).expect("invalid JSON")
     }
 
     #[test]
     fn requests_are_recognized_only_on_the_devices_own_topics() {
-        let device = DeviceId::new("pk", "dn").expect("a device");
+        let device = DeviceId::new("pk", "dn").expect("invalid device id");
         for (topic, expected) in [
             ("/sys/pk/dn/thing/event/property/post", Some(AlinkRequest::Post)),
             ("/sys/pk/dn/thing/event/property/history/post", Some(AlinkRequest::Post)),

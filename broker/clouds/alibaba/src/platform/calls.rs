@@ -36,7 +36,7 @@ pub enum CallError {
     Offline,
     #[error("the device has not answered in time")]
     Timeout,
-    #[error("as many calls await their answers as may (devices.calls)")]
+    #[error("too many calls are in progress (devices.calls)")]
     TooManyCalls,
     #[error(transparent)]
     Unavailable(#[from] ClusterError),
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn response_is_recognized_on_custom_and_own_system_topics() {
-        let device = DeviceId::new("pk", "dn").expect("a device");
+        let device = DeviceId::new("pk", "dn").expect("invalid device id");
         for (topic, id) in [
             ("/sys/pk/dn/rrpc/response/77", Some(77)),
             ("/ext/rrpc/77/user/get", Some(77)),

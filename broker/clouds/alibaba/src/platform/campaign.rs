@@ -178,7 +178,7 @@ fn failure_reason(step: i32) -> &'static str {
     match step {
         -1 => "the upgrade failed",
         -2 => "the download failed",
-        -3 => "the firmware was not what it had to be",
+        -3 => "the firmware failed verification",
         -4 => "the firmware could not be written",
         _ => "",
     }
@@ -271,7 +271,7 @@ mod tests {
         let more = chosen(30);
         assert!((50..200).contains(&few.len()) && few.iter().all(|device| more.contains(device)));
         assert_eq!(chosen(100).len(), 1_000);
-        assert!(!campaign(100).targets("c", &devices[0], "2"), "it runs that version");
+        assert!(!campaign(100).targets("c", &devices[0], "2"), "the device already runs the target version");
         let only = Campaign { from: vec!["1.5".into()], ..campaign(100) };
         assert!(!only.targets("c", &devices[0], "1") && only.targets("c", &devices[0], "1.5"));
     }
@@ -279,14 +279,14 @@ mod tests {
     #[test]
     fn only_significant_progress_is_stored() {
         let notified = DeviceUpgrade::new(UpgradeState::Notified);
-        let begun = notified.with_progress(1, "").expect("the first");
+        let begun = notified.with_progress(1, "").expect("the first step must be stored");
         assert_eq!(
             (begun.state, begun.with_progress(5, ""), begun.with_progress(1, "")),
             (UpgradeState::Upgrading, None, None)
         );
-        assert_eq!(begun.with_progress(100, "").expect("the last").state, UpgradeState::Upgrading);
-        let failed = begun.with_progress(-2, "").expect("an end");
+        assert_eq!(begun.with_progress(100, "").expect("the last step must be stored").state, UpgradeState::Upgrading);
+        let failed = begun.with_progress(-2, "").expect("a failure must be stored");
         assert_eq!((failed.state, &*failed.detail), (UpgradeState::Failed, "the download failed"));
-        assert_eq!(failed.with_progress(50, ""), None, "it has failed");
+        assert_eq!(failed.with_progress(50, ""), None, "a failed upgrade accepts no progress");
     }
 }

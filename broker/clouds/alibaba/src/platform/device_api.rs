@@ -210,7 +210,7 @@ async fn download(
     let expected = url_signature(&found, &firmware_entry_name(&product_key, &version), signed.expires);
     let is_authentic = bool::from(expected.as_bytes().ct_eq(signed.signature.as_bytes()));
     if !is_authentic || signed.expires <= wall_ms() / 1000 {
-        return (StatusCode::FORBIDDEN, "the address is not good, or no longer: ask for another").into_response();
+        return (StatusCode::FORBIDDEN, "the URL is invalid or has expired: request a new one").into_response();
     }
     let Some(path) = cluster.files().path(&found.sha256) else {
         // This node is still fetching the file from another one.

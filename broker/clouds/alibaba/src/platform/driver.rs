@@ -205,7 +205,7 @@ impl DevicePlatform {
                 self.notify_device(&device, &campaign.version, firmware).await;
             }
             DueAction::MarkFailed => {
-                let detail = "it said nothing for too long (devices.upgrade_timeout)".to_owned();
+                let detail = "the device reported no progress in time (devices.upgrade_timeout)".to_owned();
                 let fail = |upgrade: &DeviceUpgrade| {
                     let failed = DeviceUpgrade {
                         detail: detail.clone(),
@@ -231,7 +231,7 @@ impl DevicePlatform {
         if before.as_ref().and_then(parse_value::<CampaignEntry>).as_ref() == Some(entry) {
             let finished = CampaignEntry { stage: CampaignStage::Finished, ..entry.clone() };
             if self.compare_and_store(CAMPAIGNS_SECTION, name, before, &finished).await {
-                tracing::info!(campaign = name, "every device has its firmware, or has failed");
+                tracing::info!(campaign = name, "firmware campaign finished");
             }
         }
     }

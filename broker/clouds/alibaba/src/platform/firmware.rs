@@ -59,11 +59,11 @@ pub struct ExpectedFile {
 /// Why a firmware upload failed.
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
-    #[error("it has more than the {0} bytes that firmware may have (devices.firmware_size)")]
+    #[error("the file exceeds the limit of {0} bytes (devices.firmware_size)")]
     TooLarge(u64),
-    #[error("what came is not what was said: its {0}")]
+    #[error("the file does not match the declared size or checksum: its {0}")]
     Mismatch(String),
-    #[error("it broke off: {0}")]
+    #[error("the upload was interrupted: {0}")]
     Interrupted(String),
     #[error("the disk failed: {0}")]
     Disk(#[from] io::Error),
@@ -230,7 +230,7 @@ impl DevicePlatform {
         for node in holders.iter().filter(|node| *node != local_name) {
             match self.cluster.fetch_file(sha256, node).await {
                 Ok(()) => return true,
-                Err(error) => tracing::debug!(sha256, node, %error, "firmware could not be fetched from another node"),
+                Err(error) => tracing::debug!(sha256, node, %error, "failed to fetch firmware from peer"),
             }
         }
         false
@@ -244,7 +244,7 @@ impl DevicePlatform {
             if age.is_some_and(|age| age > UNUSED_FILE_RETENTION)
                 && let Err(error) = files.remove(sha256)
             {
-                tracing::warn!(sha256, %error, "unused firmware could not be removed from the disk");
+                tracing::warn!(sha256, %error, "failed to remove unused firmware file");
             }
         }
     }

@@ -38,7 +38,7 @@ impl DevicePlatform {
     pub(super) async fn handle_reports(self: Arc<Self>, mut reports: mpsc::Receiver<OtaReport>) {
         while let Some(OtaReport { device, kind, payload, handled }) = reports.recv().await {
             let Ok(body) = serde_json::from_slice::<Value>(&payload) else {
-                tracing::debug!(%device, ?kind, "a device's report is no JSON");
+                tracing::debug!(%device, ?kind, "ignoring firmware report that is not JSON");
                 continue;
             };
             let params = &body["params"];
@@ -161,7 +161,7 @@ impl DevicePlatform {
                 return Some(changed);
             }
         }
-        tracing::warn!(campaign, %device, "the progress of an upgrade could not be stored");
+        tracing::warn!(campaign, %device, "failed to store firmware upgrade progress");
         None
     }
 }

@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn reports_are_recognized_only_on_the_devices_own_topics() {
-        let device = DeviceId::new("pk", "dn").expect("a device");
+        let device = DeviceId::new("pk", "dn").expect("invalid device id");
         for (topic, kind) in [
             ("/ota/device/inform/pk/dn", Some(OtaReportKind::Version)),
             ("/ota/device/progress/pk/dn", Some(OtaReportKind::Progress)),
