@@ -140,7 +140,7 @@ fn cluster_routes() -> ApiRoutes {
         .route(Admin, routes!(cluster::set_limits))
         .route(Viewer, routes!(activity::list_activity))
         .route(Admin, routes!(backup::download_backup))
-        .route(Viewer, routes!(changes::change))
+        .route(Viewer, routes!(changes::get_change))
         .route(Viewer, routes!(nodes::list_nodes))
         .route(Admin, routes!(nodes::remove_node))
         .route(Operator, routes!(nodes::drain_node))

@@ -23,7 +23,7 @@ pub struct Problem {
     title: &'static str,
     /// The HTTP status.
     #[schema(value_type = u16)]
-    #[serde(serialize_with = "as_number")]
+    #[serde(serialize_with = "serialize_status")]
     status: StatusCode,
     /// What went wrong, and how to fix it.
     detail: String,
@@ -204,6 +204,6 @@ impl IntoResponse for Problem {
     }
 }
 
-fn as_number<S: serde::Serializer>(status: &StatusCode, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_status<S: serde::Serializer>(status: &StatusCode, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_u16(status.as_u16())
 }

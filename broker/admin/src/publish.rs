@@ -42,7 +42,7 @@ pub struct PublishRequest {
     #[serde(default)]
     encoding: PayloadEncoding,
     /// 0, 1 or 2; 1 by default.
-    #[serde(default = "at_least_once")]
+    #[serde(default = "default_qos")]
     qos: u8,
     /// Whether to retain the message for later subscribers. An empty payload clears the retained message.
     #[serde(default)]
@@ -51,7 +51,7 @@ pub struct PublishRequest {
     properties: MessageProperties,
 }
 
-fn at_least_once() -> u8 {
+fn default_qos() -> u8 {
     QoS::AtLeastOnce as u8
 }
 

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 #[schema(as = Remedy)]
 pub struct ReasonExplanation {
     /// The `reason` of the event.
-    #[serde(serialize_with = "by_name")]
+    #[serde(serialize_with = "serialize_reason")]
     #[schema(value_type = String)]
     reason: DisconnectReason,
     /// Whether this item applies to events with a `detail`. Another item with the same reason then applies to those
@@ -27,11 +27,11 @@ pub struct ReasonExplanation {
     remedy: &'static str,
 }
 
-fn by_name<S: serde::Serializer>(reason: &DisconnectReason, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_reason<S: serde::Serializer>(reason: &DisconnectReason, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(reason.as_str())
 }
 
-const fn remedy(
+const fn explanation(
     reason: DisconnectReason,
     seen: &'static str,
     cause: &'static str,
@@ -43,28 +43,28 @@ const fn remedy(
 use DisconnectReason as R;
 
 const REASON_EXPLANATIONS: &[ReasonExplanation] = &[
-    remedy(R::Normal, "–", "the client sent DISCONNECT", "nothing"),
-    remedy(
+    explanation(R::Normal, "–", "the client sent DISCONNECT", "nothing"),
+    explanation(
         R::TakenOver,
         "DISCONNECT 0x8E; closed",
         "a newer connection uses the same client id, on this node or another; or the device of a product has connected again \
          with another client id",
         "if two devices disconnect each other again and again, their `peername`s differ: give each an id of its own",
     ),
-    remedy(
+    explanation(
         R::Kicked,
         "0x98; closed",
         "an operator disconnected the client",
         "to see who it was, look at Audit on the live page, or run `rollcall ctl audit`",
     ),
-    remedy(
+    explanation(
         R::KeepAliveTimeout,
         "0x8D; closed",
         "nothing came from the client for longer than its keep alive and the grace period",
         "check the network, and whatever closes idle connections on the way; a shorter keep alive keeps such connections \
          open, and `listeners.NAME.keep_alive_grace` sets the grace period",
     ),
-    remedy(
+    explanation(
         R::TcpClosed,
         "–",
         "the connection broke, or the client closed it without DISCONNECT",
@@ -72,75 +72,75 @@ const REASON_EXPLANATIONS: &[ReasonExplanation] = &[
     ),
     ReasonExplanation {
         with_detail: true,
-        ..remedy(
+        ..explanation(
             R::TcpClosed,
             "0x81, 0x82, 0x93, 0x95 …; closed",
             "the client broke a rule of MQTT or of the listener",
             "`detail` says which rule",
         )
     },
-    remedy(
+    explanation(
         R::NotAuthenticated,
         "CONNACK 0x86; 4 or 5. While connected: 0x87; closed",
         "the credentials are wrong or missing, or the user, client or device was changed, disabled or removed",
         "compare the event's `username` with what is registered: `rollcall ctl users list`, `clients list`, `certs list`",
     ),
-    remedy(
+    explanation(
         R::AuthenticationExpired,
         "CONNACK 0x87; 5. While connected: 0x87; closed",
         "the client's token or certificate has expired",
         "renew it in time; clients of MQTT 5.0 can do so while they are connected",
     ),
-    remedy(
+    explanation(
         R::NotAuthorized,
         "0x87, 0x8A; 5 or closed",
         "no policy allows what the client did, or a block rule applies to it (`address blocked`: to its address)",
         "see `rollcall ctl policies list` and `block-rules list`",
     ),
-    remedy(
+    explanation(
         R::TooManyConnections,
         "CONNACK 0x97, 0x9F; 3. While connected: 0x97; closed",
         "a limit was reached: connections of the cluster or the node, new connections per second, or sessions of one client; \
          with `session overflow`, messages that wait for the client; or the client published too fast",
         "see `rollcall ctl limits`, and the keys `connect_rate`, `publish_excess` and `inbox.overflow`",
     ),
-    remedy(
+    explanation(
         R::GoAway,
         "0x9C with another node's address, or 0x8B; closed",
         "the node is about to stop, or has more than its share of the clients",
         "nothing: the client connects to another node",
     ),
-    remedy(
+    explanation(
         R::ServerInternalError,
         "0x80, 0x88; 3 or closed",
         "the client's node died or lost the majority, or the cluster could not decide in time",
         "see `rollcall ctl nodes` and the alerts, each of which has a runbook",
     ),
-    remedy(
+    explanation(
         R::ClientIdTooLong,
         "CONNACK 0x85; 2",
         "the client id is longer than the listener allows",
         "use a shorter client id, or raise `listeners.NAME.client_id_max_length`",
     ),
-    remedy(
+    explanation(
         R::ClientIdInvalid,
         "CONNACK 0x85; 2",
         "the client id has characters that the listener does not allow",
         "use another client id, or change `listeners.NAME.client_id_policy`",
     ),
-    remedy(
+    explanation(
         R::ClientIdRequired,
         "CONNACK 0x85; 2",
         "the client sent no client id, and the listener does not assign one",
         "give the client an id, or change `listeners.NAME.client_id_required`",
     ),
-    remedy(
+    explanation(
         R::BadWillMessage,
         "CONNACK 0x90, 0x99, 0x9A, 0x9B, 0x87; closed, or 5",
         "the will has no valid topic, or the client may not publish it",
         "correct the will",
     ),
-    remedy(
+    explanation(
         R::PingWithoutConnect,
         "closed",
         "the first packet was a PINGREQ",

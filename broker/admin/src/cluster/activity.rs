@@ -69,7 +69,8 @@ pub struct ActivityView {
     /// The name of the node.
     node: String,
     /// Whether the node responded. If not, the lists are empty.
-    answers: bool,
+    #[serde(rename = "answers")]
+    has_responded: bool,
     /// The time of each sample, in milliseconds since the Unix epoch.
     at: Vec<u64>,
     /// Open connections.
@@ -90,14 +91,14 @@ pub struct ActivityView {
 
 impl ActivityView {
     fn new((node, samples): (String, Option<Vec<ActivitySample>>), step: u64, last: usize) -> Self {
-        let answers = samples.is_some();
+        let has_responded = samples.is_some();
         let samples = samples.unwrap_or_default();
         let mut samples = if step == 0 { samples } else { downsample(&samples, step) };
         samples.drain(..samples.len().saturating_sub(last));
         let series = |field: fn(&ActivitySample) -> u64| samples.iter().map(field).collect();
         ActivityView {
             node,
-            answers,
+            has_responded,
             at: series(|sample| sample.time_ms),
             connections: series(|sample| sample.connections),
             messages_received: series(|sample| sample.messages_received),

@@ -24,7 +24,7 @@ pub struct ChangeView {
 
 /// Returns the outcome of a change whose request failed with 503 and a change number.
 #[utoipa::path(
-    get, path = "/api/v1/changes/{change}", tag = "cluster",
+    get, operation_id = "change", path = "/api/v1/changes/{change}", tag = "cluster",
     params(("change" = u32, Path, description = "The change number from the 503 response")),
     responses(
         (status = 200, description = "The outcome, as far as this node knows it", body = ChangeView),
@@ -32,7 +32,7 @@ pub struct ChangeView {
         BadRequest, NodeStarting,
     )
 )]
-pub async fn change(
+pub async fn get_change(
     State(state): State<AdminState>,
     ApiPath(change): ApiPath<u32>,
 ) -> Result<Json<ChangeView>, Problem> {

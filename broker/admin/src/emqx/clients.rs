@@ -112,7 +112,7 @@ async fn add_counters(state: &AdminState, client: &mut Value) -> Option<()> {
 }
 
 fn client_page(roster: &Roster, query: &EmqxQuery) -> Result<EmqxPage, Problem> {
-    let time = |name| query.read(name, |text| parse_time_ms(text, 1));
+    let time = |name| query.parse_with(name, |text| parse_time_ms(text, 1));
     let from = time("gte_connected_at")?.max(time("gte_created_at")?).unwrap_or(0);
     let to = time("lte_connected_at")?.into_iter().chain(time("lte_created_at")?).min().unwrap_or(u64::MAX);
     let clean_start = query.parse::<bool>("clean_start")?;

@@ -37,15 +37,15 @@ impl EmqxQuery {
         self.values(name).next().is_none() || self.values(name).any(predicate)
     }
 
-    /// Converts the first value of a parameter with the given function. A value that it rejects is a 400 error.
-    pub fn read<T>(&self, name: &str, read: impl Fn(&str) -> Option<T>) -> Result<Option<T>, Problem> {
+    /// Converts the first value of a parameter with `parse`. A value that it rejects is a 400 error.
+    pub fn parse_with<T>(&self, name: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, Problem> {
         let invalid = |value| Problem::bad_request(format!("{name}={value}: this is not a valid value"));
-        self.values(name).next().map(|value| read(value).ok_or_else(|| invalid(value))).transpose()
+        self.values(name).next().map(|value| parse(value).ok_or_else(|| invalid(value))).transpose()
     }
 
     /// Parses the first value of a parameter with [`FromStr`].
     pub fn parse<T: FromStr>(&self, name: &str) -> Result<Option<T>, Problem> {
-        self.read(name, |value| value.parse().ok())
+        self.parse_with(name, |value| value.parse().ok())
     }
 
     /// Counts all items, and renders those on the requested page with `view`.

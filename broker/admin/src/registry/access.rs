@@ -80,28 +80,38 @@ async fn store_entry(state: &AdminState, section: &str, name: &str, entry: &impl
     write_entry(state, section, name, encode_entry(entry)?).await
 }
 
-/// Defines the list, get, put and delete handlers of one registry section. Their names are the OpenAPI operation ids.
-macro_rules! section {
-    ($all:ident, $get:ident, $put:ident, $delete:ident, $path:literal, $one:literal, $all_of:literal, $a:literal, $section:expr,
-     $view:ty, $body:ty, $show:expr, $store:expr) => {
+/// Defines the list, get, put and delete handlers of one registry section.
+///
+/// The handlers' names are their OpenAPI operation ids, and `nouns` go into their summaries. `response` is the type
+/// that they return and the function that builds it from an entry. `request` is the body of a `PUT` and the function
+/// that stores it.
+macro_rules! registry_section_routes {
+    (
+        section: $section:expr,
+        handlers: [$list:ident, $get:ident, $put:ident, $delete:ident],
+        paths: [$list_path:literal, $entry_path:literal],
+        nouns: [$plural:literal, $singular:literal],
+        response: $view:ty => $to_view:expr,
+        request: $body:ty => $store:expr,
+    ) => {
         #[utoipa::path(
-            get, path = $path, tag = "access", params(ListQuery),
-            summary = concat!("Lists all ", $all_of, " by name."),
+            get, path = $list_path, tag = "access", params(ListQuery),
+            summary = concat!("Lists all ", $plural, " by name."),
             responses(
                 (status = 200, description = "One page of the list", body = List<$view>),
                 BadRequest, NodeStarting,
             )
         )]
-        pub async fn $all(
+        pub async fn $list(
             State(state): State<AdminState>,
             ApiQuery(query): ApiQuery<ListQuery>,
         ) -> Result<Json<List<$view>>, Problem> {
-            list_entries(&state, $section, &query, $show)
+            list_entries(&state, $section, &query, $to_view)
         }
 
         #[utoipa::path(
-            get, path = $one, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
-            summary = concat!("Shows ", $a, "."),
+            get, path = $entry_path, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
+            summary = concat!("Returns ", $singular, "."),
             responses(
                 (status = 200, description = "The entry", body = $view),
                 BadRequest, NotFound, NodeStarting,
@@ -111,12 +121,12 @@ macro_rules! section {
             State(state): State<AdminState>,
             ApiPath(name): ApiPath<String>,
         ) -> Result<Json<$view>, Problem> {
-            show_entry(&state, $section, &name, $show)
+            show_entry(&state, $section, &name, $to_view)
         }
 
         #[utoipa::path(
-            put, path = $one, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
-            summary = concat!("Creates or changes ", $a, "."),
+            put, path = $entry_path, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
+            summary = concat!("Creates or updates ", $singular, "."),
             description = "The change applies to open connections within a second.",
             request_body = $body,
             responses(
@@ -135,8 +145,8 @@ macro_rules! section {
         }
 
         #[utoipa::path(
-            delete, path = $one, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
-            summary = concat!("Removes ", $a, "."),
+            delete, path = $entry_path, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
+            summary = concat!("Removes ", $singular, "."),
             description = "The change applies to open connections within a second.",
             responses(
                 (status = 204, description = "The entry was removed"),
@@ -152,97 +162,59 @@ macro_rules! section {
     };
 }
 
-section!(
-    users,
-    user,
-    set_user,
-    remove_user,
-    "/api/v1/users",
-    "/api/v1/users/{name}",
-    "users",
-    "a user",
-    USERS_SECTION,
-    UserView,
-    NewUser,
-    user_view,
-    store_new_user
-);
-section!(
-    policies,
-    policy,
-    set_policy,
-    remove_policy,
-    "/api/v1/policies",
-    "/api/v1/policies/{name}",
-    "policies",
-    "a policy",
-    POLICIES_SECTION,
-    Named<Policy>,
-    Policy,
-    named_view,
-    store_policy
-);
-section!(
-    block_rules,
-    block_rule,
-    set_block_rule,
-    remove_block_rule,
-    "/api/v1/block-rules",
-    "/api/v1/block-rules/{name}",
-    "block rules",
-    "a block rule",
-    BLOCK_RULES_SECTION,
-    Named<BlockRule>,
-    BlockRule,
-    named_view,
-    store_block_rule
-);
+registry_section_routes! {
+    section: USERS_SECTION,
+    handlers: [users, user, set_user, remove_user],
+    paths: ["/api/v1/users", "/api/v1/users/{name}"],
+    nouns: ["users", "a user"],
+    response: UserView => user_view,
+    request: NewUser => store_new_user,
+}
 
-section!(
-    client_groups,
-    client_group,
-    set_client_group,
-    remove_client_group,
-    "/api/v1/client-groups",
-    "/api/v1/client-groups/{name}",
-    "groups of clients",
-    "a group of clients",
-    CLIENT_GROUPS_SECTION,
-    Named<ClientGroup>,
-    ClientGroup,
-    named_view,
-    store_group
-);
-section!(
-    topic_spaces,
-    topic_space,
-    set_topic_space,
-    remove_topic_space,
-    "/api/v1/topic-spaces",
-    "/api/v1/topic-spaces/{name}",
-    "topic spaces",
-    "a topic space",
-    TOPIC_SPACES_SECTION,
-    Named<TopicSpace>,
-    TopicSpace,
-    named_view,
-    store_space
-);
-section!(
-    permission_bindings,
-    permission_binding,
-    set_permission_binding,
-    remove_permission_binding,
-    "/api/v1/permission-bindings",
-    "/api/v1/permission-bindings/{name}",
-    "permission bindings",
-    "a permission binding",
-    PERMISSION_BINDINGS_SECTION,
-    Named<PermissionBinding>,
-    PermissionBinding,
-    named_view,
-    store_binding
-);
+registry_section_routes! {
+    section: POLICIES_SECTION,
+    handlers: [policies, policy, set_policy, remove_policy],
+    paths: ["/api/v1/policies", "/api/v1/policies/{name}"],
+    nouns: ["policies", "a policy"],
+    response: Named<Policy> => named_view,
+    request: Policy => store_policy,
+}
+
+registry_section_routes! {
+    section: BLOCK_RULES_SECTION,
+    handlers: [block_rules, block_rule, set_block_rule, remove_block_rule],
+    paths: ["/api/v1/block-rules", "/api/v1/block-rules/{name}"],
+    nouns: ["block rules", "a block rule"],
+    response: Named<BlockRule> => named_view,
+    request: BlockRule => store_block_rule,
+}
+
+registry_section_routes! {
+    section: CLIENT_GROUPS_SECTION,
+    handlers: [client_groups, client_group, set_client_group, remove_client_group],
+    paths: ["/api/v1/client-groups", "/api/v1/client-groups/{name}"],
+    nouns: ["client groups", "a client group"],
+    response: Named<ClientGroup> => named_view,
+    request: ClientGroup => store_group,
+}
+
+registry_section_routes! {
+    section: TOPIC_SPACES_SECTION,
+    handlers: [topic_spaces, topic_space, set_topic_space, remove_topic_space],
+    paths: ["/api/v1/topic-spaces", "/api/v1/topic-spaces/{name}"],
+    nouns: ["topic spaces", "a topic space"],
+    response: Named<TopicSpace> => named_view,
+    request: TopicSpace => store_space,
+}
+
+registry_section_routes! {
+    section: PERMISSION_BINDINGS_SECTION,
+    handlers: [permission_bindings, permission_binding, set_permission_binding, remove_permission_binding],
+    paths: ["/api/v1/permission-bindings", "/api/v1/permission-bindings/{name}"],
+    nouns: ["permission bindings", "a permission binding"],
+    response: Named<PermissionBinding> => named_view,
+    request: PermissionBinding => store_binding,
+}
 
 async fn store_group(state: &AdminState, name: &str, group: &ClientGroup) -> Result<bool, Problem> {
     group.check().map_err(Problem::invalid)?;

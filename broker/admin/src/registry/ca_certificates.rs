@@ -238,7 +238,7 @@ pub enum AuthorityAction {
 /// After deactivation, devices with its certificates are disconnected within a second.
 #[utoipa::path(
     post, path = "/api/v1/ca-certificates/{sn}/{switch}", tag = "access",
-    params(("sn" = String, Path, description = "The serial number"), ("switch" = AuthorityAction, Path, description = "The action")),
+    params(("sn" = String, Path, description = "The serial number"), ("switch" = inline(AuthorityAction), Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
         BadRequest, NotFound, ConcurrentChange, ClusterUnavailable,

@@ -163,7 +163,7 @@ pub enum CertificateAction {
 /// If the certificate is no longer active, its device is disconnected within a second.
 #[utoipa::path(
     post, operation_id = "change_device", path = "/api/v1/device-certificates/{sn}/{change}", tag = "access",
-    params(("sn" = String, Path, description = "The serial number"), ("change" = CertificateAction, Path, description = "The action")),
+    params(("sn" = String, Path, description = "The serial number"), ("change" = inline(CertificateAction), Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
         (status = 409, description = "The certificate is revoked, or was changed concurrently"),

@@ -169,7 +169,7 @@ pub enum CampaignAction {
 /// Pauses, resumes or cancels a campaign.
 #[utoipa::path(
     post, path = "/api/v1/campaigns/{name}/{change}", tag = "devices",
-    params(("name" = String, Path, description = "The name of the campaign"), ("change" = CampaignAction, Path, description = "The action")),
+    params(("name" = String, Path, description = "The name of the campaign"), ("change" = inline(CampaignAction), Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
         (status = 409, description = "The campaign has already ended"),

@@ -35,11 +35,11 @@ pub struct RrpcRequest {
     /// `/sys/{product_key}/{device_name}/rrpc/request/ID`.
     topic: Option<String>,
     /// How long to wait for the response, in milliseconds: 1 to 60000, 5000 by default.
-    #[serde(default = "five_seconds")]
+    #[serde(default = "default_timeout_ms")]
     timeout: u64,
 }
 
-fn five_seconds() -> u64 {
+fn default_timeout_ms() -> u64 {
     5_000
 }
 
