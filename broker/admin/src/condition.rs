@@ -11,8 +11,6 @@ use super::warnings::{ClusterWarning, WarningKind};
 /// Whether clients are being served: `serving`, `impaired` or `not_serving`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-// The schema name `State` is taken by the state of a firmware upgrade.
-#[schema(as = ConditionState)]
 pub enum ConditionState {
     /// Clients are served, and nothing needs attention.
     Serving,
@@ -38,10 +36,10 @@ pub struct ClusterCondition {
 impl ClusterCondition {
     /// Summarizes the node's readiness and its `warnings`, which must be ordered by descending severity.
     pub fn new(readiness: Result<(), NotReadyReason>, warnings: &[ClusterWarning]) -> Self {
-        let worst = warnings.first();
+        let most_severe = warnings.first();
         // A node with a failing disk also loses its majority. Report the cause, not that effect.
         let has_own_cause = matches!(readiness, Err(NotReadyReason::DiskStalled | NotReadyReason::Failed(_)));
-        if (has_own_cause || worst.is_none_or(|worst| worst.about != WarningKind::NoMajority))
+        if (has_own_cause || most_severe.is_none_or(|most_severe| most_severe.about != WarningKind::NoMajority))
             && let Some((text, runbook)) = readiness.err().and_then(describe_not_ready)
         {
             return ClusterCondition {
@@ -51,7 +49,7 @@ impl ClusterCondition {
                 runbook: Some(runbook),
             };
         }
-        let Some(worst) = worst else {
+        let Some(most_severe) = most_severe else {
             return ClusterCondition {
                 state: ConditionState::Serving,
                 text: "Serving".into(),
@@ -59,11 +57,19 @@ impl ClusterCondition {
                 runbook: None,
             };
         };
-        let same = warnings.iter().filter(|warning| warning.about == worst.about);
-        let state =
-            if worst.about == WarningKind::NoMajority { ConditionState::NotServing } else { ConditionState::Impaired };
-        let text = summarize_warnings(worst.about, same.clone().count());
-        ClusterCondition { state, text, since: same.filter_map(|warning| warning.since).min(), runbook: worst.runbook }
+        let same_kind = warnings.iter().filter(|warning| warning.about == most_severe.about);
+        let state = if most_severe.about == WarningKind::NoMajority {
+            ConditionState::NotServing
+        } else {
+            ConditionState::Impaired
+        };
+        let text = summarize_warnings(most_severe.about, same_kind.clone().count());
+        ClusterCondition {
+            state,
+            text,
+            since: same_kind.filter_map(|warning| warning.since).min(),
+            runbook: most_severe.runbook,
+        }
     }
 }
 
@@ -136,9 +142,12 @@ mod tests {
         ];
         let text = "2 nodes are down, nothing is lost";
         assert_eq!(condition_of(Ok(()), &down), (ConditionState::Impaired, text.into(), Some(5)));
-        let alone = [warning(WarningKind::NoMajority, 9)];
+        let no_majority = [warning(WarningKind::NoMajority, 9)];
         for readiness in [Ok(()), Err(NotReadyReason::Fenced), Err(NotReadyReason::CatchingUp)] {
-            assert_eq!(condition_of(readiness, &alone), (ConditionState::NotServing, NO_MAJORITY_TEXT.into(), Some(9)));
+            assert_eq!(
+                condition_of(readiness, &no_majority),
+                (ConditionState::NotServing, NO_MAJORITY_TEXT.into(), Some(9))
+            );
         }
         assert_eq!(condition_of(Err(NotReadyReason::Draining), &down).0, ConditionState::NotServing);
     }

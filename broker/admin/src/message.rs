@@ -145,9 +145,9 @@ impl MessageProperties {
             properties => properties.cloned().unwrap_or_default(),
         };
         let correlation = properties.correlation_data.as_deref().map(PayloadEncoding::encode);
-        let correlation_as = |wanted| {
-            let as_wanted = correlation.as_ref().filter(|(_, encoding)| *encoding == wanted);
-            as_wanted.map(|(data, _)| data.clone())
+        let correlation_as = |expected| {
+            let matching = correlation.as_ref().filter(|(_, encoding)| *encoding == expected);
+            matching.map(|(data, _)| data.clone())
         };
         let user = properties.user.iter();
         Some(MessageProperties {

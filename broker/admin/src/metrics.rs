@@ -40,11 +40,11 @@ fn bool_gauge(set: bool) -> f64 {
 
 fn add_cluster(page: &mut MetricsText, cluster: &Cluster) {
     let leases = cluster.leases();
-    let left = [
+    let remaining = [
         (["route"], leases.route_lease_remaining().as_secs_f64()),
         (["node"], leases.node_lease_remaining().as_secs_f64()),
     ];
-    page.add_labeled(&table::LEASE_REMAINING, left);
+    page.add_labeled(&table::LEASE_REMAINING, remaining);
     page.add(&table::MAJORITY_SILENCE, leases.time_without_quorum().unwrap_or_default().as_secs_f64());
     let roster = cluster.roster();
     let sessions = roster.session_count();
@@ -109,11 +109,11 @@ fn add_groups(page: &mut MetricsText, cluster: &Cluster) {
     add_gauge(&table::RAFT_SNAPSHOT, &|group| group.snapshot.map_or(0.0, |(index, _)| index as f64));
     add_gauge(&table::RAFT_SNAPSHOT_BYTES, &|group| group.snapshot.map_or(0.0, |(_, bytes)| bytes as f64));
     let names: BTreeMap<NodeId, String> = cluster.roster().nodes().map(|node| (node.id(), node.name.clone())).collect();
-    let lacking = groups.iter().filter(|(_, group)| group.is_confirmed_leader).flat_map(|(name, group)| {
-        let named = group.replication_lag.iter().filter_map(|(id, entries)| Some((names.get(id)?, *entries)));
-        named.map(move |(node, entries)| ([name.as_str(), node.as_str()], entries as f64))
+    let replication_lags = groups.iter().filter(|(_, group)| group.is_confirmed_leader).flat_map(|(name, group)| {
+        let by_node_name = group.replication_lag.iter().filter_map(|(id, entries)| Some((names.get(id)?, *entries)));
+        by_node_name.map(move |(node, entries)| ([name.as_str(), node.as_str()], entries as f64))
     });
-    page.add_labeled(&table::RAFT_LAG, lacking);
+    page.add_labeled(&table::RAFT_LAG, replication_lags);
     let queues = cluster.shard_totals();
     page.add(&table::INBOXES, queues.inboxes as f64);
     page.add(&table::INBOX_MESSAGES, queues.messages as f64);

@@ -176,7 +176,7 @@ fn merge_pages(pages: Vec<RetainedMessagePage>, limit: usize) -> RetainedMessage
     if let Some(last) = &next {
         messages.retain(|message| *message.topic <= **last);
     }
-    messages.sort_unstable_by(|one, other| one.topic.cmp(&other.topic));
+    messages.sort_unstable_by(|left, right| left.topic.cmp(&right.topic));
     if messages.len() > limit {
         messages.truncate(limit);
         next = messages.last().map(|message| message.topic.to_string());

@@ -91,7 +91,7 @@ impl RouteRoles {
     pub(crate) fn required_role(&self, method: &Method, route: Option<&str>) -> Option<Role> {
         let method = if method == Method::HEAD { &Method::GET } else { method };
         let mut methods = route.and_then(|route| self.0.get(route)).into_iter().flatten();
-        match methods.find(|(known, _)| known == method) {
+        match methods.find(|(declared, _)| declared == method) {
             Some((_, role)) => *role,
             // There is no handler, so the role only decides who gets 404 or 405 instead of 401 or 403.
             None if method == Method::GET => Some(Role::Viewer),

@@ -108,11 +108,11 @@ pub fn collect_warnings(
 
 fn no_majority_warning(cluster: &Cluster) -> Option<ClusterWarning> {
     let silence = cluster.leases().time_without_quorum()?;
-    let left = cluster.leases().node_lease_remaining().as_secs();
-    let clients = match left {
+    let lease_secs = cluster.leases().node_lease_remaining().as_secs();
+    let clients = match lease_secs {
         0 => "It serves no clients until a majority is back".into(),
-        left => format!(
-            "No client can connect or subscribe here, and messages wait. Its clients will be disconnected in {left} s, unless \
+        lease_secs => format!(
+            "No client can connect or subscribe here, and messages wait. Its clients will be disconnected in {lease_secs} s, unless \
              a majority is back by then"
         ),
     };
@@ -155,9 +155,9 @@ fn stalled_link_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarni
 }
 
 fn slow_disk_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning> {
-    let own = cluster.disk_health().is_unhealthy.then(|| cluster.config().node_name.clone());
+    let local_node = cluster.disk_health().is_unhealthy.then(|| cluster.config().node_name.clone());
     let others = cluster.peers().into_iter().filter(|peer| peer.has_unhealthy_disk).map(|peer| peer.name);
-    own.into_iter().chain(others).map(|name| ClusterWarning {
+    local_node.into_iter().chain(others).map(|name| ClusterWarning {
         about: WarningKind::DiskSlow,
         since: None,
         text: format!(

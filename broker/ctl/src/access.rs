@@ -198,13 +198,14 @@ pub(super) enum ClientCommand {
 impl AdminClient<'_> {
     pub(super) fn run_access(&self, command: &AccessCommand) -> Result<(), CtlError> {
         let AccessCommand::Check { client_id, action, topic, qos, retain, username, ip, listener } = command;
-        let given = query_suffix(&[
+        let query_tail = query_suffix(&[
             ("topic", topic.as_deref()),
             ("username", username.as_deref()),
             ("ip", ip.as_deref()),
             ("listener", listener.as_deref()),
         ]);
-        let query = format!("clientid={}&action={action}&qos={qos}&retain={retain}{given}", percent::encode(client_id));
+        let query =
+            format!("clientid={}&action={action}&qos={qos}&retain={retain}{query_tail}", percent::encode(client_id));
         self.show(&format!("access/check?{query}"), |response| {
             let decision = if response["allowed"] == true { "allowed" } else { "denied" };
             println!("{decision} by {}", format_value(&response["decided_by"]));
@@ -268,13 +269,13 @@ impl AdminClient<'_> {
         }
         // Any change to a user has the same effect, and passwords must not appear in URLs.
         let entry = entry.filter(|_| section != "users").map(Value::to_string);
-        let given = query_suffix(&[("name", Some(name)), ("entry", entry.as_deref())]);
-        self.show(&format!("access/dry-run?section={section}{given}"), |result| {
-            let about = if result["estimated"] == true { "about " } else { "" };
-            println!("this would disconnect {about}{} clients; nothing was changed", result["count"]);
+        let query_tail = query_suffix(&[("name", Some(name)), ("entry", entry.as_deref())]);
+        self.show(&format!("access/dry-run?section={section}{query_tail}"), |result| {
+            let approximately = if result["estimated"] == true { "about " } else { "" };
+            println!("this would disconnect {approximately}{} clients; nothing was changed", result["count"]);
             if result["uncertain"] != 0 {
                 println!(
-                    "{about}{} more may be disconnected: their tokens or certificates decide it",
+                    "{approximately}{} more may be disconnected: their tokens or certificates decide it",
                     result["uncertain"]
                 );
             }

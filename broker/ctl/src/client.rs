@@ -77,8 +77,8 @@ impl<'a> AdminClient<'a> {
 
     /// Returns the full URL. `path` is relative to `/api/v1/`, unless it starts with a slash.
     fn url_for(&self, path: &str) -> String {
-        let below = if path.starts_with('/') { "" } else { "/api/v1/" };
-        format!("{}{below}{path}", self.url.trim_end_matches('/'))
+        let prefix = if path.starts_with('/') { "" } else { "/api/v1/" };
+        format!("{}{prefix}{path}", self.url.trim_end_matches('/'))
     }
 
     /// Sends a request without a body. Any status other than 2xx is an error.
@@ -238,9 +238,9 @@ impl<'a> AdminClient<'a> {
 
     /// Prints a confirmation such as `eve was removed`. With `--json` it prints nothing, because programs check the
     /// exit code.
-    pub(super) fn print_confirmation(&self, name: &str, done: &str) {
+    pub(super) fn print_confirmation(&self, name: &str, confirmation: &str) {
         if !self.json {
-            println!("{name} {done}");
+            println!("{name} {confirmation}");
         }
     }
 
@@ -317,8 +317,8 @@ pub fn parse_url(text: &str) -> Result<String, ArgumentError> {
 }
 
 /// Returns `&name=value` for each parameter that has a value, to be appended to a query string.
-pub(super) fn query_suffix(given: &[(&str, Option<&str>)]) -> String {
-    given.iter().filter_map(|(name, value)| Some(format!("&{name}={}", percent::encode((*value)?)))).collect()
+pub(super) fn query_suffix(parameters: &[(&str, Option<&str>)]) -> String {
+    parameters.iter().filter_map(|(name, value)| Some(format!("&{name}={}", percent::encode((*value)?)))).collect()
 }
 
 #[cfg(test)]

@@ -360,14 +360,14 @@ fn print_reload_result(changes: &Value) {
         ("needs_restart", "applied after a restart"),
         ("only_seeds", "no effect: this applies only when a cluster is formed; use `rollcall ctl limits` instead"),
     ];
-    let mut none = true;
+    let mut is_unchanged = true;
     for (list, result) in results {
         for key in changes[list].as_array().into_iter().flatten().filter_map(Value::as_str) {
             println!("{key}: {result}");
-            none = false;
+            is_unchanged = false;
         }
     }
-    if none {
+    if is_unchanged {
         println!("nothing has changed");
     }
 }

@@ -45,13 +45,13 @@ fn parse_limit(text: &str) -> Result<ConnectionLimit, ArgumentError> {
 impl AdminClient<'_> {
     /// Changes the limits that are given, and prints all limits.
     pub(super) fn run_limits(&self, change: &LimitsArgs) -> Result<(), CtlError> {
-        let given = [
+        let requested = [
             ("max_connections", change.max_connections),
             ("max_connections_per_node", change.max_connections_per_node),
         ];
         let mut limits = self.get("limits")?;
-        if given.iter().any(|(_, limit)| limit.is_some()) {
-            given.iter().filter_map(|(name, limit)| Some((name, (*limit)?))).for_each(
+        if requested.iter().any(|(_, limit)| limit.is_some()) {
+            requested.iter().filter_map(|(name, limit)| Some((name, (*limit)?))).for_each(
                 |(name, ConnectionLimit(limit))| {
                     limits[name] = json!(limit);
                 },
@@ -59,7 +59,7 @@ impl AdminClient<'_> {
             limits = self.read_json("limits", self.send_json("PUT", "limits", &limits)?)?;
         }
         self.print(&limits, |limits| {
-            for (name, _) in given {
+            for (name, _) in requested {
                 println!(
                     "{name}: {}",
                     limits[name].as_u64().map_or_else(|| "none".to_owned(), |limit| limit.to_string())
@@ -82,9 +82,9 @@ impl AdminClient<'_> {
         bar.set_prefix(name.to_owned());
         self.poll_nodes_while(&before, |nodes| {
             let node = find_node(nodes, name)?;
-            let left = node["connections"].as_u64().unwrap_or(0);
-            bar.set_length(bar.length().unwrap_or(0).max(left));
-            bar.set_position(bar.length().unwrap_or(0) - left);
+            let remaining = node["connections"].as_u64().unwrap_or(0);
+            bar.set_length(bar.length().unwrap_or(0).max(remaining));
+            bar.set_position(bar.length().unwrap_or(0) - remaining);
             matches!(node["state"].as_str(), Some("up" | "draining")).then_some(())
         })?;
         bar.finish_and_clear();
@@ -142,10 +142,10 @@ impl AdminClient<'_> {
             let before = connection_counts(&self.get("nodes")?);
             let response = self.request_json("POST", "rebalance")?;
             let moves = response["moves"].as_array().cloned().unwrap_or_default();
-            let left: u64 = moves.iter().filter_map(|step| step["count"].as_u64()).sum();
+            let remaining: u64 = moves.iter().filter_map(|step| step["count"].as_u64()).sum();
             if self.json {
                 println!("{response}");
-            } else if left == 0 {
+            } else if remaining == 0 {
                 println!("the connections are spread evenly");
             } else {
                 moves.iter().for_each(|step| {
@@ -157,13 +157,13 @@ impl AdminClient<'_> {
                     )
                 });
             }
-            if left == 0 || !wait {
+            if remaining == 0 || !wait {
                 return Ok(());
             }
-            if left >= surplus {
-                return Err(CtlError::RebalanceStalled(left));
+            if remaining >= surplus {
+                return Err(CtlError::RebalanceStalled(remaining));
             }
-            surplus = left;
+            surplus = remaining;
             self.wait_until_settled(before.iter().sum())?;
         }
     }
@@ -235,9 +235,9 @@ fn split_ordinal(name: &str) -> Option<(&str, u64)> {
 
 /// Finds a node by name. While a node is being replaced, two have its name, and the one that is leaving is returned.
 fn find_node<'a>(nodes: &'a Value, name: &str) -> Option<&'a Value> {
-    let mut of_name = nodes["items"].as_array()?.iter().filter(|node| node["name"] == name);
-    let first = of_name.next()?;
-    Some(of_name.find(|node| node["leaving"] == true).unwrap_or(first))
+    let mut matching = nodes["items"].as_array()?.iter().filter(|node| node["name"] == name);
+    let first = matching.next()?;
+    Some(matching.find(|node| node["leaving"] == true).unwrap_or(first))
 }
 
 #[cfg(test)]

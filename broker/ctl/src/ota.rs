@@ -150,15 +150,15 @@ impl AdminClient<'_> {
     fn watch_campaign(&self, campaign: &str) -> Result<(), CtlError> {
         let progress = progress_bar(0, "{wide_bar} {pos} of {len} devices, {eta} left {msg}");
         loop {
-            let now = self.get(&format!("campaigns/{}", percent::encode(campaign)))?;
-            let count = |name: &str| now["devices"][name].as_u64().unwrap_or_default();
+            let current = self.get(&format!("campaigns/{}", percent::encode(campaign)))?;
+            let count = |name: &str| current["devices"][name].as_u64().unwrap_or_default();
             let done = count("succeeded") + count("failed");
             progress.set_length(done + count("waiting") + count("told") + count("upgrading"));
             progress.set_position(done);
             progress.set_message(format!("{} failed", count("failed")));
-            if now["state"] != "running" {
+            if current["state"] != "running" {
                 progress.finish_and_clear();
-                self.print(&now, |now| print_campaign(campaign, now));
+                self.print(&current, |current| print_campaign(campaign, current));
                 return Ok(());
             }
             sleep(POLL_INTERVAL);

@@ -94,8 +94,9 @@ impl AdminClient<'_> {
 
     pub(super) fn show_metrics(&self, prefix: &str) -> Result<(), CtlError> {
         let text = self.get_text("/metrics")?;
-        let begins = |line: &&str| line.trim_start_matches("# HELP ").trim_start_matches("# TYPE ").starts_with(prefix);
-        text.lines().filter(begins).for_each(|line| println!("{line}"));
+        let has_prefix =
+            |line: &&str| line.trim_start_matches("# HELP ").trim_start_matches("# TYPE ").starts_with(prefix);
+        text.lines().filter(has_prefix).for_each(|line| println!("{line}"));
         Ok(())
     }
 
@@ -158,8 +159,9 @@ impl AdminClient<'_> {
             return Ok(Some(format!("{} is leaving the cluster", format_value(&node["name"]))));
         }
         let voters = |group: &Value| group["voters"].as_array().map_or(0, Vec::len);
-        let small = groups.iter().find(|group| voters(group) < replicas);
-        Ok(small.map(|group| format!("{} has {} of {replicas} replicas", format_value(&group["group"]), voters(group))))
+        let under_replicated = groups.iter().find(|group| voters(group) < replicas);
+        Ok(under_replicated
+            .map(|group| format!("{} has {} of {replicas} replicas", format_value(&group["group"]), voters(group))))
     }
 }
 
@@ -207,13 +209,13 @@ pub(crate) const RECENT_ACTIVITY_PATH: &str = "activity?last=3";
 
 /// Returns a counter's average increase per second, between the first and the last sample.
 pub(crate) fn rate_per_second(node: &Value, counter: &str) -> Option<f64> {
-    let ends = |name: &str| {
+    let first_and_last = |name: &str| {
         let list = node[name].as_array()?;
         Some((list.first()?.as_u64()?, list.last()?.as_u64()?))
     };
-    let (from, to) = ends(counter)?;
-    let (started_at, ended) = ends("at")?;
-    (ended > started_at && to >= from).then(|| (to - from) as f64 * 1_000.0 / (ended - started_at) as f64)
+    let (from, to) = first_and_last(counter)?;
+    let (started_at, last_at_ms) = first_and_last("at")?;
+    (last_at_ms > started_at && to >= from).then(|| (to - from) as f64 * 1_000.0 / (last_at_ms - started_at) as f64)
 }
 
 /// Returns a node's table cells: name, connections, messages received and sent per second, CPU and memory.

@@ -91,11 +91,11 @@ pub fn format_value(value: &Value) -> String {
         Value::String(text) => text.clone(),
         Value::Array(items) => items.iter().map(format_value).collect::<Vec<_>>().join(", "),
         Value::Object(counts) if is_counter_object(counts) => {
-            let words = counts.iter().map(|(name, count)| match count {
+            let parts = counts.iter().map(|(name, count)| match count {
                 Value::String(text) => format!("{name} {text}"),
                 _ => format!("{count} {name}"),
             });
-            words.collect::<Vec<_>>().join(", ")
+            parts.collect::<Vec<_>>().join(", ")
         }
         Value::Bool(_) | Value::Number(_) | Value::Object(_) => value.to_string(),
     };

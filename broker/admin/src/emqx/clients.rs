@@ -79,14 +79,14 @@ fn client_json(roster: &Roster, (client_id, session): ClientSession<'_>) -> Valu
 
 /// Adds the queue and traffic counters, which are not in the roster, to as many clients as the timeout allows.
 async fn add_all_counters(state: &AdminState, clients: &mut [Value]) {
-    let adding = stream::iter(clients.iter_mut().take(MAX_CLIENTS_WITH_COUNTERS)).for_each_concurrent(
+    let requests = stream::iter(clients.iter_mut().take(MAX_CLIENTS_WITH_COUNTERS)).for_each_concurrent(
         MAX_CONCURRENT_COUNTER_REQUESTS,
         |client| async {
             add_counters(state, client).await;
         },
     );
     // A list with some counters missing is better than an error.
-    let _ = timeout(COUNTERS_TIMEOUT, adding).await;
+    let _ = timeout(COUNTERS_TIMEOUT, requests).await;
 }
 
 /// Adds one client's counters. Returns `None` if some are not available.
@@ -104,9 +104,9 @@ async fn add_counters(state: &AdminState, client: &mut Value) -> Option<()> {
     let response = get_connection(State(state.clone()), ApiPath(client_id), uri).await.ok()?;
     let traffic = read_json_body(response).await;
     for (emqx_prefix, direction) in [("recv", "received"), ("send", "sent")] {
-        let counted = traffic.get(direction)?;
-        client[format!("{emqx_prefix}_msg")] = counted["messages"].clone();
-        client[format!("{emqx_prefix}_oct")] = counted["bytes"].clone();
+        let counters = traffic.get(direction)?;
+        client[format!("{emqx_prefix}_msg")] = counters["messages"].clone();
+        client[format!("{emqx_prefix}_oct")] = counters["bytes"].clone();
     }
     Some(())
 }
@@ -124,9 +124,9 @@ fn client_page(roster: &Roster, query: &EmqxQuery) -> Result<EmqxPage, Problem> 
             && query.matches("username", |name| name == username)
             && query.matches("like_username", |part| username.contains(part))
             && query.matches("ip_address", |ip| ip == split_address(session.peer.peername()).0)
-            && query.matches("conn_state", |wanted| wanted == state)
-            && clean_start.is_none_or(|wanted| wanted == session.clean_start)
-            && level.is_none_or(|wanted| wanted == session.protocol_level)
+            && query.matches("conn_state", |expected| expected == state)
+            && clean_start.is_none_or(|expected| expected == session.clean_start)
+            && level.is_none_or(|expected| expected == session.protocol_level)
             && (from..=to).contains(&session.connected_at_ms)
     });
     query.paginate(found, |client| client_json(roster, client))
@@ -205,12 +205,12 @@ pub async fn list_subscriptions(
     let listing = scan_roster(&state, move |roster| {
         let all = select_clients(roster, &query)
             .flat_map(|client| client.1.subscriptions.iter().map(move |subscription| (client, subscription)));
-        let found = all.filter(|(_, (whole, options))| {
-            let Ok(TopicFilter { group, filter }) = TopicFilter::parse(whole) else { return false };
-            query.matches("topic", |wanted| wanted == filter || *wanted == ***whole)
-                && query.matches("share_group", |wanted| Some(wanted) == group)
-                && query.matches("match_topic", |wanted| topic::overlap(wanted, filter))
-                && qos.is_none_or(|wanted| wanted == options.qos)
+        let found = all.filter(|(_, (full_filter, options))| {
+            let Ok(TopicFilter { group, filter }) = TopicFilter::parse(full_filter) else { return false };
+            query.matches("topic", |expected| expected == filter || *expected == ***full_filter)
+                && query.matches("share_group", |expected| Some(expected) == group)
+                && query.matches("match_topic", |expected| topic::overlap(expected, filter))
+                && qos.is_none_or(|expected| expected == options.qos)
         });
         query.paginate(found, |(client, (filter, options))| subscription_json(roster, client, filter, options))
     });

@@ -94,11 +94,11 @@ pub async fn publish_bulk(
         return Err(Problem::invalid(format!("send 1 to {MAX_BULK_MESSAGES} messages")));
     }
     let messages = request.into_iter().map(|request| request.into_message(&state)).collect::<Result<Vec<_>, _>>()?;
-    let mut worst = StatusCode::OK;
+    let mut highest_status = StatusCode::OK;
     let mut results = Vec::with_capacity(count);
     for message in messages {
         let (status, result) = publish_message(&state, message).await;
-        worst = worst.max(status);
+        highest_status = highest_status.max(status);
         if status.is_server_error() {
             // Fail the remaining messages too: they would overtake this one, or each wait for the same timeout.
             results.resize(count, result);
@@ -106,5 +106,5 @@ pub async fn publish_bulk(
         }
         results.push(result);
     }
-    Ok((worst, Json(results)))
+    Ok((highest_status, Json(results)))
 }

@@ -67,11 +67,11 @@ pub async fn list_users(
     ApiQuery(query): ApiQuery<EmqxQuery>,
 ) -> Result<Json<EmqxPage>, Problem> {
     check_authenticator(&authenticator)?;
-    let wanted = query.parse::<bool>("is_superuser")?;
+    let expected = query.parse::<bool>("is_superuser")?;
     let listing = scan_roster(&state, move |roster| {
         let found = roster.registry_entries(USERS_SECTION, None).filter(|(name, value)| {
             query.matches("like_user_id", |part| name.contains(part))
-                && wanted.is_none_or(|wanted| wanted == Account::is_superuser(value))
+                && expected.is_none_or(|expected| expected == Account::is_superuser(value))
         });
         query.paginate(found, |(name, value)| user_json(name, Account::is_superuser(value)))
     });
@@ -109,13 +109,13 @@ pub async fn update_user(
     ApiJson(update): ApiJson<UpdateUserRequest>,
 ) -> Result<Json<Value>, Problem> {
     check_authenticator(&authenticator)?;
-    let before = find_account(&state, &name)?;
-    let is_superuser = update.is_superuser.unwrap_or(before.superuser);
+    let existing = find_account(&state, &name)?;
+    let is_superuser = update.is_superuser.unwrap_or(existing.superuser);
     let account = match update {
         UpdateUserRequest { password: Some(password), .. } => {
-            account_from_password(password, before.has_scram()).await?
+            account_from_password(password, existing.has_scram()).await?
         }
-        UpdateUserRequest { is_superuser: Some(_), .. } => before,
+        UpdateUserRequest { is_superuser: Some(_), .. } => existing,
         UpdateUserRequest { .. } => return Err(Problem::invalid("give password, is_superuser or both")),
     };
     store_account(&state, &name, account, is_superuser).await

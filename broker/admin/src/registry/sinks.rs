@@ -214,9 +214,9 @@ pub async fn list_dead_letters(
     for (seq, given_up_at, letter_entry) in dead.by_ref().take(limit) {
         let event = match &letter_entry.content {
             StoredContent::Message(message) if !role.may_read_messages() => {
-                let neutral =
+                let visible =
                     message.attributes.iter().filter(|(name, _)| VIEWER_VISIBLE_ATTRIBUTES.contains(&name.as_str()));
-                to_raw_value(&neutral.collect::<BTreeMap<_, _>>()).ok()
+                to_raw_value(&visible.collect::<BTreeMap<_, _>>()).ok()
             }
             StoredContent::Message(message) => to_raw_value(&message.to_structured()).ok(),
             StoredContent::Event(_) | StoredContent::Inbox(_) => {
@@ -345,7 +345,7 @@ fn find_dead_letters(
     let dead = journal::read_stored_items(&roster, sink)
         .into_iter()
         .filter(|(_, letter_entry)| letter_entry.given_up_at.is_some());
-    let wanted =
+    let selected =
         dead.filter(|(seq, _)| only_seq.is_none_or(|only_seq| journal::parse_name_number(seq) == Some(only_seq)));
-    Ok(wanted.map(|(seq, letter_entry)| (stored_item_key(sink, &seq), letter_entry)).collect())
+    Ok(selected.map(|(seq, letter_entry)| (stored_item_key(sink, &seq), letter_entry)).collect())
 }

@@ -117,17 +117,17 @@ pub async fn set_campaign(
     }
     let product_key = &campaign.product_key;
     let version = &campaign.version;
-    let wanted = lookup_firmware(&roster, product_key, version).ok_or_else(|| {
+    let requested = lookup_firmware(&roster, product_key, version).ok_or_else(|| {
         Problem::invalid(format!("the product {product_key} has no firmware {version}: upload it first"))
     })?;
-    if !is_replicated(&roster, &wanted.sha256) {
+    if !is_replicated(&roster, &requested.sha256) {
         return Err(Problem::conflict("too few nodes have this firmware yet: try again in a moment"));
     }
     let is_conflicting = |entry: &CampaignEntry| {
-        let same = lookup_firmware(&roster, &entry.campaign.product_key, &entry.campaign.version);
+        let other_firmware = lookup_firmware(&roster, &entry.campaign.product_key, &entry.campaign.version);
         matches!(entry.stage, CampaignStage::Running | CampaignStage::Paused)
             && entry.campaign.product_key == *product_key
-            && same.is_some_and(|same| same.module == wanted.module)
+            && other_firmware.is_some_and(|other_firmware| other_firmware.module == requested.module)
     };
     let others = roster.registry_entries(CAMPAIGNS_SECTION, None).filter(|(other, _)| *other != name);
     let mut others = others.filter(|(_, value)| parse_value(value).as_ref().is_some_and(is_conflicting));
@@ -251,7 +251,7 @@ pub async fn list_upgrades(
     ApiQuery(query): ApiQuery<UpgradesQuery>,
 ) -> Result<Json<List<UpgradeView>>, Problem> {
     let CampaignEntry { campaign, .. } = decode_entry(&name, &find_entry(&state, CAMPAIGNS_SECTION, &name)?)?;
-    let UpgradesQuery { state: wanted, limit, cursor } = query;
+    let UpgradesQuery { state: requested, limit, cursor } = query;
     let prefix = format!("{name}/{}/", campaign.product_key);
     let Json(mut page) = list_entries_with_prefix(
         &state,
@@ -262,6 +262,6 @@ pub async fn list_upgrades(
             Ok(UpgradeView { device_name: device_name.to_owned(), upgrade: decode_entry(device_name, value)? })
         },
     )?;
-    page.items.retain(|item| wanted.is_none_or(|wanted| item.upgrade.state == wanted));
+    page.items.retain(|item| requested.is_none_or(|requested| item.upgrade.state == requested));
     Ok(Json(page))
 }

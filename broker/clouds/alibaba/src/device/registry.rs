@@ -70,7 +70,7 @@ impl DeviceIndex {
     pub(super) fn remove_gateway(&self, sub_device: &DeviceId, gateway: &DeviceId) {
         let mut all = self.gateways.lock();
         let Some(gateways) = all.get_mut(sub_device) else { return };
-        if let Some(index) = gateways.iter().position(|known| known == gateway) {
+        if let Some(index) = gateways.iter().position(|listed| listed == gateway) {
             gateways.swap_remove(index);
         }
         if gateways.is_empty() {

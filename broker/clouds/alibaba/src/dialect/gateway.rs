@@ -45,8 +45,8 @@ pub(super) fn handle_request(
 
 /// Sends an error to a gateway that has published for a sub-device that is not logged in.
 pub(super) fn report_missing_login(client: &mut ClientHandle<'_>, gateway: &ConnectedDevice, message: &Message) {
-    let named = split_at_device(&message.topic).and_then(|(_, name, _)| DeviceId::from_entry_name(name));
-    let Some(sub_device) = named.filter(|named| named != gateway.id()) else { return };
+    let device_in_topic = split_at_device(&message.topic).and_then(|(_, name, _)| DeviceId::from_entry_name(name));
+    let Some(sub_device) = device_in_topic.filter(|device_in_topic| device_in_topic != gateway.id()) else { return };
     let topic = error_topic(gateway);
     // The registry does not say which devices are gateways, and one that has just reconnected has no sub-devices yet.
     // So also infer it from the topic or its subscriptions.

@@ -72,7 +72,7 @@ fn response_call_id(topic: &str, device: &DeviceId) -> Option<u64> {
 fn forward_response(cluster: &Cluster, router: &Router, call: u64, message: &Arc<Message>) {
     let node = call >> MAILBOX_NUMBER_BITS;
     let number = call & ((1 << MAILBOX_NUMBER_BITS) - 1);
-    let caller_node = cluster.roster().nodes().find(|known| node_tag(known.id) == node).map(|known| known.id());
+    let caller_node = cluster.roster().nodes().find(|member| node_tag(member.id) == node).map(|member| member.id());
     if let Some(caller_node) = caller_node {
         router.try_send_to_connection(caller_node, CALLER_MAILBOX_BIT | number, message);
     }
@@ -128,8 +128,8 @@ impl DevicePlatform {
                     return Err(CallError::Unavailable(ClusterError::NodeNotUp));
                 }
                 // Check the sender, because another device may have guessed the call id.
-                let own = responses.drain(..).find(|response| *response.message.publisher == *client_id);
-                if let Some(response) = own {
+                let from_device = responses.drain(..).find(|response| *response.message.publisher == *client_id);
+                if let Some(response) = from_device {
                     return Ok(response.message.payload.clone());
                 }
                 mailbox.changed().await;

@@ -159,7 +159,7 @@ impl DeviceUpgrade {
         /// In percent. Devices may report every single percent.
         const MIN_STORED_PROGRESS_DELTA: i32 = 10;
         let is_significant = !(0..100).contains(&step)
-            || self.step.is_none_or(|known| (step - known).abs() >= MIN_STORED_PROGRESS_DELTA);
+            || self.step.is_none_or(|stored_step| (step - stored_step).abs() >= MIN_STORED_PROGRESS_DELTA);
         if !self.is_in_progress() || !is_significant || self.step == Some(step) {
             return None;
         }
@@ -272,20 +272,23 @@ mod tests {
         assert!((50..200).contains(&few.len()) && few.iter().all(|device| more.contains(device)));
         assert_eq!(chosen(100).len(), 1_000);
         assert!(!campaign(100).targets("c", &devices[0], "2"), "the device already runs the target version");
-        let only = Campaign { from: vec!["1.5".into()], ..campaign(100) };
-        assert!(!only.targets("c", &devices[0], "1") && only.targets("c", &devices[0], "1.5"));
+        let restricted = Campaign { from: vec!["1.5".into()], ..campaign(100) };
+        assert!(!restricted.targets("c", &devices[0], "1") && restricted.targets("c", &devices[0], "1.5"));
     }
 
     #[test]
     fn only_significant_progress_is_stored() {
         let notified = DeviceUpgrade::new(UpgradeState::Notified);
-        let begun = notified.with_progress(1, "").expect("the first step must be stored");
+        let started = notified.with_progress(1, "").expect("the first step must be stored");
         assert_eq!(
-            (begun.state, begun.with_progress(5, ""), begun.with_progress(1, "")),
+            (started.state, started.with_progress(5, ""), started.with_progress(1, "")),
             (UpgradeState::Upgrading, None, None)
         );
-        assert_eq!(begun.with_progress(100, "").expect("the last step must be stored").state, UpgradeState::Upgrading);
-        let failed = begun.with_progress(-2, "").expect("a failure must be stored");
+        assert_eq!(
+            started.with_progress(100, "").expect("the last step must be stored").state,
+            UpgradeState::Upgrading
+        );
+        let failed = started.with_progress(-2, "").expect("a failure must be stored");
         assert_eq!((failed.state, &*failed.detail), (UpgradeState::Failed, "the download failed"));
         assert_eq!(failed.with_progress(50, ""), None, "a failed upgrade accepts no progress");
     }

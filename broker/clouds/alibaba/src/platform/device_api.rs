@@ -100,14 +100,14 @@ impl DeviceApi {
 /// Returns the MQTT endpoint for devices: `device_http.mqtt`, or else this node's first Alibaba listener, or else its
 /// first listener.
 fn mqtt_address(config: &Config) -> (String, u16) {
-    let given = config.device_http.advertise_mqtt.as_deref().and_then(|address| address.rsplit_once(':'));
-    if let Some((host, port)) = given.and_then(|(host, port)| Some((host, port.parse().ok()?))) {
+    let configured = config.device_http.advertise_mqtt.as_deref().and_then(|address| address.rsplit_once(':'));
+    if let Some((host, port)) = configured.and_then(|(host, port)| Some((host, port.parse().ok()?))) {
         return (host.to_owned(), port);
     }
     let mut listeners = config.listeners.values();
-    let own =
+    let preferred =
         listeners.clone().find(|listener| listener.dialect == ListenerDialect::Alibaba).or_else(|| listeners.next());
-    own.map_or_else(Default::default, |listener| {
+    preferred.map_or_else(Default::default, |listener| {
         let address = reachable_address(listener.bind);
         let advertised = config.node.advertise_mqtt.as_deref().and_then(|address| address.rsplit_once(':'));
         (advertised.map_or_else(|| address.ip().to_string(), |(host, _)| host.to_owned()), address.port())
@@ -179,14 +179,14 @@ async fn register(State(api): State<DeviceApi>, fields: FormFields) -> Response 
             json_response(&json!({ "code": 200, "data": data, "message": "success" }))
         }
         Err(reason) => {
-            let refused = match reason {
+            let api_error = match reason {
                 RegistrationError::BadSignature => DeviceApiError::BadProductSignature,
                 RegistrationError::Disabled => DeviceApiError::NotAllowed,
                 RegistrationError::UnknownDevice => DeviceApiError::UnknownDevice,
                 RegistrationError::AlreadyActivated => DeviceApiError::BadCredentials,
                 RegistrationError::Unavailable => DeviceApiError::Internal,
             };
-            refused.to_response(&reason.to_string())
+            api_error.to_response(&reason.to_string())
         }
     }
 }

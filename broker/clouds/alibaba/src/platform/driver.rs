@@ -198,10 +198,10 @@ impl DevicePlatform {
                 }
             }
             DueAction::NotifyAgain => {
-                let again = |upgrade: &DeviceUpgrade| {
+                let refresh = |upgrade: &DeviceUpgrade| {
                     (upgrade.state == UpgradeState::Notified).then(|| DeviceUpgrade::new(UpgradeState::Notified))
                 };
-                self.update_upgrade(name, &device, again).await;
+                self.update_upgrade(name, &device, refresh).await;
                 self.notify_device(&device, &campaign.version, firmware).await;
             }
             DueAction::MarkFailed => {

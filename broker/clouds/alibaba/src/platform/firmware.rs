@@ -188,7 +188,7 @@ impl DevicePlatform {
             if applied == synced_index || self.cluster.readiness().is_err() {
                 continue;
             }
-            let wanted: BTreeSet<String> = {
+            let referenced: BTreeSet<String> = {
                 let roster = self.cluster.roster();
                 let all = roster
                     .registry_entries(FIRMWARE_SECTION, None)
@@ -196,12 +196,12 @@ impl DevicePlatform {
                 all.map(|firmware| firmware.sha256).collect()
             };
             let mut is_complete = true;
-            for sha256 in &wanted {
+            for sha256 in &referenced {
                 is_complete &= self.ensure_local_copy(sha256).await;
             }
             if last_cleanup.is_none_or(|at| at.elapsed() > UNUSED_FILE_RETENTION) {
                 last_cleanup = Some(Instant::now());
-                self.remove_unused_files(&wanted);
+                self.remove_unused_files(&referenced);
             }
             if is_complete {
                 synced_index = applied;
@@ -236,9 +236,9 @@ impl DevicePlatform {
         false
     }
 
-    fn remove_unused_files(&self, wanted: &BTreeSet<String>) {
+    fn remove_unused_files(&self, referenced: &BTreeSet<String>) {
         let files = self.cluster.files();
-        for sha256 in files.list().unwrap_or_default().iter().filter(|name| !wanted.contains(*name)) {
+        for sha256 in files.list().unwrap_or_default().iter().filter(|name| !referenced.contains(*name)) {
             let changed = files.path(sha256).and_then(|path| path.metadata().ok()?.modified().ok());
             let age = changed.and_then(|at| SystemTime::now().duration_since(at).ok());
             if age.is_some_and(|age| age > UNUSED_FILE_RETENTION)

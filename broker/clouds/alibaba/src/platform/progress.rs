@@ -62,7 +62,11 @@ impl DevicePlatform {
         let module = parse_module(params);
         let name = version_entry_name(device, parse_module(params));
         let before = self.cluster.roster().registry_entry(VERSIONS_SECTION, &name).cloned();
-        if before.as_ref().and_then(parse_value::<ReportedVersion>).is_none_or(|known| known.version != version) {
+        if before
+            .as_ref()
+            .and_then(parse_value::<ReportedVersion>)
+            .is_none_or(|stored_version| stored_version.version != version)
+        {
             self.compare_and_store(
                 VERSIONS_SECTION,
                 &name,
@@ -99,14 +103,14 @@ impl DevicePlatform {
     async fn on_firmware_requested(&self, device: &DeviceId, kind: OtaReportKind, body: &Value) {
         let params = &body["params"];
         let module = parse_module(params);
-        let known = || {
+        let stored_version = || {
             let roster = self.cluster.roster();
             parse_value::<ReportedVersion>(
                 roster.registry_entry(VERSIONS_SECTION, &version_entry_name(device, module))?,
             )
-            .map(|known| known.version)
+            .map(|stored_version| stored_version.version)
         };
-        let version = params["version"].as_str().map(str::to_owned).or_else(known).unwrap_or_default();
+        let version = params["version"].as_str().map(str::to_owned).or_else(stored_version).unwrap_or_default();
         let campaigns = self.active_campaigns(device, module);
         let found = campaigns.iter().find(|(name, entry, _)| {
             entry.stage == CampaignStage::Running && entry.campaign.targets(name, device, &version)
