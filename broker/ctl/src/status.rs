@@ -214,8 +214,8 @@ pub(crate) fn rate_per_second(node: &Value, counter: &str) -> Option<f64> {
         Some((list.first()?.as_u64()?, list.last()?.as_u64()?))
     };
     let (from, to) = first_and_last(counter)?;
-    let (started_at, last_at_ms) = first_and_last("at")?;
-    (last_at_ms > started_at && to >= from).then(|| (to - from) as f64 * 1_000.0 / (last_at_ms - started_at) as f64)
+    let (first_at_ms, last_at_ms) = first_and_last("at")?;
+    (last_at_ms > first_at_ms && to >= from).then(|| (to - from) as f64 * 1_000.0 / (last_at_ms - first_at_ms) as f64)
 }
 
 /// Returns a node's table cells: name, connections, messages received and sent per second, CPU and memory.
