@@ -47,7 +47,7 @@ impl AlibabaPlugin {
         api::routes(self.platform.clone())
     }
 
-    /// Returns the device index, to be passed to the node's [`Directory`].
+    /// Returns the device index, to be passed to the node's [`AccessDirectory`].
     pub fn device_registry(&self) -> Arc<dyn DeviceRegistry> {
         self.index.clone()
     }

@@ -45,7 +45,7 @@ impl DeviceEntry {
     /// Writes the device's registry entry if the current one is still `before`. Returns whether an entry existed.
     ///
     /// # Errors
-    /// As [`Cluster::register`].
+    /// As [`Cluster::compare_and_swap`].
     pub async fn compare_and_store(
         &self,
         cluster: &Cluster,
