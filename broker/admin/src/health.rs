@@ -1,4 +1,4 @@
-//! Liveness and readiness for orchestrators, and metrics for Prometheus.
+//! The liveness and readiness probes, and the Prometheus endpoint.
 
 use axum::{Json, extract::State, http::header, response::IntoResponse};
 use serde::Serialize;
@@ -6,40 +6,41 @@ use utoipa::ToSchema;
 
 use super::{problem::Problem, state::AdminState};
 
-/// The node is alive, or ready.
+/// The body of a successful liveness or readiness probe.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Health)] pub struct HealthResponse {
+#[schema(as = Health)]
+pub struct HealthResponse {
     /// Always `ok`.
     status: &'static str,
 }
 
-/// Tells whether the process is alive.
+/// Liveness probe: succeeds unless the node has failed.
 #[utoipa::path(
     get, path = "/healthz", tag = "health",
     responses(
         (status = 200, description = "The process is running", body = HealthResponse),
-        (status = 503, description = "The node has failed, and is about to exit", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "The node has failed, and is about to exit"),
     )
 )]
 pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<HealthResponse>, Problem> {
     match state.cluster().ok().and_then(|cluster| cluster.supervisor().failure()) {
-        Some(failure) => Err(Problem::not_ready(failure.to_string())),
+        Some(failure) => Err(Problem::not_ready(failure)),
         None => Ok(Json(HealthResponse { status: "ok" })),
     }
 }
 
-/// Tells whether the node can serve clients: it has joined the cluster and caught up.
+/// Readiness probe: succeeds if the node has joined the cluster, has caught up and can serve clients.
 #[utoipa::path(
     get, path = "/readyz", tag = "health",
     responses(
         (status = 200, description = "The node can serve clients", body = HealthResponse),
-        (status = 503, description = "The node cannot serve clients; the body says why", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "The node cannot serve clients; `detail` has the reason"),
     )
 )]
 pub(super) async fn readyz(State(state): State<AdminState>) -> Result<Json<HealthResponse>, Problem> {
     match state.cluster()?.readiness() {
         Ok(()) => Ok(Json(HealthResponse { status: "ok" })),
-        Err(reason) => Err(Problem::not_ready(reason.to_string())),
+        Err(reason) => Err(Problem::not_ready(reason)),
     }
 }
 

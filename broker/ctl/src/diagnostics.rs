@@ -1,23 +1,24 @@
-//! What is inside one node: its log, and its configuration.
+//! The `node log` and `node config` commands.
 
 use clap::Args;
-use rollcall_terminal::{TextTable, format_value, format_field};
+use rollcall_terminal::{TextTable, format_field, format_value};
+use rollcall_util::percent;
 use serde_json::Value;
 
+use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
-use super::client::{AdminClient, encoded, query_suffix};
 
 #[derive(Debug, Args)]
 pub(super) struct LogArgs {
     /// The name of the node
     name: String,
-    /// Only lines that are at least as important
+    /// Only lines of at least this severity
     #[arg(long, value_parser = ["error", "warn", "info", "debug", "trace"])]
     level: Option<String>,
-    /// Only lines that contain this
+    /// Only lines that contain this text
     #[arg(long)]
     search: Option<String>,
-    /// How many lines
+    /// How many of the newest lines to show
     #[arg(long, value_name = "NUMBER", default_value_t = 100)]
     last: u16,
 }
@@ -26,7 +27,7 @@ impl AdminClient<'_> {
     pub(super) fn show_log(&self, args: &LogArgs) -> Result<(), CtlError> {
         let LogArgs { name, level, search, last } = args;
         let more = query_suffix(&[("level", level.as_deref()), ("search", search.as_deref())]);
-        let list = self.get(&format!("nodes/{}/log?limit={last}{more}", encoded(name)))?;
+        let list = self.get(&format!("nodes/{}/log?limit={last}{more}", percent::encode(name)))?;
         for line in list["items"].as_array().into_iter().flatten() {
             self.print(line, print_log_line);
         }
@@ -34,7 +35,7 @@ impl AdminClient<'_> {
     }
 
     pub(super) fn show_configuration(&self, name: &str, changed: bool) -> Result<(), CtlError> {
-        let list = self.get(&format!("nodes/{}/configuration", encoded(name)))?;
+        let list = self.get(&format!("nodes/{}/configuration", percent::encode(name)))?;
         let mut table = TextTable::new(&["key", "value", "origin"]);
         let is_shown = |setting: &&Value| !changed || setting["is_default"] == false;
         for setting in list["items"].as_array().into_iter().flatten().filter(is_shown) {

@@ -1,5 +1,6 @@
-//! Everything that can go wrong when a node is asked, with what to do about it.
+//! The errors of `rollcall ctl` and its HTTP client.
 
+/// Why a command failed. The messages are for operators, and suggest a remedy where there is one.
 #[derive(Debug, thiserror::Error)]
 pub enum CtlError {
     #[error("no answer from {url}: {cause}; is the node running, and is this its http.bind (--url)?")]
@@ -14,7 +15,7 @@ pub enum CtlError {
     UntrustedCertificate { url: String, cause: Box<ureq::Error> },
     #[error("{url} does not answer like a Rollcall node: {cause}")]
     UnexpectedResponse { url: String, cause: String },
-    #[error("{0} clients did not move: they do not go where they are sent, or their load balancer sends them back")]
+    #[error("{0} clients did not move: they ignore the redirect, or their load balancer sends them back")]
     RebalanceStalled(u64),
     #[error("{0} does not end in a number like node-3, so there are no nodes above it")]
     UnnumberedNodeName(String),
@@ -42,4 +43,15 @@ pub enum CtlError {
         "{file}, line {line}: {cause}\n{imported} of {total} users were imported: correct this, and import the file again"
     )]
     ImportAborted { file: String, line: usize, cause: Box<CtlError>, imported: u64, total: usize },
+}
+
+/// Why the value of a command-line option is invalid. clap prints the message after the option's name.
+#[derive(Debug, thiserror::Error)]
+pub enum ArgumentError {
+    #[error("an address such as http://127.0.0.1:8080")]
+    InvalidUrl,
+    #[error("a whole number, or none")]
+    InvalidLimit,
+    #[error("write a name, then =, then its value")]
+    InvalidPair,
 }

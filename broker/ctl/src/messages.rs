@@ -1,14 +1,15 @@
-//! Messages as they are published.
+//! The `messages` command, which streams messages as they are published.
 
 use std::io::{BufRead as _, BufReader, ErrorKind};
 use std::num::NonZeroUsize;
 
 use clap::Args;
 use rollcall_terminal::format_value;
+use rollcall_util::percent;
 use serde_json::Value;
 
+use super::client::AdminClient;
 use super::error::CtlError;
-use super::client::{AdminClient, encoded};
 use super::retained::with_payload_preview;
 
 #[derive(Debug, Args)]
@@ -16,7 +17,7 @@ pub(super) struct MessagesArgs {
     /// Topics, or filters such as 'plant/7/#'
     #[arg(required = true, value_name = "FILTER")]
     filters: Vec<String>,
-    /// Begin with the messages that are retained already
+    /// Start with the messages that are already retained
     #[arg(long)]
     retained: bool,
     /// Stop after this many messages
@@ -26,7 +27,8 @@ pub(super) struct MessagesArgs {
 
 impl AdminClient<'_> {
     pub(super) fn stream_messages(&self, args: &MessagesArgs) -> Result<(), CtlError> {
-        let filters: String = args.filters.iter().map(|filter| format!("&filter={}", encoded(filter))).collect();
+        let filters: String =
+            args.filters.iter().map(|filter| format!("&filter={}", percent::encode(filter))).collect();
         let path = format!("messages?retained={}{filters}", args.retained);
         let response = self.send("GET", &path, "text/event-stream")?;
         let mut remaining = args.count.map_or(usize::MAX, NonZeroUsize::get);
@@ -35,11 +37,15 @@ impl AdminClient<'_> {
             let Some(data) = line.strip_prefix("data:") else { continue };
             let Ok(message) = serde_json::from_str::<Value>(data) else { continue };
             if let Some(dropped) = message["dropped"].as_u64() {
-                eprintln!("{dropped} messages are missing here: they came faster than they were read");
+                eprintln!("{dropped} messages were dropped: they arrived faster than they were read");
                 continue;
             }
             self.print(&message, |message| {
-                println!("{}  {}", format_value(&message["topic"]), format_value(&with_payload_preview(message)["payload"]));
+                println!(
+                    "{}  {}",
+                    format_value(&message["topic"]),
+                    format_value(&with_payload_preview(message)["payload"])
+                );
             });
             remaining -= 1;
             if remaining == 0 {

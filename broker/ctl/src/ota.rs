@@ -1,4 +1,4 @@
-//! Firmware, and the campaigns that bring it to devices.
+//! The `ota` commands for firmware and the campaigns that roll it out to devices.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -6,14 +6,15 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{progress_bar, format_value, print_all_fields};
+use rollcall_terminal::{format_value, print_all_fields, progress_bar};
+use rollcall_util::percent;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::client::AdminClient;
 use super::error::CtlError;
-use super::client::{AdminClient, encoded};
 
-/// Between two requests for the progress of a campaign.
+/// The interval between two requests for a campaign's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
@@ -25,7 +26,7 @@ pub(super) enum OtaCommand {
         product: String,
         version: String,
         file: PathBuf,
-        /// The module of the device that the firmware is for. By default the device itself
+        /// The device module that the firmware is for. By default the whole device
         #[arg(long)]
         module: Option<String>,
     },
@@ -35,7 +36,7 @@ pub(super) enum OtaCommand {
     List,
     /// Show a campaign
     Show { campaign: String },
-    /// Start or change a campaign, and show its progress
+    /// Start or update a campaign, and show its progress
     Start {
         campaign: String,
         #[command(flatten)]
@@ -46,18 +47,18 @@ pub(super) enum OtaCommand {
     },
     /// Show the progress of a campaign until it has finished
     Watch { campaign: String },
-    /// Pause a campaign: no more devices are notified for now
+    /// Pause a campaign, so that no more devices are notified
     Pause { campaign: String },
     /// Resume a paused campaign
     Resume { campaign: String },
-    /// End a campaign for good
+    /// Cancel a campaign permanently
     Cancel { campaign: String },
     /// Remove a campaign and the progress of its devices
     Forget { campaign: String },
     /// List the devices that a campaign has notified, with their progress
     Devices {
         campaign: String,
-        /// Only devices in this state
+        /// Only devices in this state; `told` means notified
         #[arg(long, value_parser = ["told", "upgrading", "succeeded", "failed"])]
         state: Option<String>,
     },
@@ -77,28 +78,30 @@ pub(super) struct CampaignArgs {
     /// How many devices are notified per second
     #[arg(long, default_value_t = 50)]
     rate: u32,
-    /// Only devices that have one of these versions now
+    /// Only devices that currently run one of these versions
     #[arg(long, value_delimiter = ',', value_name = "VERSION")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     from: Vec<String>,
 }
 
 fn firmware_path(product: &str, version: &str) -> String {
-    format!("products/{}/firmware/{}", encoded(product), encoded(version))
+    format!("products/{}/firmware/{}", percent::encode(product), percent::encode(version))
 }
 
 impl AdminClient<'_> {
     pub(super) fn run_ota(&self, command: &OtaCommand) -> Result<(), CtlError> {
         let change = |campaign: &str, change: &str, done: &str| {
-            self.send("POST", &format!("campaigns/{}/{change}", encoded(campaign)), "application/json")?;
+            self.send("POST", &format!("campaigns/{}/{change}", percent::encode(campaign)), "application/json")?;
             self.print_confirmation(campaign, done);
             Ok(())
         };
         match command {
-            OtaCommand::Firmware { product, version: Some(version) } => self.show(&firmware_path(product, version), print_all_fields),
+            OtaCommand::Firmware { product, version: Some(version) } => {
+                self.show(&firmware_path(product, version), print_all_fields)
+            }
             OtaCommand::Firmware { product, version: None } => {
                 let columns = ["version", "size", "module", "sha256", "safe", "nodes"];
-                self.print_list(&format!("products/{}/firmware", encoded(product)), "", &columns)
+                self.print_list(&format!("products/{}/firmware", percent::encode(product)), "", &columns)
             }
             OtaCommand::Upload { product, version, file, module } => {
                 self.upload_firmware(product, version, file, module.as_deref())
@@ -118,13 +121,13 @@ impl AdminClient<'_> {
             }
             OtaCommand::Watch { campaign } => self.watch_campaign(campaign),
             OtaCommand::Pause { campaign } => change(campaign, "pause", "is paused"),
-            OtaCommand::Resume { campaign } => change(campaign, "resume", "continues"),
+            OtaCommand::Resume { campaign } => change(campaign, "resume", "is resumed"),
             OtaCommand::Cancel { campaign } => change(campaign, "cancel", "is cancelled"),
             OtaCommand::Forget { campaign } => self.remove_entry("campaigns", campaign),
             OtaCommand::Devices { campaign, state } => {
                 let query = state.as_ref().map_or_else(String::new, |state| format!("&state={state}"));
                 let columns = ["device_name", "state", "step", "detail"];
-                self.print_list(&format!("campaigns/{}/devices", encoded(campaign)), &query, &columns)
+                self.print_list(&format!("campaigns/{}/devices", percent::encode(campaign)), &query, &columns)
             }
         }
     }
@@ -133,13 +136,13 @@ impl AdminClient<'_> {
         let failed = |cause| CtlError::Io { name: file.display().to_string(), cause };
         let opened = File::open(file).map_err(failed)?;
         let size = opened.metadata().map_err(failed)?.len();
-        let module = module.map_or_else(String::new, |module| format!("&module={}", encoded(module)));
+        let module = module.map_or_else(String::new, |module| format!("&module={}", percent::encode(module)));
         let path = format!("{}?size={size}{module}", firmware_path(product, version));
         let progress = progress_bar(size, "{wide_bar} {pos} of {len} bytes, {eta} left");
         let response = self.upload(&path, progress.wrap_read(opened));
         progress.finish_and_clear();
         let stored = self.read_json(&path, response?)?;
-        self.print(&stored, |stored| println!("{version} is there, on {}", format_value(&stored["nodes"])));
+        self.print(&stored, |stored| println!("{version} is stored on {}", format_value(&stored["nodes"])));
         Ok(())
     }
 
@@ -147,15 +150,15 @@ impl AdminClient<'_> {
     fn watch_campaign(&self, campaign: &str) -> Result<(), CtlError> {
         let progress = progress_bar(0, "{wide_bar} {pos} of {len} devices, {eta} left {msg}");
         loop {
-            let now = self.get(&format!("campaigns/{}", encoded(campaign)))?;
-            let count = |name: &str| now["devices"][name].as_u64().unwrap_or_default();
+            let current = self.get(&format!("campaigns/{}", percent::encode(campaign)))?;
+            let count = |name: &str| current["devices"][name].as_u64().unwrap_or_default();
             let done = count("succeeded") + count("failed");
             progress.set_length(done + count("waiting") + count("told") + count("upgrading"));
             progress.set_position(done);
             progress.set_message(format!("{} failed", count("failed")));
-            if now["state"] != "running" {
+            if current["state"] != "running" {
                 progress.finish_and_clear();
-                self.print(&now, |now| print_campaign(campaign, now));
+                self.print(&current, |current| print_campaign(campaign, current));
                 return Ok(());
             }
             sleep(POLL_INTERVAL);

@@ -1,13 +1,14 @@
-//! Retained messages.
+//! The commands that list and clear retained messages.
 
 use clap::Subcommand;
 use rollcall_terminal::TextTable;
+use rollcall_util::percent;
 use serde_json::{Value, json};
 
+use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
-use super::client::{AdminClient, encoded, query_suffix};
 
-/// Characters of a message that a table shows.
+/// How many characters of a payload are shown in a table.
 const MAX_PREVIEW_CHARS: usize = 60;
 
 #[derive(Debug, Subcommand)]
@@ -39,7 +40,7 @@ impl AdminClient<'_> {
     }
 
     fn clear_retained(&self, filter: &str) -> Result<(), CtlError> {
-        let path = format!("retained?filter={}", encoded(filter));
+        let path = format!("retained?filter={}", percent::encode(filter));
         let mut cleared = 0;
         loop {
             let response = self.request_json("DELETE", &path)?;
@@ -49,7 +50,7 @@ impl AdminClient<'_> {
             }
         }
         self.print(&json!({ "cleared": cleared }), |_| match cleared {
-            0 => println!("nothing is retained there"),
+            0 => println!("no retained message matched"),
             1 => println!("1 message was cleared"),
             _ => println!("{cleared} messages were cleared"),
         });
@@ -57,7 +58,7 @@ impl AdminClient<'_> {
     }
 }
 
-/// As much of the message as has room in a table.
+/// Returns the message with its payload truncated for a table, or replaced by `(binary)`.
 pub(super) fn with_payload_preview(item: &Value) -> Value {
     let payload = item["payload"].as_str().unwrap_or_default();
     let preview = match payload.char_indices().nth(MAX_PREVIEW_CHARS) {

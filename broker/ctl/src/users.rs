@@ -1,6 +1,7 @@
-//! Users and their passwords; one at a time, or many from a file.
+//! The `users` commands, including the import from CSV and Mosquitto password files.
 
 use std::collections::HashSet;
+use std::error::Error;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,23 +10,24 @@ use std::thread;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
-use rollcall_access::{LineError, hash, mosquitto};
+use rollcall_access::{hash, mosquitto};
 use rollcall_terminal::progress_bar;
+use rollcall_util::percent;
 use rollcall_util::spreadsheet::credentials::{ambiguous_line, is_header, name_column, secret_column};
 use rollcall_util::spreadsheet::{CsvRow, CsvTable};
 use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
+use super::client::AdminClient;
 use super::error::CtlError;
-use super::input::{read_text_file, read_secret};
-use super::client::{AdminClient, encoded};
+use super::input::{read_secret, read_text_file};
 
-/// How many users are sent at once. The cluster decides on them together.
+/// How many users are sent concurrently, so that the cluster can commit them together.
 const MAX_CONCURRENT_IMPORTS: usize = 32;
-/// The same if the node has to hash passwords, which takes much CPU time.
+/// The lower concurrency for plain passwords, which take the node much CPU time to hash.
 const MAX_CONCURRENT_PASSWORD_IMPORTS: usize = 4;
 
-/// One line of a file.
+/// A user parsed from one line of an import file.
 struct UserLine {
     line: usize,
     name: String,
@@ -38,68 +40,67 @@ pub(super) enum UserCommand {
     List,
     /// Show a user
     Show { username: String },
-    /// Create a user, or change the password
+    /// Create a user, or change a user's password
     ///
-    /// Asks for the password at a terminal, otherwise reads it from standard input. You can also give the hash of a
-    /// password: `$argon2id$…`, bcrypt, or Mosquitto's `$7$…`.
+    /// Prompts for the password on a terminal, and otherwise reads it from standard input. A password hash is accepted
+    /// too: `$argon2id$…`, bcrypt, or Mosquitto's `$7$…`.
     Set {
         username: String,
-        /// Let the user also authenticate with SCRAM-SHA-256 (MQTT 5.0)
+        /// Also allow the user to authenticate with SCRAM-SHA-256 (MQTT 5.0)
         #[arg(long)]
         scram: bool,
-        /// Let the user publish, subscribe and receive whatever the policies say
+        /// Allow the user to publish, subscribe and receive regardless of the policies
         #[arg(long)]
         superuser: bool,
     },
     /// Remove a user, and disconnect its clients
     Remove { username: String },
-    /// Create or change many users from a CSV file with lines `username,password`, or from Mosquitto's password file
+    /// Create or update many users from a CSV file with lines `username,password`, or from a Mosquitto password file
     ///
-    /// Instead of a password, a line can have its hash. The file `-` is standard input.
+    /// A line may have a password hash instead of a password. Use `-` to read standard input.
     Import {
         file: PathBuf,
         #[command(flatten)]
-        salted: HashFormatArgs,
-        /// The first line names the columns, whatever it says
+        hash_format: HashFormatArgs,
+        /// Treat the first line as a header
         #[arg(long, conflicts_with = "no_header")]
         header: bool,
-        /// Every line is a user, also one that looks like the names of columns
+        /// Treat every line as a user, even if it looks like a header
         #[arg(long)]
         no_header: bool,
     },
 }
 
-/// The content of a file.
+/// A parsed import file.
 struct UserFile {
     users: Vec<UserLine>,
-    /// The line that was read as the names of the columns.
+    /// The number of the line that was treated as the header.
     header_line: Option<usize>,
 }
 
-/// How the hashes were made in a file that has them in hexadecimal, as EMQX's files do.
+/// The options that describe hexadecimal password hashes, as in EMQX's files.
 #[derive(Debug, Default, Args)]
 pub(super) struct HashFormatArgs {
-    /// For hexadecimal hashes with a column `salt`, as EMQX has them: the function that made them
+    /// The hash function of hexadecimal hashes with a `salt` column, as EMQX exports them
     #[arg(long, value_name = "FUNCTION", value_parser = ["md5", "sha1", "sha224", "sha256", "sha384", "sha512"], requires = "mixing")]
     hash: Option<String>,
-    /// Whether the salt came before or after the password
+    /// Whether the salt was put before or after the password
     #[arg(long, value_name = "POSITION", value_parser = ["prefix", "suffix"], requires = "hash", group = "mixing")]
     salt: Option<String>,
-    /// The hashes are PBKDF2 with so many iterations
+    /// The number of iterations, if the hashes are PBKDF2
     #[arg(long, value_name = "NUMBER", requires = "hash", group = "mixing")]
     iterations: Option<u32>,
 }
 
 impl HashFormatArgs {
-    /// A hash and its salt as one text.
-    fn encode_hash(&self, hex: &str, salt: &str) -> Result<String, &'static str> {
+    /// Combines a hexadecimal hash and its salt into the `password_hash` format of the API.
+    fn encode_hash(&self, hex_digest: &str, salt: &str) -> Result<String, UserLineError> {
         let prefix = match (&self.hash, &self.salt, self.iterations) {
             (Some(function), Some(position), _) => format!("$salted-{function}${position}"),
             (Some(function), None, Some(iterations)) => format!("$pbkdf2-{function}${iterations}"),
-            _ => return Err("say how this hash was made: give --hash, and --salt or --iterations"),
+            _ => return Err(UserLineError::UnknownHashFormat),
         };
-        let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
-        let bytes: Vec<u8> = bytes.collect::<Option<_>>().ok_or("the hash is not hexadecimal")?;
+        let bytes = hex::decode(hex_digest).map_err(|_| UserLineError::HashNotHexadecimal)?;
         Ok(format!("{prefix}${}${}", BASE64_STANDARD.encode(salt), BASE64_STANDARD.encode(bytes)))
     }
 }
@@ -118,24 +119,35 @@ impl AdminClient<'_> {
                 self.set_entry("users", username, &user)
             }
             UserCommand::Remove { username } => self.remove_entry("users", username),
-            UserCommand::Import { file, salted, header, no_header } => {
-                self.import_users(file, salted, (header | no_header).then_some(*header))
+            UserCommand::Import { file, hash_format, header, no_header } => {
+                self.import_users(file, hash_format, (header | no_header).then_some(*header))
             }
         }
     }
 
-    /// Checks the whole file before it sends the first user.
-    fn import_users(&self, file: &Path, salted: &HashFormatArgs, has_header: Option<bool>) -> Result<(), CtlError> {
+    /// Imports a file. It is validated completely before the first user is sent.
+    fn import_users(
+        &self,
+        file: &Path,
+        hash_format: &HashFormatArgs,
+        has_header: Option<bool>,
+    ) -> Result<(), CtlError> {
         let name = file.display().to_string();
-        let UserFile { users, header_line } = parse_user_file(&read_text_file(file)?, salted, has_header)
-            .map_err(|LineError { line, reason }| CtlError::InvalidLine { file: name.clone(), line, reason })?;
+        let invalid_line = |InvalidUserLine { line, cause }| CtlError::InvalidLine {
+            file: name.clone(),
+            line,
+            reason: cause.to_string(),
+        };
+        let text = read_text_file(file)?;
+        let UserFile { users, header_line } = parse_user_file(&text, hash_format, has_header).map_err(invalid_line)?;
         let bar = progress_bar(users.len() as u64, "{wide_bar} {pos} of {len} users, {eta} left");
         let next = AtomicUsize::new(0);
         let work = || {
             while let Some(user) = users.get(next.fetch_add(1, Ordering::Relaxed)) {
-                if let Err(cause) = self.send_json("PUT", &format!("users/{}", encoded(&user.name)), &user.credentials)
+                if let Err(cause) =
+                    self.send_json("PUT", &format!("users/{}", percent::encode(&user.name)), &user.credentials)
                 {
-                    // Stops the other threads.
+                    // Stop the other threads.
                     next.store(users.len(), Ordering::Relaxed);
                     return Err((user.line, cause));
                 }
@@ -152,11 +164,16 @@ impl AdminClient<'_> {
                 .map(|worker| worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
                 .collect()
         });
-        // A finished bar counts as full.
+        // Read the position first, because finishing the bar sets it to the end.
         let imported = bar.position();
         bar.finish_and_clear();
-        let stopped =
-            |(line, cause)| CtlError::ImportAborted { file: name, line, cause: Box::new(cause), imported, total: users.len() };
+        let stopped = |(line, cause)| CtlError::ImportAborted {
+            file: name,
+            line,
+            cause: Box::new(cause),
+            imported,
+            total: users.len(),
+        };
         results.into_iter().collect::<Result<(), _>>().map_err(stopped)?;
         let names: Vec<&str> = users.iter().map(|user| user.name.as_str()).collect();
         let summary = json!({ "entered": users.len(), "usernames": names, "header_line": header_line });
@@ -177,40 +194,78 @@ fn print_summary(names: &[&str], header_line: Option<usize>) {
     }
 }
 
-/// A user's password or its hash, as the HTTP interface expects it.
+/// Builds the request body for a user. `secret` is a password or a password hash.
 fn credentials_json(secret: &str, superuser: bool) -> Value {
     let mut user =
         if hash::has_hash_prefix(secret) { json!({ "password_hash": secret }) } else { json!({ "password": secret }) };
-    // Only then, as nodes of earlier versions refuse this field.
+    // Only send the field if it is set, because nodes of earlier versions reject it.
     if superuser {
         user["superuser"] = json!(true);
     }
     user
 }
 
-/// Never from the command line, because other users of the machine can read that.
+/// Reads a password, and on a terminal asks to confirm it. It is never an argument, because other users of the machine
+/// could read that.
 fn prompt_password(username: &str) -> Result<String, CtlError> {
     let password = read_secret(&format!("password of {username}"))?;
-    if !io::stdin().is_terminal() || read_secret("once more")? == password {
+    if !io::stdin().is_terminal() || read_secret("repeat the password")? == password {
         Ok(password)
     } else {
         Err(CtlError::PasswordsDiffer)
     }
 }
 
-const AMBIGUOUS_HEADER_MESSAGE: &str = "this line could be a user, or not: add --header if the first line names the columns, or --no-header if \
-                        every line is a user";
-const MISSING_COLUMN_MESSAGE: &str = "this is not username,password";
-const TOO_MANY_COLUMNS_MESSAGE: &str = "there are more than two columns: name them in the first line, such as username,password, or put passwords that \
-                     contain a comma in double quotes";
+/// The first invalid line of an import file.
+#[derive(Debug)]
+struct InvalidUserLine {
+    line: usize,
+    cause: UserLineError,
+}
 
-/// `has_header`: what the operator has said about the first line, if anything.
-fn parse_user_file(text: &str, salted: &HashFormatArgs, has_header: Option<bool>) -> Result<UserFile, LineError> {
+/// Why a line of an import file is invalid.
+#[derive(Debug, thiserror::Error)]
+enum UserLineError {
+    #[error(
+        "this line could be a user, or not: add --header if the first line names the columns, or --no-header if \
+         every line is a user"
+    )]
+    AmbiguousHeader,
+    #[error("this is not username,password")]
+    MissingColumn,
+    #[error(
+        "there are more than two columns: name them in the first line, such as username,password, or put passwords \
+         that contain a comma in double quotes"
+    )]
+    TooManyColumns,
+    #[error("neither the username nor the password may be empty")]
+    EmptyField,
+    #[error("this user is in the file twice")]
+    DuplicateUser,
+    #[error("say how this hash was made: give --hash, and --salt or --iterations")]
+    UnknownHashFormat,
+    #[error("the hash is not hexadecimal")]
+    HashNotHexadecimal,
+    /// The parser of password hashes or of Mosquitto's file has rejected the line.
+    #[error(transparent)]
+    InvalidCredentials(Box<dyn Error + Send + Sync>),
+}
+
+/// Parses a Mosquitto password file or a CSV file. `has_header` is `Some` if `--header` or `--no-header` was given.
+fn parse_user_file(
+    text: &str,
+    hash_format: &HashFormatArgs,
+    has_header: Option<bool>,
+) -> Result<UserFile, InvalidUserLine> {
     let first = mosquitto::content_lines(text).next().and_then(|(_, line)| line.split_once(':'));
     if !first.is_some_and(|(_, rest)| hash::has_hash_prefix(rest.trim())) {
-        return users_from_table(read_table(text, has_header)?, salted);
+        return users_from_table(read_table(text, has_header)?, hash_format);
     }
-    let users = mosquitto::content_lines(text).zip(mosquitto::parse_password_file(text)?);
+    let accounts = mosquitto::parse_password_file(text).map_err(|error| InvalidUserLine {
+        line: error.line,
+        cause: UserLineError::InvalidCredentials(error.reason.into()),
+    })?;
+    let users = mosquitto::content_lines(text).zip(accounts);
     let users = users.map(|((line, _), (name, account))| UserLine {
         line,
         name,
@@ -219,53 +274,54 @@ fn parse_user_file(text: &str, salted: &HashFormatArgs, has_header: Option<bool>
     Ok(UserFile { users: users.collect(), header_line: None })
 }
 
-fn read_table(text: &str, has_header: Option<bool>) -> Result<CsvTable, LineError> {
+fn read_table(text: &str, has_header: Option<bool>) -> Result<CsvTable, InvalidUserLine> {
     if has_header == Some(false) {
         return Ok(CsvTable::parse(text, |_| false));
     }
     let table = CsvTable::parse(text, is_header);
     match (has_header, ambiguous_line(&table)) {
-        (None, Some(line)) => Err(LineError { line, reason: AMBIGUOUS_HEADER_MESSAGE.into() }),
+        (None, Some(line)) => Err(InvalidUserLine { line, cause: UserLineError::AmbiguousHeader }),
         (Some(true), _) if table.header_line.is_none() => Ok(CsvTable::parse(text, |columns| columns.len() > 1)),
         _ => Ok(table),
     }
 }
 
-fn users_from_table(table: CsvTable, salted: &HashFormatArgs) -> Result<UserFile, LineError> {
-    let column_index = |columns: &[String], names: &[&str]| columns.iter().position(|column| names.contains(&column.as_str()));
+fn users_from_table(table: CsvTable, hash_format: &HashFormatArgs) -> Result<UserFile, InvalidUserLine> {
+    let column_index =
+        |columns: &[String], names: &[&str]| columns.iter().position(|column| names.contains(&column.as_str()));
     let salt_at = column_index(&table.columns, &["salt"]);
     let superuser_at = column_index(&table.columns, &["superuser", "issuperuser"]);
     let named_secret = secret_column(&table.columns);
     let name_at = name_column(&table.columns).unwrap_or(usize::from(named_secret == Some(0)));
     let secret_at = named_secret.unwrap_or(usize::from(name_at == 0));
     let width = table.columns.len().max(2);
-    let mut known = HashSet::new();
+    let mut seen_names = HashSet::new();
     let mut users = Vec::new();
     for CsvRow { line, cells } in table.rows {
-        let line_error = |why: &str| LineError { line, reason: why.to_owned() };
+        let line_error = |cause| InvalidUserLine { line, cause };
         let (Some(name), Some(secret)) = (cells.get(name_at), cells.get(secret_at)) else {
-            return Err(line_error(MISSING_COLUMN_MESSAGE));
+            return Err(line_error(UserLineError::MissingColumn));
         };
-        // Hashes contain commas, and are often written without quotes.
-        let more = cells.len().saturating_sub(width);
-        if more > 0 && !secret.starts_with('$') {
-            return Err(line_error(TOO_MANY_COLUMNS_MESSAGE));
+        // Hashes may contain commas and are often not quoted, so extra cells are joined back into the hash.
+        let extra_cells = cells.len().saturating_sub(width);
+        if extra_cells > 0 && !secret.starts_with('$') {
+            return Err(line_error(UserLineError::TooManyColumns));
         }
-        let mut secret = cells[secret_at..=secret_at + more].join(&table.separator.to_string());
+        let mut secret = cells[secret_at..=secret_at + extra_cells].join(&table.separator.to_string());
         if name.is_empty() || secret.is_empty() {
-            return Err(line_error("neither the username nor the password may be empty"));
+            return Err(line_error(UserLineError::EmptyField));
         }
-        if !known.insert(name.clone()) {
-            return Err(line_error("this user is in the file twice"));
+        if !seen_names.insert(name.clone()) {
+            return Err(line_error(UserLineError::DuplicateUser));
         }
         let cell = |at: Option<usize>| {
-            at.and_then(|at| cells.get(if at > secret_at { at + more } else { at })).map_or("", String::as_str)
+            at.and_then(|at| cells.get(if at > secret_at { at + extra_cells } else { at })).map_or("", String::as_str)
         };
-        if !hash::has_hash_prefix(&secret) && (salt_at.is_some() || salted.hash.is_some()) {
-            secret = salted.encode_hash(&secret, cell(salt_at)).map_err(line_error)?;
+        if !hash::has_hash_prefix(&secret) && (salt_at.is_some() || hash_format.hash.is_some()) {
+            secret = hash_format.encode_hash(&secret, cell(salt_at)).map_err(line_error)?;
         }
         if hash::has_hash_prefix(&secret) {
-            hash::check(&secret).map_err(|why| line_error(&why))?;
+            hash::check(&secret).map_err(|error| line_error(UserLineError::InvalidCredentials(error.into())))?;
         }
         let superuser = cell(superuser_at).eq_ignore_ascii_case("true") || cell(superuser_at) == "1";
         users.push(UserLine { line, name: name.clone(), credentials: credentials_json(&secret, superuser) });
@@ -279,7 +335,7 @@ mod tests {
 
     fn parse(text: &str) -> Result<Vec<(String, Value)>, (usize, String)> {
         parse_user_file(text, &HashFormatArgs::default(), None)
-            .map_err(|error| (error.line, error.reason))
+            .map_err(|error| (error.line, error.cause.to_string()))
             .map(|file| file.users.into_iter().map(|user| (user.name, user.credentials)).collect())
     }
 
@@ -295,7 +351,7 @@ mod tests {
             password("x,y", "say \"hi\", then go"),
             password("z", "\"half"),
         ];
-        assert_eq!(parse(&text).expect("users"), expected);
+        assert_eq!(parse(&text).expect("failed to parse users"), expected);
     }
 
     #[test]
@@ -311,16 +367,17 @@ mod tests {
         ] {
             assert_eq!(parse(text).expect(text), eve, "{text}");
         }
-        assert_eq!(parse("eve,s3cret,false").expect_err("which one?").0, 1);
+        assert_eq!(parse("eve,s3cret,false").expect_err("an unnamed third column must be rejected").0, 1);
         assert!(parse("username,password_hash,salt\neve,abc,def").is_err());
     }
 
     #[test]
     fn ambiguous_header_is_rejected_unless_a_flag_resolves_it() {
         let text = "meter,password\neve,s3cret";
-        assert_eq!(parse(text), Err((1, AMBIGUOUS_HEADER_MESSAGE.to_owned())));
+        assert_eq!(parse(text), Err((1, UserLineError::AmbiguousHeader.to_string())));
         let names = |has_header| {
-            let file = parse_user_file(text, &HashFormatArgs::default(), Some(has_header)).expect("users");
+            let file =
+                parse_user_file(text, &HashFormatArgs::default(), Some(has_header)).expect("failed to parse users");
             file.users.into_iter().map(|user| user.name).collect::<Vec<_>>()
         };
         assert_eq!(names(true), ["eve"]);

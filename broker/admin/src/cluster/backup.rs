@@ -1,4 +1,4 @@
-//! Sends a backup while it is being made.
+//! The route that streams a backup while it is being created.
 
 use std::convert::Infallible;
 
@@ -14,25 +14,25 @@ use tokio::sync::mpsc;
 use crate::problem::Problem;
 use crate::state::AdminState;
 
-/// Pieces, mostly of up to 256 KiB, that may wait for a slow client.
+/// How many chunks, mostly of up to 256 KiB, are buffered for a slow client.
 const MAX_BUFFERED_CHUNKS: usize = 4;
 
-/// Returns a backup of the whole cluster as it is now: a file for `rollcall restore`.
+/// Downloads a backup of the whole cluster, for `rollcall restore`.
 ///
 /// The end of the file shows whether it is complete. `rollcall backup` and `rollcall restore` check this.
 #[utoipa::path(
     get, operation_id = "backup", path = "/api/v1/backup", tag = "cluster",
     responses(
-        (status = 200, description = "The content of the file", body = String, content_type = "application/octet-stream"),
-        (status = 409, description = "This node is sending a backup already", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting, or a Raft group has no leader", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The backup file", body = String, content_type = "application/octet-stream"),
+        (status = 409, description = "This node is already sending a backup"),
+        (status = 503, description = "The node is still starting, or a Raft group has no leader"),
     )
 )]
 pub async fn download_backup(State(state): State<AdminState>) -> Result<Response, Problem> {
     let busy =
         |_| Problem::conflict("this node is already sending a backup: wait until it is done, or ask another node");
     let permit = state.backup_permits.clone().try_acquire_owned().map_err(busy)?;
-    let backup = state.cluster()?.backup().await.map_err(|cause| Problem::unavailable(cause.to_string()))?;
+    let backup = state.cluster()?.backup().await.map_err(Problem::unavailable)?;
     let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     tokio::spawn(async move {
         backup.send(sender).await;

@@ -1,4 +1,4 @@
-//! The users of the registry, as those of EMQX's built-in database.
+//! EMQX's routes for the users of its built-in database, backed by the users in the registry.
 
 use axum::{
     Extension, Json,
@@ -19,6 +19,7 @@ use crate::registry;
 use crate::registry::access::{account_from_password, store_user};
 use crate::state::AdminState;
 
+/// The id of the only authenticator that these routes accept.
 const BUILT_IN_AUTHENTICATOR: &str = "password_based:built_in_database";
 
 #[derive(Deserialize)]
@@ -29,7 +30,7 @@ pub struct CreateUserRequest {
     is_superuser: bool,
 }
 
-/// What is left out stays as it is.
+/// The body of a user update. Omitted fields keep their values.
 #[derive(Deserialize)]
 pub struct UpdateUserRequest {
     password: Option<String>,
@@ -66,11 +67,11 @@ pub async fn list_users(
     ApiQuery(query): ApiQuery<EmqxQuery>,
 ) -> Result<Json<EmqxPage>, Problem> {
     check_authenticator(&authenticator)?;
-    let wanted = query.parse::<bool>("is_superuser")?;
+    let expected = query.parse::<bool>("is_superuser")?;
     let listing = scan_roster(&state, move |roster| {
         let found = roster.registry_entries(USERS_SECTION, None).filter(|(name, value)| {
             query.matches("like_user_id", |part| name.contains(part))
-                && wanted.is_none_or(|wanted| wanted == Account::is_superuser(value))
+                && expected.is_none_or(|expected| expected == Account::is_superuser(value))
         });
         query.paginate(found, |(name, value)| user_json(name, Account::is_superuser(value)))
     });
@@ -108,11 +109,13 @@ pub async fn update_user(
     ApiJson(update): ApiJson<UpdateUserRequest>,
 ) -> Result<Json<Value>, Problem> {
     check_authenticator(&authenticator)?;
-    let before = find_account(&state, &name)?;
-    let is_superuser = update.is_superuser.unwrap_or(before.superuser);
+    let existing = find_account(&state, &name)?;
+    let is_superuser = update.is_superuser.unwrap_or(existing.superuser);
     let account = match update {
-        UpdateUserRequest { password: Some(password), .. } => account_from_password(password, before.has_scram()).await?,
-        UpdateUserRequest { is_superuser: Some(_), .. } => before,
+        UpdateUserRequest { password: Some(password), .. } => {
+            account_from_password(password, existing.has_scram()).await?
+        }
+        UpdateUserRequest { is_superuser: Some(_), .. } => existing,
         UpdateUserRequest { .. } => return Err(Problem::invalid("give password, is_superuser or both")),
     };
     store_account(&state, &name, account, is_superuser).await

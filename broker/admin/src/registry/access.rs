@@ -1,12 +1,12 @@
-//! Who may do what: users, policies, block rules, groups of clients, topic spaces and permission bindings.
+//! Routes for access control: users, policies, block rules, client groups, topic spaces and permission bindings.
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
 use rollcall_access::registry::parse_value;
 use rollcall_access::space::{ClientGroup, PermissionBinding, TopicSpace};
 use rollcall_access::{
-    Account, BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy, TOPIC_SPACES_SECTION,
-    USERS_SECTION, hash,
+    Account, BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION,
+    POLICIES_SECTION, Policy, TOPIC_SPACES_SECTION, USERS_SECTION, hash,
 };
 use rollcall_state::roster::level::MIGRATION;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -17,21 +17,24 @@ use super::{check_name, decode_entry, encode_entry, list_entries, remove_entry, 
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
+use crate::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NodeStarting, NotFound, UpgradeRequired,
+};
 use crate::state::AdminState;
 
-/// A user.
+/// A user that MQTT clients can authenticate as.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct UserView {
     username: String,
     /// Whether the user may also authenticate with SCRAM-SHA-256.
     scram: bool,
-    /// Whether the user may publish, subscribe and receive whatever the policies say.
+    /// Whether the user may publish, subscribe and receive regardless of the policies.
     superuser: bool,
-    /// How the password is hashed, such as `argon2id` or `bcrypt`.
+    /// The algorithm of the password hash, such as `argon2id` or `bcrypt`.
     hash: String,
 }
 
-/// An entry with its name.
+/// A registry entry with its name.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Named<T> {
     name: String,
@@ -39,19 +42,19 @@ pub struct Named<T> {
     entry: T,
 }
 
-/// Either `password` or `password_hash`.
+/// The credentials and privileges of a user. Give either `password` or `password_hash`.
 #[derive(Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewUser {
-    /// The cluster stores only a hash of it.
+    /// The password. The cluster only stores its hash.
     password: Option<String>,
-    /// The hash of a password, made elsewhere: argon2id as a PHC string, `$argon2id$v=19$m=19456,t=2,p=1$SALT$HASH`;
-    /// Mosquitto's `$6$…` or `$7$…`; bcrypt; `$pbkdf2-sha256$ITERATIONS$SALT$HASH`; or `$salted-sha256$prefix$SALT$HASH`.
+    /// An existing password hash: argon2id as a PHC string (`$argon2id$v=19$m=19456,t=2,p=1$SALT$HASH`), Mosquitto's
+    /// `$6$…` or `$7$…`, bcrypt, `$pbkdf2-sha256$ITERATIONS$SALT$HASH`, or `$salted-sha256$prefix$SALT$HASH`.
     password_hash: Option<String>,
-    /// Whether the user may also authenticate with SCRAM-SHA-256 (MQTT 5.0). Needs `password`.
+    /// Whether the user may also authenticate with SCRAM-SHA-256 (MQTT 5.0). Requires `password`.
     #[serde(default)]
     scram: bool,
-    /// Whether the user may publish, subscribe and receive whatever the policies say.
+    /// Whether the user may publish, subscribe and receive regardless of the policies.
     #[serde(default)]
     superuser: bool,
 }
@@ -71,63 +74,65 @@ fn named_view<T: DeserializeOwned>(name: &str, value: &Bytes) -> Result<Named<T>
     Ok(Named { name: name.to_owned(), entry: decode_entry(name, value)? })
 }
 
-/// Returns whether there was an entry with this name.
+/// Checks the name and stores the entry. Returns whether it existed before.
 async fn store_entry(state: &AdminState, section: &str, name: &str, entry: &impl Serialize) -> Result<bool, Problem> {
     check_name(name, MAX_NAME_CHARS)?;
     write_entry(state, section, name, encode_entry(entry)?).await
 }
 
-/// The routes of one section: `GET` for all entries and for one, `PUT` and `DELETE`. `$a` is the English for one entry.
-macro_rules! section {
-    ($all:ident, $get:ident, $put:ident, $delete:ident, $path:literal, $one:literal, $all_of:literal, $a:literal, $section:expr,
-     $view:ty, $body:ty, $show:expr, $store:expr) => {
+/// Defines the list, get, put and delete handlers of one registry section.
+///
+/// The handlers' names are their OpenAPI operation ids, and `nouns` go into their summaries. `response` is the type
+/// that they return and the function that builds it from an entry. `request` is the body of a `PUT` and the function
+/// that stores it.
+macro_rules! registry_section_routes {
+    (
+        section: $section:expr,
+        handlers: [$list:ident, $get:ident, $put:ident, $delete:ident],
+        paths: [$list_path:literal, $entry_path:literal],
+        nouns: [$plural:literal, $singular:literal],
+        response: $view:ty => $to_view:expr,
+        request: $body:ty => $store:expr,
+    ) => {
         #[utoipa::path(
-            get, path = $path, tag = "access", params(ListQuery),
-            summary = concat!("Lists all ", $all_of, " by name."),
+            get, path = $list_path, tag = "access", params(ListQuery),
+            summary = concat!("Lists all ", $plural, " by name."),
             responses(
                 (status = 200, description = "One page of the list", body = List<$view>),
-                (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-                (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+                BadRequest, NodeStarting,
             )
         )]
-        pub async fn $all(
+        pub async fn $list(
             State(state): State<AdminState>,
             ApiQuery(query): ApiQuery<ListQuery>,
         ) -> Result<Json<List<$view>>, Problem> {
-            list_entries(&state, $section, &query, $show)
+            list_entries(&state, $section, &query, $to_view)
         }
 
         #[utoipa::path(
-            get, path = $one, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
-            summary = concat!("Shows ", $a, "."),
+            get, path = $entry_path, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
+            summary = concat!("Returns ", $singular, "."),
             responses(
                 (status = 200, description = "The entry", body = $view),
-                (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-                (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-                (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+                BadRequest, NotFound, NodeStarting,
             )
         )]
         pub async fn $get(
             State(state): State<AdminState>,
             ApiPath(name): ApiPath<String>,
         ) -> Result<Json<$view>, Problem> {
-            show_entry(&state, $section, &name, $show)
+            show_entry(&state, $section, &name, $to_view)
         }
 
         #[utoipa::path(
-            put, path = $one, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
-            summary = concat!("Creates or changes ", $a, "."),
-            description = "Within a second this applies to open connections too.",
+            put, path = $entry_path, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
+            summary = concat!("Creates or updates ", $singular, "."),
+            description = "The change applies to open connections within a second.",
             request_body = $body,
             responses(
                 (status = 201, description = "The entry was created"),
                 (status = 204, description = "The entry was changed"),
-                (status = 400, description = "The name or the body is not valid", body = Problem, content_type = "application/problem+json"),
-                (status = 409, description = "A node of an earlier version does not know this yet: upgrade it first", body = Problem,
-                 content_type = "application/problem+json"),
-                (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-                (status = 422, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
-                (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+                BadRequest, UpgradeRequired, BodyNotJson, InvalidBody, ClusterUnavailable,
             )
         )]
         pub async fn $put(
@@ -140,16 +145,12 @@ macro_rules! section {
         }
 
         #[utoipa::path(
-            delete, path = $one, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
-            summary = concat!("Removes ", $a, "."),
-            description = "Within a second this applies to open connections too.",
+            delete, path = $entry_path, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
+            summary = concat!("Removes ", $singular, "."),
+            description = "The change applies to open connections within a second.",
             responses(
                 (status = 204, description = "The entry was removed"),
-                (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-                (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-                (status = 409, description = "A node of an earlier version does not know this yet: upgrade it first", body = Problem,
-                 content_type = "application/problem+json"),
-                (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+                BadRequest, NotFound, UpgradeRequired, ClusterUnavailable,
             )
         )]
         pub async fn $delete(
@@ -161,97 +162,59 @@ macro_rules! section {
     };
 }
 
-section!(
-    users,
-    user,
-    set_user,
-    remove_user,
-    "/api/v1/users",
-    "/api/v1/users/{name}",
-    "users",
-    "a user",
-    USERS_SECTION,
-    UserView,
-    NewUser,
-    user_view,
-    store_new_user
-);
-section!(
-    policies,
-    policy,
-    set_policy,
-    remove_policy,
-    "/api/v1/policies",
-    "/api/v1/policies/{name}",
-    "policies",
-    "a policy",
-    POLICIES_SECTION,
-    Named<Policy>,
-    Policy,
-    named_view,
-    store_policy
-);
-section!(
-    block_rules,
-    block_rule,
-    set_block_rule,
-    remove_block_rule,
-    "/api/v1/block-rules",
-    "/api/v1/block-rules/{name}",
-    "block rules",
-    "a block rule",
-    BLOCK_RULES_SECTION,
-    Named<BlockRule>,
-    BlockRule,
-    named_view,
-    store_block_rule
-);
+registry_section_routes! {
+    section: USERS_SECTION,
+    handlers: [users, user, set_user, remove_user],
+    paths: ["/api/v1/users", "/api/v1/users/{name}"],
+    nouns: ["users", "a user"],
+    response: UserView => user_view,
+    request: NewUser => store_new_user,
+}
 
-section!(
-    client_groups,
-    client_group,
-    set_client_group,
-    remove_client_group,
-    "/api/v1/client-groups",
-    "/api/v1/client-groups/{name}",
-    "groups of clients",
-    "a group of clients",
-    CLIENT_GROUPS_SECTION,
-    Named<ClientGroup>,
-    ClientGroup,
-    named_view,
-    store_group
-);
-section!(
-    topic_spaces,
-    topic_space,
-    set_topic_space,
-    remove_topic_space,
-    "/api/v1/topic-spaces",
-    "/api/v1/topic-spaces/{name}",
-    "topic spaces",
-    "a topic space",
-    TOPIC_SPACES_SECTION,
-    Named<TopicSpace>,
-    TopicSpace,
-    named_view,
-    store_space
-);
-section!(
-    permission_bindings,
-    permission_binding,
-    set_permission_binding,
-    remove_permission_binding,
-    "/api/v1/permission-bindings",
-    "/api/v1/permission-bindings/{name}",
-    "permission bindings",
-    "a permission binding",
-    PERMISSION_BINDINGS_SECTION,
-    Named<PermissionBinding>,
-    PermissionBinding,
-    named_view,
-    store_binding
-);
+registry_section_routes! {
+    section: POLICIES_SECTION,
+    handlers: [policies, policy, set_policy, remove_policy],
+    paths: ["/api/v1/policies", "/api/v1/policies/{name}"],
+    nouns: ["policies", "a policy"],
+    response: Named<Policy> => named_view,
+    request: Policy => store_policy,
+}
+
+registry_section_routes! {
+    section: BLOCK_RULES_SECTION,
+    handlers: [block_rules, block_rule, set_block_rule, remove_block_rule],
+    paths: ["/api/v1/block-rules", "/api/v1/block-rules/{name}"],
+    nouns: ["block rules", "a block rule"],
+    response: Named<BlockRule> => named_view,
+    request: BlockRule => store_block_rule,
+}
+
+registry_section_routes! {
+    section: CLIENT_GROUPS_SECTION,
+    handlers: [client_groups, client_group, set_client_group, remove_client_group],
+    paths: ["/api/v1/client-groups", "/api/v1/client-groups/{name}"],
+    nouns: ["client groups", "a client group"],
+    response: Named<ClientGroup> => named_view,
+    request: ClientGroup => store_group,
+}
+
+registry_section_routes! {
+    section: TOPIC_SPACES_SECTION,
+    handlers: [topic_spaces, topic_space, set_topic_space, remove_topic_space],
+    paths: ["/api/v1/topic-spaces", "/api/v1/topic-spaces/{name}"],
+    nouns: ["topic spaces", "a topic space"],
+    response: Named<TopicSpace> => named_view,
+    request: TopicSpace => store_space,
+}
+
+registry_section_routes! {
+    section: PERMISSION_BINDINGS_SECTION,
+    handlers: [permission_bindings, permission_binding, set_permission_binding, remove_permission_binding],
+    paths: ["/api/v1/permission-bindings", "/api/v1/permission-bindings/{name}"],
+    nouns: ["permission bindings", "a permission binding"],
+    response: Named<PermissionBinding> => named_view,
+    request: PermissionBinding => store_binding,
+}
 
 async fn store_group(state: &AdminState, name: &str, group: &ClientGroup) -> Result<bool, Problem> {
     group.check().map_err(Problem::invalid)?;
@@ -263,7 +226,7 @@ async fn store_space(state: &AdminState, name: &str, space: &TopicSpace) -> Resu
     store_entry(state, TOPIC_SPACES_SECTION, name, space).await
 }
 
-/// The group and the topic space that it names may be created later.
+/// Stores a binding without checking its group and topic space, which may be created later.
 async fn store_binding(state: &AdminState, name: &str, binding: &PermissionBinding) -> Result<bool, Problem> {
     store_entry(state, PERMISSION_BINDINGS_SECTION, name, binding).await
 }
@@ -276,7 +239,7 @@ async fn store_policy(state: &AdminState, name: &str, policy: &Policy) -> Result
     store_entry(state, POLICIES_SECTION, name, policy).await
 }
 
-/// Returns whether there was a rule with this name.
+/// Validates and stores a block rule. Returns whether it existed before.
 pub async fn store_block_rule(state: &AdminState, name: &str, block: &BlockRule) -> Result<bool, Problem> {
     block.check().map_err(Problem::invalid)?;
     if block.needs_migration_level() {
@@ -285,12 +248,12 @@ pub async fn store_block_rule(state: &AdminState, name: &str, block: &BlockRule)
     store_entry(state, BLOCK_RULES_SECTION, name, block).await
 }
 
-/// Returns whether there was a user with this name.
+/// Stores a user's account. Returns whether the user existed before.
 pub async fn store_user(state: &AdminState, name: &str, mut account: Account) -> Result<bool, Problem> {
     if account.needs_migration_level() {
         require_level(state, MIGRATION).await?;
     }
-    // A second import does not bring back a hash that was replaced by a better one.
+    // Importing a user again must not restore a hash that was since upgraded to a stronger one.
     let stored = state.cluster()?.roster().registry_entry(USERS_SECTION, name).and_then(parse_value::<Account>);
     if let Some(mut stored) = stored.filter(|stored| stored.has_replaced(&account)) {
         stored.superuser = account.superuser;
@@ -305,6 +268,7 @@ async fn store_new_user(state: &AdminState, name: &str, user: &NewUser) -> Resul
     store_user(state, name, account).await
 }
 
+/// Fails with 409 unless the cluster has reached this feature level.
 async fn require_level(state: &AdminState, level: u32) -> Result<(), Problem> {
     let is_reached = state.cluster()?.wait_for_level(level).await;
     let reason = "not every node's version can read such an entry: upgrade them all (GET /api/v1/cluster, `level`)";
@@ -322,11 +286,12 @@ async fn account_from_request(user: NewUser) -> Result<Account, Problem> {
     }
 }
 
+/// Hashes a password on a blocking thread, and returns an account with that hash.
 pub async fn account_from_password(password: String, scram: bool) -> Result<Account, Problem> {
     if password.is_empty() {
         return Err(Problem::invalid("password: it must not be empty"));
     }
     let hashed = spawn_blocking(move || Account::with_password(&password, scram)).await;
-    let hashed = hashed.map_err(|error| Problem::internal(error.to_string()))?;
+    let hashed = hashed.map_err(Problem::internal)?;
     hashed.map_err(|error| Problem::internal(format!("the password cannot be hashed: {error}")))
 }

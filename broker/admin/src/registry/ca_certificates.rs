@@ -1,8 +1,8 @@
-//! CA certificates: the authorities that may issue certificates to devices.
+//! Routes for the certificate authorities (CAs) that may issue device certificates.
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
-use rollcall_access::certificate::{CaCertificateEntry, CertificateStatus};
+use rollcall_access::certificate::{CaCertificateEntry, CertificateError, CertificateStatus};
 use rollcall_access::{CA_CERTIFICATES_SECTION, certificate};
 use rollcall_cluster::OperationError;
 use rollcall_proto::schema::roster::{ExpectedValue, SetRegistryEntry};
@@ -14,30 +14,34 @@ use super::{decode_entry, encode_entry, find_entry, list_entries, remove_entry, 
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
+use crate::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NodeStarting, NotFound, StateConflict,
+};
 use crate::state::AdminState;
 
-/// The registry section of the registration code, its only entry.
+/// The registry section whose only entry is the registration code.
 const REGISTRATION_SECTION: &str = "ca-registration";
 const REGISTRATION_CODE_ENTRY: &str = "code";
 
-/// The registration code.
+/// The code that is needed to register a certificate authority.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Code)] pub struct RegistrationCode {
+#[schema(as = Code)]
+pub struct RegistrationCode {
     /// The common name that the verification certificate must have.
     code: String,
 }
 
-/// An authority to register.
+/// A certificate authority to register.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewAuthority {
-    /// The authority's certificate, as PEM.
+    /// The CA's certificate, as PEM.
     certificate: String,
-    /// PEM: a certificate that the authority has issued, with the registration code as its common name. It proves that you
-    /// have the authority's key.
+    /// A PEM certificate that the CA has issued with the registration code as its common name. It proves that you have
+    /// the CA's private key.
     verification_certificate: String,
-    /// Whether devices with a new certificate from this authority may connect at once. Otherwise an operator has to activate
-    /// the certificate first.
+    /// Whether a device with a new certificate from this CA may connect immediately. Otherwise an operator must
+    /// activate the certificate first.
     #[serde(default)]
     automatic_activation: bool,
 }
@@ -46,11 +50,11 @@ pub struct NewAuthority {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewCrl {
-    /// A certificate revocation list as PEM, signed by the authority. It replaces the previous one.
+    /// The revocation list as PEM, signed by the CA. It replaces the previous one.
     crl: String,
 }
 
-/// A registered authority.
+/// A registered certificate authority.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AuthorityView {
     /// The serial number, in lowercase hexadecimal.
@@ -63,13 +67,12 @@ fn authority_view(sn: &str, value: &Bytes) -> Result<AuthorityView, Problem> {
     Ok(AuthorityView { sn: sn.to_owned(), authority: decode_entry(sn, value)? })
 }
 
-/// Returns the registration code, the common name of the verification certificate for a new authority.
+/// Returns the registration code, which the verification certificate of a new CA must have as its common name.
 #[utoipa::path(
     post, path = "/api/v1/ca-certificates/registration-code", tag = "access",
     responses(
         (status = 200, description = "The code; it never changes", body = RegistrationCode),
-        (status = 409, description = "The cluster refuses the change in its present state", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        StateConflict, ClusterUnavailable,
     )
 )]
 pub async fn registration_code(State(state): State<AdminState>) -> Result<Json<RegistrationCode>, Problem> {
@@ -81,6 +84,7 @@ pub async fn registration_code(State(state): State<AdminState>) -> Result<Json<R
         expected: Some(ExpectedValue { value: None }),
         ..SetRegistryEntry::default()
     };
+    // The write only succeeds if there is no code yet, so a conflict means that the existing one applies.
     let created = cluster.register(register).await;
     match (stored_registration_code(&state)?, created) {
         (Some(code), Ok(_) | Err(OperationError::Rejected(_))) => Ok(Json(RegistrationCode { code })),
@@ -91,19 +95,18 @@ pub async fn registration_code(State(state): State<AdminState>) -> Result<Json<R
 
 fn stored_registration_code(state: &AdminState) -> Result<Option<String>, Problem> {
     let roster = state.cluster()?.roster();
-    Ok(roster.registry_entry(REGISTRATION_SECTION, REGISTRATION_CODE_ENTRY).map(|code| String::from_utf8_lossy(code).into_owned()))
+    Ok(roster
+        .registry_entry(REGISTRATION_SECTION, REGISTRATION_CODE_ENTRY)
+        .map(|code| String::from_utf8_lossy(code).into_owned()))
 }
 
-/// Registers an authority, so that devices can connect with certificates that it issues.
+/// Registers a certificate authority, so that devices can connect with the certificates that it issues.
 #[utoipa::path(
     post, path = "/api/v1/ca-certificates", tag = "access", request_body = NewAuthority,
     responses(
         (status = 201, description = "The certificate was registered", body = AuthorityView),
-        (status = 400, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The certificate is registered already", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "A value in the body is not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "The certificate is already registered"),
+        BadRequest, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub async fn add_authority(
@@ -125,27 +128,42 @@ pub async fn add_authority(
     Ok((StatusCode::CREATED, Json(AuthorityView { sn, authority })))
 }
 
-/// # Errors
-/// What is wrong.
-fn validate_authority(new: &NewAuthority, code: &str) -> Result<(String, CaCertificateEntry), String> {
-    let wrong = |field: &str, error: certificate::CertificateError| format!("{field}: {error}");
-    let der = certificate::from_pem(&new.certificate).map_err(|error| wrong("certificate", error))?;
-    let parsed = certificate::parse(&der).map_err(|error| wrong("certificate", error))?;
+/// Why a CA cannot be registered. Each message starts with the request field that it is about.
+#[derive(Debug, thiserror::Error)]
+enum NewAuthorityError {
+    #[error("certificate: {0}")]
+    InvalidCertificate(CertificateError),
+    #[error("certificate: this is not the certificate of an authority (basic constraints CA:TRUE)")]
+    NotCa,
+    #[error("certificate: it has expired")]
+    Expired,
+    #[error("verification_certificate: {0}")]
+    InvalidProof(CertificateError),
+    #[error("verification_certificate: it was not issued by this authority")]
+    ProofFromOtherIssuer,
+    #[error("verification_certificate: its common name must be the registration code, {code}")]
+    ProofWithoutCode { code: String },
+}
+
+/// Checks the CA's certificate and the proof of possession. Returns the CA's serial number and its registry entry.
+fn validate_authority(new: &NewAuthority, code: &str) -> Result<(String, CaCertificateEntry), NewAuthorityError> {
+    let der = certificate::from_pem(&new.certificate).map_err(NewAuthorityError::InvalidCertificate)?;
+    let parsed = certificate::parse(&der).map_err(NewAuthorityError::InvalidCertificate)?;
     if !parsed.is_ca() {
-        return Err("certificate: this is not the certificate of an authority (basic constraints CA:TRUE)".into());
+        return Err(NewAuthorityError::NotCa);
     }
     let expires_at = certificate::expires_at_ms(&parsed);
     if expires_at <= wall_ms() {
-        return Err("certificate: it has expired".into());
+        return Err(NewAuthorityError::Expired);
     }
     let proof = certificate::from_pem(&new.verification_certificate);
-    let proof = proof.map_err(|error| wrong("verification_certificate", error))?;
-    let proof = certificate::parse(&proof).map_err(|error| wrong("verification_certificate", error))?;
+    let proof = proof.map_err(NewAuthorityError::InvalidProof)?;
+    let proof = certificate::parse(&proof).map_err(NewAuthorityError::InvalidProof)?;
     if proof.verify_signature(Some(parsed.public_key())).is_err() {
-        return Err("verification_certificate: it was not issued by this authority".into());
+        return Err(NewAuthorityError::ProofFromOtherIssuer);
     }
     if certificate::common_name(proof.subject()) != code {
-        return Err(format!("verification_certificate: its common name must be the registration code, {code}"));
+        return Err(NewAuthorityError::ProofWithoutCode { code: code.to_owned() });
     }
     let authority = CaCertificateEntry {
         certificate: new.certificate.clone(),
@@ -158,13 +176,12 @@ fn validate_authority(new: &NewAuthority, code: &str) -> Result<(String, CaCerti
     Ok((certificate::serial(&parsed), authority))
 }
 
-/// Lists all authorities by serial number.
+/// Lists all certificate authorities by serial number.
 #[utoipa::path(
     get, operation_id = "authorities", path = "/api/v1/ca-certificates", tag = "access", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<AuthorityView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn list_authorities(
@@ -174,14 +191,12 @@ pub async fn list_authorities(
     list_entries(&state, CA_CERTIFICATES_SECTION, &query, authority_view)
 }
 
-/// Shows an authority.
+/// Returns a certificate authority.
 #[utoipa::path(
     get, operation_id = "authority", path = "/api/v1/ca-certificates/{sn}", tag = "access", params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 200, description = "The entry", body = AuthorityView),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn get_authority(
@@ -191,7 +206,7 @@ pub async fn get_authority(
     show_entry(&state, CA_CERTIFICATES_SECTION, &sn, authority_view)
 }
 
-/// Removes an authority.
+/// Removes a certificate authority.
 ///
 /// Devices with its certificates are disconnected within a second.
 #[utoipa::path(
@@ -199,10 +214,7 @@ pub async fn get_authority(
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The cluster refuses the change in its present state", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, StateConflict, ClusterUnavailable,
     )
 )]
 pub async fn remove_authority(
@@ -212,26 +224,24 @@ pub async fn remove_authority(
     remove_entry(&state, CA_CERTIFICATES_SECTION, &sn).await
 }
 
-/// What to do with an authority.
+/// An action on a certificate authority.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Switch)] pub enum AuthorityAction {
+#[schema(as = Switch)]
+pub enum AuthorityAction {
     Activate,
     Deactivate,
 }
 
-/// Activates or deactivates an authority.
+/// Activates or deactivates a certificate authority.
 ///
 /// After deactivation, devices with its certificates are disconnected within a second.
 #[utoipa::path(
     post, path = "/api/v1/ca-certificates/{sn}/{switch}", tag = "access",
-    params(("sn" = String, Path, description = "The serial number"), ("switch" = AuthorityAction, Path, description = "The action")),
+    params(("sn" = String, Path, description = "The serial number"), ("switch" = inline(AuthorityAction), Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
-        (status = 400, description = "The path is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, ConcurrentChange, ClusterUnavailable,
     )
 )]
 pub async fn switch_authority(
@@ -245,20 +255,15 @@ pub async fn switch_authority(
     update_authority(&state, &sn, |authority| Ok(CaCertificateEntry { status, ..authority })).await
 }
 
-/// Imports the list of certificates that the authority has revoked.
+/// Imports the certificate revocation list of a certificate authority.
 ///
-/// Devices with them are disconnected within a second.
+/// Devices with revoked certificates are disconnected within a second.
 #[utoipa::path(
     put, path = "/api/v1/ca-certificates/{sn}/crl", tag = "access", request_body = NewCrl,
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 204, description = "The list was imported"),
-        (status = 400, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "A value in the body is not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, ConcurrentChange, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub async fn set_crl(
@@ -267,14 +272,15 @@ pub async fn set_crl(
     ApiJson(NewCrl { crl }): ApiJson<NewCrl>,
 ) -> Result<StatusCode, Problem> {
     update_authority(&state, &sn, |authority| {
-        let der = certificate::from_pem(&authority.certificate).map_err(|error| Problem::invalid(error.to_string()))?;
-        let parsed = certificate::parse(&der).map_err(|error| Problem::invalid(error.to_string()))?;
+        let der = certificate::from_pem(&authority.certificate).map_err(Problem::invalid)?;
+        let parsed = certificate::parse(&der).map_err(Problem::invalid)?;
         certificate::parse_revoked_serials(&crl, &parsed).map_err(|error| Problem::invalid(format!("crl: {error}")))?;
         Ok(CaCertificateEntry { crl: Some(crl), ..authority })
     })
     .await
 }
 
+/// Applies `edit` to a CA's entry. Fails with 409 if the entry was changed concurrently.
 async fn update_authority(
     state: &AdminState,
     sn: &str,

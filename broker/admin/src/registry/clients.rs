@@ -1,4 +1,4 @@
-//! Registered clients: whether each may connect, how it has to authenticate, and its attributes.
+//! Routes for registered clients: whether each may connect, how it must authenticate, and its attributes.
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
@@ -16,21 +16,23 @@ use super::{check_name, decode_entry, encode_entry, find_entry, list_entries, sh
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
+use crate::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NodeStarting, NotFound,
+};
 use crate::state::AdminState;
 
-/// Characters of a name.
 const MAX_CLIENT_NAME_CHARS: usize = 128;
 
 /// A registered client.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ClientView {
-    /// Upper and lower case make no difference.
+    /// The client's name. Case-insensitive.
     name: String,
     #[serde(flatten)]
     client: ClientDefinition,
-    /// Milliseconds since 1970.
+    /// When the client was registered, in milliseconds since the Unix epoch.
     created_at: u64,
-    /// Milliseconds since 1970.
+    /// When the client was last changed, in milliseconds since the Unix epoch.
     updated_at: u64,
 }
 
@@ -44,8 +46,7 @@ fn client_view(name: &str, value: &Bytes) -> Result<ClientView, Problem> {
     get, operation_id = "clients", path = "/api/v1/clients", tag = "access", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<ClientView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn list_clients(
@@ -55,14 +56,12 @@ pub async fn list_clients(
     list_entries(&state, CLIENTS_SECTION, &query, client_view)
 }
 
-/// Shows a registered client.
+/// Returns a registered client.
 #[utoipa::path(
     get, operation_id = "client", path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
     responses(
         (status = 200, description = "The entry", body = ClientView),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn get_client(
@@ -72,22 +71,18 @@ pub async fn get_client(
     show_entry(&state, CLIENTS_SECTION, &client_key(&name), client_view)
 }
 
-/// Registers or changes a client.
+/// Registers or updates a client.
 ///
-/// Whoever connects with the client's name as the username then has to authenticate as this client. Within a second this
-/// applies to open connections too: those of a disabled client are closed.
+/// A connection with the client's name as its username must then authenticate as this client. The change applies to
+/// open connections within a second: those of a disabled client are closed.
 #[utoipa::path(
     put, path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
     request_body = ClientDefinition,
     responses(
         (status = 201, description = "The entry was created"),
         (status = 204, description = "The entry was changed"),
-        (status = 400, description = "The name or the body is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time, or a node of an earlier version does not know this yet", body = Problem,
-         content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "A value in the body is not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "The entry was changed concurrently, or a node must be upgraded first"),
+        BadRequest, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub async fn set_client(
@@ -113,17 +108,14 @@ pub async fn set_client(
     Ok(status)
 }
 
-/// Removes a registered client with its sessions.
+/// Removes a registered client and its sessions.
 ///
 /// Its connections are closed within a second.
 #[utoipa::path(
     delete, path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, ConcurrentChange, ClusterUnavailable,
     )
 )]
 pub async fn remove_client(
@@ -139,10 +131,11 @@ pub async fn remove_client(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Nobody else may use these sessions. Those that are online end with their connections.
+/// Ends the offline sessions of a removed client, so that nobody else can resume them. Online sessions end with their
+/// connections.
 async fn end_offline_sessions(cluster: &Cluster, name: &str) -> Result<(), Problem> {
     let offline = SessionFilter { online: Some(false), ..SessionFilter::default() };
-    // A copy shares its pages with the original, so the lock is held only for a moment.
+    // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
     let roster = cluster.roster().clone();
     let mut after = None;
     loop {
@@ -155,7 +148,7 @@ async fn end_offline_sessions(cluster: &Cluster, name: &str) -> Result<(), Probl
     }
 }
 
-/// Writes the entry, together with the event about it.
+/// Writes or deletes a client's entry if it is still `before`, together with the lifecycle event for the change.
 async fn write_with_event(
     state: &AdminState,
     key: String,

@@ -1,9 +1,13 @@
-//! Device certificates, each issued by a registered authority.
+//! Routes for device certificates, each of which is issued by a registered certificate authority.
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
-use rollcall_access::certificate::{CaCertificateEntry, DeviceCertificateEntry, RegistrationSource, CertificateStatus};
-use rollcall_access::{CA_CERTIFICATES_SECTION, DEVICE_CERTIFICATES_SECTION, PeerCertificate, certificate, registration_command};
+use rollcall_access::certificate::{
+    CaCertificateEntry, CertificateError, CertificateStatus, DeviceCertificateEntry, RegistrationSource,
+};
+use rollcall_access::{
+    CA_CERTIFICATES_SECTION, DEVICE_CERTIFICATES_SECTION, PeerCertificate, certificate, registration_command,
+};
 use rollcall_proto::schema::roster::{CertificateEvent, CertificateStep, ExpectedValue, SetRegistryEntry};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -12,26 +16,29 @@ use super::{decode_entry, encode_entry, find_entry, list_entries, show_entry};
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
+use crate::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NodeStarting, NotFound,
+};
 use crate::state::AdminState;
 
 /// A device certificate to register.
-// The name in the released OpenAPI document, which client code is generated from.
+// Keeps the schema name of the released OpenAPI document, because clients are generated from it.
 #[derive(Deserialize, ToSchema)]
 #[schema(as = NewDevice)]
 #[serde(deny_unknown_fields)]
 pub struct NewDeviceCertificate {
     /// The certificate, as PEM.
     certificate: String,
-    /// The serial number of the registered authority that has issued the certificate.
+    /// The serial number of the registered CA that issued the certificate.
     ca_sn: String,
     /// The only client id that may use this certificate. By default any client id may.
     client_id: Option<String>,
-    /// By default `active`.
+    /// The initial status, `active` by default.
     status: Option<CertificateStatus>,
 }
 
 /// A registered device certificate.
-// The name in the released OpenAPI document, which client code is generated from.
+// Keeps the schema name of the released OpenAPI document, because clients are generated from it.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = DeviceView)]
 pub struct DeviceCertificateView {
@@ -50,11 +57,8 @@ fn certificate_view(sn: &str, value: &Bytes) -> Result<DeviceCertificateView, Pr
     post, operation_id = "add_device", path = "/api/v1/device-certificates", tag = "access", request_body = NewDeviceCertificate,
     responses(
         (status = 201, description = "The certificate was registered", body = DeviceCertificateView),
-        (status = 400, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The certificate is registered already", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "A value in the body is not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "The certificate is already registered"),
+        BadRequest, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub async fn add_device_certificate(
@@ -66,7 +70,10 @@ pub async fn add_device_certificate(
     let authority: CaCertificateEntry = match authority {
         Some(value) => decode_entry(&new.ca_sn, &value)?,
         None => {
-            return Err(Problem::invalid(format!("ca_sn: there is no {}; see /api/v1/{CA_CERTIFICATES_SECTION}", new.ca_sn)));
+            return Err(Problem::invalid(format!(
+                "ca_sn: there is no {}; see /api/v1/{CA_CERTIFICATES_SECTION}",
+                new.ca_sn
+            )));
         }
     };
     let (presented, device) = validate_certificate(new, &authority).map_err(Problem::invalid)?;
@@ -74,18 +81,28 @@ pub async fn add_device_certificate(
     Ok((StatusCode::CREATED, Json(DeviceCertificateView { sn: presented.sn, device })))
 }
 
-/// # Errors
-/// What is wrong.
-fn validate_certificate(new: NewDeviceCertificate, authority: &CaCertificateEntry) -> Result<(PeerCertificate, DeviceCertificateEntry), String> {
-    let wrong = |error: certificate::CertificateError| format!("certificate: {error}");
-    let der = certificate::from_pem(&new.certificate).map_err(wrong)?;
-    let issuer = certificate::from_pem(&authority.certificate).map_err(wrong)?;
-    let issuer = certificate::parse(&issuer).map_err(wrong)?;
-    let parsed = certificate::parse(&der).map_err(wrong)?;
+/// Why a device certificate cannot be registered.
+#[derive(Debug, thiserror::Error)]
+enum NewDeviceCertificateError {
+    #[error("certificate: {0}")]
+    Invalid(#[from] CertificateError),
+    #[error("certificate: it was not issued by {ca_sn}")]
+    OtherIssuer { ca_sn: String },
+}
+
+/// Checks that `authority` issued the certificate. Returns the parsed certificate and its registry entry.
+fn validate_certificate(
+    new: NewDeviceCertificate,
+    authority: &CaCertificateEntry,
+) -> Result<(PeerCertificate, DeviceCertificateEntry), NewDeviceCertificateError> {
+    let der = certificate::from_pem(&new.certificate)?;
+    let issuer = certificate::from_pem(&authority.certificate)?;
+    let issuer = certificate::parse(&issuer)?;
+    let parsed = certificate::parse(&der)?;
     if parsed.verify_signature(Some(issuer.public_key())).is_err() {
-        return Err(format!("certificate: it was not issued by {}", new.ca_sn));
+        return Err(NewDeviceCertificateError::OtherIssuer { ca_sn: new.ca_sn });
     }
-    let mut presented = PeerCertificate::from_chain(&der, &[]).map_err(wrong)?;
+    let mut presented = PeerCertificate::from_chain(&der, &[])?;
     presented.set_issuer(&new.ca_sn);
     let device = DeviceCertificateEntry {
         fingerprint: presented.fingerprint.clone(),
@@ -104,8 +121,7 @@ fn validate_certificate(new: NewDeviceCertificate, authority: &CaCertificateEntr
     get, operation_id = "devices", path = "/api/v1/device-certificates", tag = "access", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<DeviceCertificateView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn list_device_certificates(
@@ -115,15 +131,13 @@ pub async fn list_device_certificates(
     list_entries(&state, DEVICE_CERTIFICATES_SECTION, &query, certificate_view)
 }
 
-/// Shows a device certificate.
+/// Returns a device certificate.
 #[utoipa::path(
     get, operation_id = "device", path = "/api/v1/device-certificates/{sn}", tag = "access",
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 200, description = "The entry", body = DeviceCertificateView),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn get_device_certificate(
@@ -133,10 +147,11 @@ pub async fn get_device_certificate(
     show_entry(&state, DEVICE_CERTIFICATES_SECTION, &sn, certificate_view)
 }
 
-/// What to do with a device certificate.
+/// An action on a device certificate.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Change)] pub enum CertificateAction {
+#[schema(as = Change)]
+pub enum CertificateAction {
     Activate,
     Deactivate,
     /// Cannot be undone.
@@ -145,17 +160,14 @@ pub async fn get_device_certificate(
 
 /// Activates, deactivates or revokes a device certificate.
 ///
-/// If it is no longer active, its device is disconnected within a second.
+/// If the certificate is no longer active, its device is disconnected within a second.
 #[utoipa::path(
     post, operation_id = "change_device", path = "/api/v1/device-certificates/{sn}/{change}", tag = "access",
-    params(("sn" = String, Path, description = "The serial number"), ("change" = CertificateAction, Path, description = "The action")),
+    params(("sn" = String, Path, description = "The serial number"), ("change" = inline(CertificateAction), Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
-        (status = 400, description = "The path is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The certificate is revoked, or somebody else changed it at the same time", body = Problem,
-         content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "The certificate is revoked, or was changed concurrently"),
+        BadRequest, NotFound, ClusterUnavailable,
     )
 )]
 pub async fn change_device_certificate(
@@ -178,21 +190,22 @@ pub async fn change_device_certificate(
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, ConcurrentChange, ClusterUnavailable,
     )
 )]
-pub async fn remove_device_certificate(State(state): State<AdminState>, ApiPath(sn): ApiPath<String>) -> Result<StatusCode, Problem> {
+pub async fn remove_device_certificate(
+    State(state): State<AdminState>,
+    ApiPath(sn): ApiPath<String>,
+) -> Result<StatusCode, Problem> {
     set_status(&state, &sn, None).await
 }
 
-/// Changes the status of a certificate, or removes it if `status` is `None`; with the event about it.
+/// Sets a certificate's status, or removes it if `status` is `None`, together with the lifecycle event for the change.
 async fn set_status(state: &AdminState, sn: &str, status: Option<CertificateStatus>) -> Result<StatusCode, Problem> {
     let before = find_entry(state, DEVICE_CERTIFICATES_SECTION, sn)?;
     let device: DeviceCertificateEntry = decode_entry(sn, &before)?;
-    if device.status == CertificateStatus::Revoked && status.is_some_and(|status| status != CertificateStatus::Revoked) {
+    if device.status == CertificateStatus::Revoked && status.is_some_and(|status| status != CertificateStatus::Revoked)
+    {
         return Err(Problem::conflict(
             "the certificate is revoked, which cannot be undone: issue another one to the device",
         ));

@@ -1,12 +1,15 @@
-//! Which clients a change of the registry would disconnect.
+//! The route that previews which clients an access control change would disconnect.
+
+use std::convert::Infallible;
+use std::fmt::Display;
 
 use axum::{Json, extract::State};
 use bytes::Bytes;
 use rollcall_access::client::{ClientDefinition, ClientEntry, client_key};
 use rollcall_access::space::{ClientGroup, PermissionBinding, TopicSpace};
 use rollcall_access::{
-    BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, ProposedChange, DisconnectEstimate, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy,
-    TOPIC_SPACES_SECTION, USERS_SECTION,
+    BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, DisconnectEstimate,
+    PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy, ProposedChange, TOPIC_SPACES_SECTION, USERS_SECTION,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -16,12 +19,14 @@ use utoipa::{IntoParams, ToSchema};
 use super::encode_entry;
 use crate::extract::ApiQuery;
 use crate::problem::Problem;
+use crate::responses::{BadRequest, NodeStarting};
 use crate::state::AdminState;
 
-/// The part of the registry that changes.
+/// The registry section of the entry that would change.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[schema(as = Section)] pub enum DryRunSection {
+#[schema(as = Section)]
+pub enum DryRunSection {
     Users,
     Policies,
     BlockRules,
@@ -39,7 +44,7 @@ pub struct DryRunQuery {
     section: DryRunSection,
     /// The name of the entry.
     name: String,
-    /// The entry as it would be, as JSON: the body of a `PUT`. Left out: it is removed. For users it is always left out.
+    /// The new entry as JSON, like the body of a `PUT`. Leave it out to preview a removal, and always for users.
     entry: Option<String>,
 }
 
@@ -48,9 +53,7 @@ impl DryRunQuery {
         let entry = self.entry.as_deref();
         let (section, value) = match self.section {
             DryRunSection::Users if entry.is_some() => {
-                return Err(Problem::bad_request(
-                    "entry: leave it out for users, as passwords must not be in addresses",
-                ));
+                return Err(Problem::bad_request("entry: leave it out for users, as passwords must not be in URLs"));
             }
             DryRunSection::Users => (USERS_SECTION, None),
             DryRunSection::Policies => (POLICIES_SECTION, parse_and_encode_entry(entry, Policy::check)?),
@@ -64,36 +67,43 @@ impl DryRunQuery {
             }
             DryRunSection::ClientGroups => (CLIENT_GROUPS_SECTION, parse_and_encode_entry(entry, ClientGroup::check)?),
             DryRunSection::TopicSpaces => (TOPIC_SPACES_SECTION, parse_and_encode_entry(entry, TopicSpace::check)?),
-            DryRunSection::PermissionBindings => (PERMISSION_BINDINGS_SECTION, parse_and_encode_entry(entry, |_: &PermissionBinding| Ok(()))?),
+            DryRunSection::PermissionBindings => {
+                let accept_any = |_: &PermissionBinding| Ok::<_, Infallible>(());
+                (PERMISSION_BINDINGS_SECTION, parse_and_encode_entry(entry, accept_any)?)
+            }
         };
         Ok(ProposedChange { section, name: self.name, value })
     }
 }
 
-fn parse_entry<T: DeserializeOwned>(entry: Option<&str>, check: fn(&T) -> Result<(), String>) -> Result<Option<T>, Problem> {
+/// Parses the `entry` parameter, if there is one, and validates it with `check`.
+fn parse_entry<T: DeserializeOwned, E: Display>(
+    entry: Option<&str>,
+    check: fn(&T) -> Result<(), E>,
+) -> Result<Option<T>, Problem> {
     let Some(entry) = entry else { return Ok(None) };
-    let read = serde_json::from_str::<T>(entry).map_err(|error| error.to_string());
-    read.and_then(|entry| check(&entry).map(|()| Some(entry))).map_err(Problem::bad_request)
+    let entry: T = serde_json::from_str(entry).map_err(Problem::bad_request)?;
+    check(&entry).map_err(Problem::bad_request)?;
+    Ok(Some(entry))
 }
 
-/// The entry as it would be stored.
-fn parse_and_encode_entry<T: DeserializeOwned + Serialize>(
+/// Returns the `entry` parameter in the form in which the registry would store it.
+fn parse_and_encode_entry<T: DeserializeOwned + Serialize, E: Display>(
     entry: Option<&str>,
-    check: fn(&T) -> Result<(), String>,
+    check: fn(&T) -> Result<(), E>,
 ) -> Result<Option<Bytes>, Problem> {
     parse_entry(entry, check)?.map_or(Ok(None), |entry| encode_entry(&entry))
 }
 
-/// Tells which clients would be disconnected if an entry that says who may do what were changed or removed. Nothing is changed.
+/// Previews which clients would be disconnected if an access control entry were changed or removed. Nothing is changed.
 ///
-/// All connections of the cluster are considered. A user's clients are always disconnected, because they have to show their
-/// password again.
+/// All connections of the cluster are considered. Any change to a user disconnects its clients, because they must
+/// authenticate again.
 #[utoipa::path(
     get, path = "/api/v1/access/dry-run", tag = "access", params(DryRunQuery),
     responses(
         (status = 200, description = "The clients that the change would disconnect", body = DisconnectEstimate),
-        (status = 400, description = "A query parameter is missing, unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn dry_run(
@@ -107,5 +117,5 @@ pub async fn dry_run(
         result.examples.sort_unstable();
         Ok(Json(result))
     });
-    task.await.map_err(|cause| Problem::internal(format!("the sessions cannot be looked at: {cause}")))?
+    task.await.map_err(|cause| Problem::internal(format!("the dry run failed: {cause}")))?
 }

@@ -1,5 +1,7 @@
-//! Products: kinds of devices that authenticate like those of Alibaba Cloud's IoT platform. The files below are about their
-//! devices and firmware.
+//! The admin API routes of this crate, and the handlers for products.
+//!
+//! A product is a kind of device that authenticates as on Alibaba Cloud's IoT platform. The submodules have the
+//! handlers for devices, firmware, campaigns and RRPC.
 
 mod campaigns;
 mod devices;
@@ -17,6 +19,9 @@ use rollcall_admin::Role::{Admin, Operator, Viewer};
 use rollcall_admin::extract::{ApiJson, ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
 use rollcall_admin::registry::{decode_entry, encode_entry, find_entry, list_entries, write_entry};
+use rollcall_admin::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NodeStarting, NotFound, StateConflict,
+};
 use rollcall_admin::{AdminState, ApiRoutes, Problem};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -25,7 +30,7 @@ use utoipa_axum::routes;
 use crate::device::{DEVICES_SECTION, PRODUCTS_SECTION, ProductEntry, RegistrationMode, is_product_key};
 use crate::platform::DevicePlatform;
 
-/// The node's [`DevicePlatform`], once it has started. The admin API is served before that.
+/// Holds the node's [`DevicePlatform`] once it has started. The admin API is served before that.
 #[derive(Clone, Default)]
 pub struct PlatformSlot(Arc<OnceLock<Arc<DevicePlatform>>>);
 
@@ -39,7 +44,7 @@ impl PlatformSlot {
     }
 }
 
-/// All routes about products, their devices and firmware.
+/// Returns the routes for products, devices, firmware, campaigns and RRPC.
 pub fn routes(platform: PlatformSlot) -> ApiRoutes {
     ApiRoutes::new()
         .route(Viewer, routes!(list_products))
@@ -61,15 +66,15 @@ pub fn routes(platform: PlatformSlot) -> ApiRoutes {
         .with_extension(platform)
 }
 
-/// Characters of a secret.
+/// The maximum length of a product secret or device secret.
 const MAX_SECRET_LEN: usize = 128;
 
-/// A product.
+/// A product: a kind of device.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ProductView {
     product_key: String,
     registration: RegistrationMode,
-    /// Whether the product has a secret. The secret itself is never shown.
+    /// Whether the product has a secret. The secret itself is never returned.
     has_secret: bool,
 }
 
@@ -93,8 +98,7 @@ fn check_secret(secret: Option<&String>) -> Result<(), Problem> {
     get, operation_id = "products", path = "/api/v1/products", tag = "devices", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<ProductView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub(super) async fn list_products(
@@ -104,14 +108,12 @@ pub(super) async fn list_products(
     list_entries(&state, PRODUCTS_SECTION, &query, product_view)
 }
 
-/// Shows a product.
+/// Returns a product.
 #[utoipa::path(
     get, operation_id = "product", path = "/api/v1/products/{product_key}", tag = "devices", params(("product_key" = String, Path, description = "The product's key")),
     responses(
         (status = 200, description = "The entry", body = ProductView),
-        (status = 400, description = "The key is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub(super) async fn get_product(
@@ -121,20 +123,16 @@ pub(super) async fn get_product(
     product_view(&product_key, &find_entry(&state, PRODUCTS_SECTION, &product_key)?).map(Json)
 }
 
-/// Creates or changes a product.
+/// Creates or updates a product.
 ///
-/// If you leave out the secret, it stays the same.
+/// If the secret is left out, the existing one is kept.
 #[utoipa::path(
     put, path = "/api/v1/products/{product_key}", tag = "devices",
     params(("product_key" = String, Path, description = "1 to 64 of a-z A-Z 0-9 _ -")), request_body = ProductEntry,
     responses(
         (status = 201, description = "The entry was created"),
         (status = 204, description = "The entry was changed"),
-        (status = 400, description = "The key or the body is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The cluster refuses the change in its present state", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, StateConflict, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub(super) async fn set_product(
@@ -151,7 +149,7 @@ pub(super) async fn set_product(
     let existed = match &before {
         Some(existing) if product.product_secret.is_none() => {
             product.product_secret = decode_entry::<ProductEntry>(&product_key, existing)?.product_secret;
-            // Refused if the product was changed meanwhile: otherwise a replaced secret could come back.
+            // Fails if the product was changed concurrently, which could otherwise restore a replaced secret.
             cluster.compare_and_swap(PRODUCTS_SECTION, &product_key, before.clone(), encode_entry(&product)?).await?
         }
         Some(_) | None => write_entry(&state, PRODUCTS_SECTION, &product_key, encode_entry(&product)?).await?,
@@ -165,10 +163,8 @@ pub(super) async fn set_product(
     params(("product_key" = String, Path, description = "The product's key")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The key is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The product still has devices", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "The product still has devices"),
+        BadRequest, NotFound, ClusterUnavailable,
     )
 )]
 pub(super) async fn remove_product(
@@ -176,7 +172,10 @@ pub(super) async fn remove_product(
     ApiPath(product_key): ApiPath<String>,
 ) -> Result<StatusCode, Problem> {
     find_entry(&state, PRODUCTS_SECTION, &product_key)?;
-    let has_devices = entries_with_prefix(&state.cluster()?.roster(), DEVICES_SECTION, &format!("{product_key}/"), None).next().is_some();
+    let has_devices =
+        entries_with_prefix(&state.cluster()?.roster(), DEVICES_SECTION, &format!("{product_key}/"), None)
+            .next()
+            .is_some();
     if has_devices {
         return Err(Problem::conflict("the product has devices: remove them first"));
     }

@@ -1,7 +1,7 @@
-//! Publishing over HTTP, as in Tencent Cloud's TDMQ for MQTT: `POST /topics/TOPIC` at the port of WebSocket clients.
+//! Publishing over HTTP as in Tencent Cloud's TDMQ for MQTT: `POST /topics/TOPIC` on a WebSocket listener's port.
 //!
-//! Each request is judged as a CONNECT and a PUBLISH would be. It takes no session: a client with the same id stays
-//! connected, and there are no events.
+//! Each request is authenticated and authorized like a CONNECT and a PUBLISH. It claims no session, so a client with
+//! the same id stays connected, and there are no lifecycle events.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -20,7 +20,7 @@ use bytestring::ByteString;
 use parking_lot::Mutex;
 use rollcall_access::PeerCertificate;
 use rollcall_access::quota::RateQuota;
-use rollcall_cluster::{HandshakePermit, ClusterError};
+use rollcall_cluster::{ClusterError, HandshakePermit};
 use rollcall_core::connection::{AdmissionError, ListenerContext, NewConnection, SessionlessClient};
 use rollcall_core::listener::handshake::AcceptedConnection;
 use rollcall_core::listener::transport::LayeredStream;
@@ -32,48 +32,79 @@ use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::session::SessionConfig;
 use rollcall_proto::topic;
 use rollcall_util::clock::boottime;
+use tokio::task::JoinError;
 use tokio::time::{sleep, timeout};
 
 use crate::p2p_recipient;
 
-/// How long the cluster may take. HTTP clients usually wait longer for an answer.
+/// How long the cluster may take to accept a message. It is shorter than the usual timeout of HTTP clients.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An HTTP connection. It can publish many messages.
+/// The state of one HTTP connection, which can publish many messages.
 struct HttpPublisher {
     listener: Arc<ListenerContext>,
     connection_id: u64,
     peername: SocketAddr,
     certificate: Option<Arc<PeerCertificate>>,
-    /// The connection's own.
+    /// The publish rate limit of this connection.
     quota: Mutex<Option<RateQuota>>,
-    /// Limits the connections from one address, until a request of this one was admitted.
+    /// Counts towards the limit of unauthenticated connections per address, until the first request is admitted.
     handshake_permit: Mutex<Option<HandshakePermit>>,
 }
 
-/// Why a message was not published.
-type HttpRejection = (StatusCode, String);
-
-fn invalid_parameter(name: &str, reason: impl ToString) -> HttpRejection {
-    (StatusCode::BAD_REQUEST, format!("{name}: {}\n", reason.to_string()))
+/// Why a message was not published. The error's text is the body of the response.
+#[derive(Debug, thiserror::Error)]
+enum HttpPublishError {
+    #[error("{name}: {reason}")]
+    InvalidParameter { name: String, reason: String },
+    /// Only the status is reported, so that it reveals no more than an MQTT client would learn.
+    #[error("{}", .0.canonical_reason().unwrap_or_default())]
+    Rejected(StatusCode),
+    #[error(transparent)]
+    NodeNotReady(AdmissionError),
+    #[error(transparent)]
+    ClusterUnavailable(ClusterError),
+    #[error("not accepted in time: publish it again")]
+    Timeout,
+    #[error(transparent)]
+    TaskFailed(JoinError),
 }
 
-/// No more is said about who may do what than an MQTT client is told.
-fn opaque_rejection(status: StatusCode) -> HttpRejection {
-    (status, format!("{}\n", status.canonical_reason().unwrap_or_default()))
+impl IntoResponse for HttpPublishError {
+    fn into_response(self) -> Response {
+        let status = match self {
+            Self::InvalidParameter { .. } => StatusCode::BAD_REQUEST,
+            Self::Rejected(status) => status,
+            Self::NodeNotReady(_) | Self::ClusterUnavailable(_) | Self::Timeout => StatusCode::SERVICE_UNAVAILABLE,
+            Self::TaskFailed(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        let challenge =
+            (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Basic realm=\"MQTT\"")]);
+        (status, challenge, format!("{self}\n")).into_response()
+    }
 }
 
-/// Serves the client until it closes its connection.
+fn invalid_parameter(name: &str, reason: impl ToString) -> HttpPublishError {
+    HttpPublishError::InvalidParameter { name: name.to_owned(), reason: reason.to_string() }
+}
+
+/// Serves an HTTP connection until the client closes it.
 pub async fn serve(connection: NewConnection<Box<dyn LayeredStream>>) {
     let NewConnection { listener, connection_number: connection_id, established, handshake_permit } = connection;
     let AcceptedConnection { transport, peername, accepted_at, certificate, .. } = established;
     let quota = Mutex::new(RateQuota::new(&listener.client_rates, accepted_at));
     let body_limit = DefaultBodyLimit::max(listener.session_config.max_packet_bytes as usize);
-    let publisher =
-        Arc::new(HttpPublisher { listener, connection_id, peername, certificate, quota, handshake_permit: Mutex::new(Some(handshake_permit)) });
+    let publisher = Arc::new(HttpPublisher {
+        listener,
+        connection_id,
+        peername,
+        certificate,
+        quota,
+        handshake_permit: Mutex::new(Some(handshake_permit)),
+    });
     let routes = Router::new().route("/topics/{*topic}", post(publish)).layer(body_limit).with_state(publisher);
     if let Err(error) = serve_connection(transport, HttpConnection::new(peername, routes)).await {
-        tracing::debug!(%peername, %error, "an HTTP connection ended");
+        tracing::debug!(%peername, %error, "HTTP connection failed");
     }
 }
 
@@ -86,11 +117,7 @@ async fn publish(
 ) -> Response {
     match publisher.publish(topic, &PublishQuery(query), &headers, payload).await {
         Ok(()) => [("x-message-id", format!("{:032X}", rand::random::<u128>()))].into_response(),
-        Err((StatusCode::UNAUTHORIZED, reason)) => {
-            let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"MQTT\"")];
-            (StatusCode::UNAUTHORIZED, challenge, reason).into_response()
-        }
-        Err(rejection) => rejection.into_response(),
+        Err(error) => error.into_response(),
     }
 }
 
@@ -101,17 +128,24 @@ impl HttpPublisher {
         query: &PublishQuery,
         headers: &HeaderMap,
         payload: Bytes,
-    ) -> Result<(), HttpRejection> {
+    ) -> Result<(), HttpPublishError> {
         let connect = self.build_connect(query, headers)?;
         let mut client = self.admit(connect).await?;
         drop(self.handshake_permit.lock().take());
-        let mut message = query.build_message(topic, payload, client.client_id().clone(), &self.listener.session_config)?;
-        if !client.may_publish(&message).await.map_err(|_| opaque_rejection(StatusCode::SERVICE_UNAVAILABLE))? {
+        let mut message =
+            query.build_message(topic, payload, client.client_id().clone(), &self.listener.session_config)?;
+        if !client
+            .may_publish(&message)
+            .await
+            .map_err(|_| HttpPublishError::Rejected(StatusCode::SERVICE_UNAVAILABLE))?
+        {
             self.listener.meters.dropped.forbidden.increment(1);
-            return Err(opaque_rejection(StatusCode::FORBIDDEN));
+            return Err(HttpPublishError::Rejected(StatusCode::FORBIDDEN));
         }
-        let connection_delay_ms = self.quota.lock().as_mut().map_or(0, |quota| quota.charge_publish(&message, boottime()));
-        sleep(Duration::from_millis(connection_delay_ms.max(self.listener.quotas.charge_publish(&message, boottime())))).await;
+        let connection_delay_ms =
+            self.quota.lock().as_mut().map_or(0, |quota| quota.charge_publish(&message, boottime()));
+        let listener_delay_ms = self.listener.quotas.charge_publish(&message, boottime());
+        sleep(Duration::from_millis(connection_delay_ms.max(listener_delay_ms))).await;
         let client_id = p2p_recipient(&message.topic).map(str::to_owned);
         message.retain &= client_id.is_none();
         let router = self.listener.router.clone();
@@ -121,17 +155,16 @@ impl HttpPublisher {
             }
             Ok::<_, ClusterError>(())
         };
-        // In its own task: if the HTTP client disconnects early, a message is not left half delivered.
+        // Spawn a task, so that an HTTP client that disconnects cannot leave the message half delivered.
         match tokio::spawn(timeout(PUBLISH_TIMEOUT, publishing)).await {
-            Ok(Ok(Ok(()))) => Ok(()),
-            Ok(Ok(Err(error))) => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))),
-            Ok(Err(_)) => Err((StatusCode::SERVICE_UNAVAILABLE, "not accepted in time: publish it again\n".into())),
-            Err(error) => Err((StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n"))),
+            Ok(Ok(published)) => published.map_err(HttpPublishError::ClusterUnavailable),
+            Ok(Err(_)) => Err(HttpPublishError::Timeout),
+            Err(error) => Err(HttpPublishError::TaskFailed(error)),
         }
     }
 
-    /// The CONNECT of an MQTT client with the same credentials.
-    fn build_connect(&self, query: &PublishQuery, headers: &HeaderMap) -> Result<Connect, HttpRejection> {
+    /// Builds the CONNECT that an MQTT client with the same credentials would send.
+    fn build_connect(&self, query: &PublishQuery, headers: &HeaderMap) -> Result<Connect, HttpPublishError> {
         if query.0.iter().any(|(_, value)| value.contains('\0')) {
             return Err(invalid_parameter("query", "MQTT has no U+0000"));
         }
@@ -140,8 +173,9 @@ impl HttpPublisher {
         let (username, password) = match headers.get(header::AUTHORIZATION) {
             None => (query.get("username").map(ByteString::from), None),
             Some(value) => {
-                let basic = value.to_str().ok().and_then(parse_basic_auth).ok_or_else(|| opaque_rejection(StatusCode::UNAUTHORIZED))?;
-                (Some(basic.0), Some(basic.1))
+                let credentials = value.to_str().ok().and_then(parse_basic_auth);
+                let (username, password) = credentials.ok_or(HttpPublishError::Rejected(StatusCode::UNAUTHORIZED))?;
+                (Some(username), Some(password))
             }
         };
         Ok(Connect {
@@ -157,19 +191,17 @@ impl HttpPublisher {
         })
     }
 
-    /// Finds out who the client is, and what it may do.
-    async fn admit(&self, connect: Connect) -> Result<SessionlessClient, HttpRejection> {
+    /// Authenticates the client as the listener would for a CONNECT.
+    async fn admit(&self, connect: Connect) -> Result<SessionlessClient, HttpPublishError> {
         let admitted =
             SessionlessClient::admit(&self.listener, connect, self.certificate.clone(), self.peername.ip()).await;
         admitted.map_err(|error| match error {
-            AdmissionError::NotReady(_) | AdmissionError::NoLease => {
-                (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
-            }
-            AdmissionError::RateLimited => opaque_rejection(StatusCode::TOO_MANY_REQUESTS),
+            AdmissionError::NotReady(_) | AdmissionError::NoLease => HttpPublishError::NodeNotReady(error),
+            AdmissionError::RateLimited => HttpPublishError::Rejected(StatusCode::TOO_MANY_REQUESTS),
             AdmissionError::InvalidClientId => invalid_parameter("client_id", "the listener does not accept it"),
             AdmissionError::Refused(refusal) => {
-                tracing::debug!(peername = %self.peername, %refusal, "a publish over HTTP was refused");
-                opaque_rejection(match refusal.reason() {
+                tracing::debug!(peername = %self.peername, error = %refusal, "rejected HTTP publish");
+                HttpPublishError::Rejected(match refusal.reason() {
                     DisconnectReason::NotAuthenticated | DisconnectReason::AuthenticationExpired => {
                         StatusCode::UNAUTHORIZED
                     }
@@ -182,7 +214,7 @@ impl HttpPublisher {
     }
 }
 
-/// The username and the password of `Basic …` [RFC 7617].
+/// Parses the username and password of an `Authorization: Basic …` header [RFC 7617].
 fn parse_basic_auth(header: &str) -> Option<(ByteString, Bytes)> {
     let (scheme, encoded) = header.split_once(' ')?;
     let decoded = BASE64_STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
@@ -191,19 +223,26 @@ fn parse_basic_auth(header: &str) -> Option<(ByteString, Bytes)> {
     Some((username.into(), decoded[colon + 1..].to_vec().into()))
 }
 
-/// The fields of the query. The platform's documentation spells some of them in two ways: case does not matter.
+/// The query parameters. Names are case-insensitive, because the platform's documentation spells some in two ways.
 struct PublishQuery(Vec<(String, String)>);
 
 impl PublishQuery {
     fn get(&self, name: &str) -> Option<&str> {
-        let found = self.0.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+        let found = self.0.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
         found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 
-    /// `None` if the field is not there.
-    fn parse<T>(&self, name: &str, allowed: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, HttpRejection> {
-        let value =
-            self.get(name).map(|text| parse(text).ok_or_else(|| invalid_parameter(name, format!("{text:?} is not {allowed}"))));
+    /// Converts a parameter with `parse`. Returns `None` if it is absent. `allowed` describes the valid values for the
+    /// error.
+    fn parse<T>(
+        &self,
+        name: &str,
+        allowed: &str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, HttpPublishError> {
+        let value = self
+            .get(name)
+            .map(|text| parse(text).ok_or_else(|| invalid_parameter(name, format!("{text:?} is not {allowed}"))));
         value.transpose()
     }
 
@@ -213,7 +252,7 @@ impl PublishQuery {
         payload: Bytes,
         publisher: ByteString,
         config: &SessionConfig,
-    ) -> Result<Message, HttpRejection> {
+    ) -> Result<Message, HttpPublishError> {
         topic::validate_name(&topic).map_err(|error| invalid_parameter("topic", error))?;
         let qos = self.parse("qos", "0, 1 or 2", |text| QoS::from_bits(text.parse().ok()?))?;
         let qos = qos.unwrap_or(QoS::AtLeastOnce);
@@ -246,13 +285,13 @@ impl PublishQuery {
         let publish = Publish { dup: false, qos, retain, topic, packet_id: None, properties, payload };
         let message = Message::from_publish(publish, publisher, boottime());
         if message.content_len() > config.max_packet_bytes as usize {
-            return Err(opaque_rejection(StatusCode::PAYLOAD_TOO_LARGE));
+            return Err(HttpPublishError::Rejected(StatusCode::PAYLOAD_TOO_LARGE));
         }
         Ok(message)
     }
 
-    /// `UserProp.N.Key` and `UserProp.N.Value`, in the order of N.
-    fn user_properties(&self) -> Result<UserProperties, HttpRejection> {
+    /// Collects `UserProp.N.Key` and `UserProp.N.Value`, ordered by N.
+    fn user_properties(&self) -> Result<UserProperties, HttpPublishError> {
         let mut pairs = BTreeMap::<u32, (ByteString, ByteString)>::new();
         for (name, value) in &self.0 {
             let lower = name.to_ascii_lowercase();

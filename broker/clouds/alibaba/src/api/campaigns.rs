@@ -1,4 +1,4 @@
-//! Campaigns: each brings a firmware version to the devices of a product.
+//! Routes for firmware campaigns, each of which rolls out one firmware version to the devices of a product.
 
 use axum::Extension;
 use axum::Json;
@@ -8,7 +8,12 @@ use bytes::Bytes;
 use rollcall_access::registry::{entries_with_prefix, parse_value};
 use rollcall_admin::extract::{ApiJson, ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
-use rollcall_admin::registry::{decode_entry, encode_entry, find_entry, list_entries, list_entries_with_prefix, write_entry, write_entries};
+use rollcall_admin::registry::{
+    decode_entry, encode_entry, find_entry, list_entries, list_entries_with_prefix, write_entries, write_entry,
+};
+use rollcall_admin::responses::{
+    BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NodeStarting, NotFound, StateConflict,
+};
 use rollcall_admin::{AdminState, Problem};
 use rollcall_config::is_valid_name;
 use rollcall_state::roster::Roster;
@@ -17,22 +22,25 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::PlatformSlot;
-use crate::platform::campaign::{CAMPAIGNS_SECTION, Campaign, UpgradeCounts, CampaignEntry, CampaignStage, UpgradeState as UpgradeState, UPGRADES_SECTION, DeviceUpgrade};
-use crate::platform::firmware::{lookup_firmware, is_replicated};
+use crate::platform::campaign::{
+    CAMPAIGNS_SECTION, Campaign, CampaignEntry, CampaignStage, DeviceUpgrade, UPGRADES_SECTION, UpgradeCounts,
+    UpgradeState,
+};
+use crate::platform::firmware::{is_replicated, lookup_firmware};
 
-/// A campaign, and the progress of its devices.
+/// A firmware campaign and the progress of its devices.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct CampaignView {
     name: String,
     state: CampaignStage,
-    /// Milliseconds since 1970.
+    /// When the campaign was created, in milliseconds since the Unix epoch.
     created_at: u64,
     #[serde(flatten)]
     campaign: Campaign,
     devices: UpgradeCounts,
 }
 
-/// The progress of one device.
+/// The progress of one device in a campaign.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct UpgradeView {
     device_name: String,
@@ -52,8 +60,7 @@ fn campaign_view(roster: &Roster, name: &str, value: &Bytes) -> Result<CampaignV
     get, operation_id = "campaigns", path = "/api/v1/campaigns", tag = "devices", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<CampaignView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NodeStarting,
     )
 )]
 pub async fn list_campaigns(
@@ -64,14 +71,12 @@ pub async fn list_campaigns(
     list_entries(&state, CAMPAIGNS_SECTION, &query, |name, value| campaign_view(&roster, name, value))
 }
 
-/// Shows a campaign and the progress of its devices.
+/// Returns a campaign and the progress of its devices.
 #[utoipa::path(
     get, operation_id = "campaign", path = "/api/v1/campaigns/{name}", tag = "devices", params(("name" = String, Path, description = "The name of the campaign")),
     responses(
         (status = 200, description = "The entry", body = CampaignView),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn get_campaign(
@@ -83,20 +88,16 @@ pub async fn get_campaign(
     campaign_view(&roster, &name, &value).map(Json)
 }
 
-/// Starts or changes a campaign.
+/// Starts or updates a firmware campaign.
 ///
-/// A finished campaign continues if the change gives it more to do.
+/// A finished campaign resumes if the update makes more devices eligible.
 #[utoipa::path(
     put, path = "/api/v1/campaigns/{name}", tag = "devices",
     params(("name" = String, Path, description = "1 to 64 of a-z A-Z 0-9 . _ -")), request_body = Campaign,
     responses(
         (status = 201, description = "The campaign was started"),
         (status = 204, description = "The entry was changed"),
-        (status = 400, description = "The name or the body is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The cluster refuses the change in its present state", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "A value in the body is not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, StateConflict, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub async fn set_campaign(
@@ -116,17 +117,17 @@ pub async fn set_campaign(
     }
     let product_key = &campaign.product_key;
     let version = &campaign.version;
-    let wanted = lookup_firmware(&roster, product_key, version).ok_or_else(|| {
+    let requested = lookup_firmware(&roster, product_key, version).ok_or_else(|| {
         Problem::invalid(format!("the product {product_key} has no firmware {version}: upload it first"))
     })?;
-    if !is_replicated(&roster, &wanted.sha256) {
+    if !is_replicated(&roster, &requested.sha256) {
         return Err(Problem::conflict("too few nodes have this firmware yet: try again in a moment"));
     }
     let is_conflicting = |entry: &CampaignEntry| {
-        let same = lookup_firmware(&roster, &entry.campaign.product_key, &entry.campaign.version);
+        let other_firmware = lookup_firmware(&roster, &entry.campaign.product_key, &entry.campaign.version);
         matches!(entry.stage, CampaignStage::Running | CampaignStage::Paused)
             && entry.campaign.product_key == *product_key
-            && same.is_some_and(|same| same.module == wanted.module)
+            && other_firmware.is_some_and(|other_firmware| other_firmware.module == requested.module)
     };
     let others = roster.registry_entries(CAMPAIGNS_SECTION, None).filter(|(other, _)| *other != name);
     let mut others = others.filter(|(_, value)| parse_value(value).as_ref().is_some_and(is_conflicting));
@@ -153,11 +154,12 @@ pub async fn set_campaign(
     Ok(if existing.is_some() { StatusCode::NO_CONTENT } else { StatusCode::CREATED })
 }
 
-/// What to do with a campaign.
+/// An action on a campaign.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Change)] pub enum CampaignAction {
-    /// No more devices are notified. Those that already were continue.
+#[schema(as = Change)]
+pub enum CampaignAction {
+    /// Stop notifying devices. Those that were already notified continue their upgrade.
     Pause,
     Resume,
     /// Cannot be undone.
@@ -167,13 +169,11 @@ pub async fn set_campaign(
 /// Pauses, resumes or cancels a campaign.
 #[utoipa::path(
     post, path = "/api/v1/campaigns/{name}/{change}", tag = "devices",
-    params(("name" = String, Path, description = "The name of the campaign"), ("change" = CampaignAction, Path, description = "The action")),
+    params(("name" = String, Path, description = "The name of the campaign"), ("change" = inline(CampaignAction), Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
-        (status = 400, description = "The name is not valid, or there is no such action", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The campaign has ended already", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "The campaign has already ended"),
+        BadRequest, NotFound, ClusterUnavailable,
     )
 )]
 pub async fn change_campaign(
@@ -185,12 +185,17 @@ pub async fn change_campaign(
     let stage = match (entry.stage, change) {
         (CampaignStage::Running | CampaignStage::Paused, CampaignAction::Pause) => CampaignStage::Paused,
         (CampaignStage::Running | CampaignStage::Paused, CampaignAction::Resume) => CampaignStage::Running,
-        (CampaignStage::Running | CampaignStage::Paused | CampaignStage::Cancelled, CampaignAction::Cancel) => CampaignStage::Cancelled,
+        (CampaignStage::Running | CampaignStage::Paused | CampaignStage::Cancelled, CampaignAction::Cancel) => {
+            CampaignStage::Cancelled
+        }
         (CampaignStage::Cancelled | CampaignStage::Finished, _) => {
             return Err(Problem::conflict("the campaign has ended: start another one"));
         }
     };
-    state.cluster()?.compare_and_swap(CAMPAIGNS_SECTION, &name, Some(before), encode_entry(&CampaignEntry { stage, ..entry })?).await?;
+    state
+        .cluster()?
+        .compare_and_swap(CAMPAIGNS_SECTION, &name, Some(before), encode_entry(&CampaignEntry { stage, ..entry })?)
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -199,10 +204,7 @@ pub async fn change_campaign(
     delete, path = "/api/v1/campaigns/{name}", tag = "devices", params(("name" = String, Path, description = "The name of the campaign")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The cluster refuses the change in its present state", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, StateConflict, ClusterUnavailable,
     )
 )]
 pub async fn remove_campaign(
@@ -214,7 +216,9 @@ pub async fn remove_campaign(
     let prefix = format!("{name}/");
     let upgrades: Vec<(String, Option<Bytes>)> = {
         let roster = state.cluster()?.roster();
-        entries_with_prefix(&roster, UPGRADES_SECTION, &prefix, None).map(|(rest, _)| (format!("{prefix}{rest}"), None)).collect()
+        entries_with_prefix(&roster, UPGRADES_SECTION, &prefix, None)
+            .map(|(rest, _)| (format!("{prefix}{rest}"), None))
+            .collect()
     };
     write_entries(&state, UPGRADES_SECTION, upgrades).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -226,7 +230,7 @@ pub async fn remove_campaign(
 pub struct UpgradesQuery {
     /// Only devices in this state.
     state: Option<UpgradeState>,
-    /// Entries on one page: 1 to 1000, 100 by default.
+    /// The page size: 1 to 1000, 100 by default.
     limit: Option<usize>,
     /// The `next` of the previous page.
     cursor: Option<String>,
@@ -237,10 +241,8 @@ pub struct UpgradesQuery {
     get, operation_id = "upgrades", path = "/api/v1/campaigns/{name}/devices", tag = "devices",
     params(("name" = String, Path, description = "The name of the campaign"), UpgradesQuery),
     responses(
-        (status = 200, description = "One page of the list; with `state` a page may have fewer entries than `limit` although more follow", body = List<UpgradeView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such campaign", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "One page of the list; with `state`, it may be short although more follow", body = List<UpgradeView>),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn list_upgrades(
@@ -249,12 +251,17 @@ pub async fn list_upgrades(
     ApiQuery(query): ApiQuery<UpgradesQuery>,
 ) -> Result<Json<List<UpgradeView>>, Problem> {
     let CampaignEntry { campaign, .. } = decode_entry(&name, &find_entry(&state, CAMPAIGNS_SECTION, &name)?)?;
-    let UpgradesQuery { state: wanted, limit, cursor } = query;
+    let UpgradesQuery { state: requested, limit, cursor } = query;
     let prefix = format!("{name}/{}/", campaign.product_key);
-    let Json(mut page) =
-        list_entries_with_prefix(&state, UPGRADES_SECTION, &prefix, &ListQuery { limit, cursor, search: None }, |device_name, value| {
+    let Json(mut page) = list_entries_with_prefix(
+        &state,
+        UPGRADES_SECTION,
+        &prefix,
+        &ListQuery { limit, cursor, search: None },
+        |device_name, value| {
             Ok(UpgradeView { device_name: device_name.to_owned(), upgrade: decode_entry(device_name, value)? })
-        })?;
-    page.items.retain(|item| wanted.is_none_or(|wanted| item.upgrade.state == wanted));
+        },
+    )?;
+    page.items.retain(|item| requested.is_none_or(|requested| item.upgrade.state == requested));
     Ok(Json(page))
 }

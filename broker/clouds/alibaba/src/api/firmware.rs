@@ -1,4 +1,4 @@
-//! Firmware files of products.
+//! Routes that upload, list and remove the firmware of a product.
 
 use axum::Extension;
 use axum::Json;
@@ -9,7 +9,8 @@ use bytes::Bytes;
 use rollcall_access::registry::parse_value;
 use rollcall_admin::extract::{ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
-use rollcall_admin::registry::{decode_entry, find_entry, list_entries_with_prefix, entry_not_found, write_entry};
+use rollcall_admin::registry::{decode_entry, entry_not_found, find_entry, list_entries_with_prefix, write_entry};
+use rollcall_admin::responses::{BadRequest, BodyTooLarge, ClusterUnavailable, NodeStarting, NotFound};
 use rollcall_admin::{AdminState, Problem};
 use rollcall_config::is_valid_name;
 use rollcall_state::roster::Roster;
@@ -19,7 +20,9 @@ use utoipa::{IntoParams, ToSchema};
 use super::PlatformSlot;
 use crate::device::PRODUCTS_SECTION;
 use crate::platform::campaign::{CAMPAIGNS_SECTION, CampaignEntry, CampaignStage};
-use crate::platform::firmware::{ExpectedFile, FIRMWARE_SECTION, FirmwareEntry, UploadError, nodes_with_copy, is_replicated, firmware_entry_name};
+use crate::platform::firmware::{
+    ExpectedFile, FIRMWARE_SECTION, FirmwareEntry, UploadError, firmware_entry_name, is_replicated, nodes_with_copy,
+};
 
 /// A firmware version of a product.
 #[derive(Debug, Serialize, ToSchema)]
@@ -29,9 +32,9 @@ pub struct FirmwareView {
     size: u64,
     md5: String,
     sha256: String,
-    /// The module of the device that the firmware is for; null for the device itself.
+    /// The device module that the firmware is for. Null for the whole device.
     module: Option<String>,
-    /// Milliseconds since 1970.
+    /// When the firmware was uploaded, in milliseconds since the Unix epoch.
     created_at: u64,
     /// The nodes that have the file.
     nodes: Vec<String>,
@@ -49,7 +52,7 @@ pub struct UploadQuery {
     md5: Option<String>,
     /// The expected SHA-256 checksum, in hexadecimal.
     sha256: Option<String>,
-    /// The module of the device that the firmware is for. By default the device itself.
+    /// The device module that the firmware is for. By default the whole device.
     module: Option<String>,
 }
 
@@ -66,9 +69,7 @@ fn firmware_view(roster: &Roster, version: &str, value: &Bytes) -> Result<Firmwa
     params(("product_key" = String, Path, description = "The product's key"), ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<FirmwareView>),
-        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such product", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn list_firmware(
@@ -78,18 +79,18 @@ pub async fn list_firmware(
 ) -> Result<Json<List<FirmwareView>>, Problem> {
     find_entry(&state, PRODUCTS_SECTION, &product_key)?;
     let roster: Roster = state.cluster()?.roster().clone();
-    list_entries_with_prefix(&state, FIRMWARE_SECTION, &format!("{product_key}/"), &query, |version, value| firmware_view(&roster, version, value))
+    list_entries_with_prefix(&state, FIRMWARE_SECTION, &format!("{product_key}/"), &query, |version, value| {
+        firmware_view(&roster, version, value)
+    })
 }
 
-/// Shows a firmware version.
+/// Returns a firmware version.
 #[utoipa::path(
     get, operation_id = "firmware", path = "/api/v1/products/{product_key}/firmware/{version}", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key"), ("version" = String, Path, description = "The firmware's version")),
     responses(
         (status = 200, description = "The entry", body = FirmwareView),
-        (status = 400, description = "The version is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
+        BadRequest, NotFound, NodeStarting,
     )
 )]
 pub async fn get_firmware(
@@ -102,13 +103,14 @@ pub async fn get_firmware(
 }
 
 fn find_firmware(state: &AdminState, product_key: &str, version: &str) -> Result<Bytes, Problem> {
-    let value = state.cluster()?.roster().registry_entry(FIRMWARE_SECTION, &firmware_entry_name(product_key, version)).cloned();
+    let value =
+        state.cluster()?.roster().registry_entry(FIRMWARE_SECTION, &firmware_entry_name(product_key, version)).cloned();
     value.ok_or_else(|| entry_not_found(&format!("products/{product_key}/firmware"), version))
 }
 
-/// Uploads a firmware version. The body is the file.
+/// Uploads a firmware version. The request body is the file.
 ///
-/// The answer comes when a majority of the nodes has the file.
+/// The response is sent once a majority of the nodes has the file.
 #[utoipa::path(
     put, operation_id = "upload", path = "/api/v1/products/{product_key}/firmware/{version}", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key"),
@@ -116,13 +118,11 @@ fn find_firmware(state: &AdminState, product_key: &str, version: &str) -> Result
     request_body(content = String, content_type = "application/octet-stream"),
     responses(
         (status = 201, description = "The firmware was stored", body = FirmwareView),
-        (status = 400, description = "The version is not valid, or the upload broke off", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such product", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "There is a different file of this version already", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "The file does not match the given checksum", body = Problem, content_type = "application/problem+json"),
-        (status = 500, description = "The disk failed", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 400, description = "The version is not valid, or the upload was interrupted"),
+        (status = 409, description = "This version already exists with different content"),
+        (status = 422, description = "The file does not match the given checksum"),
+        (status = 500, description = "The disk failed"),
+        NotFound, BodyTooLarge, ClusterUnavailable,
     )
 )]
 pub async fn upload_firmware(
@@ -140,12 +140,12 @@ pub async fn upload_firmware(
     let expected = ExpectedFile { size, md5, sha256, module: module.filter(|module| module != "default") };
     let uploaded = platform.get()?.upload_firmware(&product_key, &version, expected, body.into_data_stream()).await;
     uploaded.map_err(|error| match error {
-        UploadError::TooLarge(_) => Problem::unprocessable(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
-        UploadError::Mismatch(_) => Problem::unprocessable(StatusCode::UNPROCESSABLE_ENTITY, error.to_string()),
-        UploadError::Interrupted(_) => Problem::bad_request(error.to_string()),
-        UploadError::Disk(_) => Problem::internal(error.to_string()),
-        UploadError::VersionExists => Problem::conflict(error.to_string()),
-        UploadError::NotReplicated | UploadError::Unavailable => Problem::unavailable(error.to_string()),
+        UploadError::TooLarge(_) => Problem::unprocessable(StatusCode::PAYLOAD_TOO_LARGE, error),
+        UploadError::Mismatch(_) => Problem::unprocessable(StatusCode::UNPROCESSABLE_ENTITY, error),
+        UploadError::Interrupted(_) => Problem::bad_request(error),
+        UploadError::Disk(_) => Problem::internal(error),
+        UploadError::VersionExists => Problem::conflict(error),
+        UploadError::NotReplicated | UploadError::Unavailable => Problem::unavailable(error),
     })?;
     let value = find_firmware(&state, &product_key, &version)?;
     let roster: Roster = state.cluster()?.roster().clone();
@@ -158,10 +158,8 @@ pub async fn upload_firmware(
     params(("product_key" = String, Path, description = "The product's key"), ("version" = String, Path, description = "The firmware's version")),
     responses(
         (status = 204, description = "The entry was removed"),
-        (status = 400, description = "The version is not valid", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no entry with this name", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "A campaign still uses this firmware", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "A campaign still uses this firmware"),
+        BadRequest, NotFound, ClusterUnavailable,
     )
 )]
 pub async fn remove_firmware(

@@ -1,4 +1,4 @@
-//! RRPC: requests to a device, which answers at once.
+//! The route for RRPC: a synchronous request to a device, and its response.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use rollcall_admin::Problem;
 use rollcall_admin::extract::ApiJson;
 use rollcall_admin::message::PayloadEncoding;
 use rollcall_admin::registry::entry_not_found;
+use rollcall_admin::responses::{BadRequest, BodyNotJson, InvalidBody};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -15,37 +16,39 @@ use super::PlatformSlot;
 use crate::device::{DEVICES_SECTION, DeviceId};
 use crate::platform::calls::CallError;
 
-/// The longest timeout, in milliseconds.
 const MAX_CALL_TIMEOUT_MS: u64 = 60_000;
 
 /// A request to a device.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = Call)] pub struct RrpcRequest {
+#[schema(as = Call)]
+pub struct RrpcRequest {
     product_key: String,
     device_name: String,
-    /// The content of the request; empty by default.
+    /// The payload of the request. Empty by default.
     #[serde(default)]
     payload: String,
     #[serde(default)]
     encoding: PayloadEncoding,
-    /// One of the device's own topics, such as `/user/get`: the device then gets the request on `/ext/rrpc/ID/user/get`, and
-    /// answers there. By default it gets the request on `/sys/{product_key}/{device_name}/rrpc/request/ID`.
+    /// A custom topic of the device, such as `/user/get`. The device then receives the request on
+    /// `/ext/rrpc/ID/user/get`, and responds there. By default it receives it on
+    /// `/sys/{product_key}/{device_name}/rrpc/request/ID`.
     topic: Option<String>,
-    /// How long the device may take to answer, in milliseconds: 1 to 60000, 5000 by default.
-    #[serde(default = "five_seconds")]
+    /// How long to wait for the response, in milliseconds: 1 to 60000, 5000 by default.
+    #[serde(default = "default_timeout_ms")]
     timeout: u64,
 }
 
-fn five_seconds() -> u64 {
+fn default_timeout_ms() -> u64 {
     5_000
 }
 
 /// The response of the device.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Answered)] pub struct RrpcResponse {
+#[schema(as = Answered)]
+pub struct RrpcResponse {
     payload: String,
-    /// `plain` if the answer is text, otherwise `base64`.
+    /// `plain` if the response is UTF-8 text, otherwise `base64`.
     encoding: PayloadEncoding,
 }
 
@@ -54,13 +57,11 @@ fn five_seconds() -> u64 {
     post, operation_id = "call", path = "/api/v1/rrpc", tag = "devices", request_body = RrpcRequest,
     responses(
         (status = 200, description = "The response", body = RrpcResponse),
-        (status = 400, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "There is no such device", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "The device is not connected", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body was not sent as application/json", body = Problem, content_type = "application/problem+json"),
-        (status = 422, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "There are too many requests at the moment, or the node reaches no majority", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "The device did not answer in time", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "There is no such device"),
+        (status = 409, description = "The device is not connected"),
+        (status = 503, description = "Too many calls are in progress, or the node has no majority"),
+        (status = 504, description = "The device did not respond in time"),
+        BadRequest, BodyNotJson, InvalidBody,
     )
 )]
 pub async fn call_device(
@@ -70,7 +71,9 @@ pub async fn call_device(
     let RrpcRequest { product_key, device_name, payload, encoding, topic, timeout } = request;
     let platform = platform.get()?.clone();
     if !(1..=MAX_CALL_TIMEOUT_MS).contains(&timeout) {
-        return Err(Problem::invalid(format!("timeout: {timeout} is not from 1 to {MAX_CALL_TIMEOUT_MS} (milliseconds)")));
+        return Err(Problem::invalid(format!(
+            "timeout: {timeout} is not from 1 to {MAX_CALL_TIMEOUT_MS} (milliseconds)"
+        )));
     }
     if let Some(topic) = &topic {
         rollcall_proto::topic::validate_name(topic)
@@ -82,9 +85,9 @@ pub async fn call_device(
     let payload = encoding.decode(payload)?;
     let response = platform.call(&device, topic.as_deref(), payload, Duration::from_millis(timeout)).await;
     let response = response.map_err(|error| match error {
-        CallError::Offline => Problem::conflict(error.to_string()),
-        CallError::Timeout => Problem::gateway_timeout(error.to_string()),
-        CallError::TooManyCalls | CallError::Unavailable(_) => Problem::unavailable(error.to_string()),
+        CallError::Offline => Problem::conflict(error),
+        CallError::Timeout => Problem::gateway_timeout(error),
+        CallError::TooManyCalls | CallError::Unavailable(_) => Problem::unavailable(error),
     })?;
     let (payload, encoding) = PayloadEncoding::encode(&response);
     Ok(Json(RrpcResponse { payload, encoding }))
