@@ -1,4 +1,4 @@
-//! The power-cut layer loses what was not synced and nothing else, and what the storage acknowledges survives it.
+//! The power-cut layer discards exactly the unsynced writes, and everything that the storage acknowledges survives it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
@@ -14,7 +14,7 @@ use rollcall_storage::{EventLog, EventLogOptions, RaftLog, RaftLogOptions, Snaps
 use rustix::process::{Signal, getpid, kill_process};
 use tempfile::TempDir;
 
-/// Names the script that this program runs when it is a child of its own.
+/// Selects the script that this test binary runs when it is started as a child process.
 const SCRIPT_ENV_VAR: &str = "POWERCUT_TEST_SCRIPT";
 const DIR_ENV_VAR: &str = "POWERCUT_TEST_FOLDER";
 /// The test that a child process is started with. It calls [`run_script_if_child`] first.
@@ -23,8 +23,8 @@ const CHILD_ENTRY_TEST: &str = "a_process_without_the_layer_is_left_alone";
 /// In a child process, runs its script and then dies by SIGKILL. Otherwise does nothing.
 fn run_script_if_child() {
     let Some(script) = std::env::var_os(SCRIPT_ENV_VAR) else { return };
-    let folder = std::env::var_os(DIR_ENV_VAR).expect("a folder to work in");
-    let dir = Path::new(&folder);
+    let temp_dir = std::env::var_os(DIR_ENV_VAR).expect("missing directory variable");
+    let dir = Path::new(&temp_dir);
     match script.to_str() {
         Some("content") => change_content(dir),
         Some("names") => change_names(dir),
@@ -32,31 +32,35 @@ fn run_script_if_child() {
         Some("storage") => write_storage_forever(dir),
         other => panic!("no script {other:?}"),
     }
-    kill_process(getpid(), Signal::KILL).expect("a process can kill itself");
+    kill_process(getpid(), Signal::KILL).expect("failed to send SIGKILL");
 }
 
 fn spawn_script(script: &str, dir: &Path, env: Vec<(String, String)>) -> Child {
-    let mut command = Command::new(std::env::current_exe().expect("a running program has a path"));
-    command.args(["--exact", CHILD_ENTRY_TEST, "--nocapture"]).env(SCRIPT_ENV_VAR, script).env(DIR_ENV_VAR, dir).envs(env);
-    command.stdout(Stdio::piped()).spawn().expect("the child starts")
+    let mut command = Command::new(std::env::current_exe().expect("failed to get path of test binary"));
+    command
+        .args(["--exact", CHILD_ENTRY_TEST, "--nocapture"])
+        .env(SCRIPT_ENV_VAR, script)
+        .env(DIR_ENV_VAR, dir)
+        .envs(env);
+    command.stdout(Stdio::piped()).spawn().expect("failed to spawn child process")
 }
 
-/// Runs a script to the SIGKILL at its end.
+/// Runs a script in a child process, until the SIGKILL at its end.
 fn run_script(script: &str, dir: &Path, env: Vec<(String, String)>) {
-    let output = spawn_script(script, dir, env).wait_with_output().expect("the child ends");
+    let output = spawn_script(script, dir, env).wait_with_output().expect("failed to wait for child process");
     assert_eq!(output.status.signal(), Some(9), "{script}: {}", String::from_utf8_lossy(&output.stdout));
 }
 
-/// A folder with some files that have long been durable.
+/// Creates a directory with some files that are already durable.
 fn prepare_disk() -> (TempDir, std::path::PathBuf, PowerCut) {
-    let folder = tempfile::Builder::new().prefix("rollcall-powercut-").tempdir().expect("a temporary folder");
-    let dir = folder.path().join("disk");
-    fs::create_dir(&dir).expect("the folder is ours");
+    let temp_dir = tempfile::Builder::new().prefix("rollcall-powercut-").tempdir().expect("failed to create temp dir");
+    let dir = temp_dir.path().join("disk");
+    fs::create_dir(&dir).expect("failed to prepare directory");
     for name in ["overwritten", "emptied", "shortened", "lengthened", "renamed", "replaced", "removed", "kept"] {
-        fs::write(dir.join(name), original_content(name)).expect("the folder is ours");
+        fs::write(dir.join(name), original_content(name)).expect("failed to prepare directory");
     }
     let power = PowerCut::for_data_dir(&dir);
-    (folder, dir, power)
+    (temp_dir, dir, power)
 }
 
 fn original_content(name: &str) -> Vec<u8> {
@@ -68,34 +72,34 @@ fn read(path: &Path) -> Vec<u8> {
 }
 
 fn open(path: &Path) -> File {
-    OpenOptions::new().read(true).write(true).open(path).expect("the file is there")
+    OpenOptions::new().read(true).write(true).open(path).expect("failed to open file")
 }
 
 fn overwrite(dir: &Path, bytes: &[u8]) {
-    open(&dir.join("overwritten")).write_all_at(bytes, 100).expect("the disk takes it");
+    open(&dir.join("overwritten")).write_all_at(bytes, 100).expect("failed to write to disk");
 }
 
-/// Each change once synced, and then one that is not.
+/// Makes each kind of change once with a sync, and then again without one.
 fn change_content(dir: &Path) {
     let overwritten = open(&dir.join("overwritten"));
-    overwritten.write_all_at(b"durable", 100).expect("the disk takes it");
-    overwritten.sync_data().expect("the disk syncs");
-    overwritten.write_all_at(b"lost", 103).expect("the disk takes it");
-    overwritten.write_all_at(b"lost", 4998).expect("the disk takes it");
+    overwritten.write_all_at(b"durable", 100).expect("failed to write to disk");
+    overwritten.sync_data().expect("failed to sync");
+    overwritten.write_all_at(b"lost", 103).expect("failed to write to disk");
+    overwritten.write_all_at(b"lost", 4998).expect("failed to write to disk");
 
-    let lengthened = OpenOptions::new().append(true).open(dir.join("lengthened")).expect("the file is there");
-    (&lengthened).write_all(b"durable").expect("the disk takes it");
-    lengthened.sync_all().expect("the disk syncs");
-    (&lengthened).write_all(b"lost").expect("the disk takes it");
+    let lengthened = OpenOptions::new().append(true).open(dir.join("lengthened")).expect("failed to open file");
+    (&lengthened).write_all(b"durable").expect("failed to write to disk");
+    lengthened.sync_all().expect("failed to sync");
+    (&lengthened).write_all(b"lost").expect("failed to write to disk");
 
     let shortened = open(&dir.join("shortened"));
-    shortened.set_len(3000).expect("the disk takes it");
-    shortened.sync_all().expect("the disk syncs");
-    shortened.set_len(10).expect("the disk takes it");
-    shortened.write_all_at(b"lost", 50).expect("the disk takes it");
+    shortened.set_len(3000).expect("failed to write to disk");
+    shortened.sync_all().expect("failed to sync");
+    shortened.set_len(10).expect("failed to write to disk");
+    shortened.write_all_at(b"lost", 50).expect("failed to write to disk");
 
-    let mut emptied = File::create(dir.join("emptied")).expect("the disk takes it");
-    emptied.write_all(b"lost").expect("the disk takes it");
+    let mut emptied = File::create(dir.join("emptied")).expect("failed to write to disk");
+    emptied.write_all(b"lost").expect("failed to write to disk");
 }
 
 fn check_content(dir: &Path, synced: bool) {
@@ -114,27 +118,27 @@ fn check_content(dir: &Path, synced: bool) {
 }
 
 fn create_synced(path: &Path) {
-    let mut file = File::create(path).expect("the disk takes it");
-    file.write_all(b"new").expect("the disk takes it");
-    file.sync_all().expect("the disk syncs");
+    let mut file = File::create(path).expect("failed to write to disk");
+    file.write_all(b"new").expect("failed to write to disk");
+    file.sync_all().expect("failed to sync");
 }
 
 fn sync_dir(dir: &Path) {
-    File::open(dir).expect("the folder is there").sync_all().expect("the disk syncs");
+    File::open(dir).expect("failed to open directory").sync_all().expect("failed to sync");
 }
 
 fn change_names(dir: &Path) {
-    fs::create_dir(dir.join("durable-folder")).expect("the disk takes it");
+    fs::create_dir(dir.join("durable-folder")).expect("failed to write to disk");
     create_synced(&dir.join("published.tmp"));
-    fs::rename(dir.join("published.tmp"), dir.join("published")).expect("the disk takes it");
+    fs::rename(dir.join("published.tmp"), dir.join("published")).expect("failed to write to disk");
     sync_dir(dir);
 
     create_synced(&dir.join("created"));
     create_synced(&dir.join("replaced.tmp"));
-    fs::rename(dir.join("replaced.tmp"), dir.join("replaced")).expect("the disk takes it");
-    fs::rename(dir.join("renamed"), dir.join("renamed-away")).expect("the disk takes it");
-    fs::remove_file(dir.join("removed")).expect("the disk takes it");
-    fs::create_dir(dir.join("lost-folder")).expect("the disk takes it");
+    fs::rename(dir.join("replaced.tmp"), dir.join("replaced")).expect("failed to write to disk");
+    fs::rename(dir.join("renamed"), dir.join("renamed-away")).expect("failed to write to disk");
+    fs::remove_file(dir.join("removed")).expect("failed to write to disk");
+    fs::create_dir(dir.join("lost-folder")).expect("failed to write to disk");
     create_synced(&dir.join("lost-folder/file"));
     sync_dir(&dir.join("lost-folder"));
     create_synced(&dir.join("durable-folder/file"));
@@ -144,7 +148,7 @@ fn change_names(dir: &Path) {
 
 fn check_names(dir: &Path, synced: bool) {
     for lost in ["created", "published.tmp", "replaced.tmp", "renamed-away", "lost-folder", "durable-folder/lost"] {
-        assert!(!dir.join(lost).exists(), "{lost} is there");
+        assert!(!dir.join(lost).exists(), "{lost} still exists");
     }
     for kept in ["renamed", "replaced", "removed", "kept"] {
         assert_eq!(read(&dir.join(kept)), original_content(kept), "{kept}");
@@ -159,17 +163,17 @@ fn check_names(dir: &Path, synced: bool) {
 fn synced_write_survives_and_unsynced_write_is_undone() {
     let (_temp_dir, dir, power) = prepare_disk();
     run_script("content", &dir, power.env());
-    assert_eq!(read(&dir.join("emptied")), b"lost", "the layer must not be what loses it before the cut");
+    assert_eq!(read(&dir.join("emptied")), b"lost", "the write is visible until the cut");
     assert!(power.cut().writes > 0);
     check_content(&dir, true);
-    assert_eq!(power.cut(), DiscardedChanges::default(), "a cut has nothing to undo twice");
+    assert_eq!(power.cut(), DiscardedChanges::default(), "a second cut has nothing to undo");
 }
 
 #[test]
 fn directory_changes_survive_only_if_directory_was_synced() {
     let (_temp_dir, dir, power) = prepare_disk();
     run_script("names", &dir, power.env());
-    assert!(!dir.join("removed").exists(), "the layer must not be what undoes it before the cut");
+    assert!(!dir.join("removed").exists(), "the removal is visible until the cut");
     assert!(power.cut().dir_changes >= 7);
     check_names(&dir, true);
 }
@@ -210,43 +214,44 @@ fn payload(index: u64) -> Bytes {
 
 fn open_raft_log(dir: &Path) -> RaftLog {
     let options = RaftLogOptions { segment_size_bytes: 16 << 10, ..RaftLogOptions::default() };
-    RaftLog::open(&dir.join("raft-log"), options).expect("the log opens")
+    RaftLog::open(&dir.join("raft-log"), options).expect("failed to open Raft log")
 }
 
 fn open_event_log(dir: &Path) -> EventLog {
     let options = EventLogOptions { segment_size_bytes: 8 << 10 };
-    EventLog::open(&dir.join("events"), options).expect("the events open")
+    EventLog::open(&dir.join("events"), options).expect("failed to open event log")
 }
 
 fn open_snapshots(dir: &Path) -> SnapshotStore {
-    SnapshotStore::open(&dir.join("snapshots"), 1).expect("the snapshots open")
+    SnapshotStore::open(&dir.join("snapshots"), 1).expect("failed to open snapshots")
 }
 
-/// Appends for ever, with snapshots and purges, and says what is durable.
+/// Appends forever, with snapshots and purges, and prints each position once it is durable.
 fn write_storage_forever(dir: &Path) {
     let log = open_raft_log(dir);
     let events = open_event_log(dir);
     let snapshots = open_snapshots(dir);
     for index in log.group_state(1).last_index.map_or(0, |last| last + 1).. {
         let (tx, rx) = mpsc::channel();
-        log.append(1, vec![(index, payload(index))], move |result| tx.send(result).expect("it is waited for"));
-        rx.recv().expect("an answer").expect("the disk works");
+        log.append(1, vec![(index, payload(index))], move |result| tx.send(result).expect("receiver is waiting"));
+        rx.recv().expect("HTTP request failed").expect("storage operation failed");
         println!("entry {index}");
         let last = events.last_seq();
-        events.append(&[(last + 1, payload(last + 1))]).expect("the disk works");
+        events.append(&[(last + 1, payload(last + 1))]).expect("storage operation failed");
         if index % 20 == 19 {
-            events.sync().expect("the disk works");
+            events.sync().expect("storage operation failed");
             println!("event {}", last + 1);
-            events.retain(50).expect("the disk works");
-            let mut snapshot = snapshots.begin().expect("the disk works");
-            snapshot.write_all(&payload(index)).expect("the disk works");
-            snapshot.finish(index, b"").expect("the disk works");
+            events.retain(50).expect("storage operation failed");
+            let mut snapshot = snapshots.begin().expect("storage operation failed");
+            snapshot.write_all(&payload(index)).expect("storage operation failed");
+            snapshot.finish(index, b"").expect("storage operation failed");
             println!("snapshot {index}");
-            log.purge(1, index.saturating_sub(30), Bytes::new()).expect("the log takes it");
+            log.purge(1, index.saturating_sub(30), Bytes::new()).expect("failed to purge log");
         }
     }
 }
 
+/// The highest positions that a child process has reported as durable.
 #[derive(Debug, Default)]
 struct DurableMarks {
     entry: Option<u64>,
@@ -254,12 +259,17 @@ struct DurableMarks {
     snapshot: Option<u64>,
 }
 
-/// Lets a child use the storage until it has `count` more entries, kills it, and returns what it called durable.
-fn write_storage_and_kill(count: usize, dir: &Path, env: Vec<(String, String)>, mut durable: DurableMarks) -> DurableMarks {
+/// Lets a child write until it has reported `count` more positions, kills it, and returns the updated marks.
+fn write_storage_and_kill(
+    count: usize,
+    dir: &Path,
+    env: Vec<(String, String)>,
+    mut durable: DurableMarks,
+) -> DurableMarks {
     let mut child = spawn_script("storage", dir, env);
     let mut entries = 0;
-    for line in BufReader::new(child.stdout.take().expect("its output is piped")).lines() {
-        let line = line.expect("its output is text");
+    for line in BufReader::new(child.stdout.take().expect("stdout is piped")).lines() {
+        let line = line.expect("failed to read child output");
         match line.split_once(' ').and_then(|(what, number)| Some((what, number.parse().ok()?))) {
             Some(("entry", index)) => durable.entry = Some(index),
             Some(("event", seq)) => durable.event = seq,
@@ -268,10 +278,10 @@ fn write_storage_and_kill(count: usize, dir: &Path, env: Vec<(String, String)>, 
         }
         entries += 1;
         if entries == count {
-            child.kill().expect("SIGKILL reaches the child");
+            child.kill().expect("failed to send SIGKILL");
         }
     }
-    assert_eq!(child.wait().expect("the child ends").signal(), Some(9));
+    assert_eq!(child.wait().expect("failed to wait for child process").signal(), Some(9));
     durable
 }
 
@@ -281,14 +291,18 @@ fn durable_storage_writes_survive_power_cuts_and_kills() {
     let mut durable = DurableMarks::default();
     for round in 0..8 {
         durable = write_storage_and_kill(37 + 13 * round, &dir, power.env(), durable);
-        // Now and then the process alone dies, and the power is cut in its next life.
+        // In some rounds only the process is killed, and the power is cut after its next run.
         if round % 3 == 1 {
             continue;
         }
         power.cut();
         let log = open_raft_log(&dir);
-        let entries = log.read(1, 0..u64::MAX, u64::MAX).expect("the log can be read");
-        assert!(log.group_state(1).last_index >= durable.entry, "{durable:?}, but the last is {:?}", log.group_state(1).last_index);
+        let entries = log.read(1, 0..u64::MAX, u64::MAX).expect("failed to read Raft log");
+        assert!(
+            log.group_state(1).last_index >= durable.entry,
+            "{durable:?}, but the last is {:?}",
+            log.group_state(1).last_index
+        );
         assert!(entries.iter().all(|(index, found)| *found == payload(*index)));
         let events = open_event_log(&dir);
         assert!(events.last_seq() >= durable.event, "{durable:?}, but the last is {}", events.last_seq());

@@ -1,4 +1,6 @@
-//! What goes wrong, each for as long as the value lives that it is given as.
+//! Faults and loads that make alerts fire.
+//!
+//! A function that returns a guard keeps its fault active until the guard is dropped.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -6,7 +8,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::{NumberedLoad, set_sink};
 use rollcall_tests::node::TestNode;
@@ -16,12 +18,12 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-/// Clients that stay and do nothing, so that limits near their number mean something.
+/// Idle clients to connect, so that a limit can be set just above the connection count.
 pub const IDLE_CLIENTS: usize = 300;
-/// Clients that fall silent at the same time: more than ten and a twentieth are an alert.
+/// Clients that time out together. The alert needs more than ten, and more than 5 % of all clients.
 const SILENT_CLIENTS: usize = 40;
 
-/// Clients at work until this is dropped.
+/// A task that runs clients until it is dropped.
 pub struct BackgroundLoad(JoinHandle<()>);
 
 impl BackgroundLoad {
@@ -44,20 +46,21 @@ fn rate_limiter(period: Duration) -> Interval {
 }
 
 pub async fn connect_idle_clients(node: SocketAddr) -> Vec<RawClient> {
-    let mut staying = Vec::new();
+    let mut clients = Vec::new();
     for number in 0..IDLE_CLIENTS {
-        staying.push(RawClient::connect(node, &ClientOptions::v5(format!("staying-{number}"))).await);
+        clients.push(RawClient::connect(node, &ClientOptions::v5(format!("staying-{number}"))).await);
     }
-    staying
+    clients
 }
 
-/// They promise a sign of life each second, and give none.
+/// Keeps connecting clients with a keep alive of one second that never send a packet.
 pub fn cause_keep_alive_timeouts(node: SocketAddr) -> BackgroundLoad {
     BackgroundLoad::spawn(async move {
         loop {
             let mut silent = Vec::new();
             for number in 0..SILENT_CLIENTS {
-                silent.push(RawClient::connect(node, &ClientOptions::v5(format!("silent-{number}")).keep_alive(1)).await);
+                silent
+                    .push(RawClient::connect(node, &ClientOptions::v5(format!("silent-{number}")).keep_alive(1)).await);
             }
             for client in &mut silent {
                 client.wait_for_close(HANG_TIMEOUT).await;
@@ -66,18 +69,19 @@ pub fn cause_keep_alive_timeouts(node: SocketAddr) -> BackgroundLoad {
     })
 }
 
+/// Keeps connecting with a client id that is too long.
 pub fn cause_refused_connections(node: SocketAddr) -> BackgroundLoad {
     BackgroundLoad::spawn(async move {
         let mut pace = rate_limiter(Duration::from_millis(50));
         loop {
             let refused = RawClient::try_connect(node, &ClientOptions::v5("x".repeat(200))).await;
-            assert!(refused.is_ok(), "it is told so");
+            assert!(refused.is_ok(), "expected a CONNACK");
             pace.tick().await;
         }
     })
 }
 
-/// One reads nothing of what another publishes.
+/// Floods a subscriber that never reads.
 pub fn cause_dropped_messages(node: SocketAddr) -> BackgroundLoad {
     BackgroundLoad::spawn(async move {
         let mut subscriber = RawClient::connect(node, &ClientOptions::v5("deaf")).await;
@@ -92,7 +96,7 @@ pub fn cause_dropped_messages(node: SocketAddr) -> BackgroundLoad {
     })
 }
 
-/// One entry after the other for a shard's log.
+/// Keeps publishing to an offline session, so that its shard keeps appending log entries.
 pub fn cause_shard_writes(node: SocketAddr) -> BackgroundLoad {
     BackgroundLoad::spawn(async move {
         let mut absent = RawClient::connect(node, &ClientOptions::v5("absent").persistent()).await;
@@ -105,40 +109,42 @@ pub fn cause_shard_writes(node: SocketAddr) -> BackgroundLoad {
     })
 }
 
-/// The cluster may hold hardly more connections than those who stay.
+/// Sets the cluster's connection limit to 5 % above the number of idle clients.
 pub async fn limit_connections(node: &TestNode) {
     let limits = json!({"max_connections": IDLE_CLIENTS + IDLE_CLIENTS / 20});
-    let answer = node.api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("an answer");
-    assert!(answer.status().is_success(), "{}", answer.status());
+    let response = node.api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("HTTP request failed");
+    assert!(response.status().is_success(), "{}", response.status());
 }
 
-/// Messages wait for a sink that is switched off.
+/// Queues messages for a disabled sink.
 pub async fn fill_disabled_sink(cluster: &TestCluster) {
     set_sink(cluster, "off", json!({"type": "file", "messages": ["meters/#"], "enabled": false})).await;
-    NumberedLoad { messages: 3_000, duration: Duration::ZERO }.publish(cluster).await.expect("they are acknowledged");
+    NumberedLoad { messages: 3_000, duration: Duration::ZERO }.publish(cluster).await.expect("publisher task failed");
 }
 
-/// All events there were so far go where nobody listens.
+/// Adds a webhook that replays all events to a closed port.
 pub async fn add_unreachable_sink(node: &TestNode) {
     let sink = json!({"type": "webhook", "url": "http://127.0.0.1:1/", "after": 0});
-    let answer = node.api().request(Method::PUT, "/api/v1/sinks/nobody", Some(&sink)).await.expect("an answer");
-    assert!(answer.status().is_success(), "{}", answer.status());
+    let response =
+        node.api().request(Method::PUT, "/api/v1/sinks/nobody", Some(&sink)).await.expect("HTTP request failed");
+    assert!(response.status().is_success(), "{}", response.status());
 }
 
-/// A process that may open hardly more files than it has open.
+/// Restores the original open-file limit of a process when dropped.
 pub struct LoweredFileLimit(Pid, Rlimit);
 
+/// Lowers the node's open-file limit to 5 % above its current number of open files.
 pub async fn lower_file_limit(node: &TestNode) -> LoweredFileLimit {
     let open = sum_samples(&fetch_samples(&node.api()).await, "process_open_fds", &[]) as u64;
-    let pid = Pid::from_raw(node.pid() as i32).expect("a process id");
-    // The hard limit stays, which is what this process has too.
+    let pid = Pid::from_raw(node.pid() as i32).expect("invalid process id");
+    // Keep the hard limit, which the node inherited from this process.
     let fewer = Rlimit { current: Some(open + open / 20), ..getrlimit(Resource::Nofile) };
-    let before = prlimit(Some(pid), Resource::Nofile, fewer).expect("its limit can be lowered");
+    let before = prlimit(Some(pid), Resource::Nofile, fewer).expect("failed to lower open-file limit");
     LoweredFileLimit(pid, before)
 }
 
 impl Drop for LoweredFileLimit {
     fn drop(&mut self) {
-        prlimit(Some(self.0), Resource::Nofile, self.1).expect("its limit can be raised again");
+        prlimit(Some(self.0), Resource::Nofile, self.1).expect("failed to restore open-file limit");
     }
 }

@@ -1,4 +1,4 @@
-//! What is shipped for Prometheus and Grafana, read as files.
+//! Checks of the alert rules, runbooks and Grafana dashboards that Rollcall ships.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,63 +9,67 @@ use rollcall_tests::node::TestNode;
 use rollcall_tests::prometheus::{Prometheus, alerts_file, promtool};
 use serde_json::{Value, json};
 
-/// The names of the alerts.
+/// Returns the alert names in a rules file, in order.
 pub fn alert_names(rules: &str) -> Vec<String> {
     rules.lines().filter_map(|line| line.trim_start().strip_prefix("- alert: ")).map(str::to_owned).collect()
 }
 
+/// Returns the file name and content of each dashboard.
 fn load_dashboards() -> Vec<(String, Value)> {
-    let folder = workspace_root().join("helm/rollcall/files/dashboards");
-    let files = fs::read_dir(folder).expect("the dashboards are there").map(|file| file.expect("a file").path());
+    let dir = workspace_root().join("helm/rollcall/files/dashboards");
+    let files =
+        fs::read_dir(dir).expect("failed to list dashboards").map(|file| file.expect("failed to access file").path());
     let read = |path: std::path::PathBuf| {
-        let text = fs::read_to_string(&path).expect("a dashboard");
-        let name = path.file_name().expect("a name").to_string_lossy().into_owned();
+        let text = fs::read_to_string(&path).expect("failed to read dashboard");
+        let name = path.file_name().expect("missing name").to_string_lossy().into_owned();
         (name, serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display())))
     };
     files.map(read).collect()
 }
 
-/// Each panel's title with one of its queries.
+/// Returns a `(panel title, query)` pair for every query of every dashboard.
 fn panel_queries() -> Vec<(String, String)> {
     let mut found = Vec::new();
     for (name, dashboard) in load_dashboards() {
-        for panel in dashboard["panels"].as_array().expect("panels") {
-            for target in panel["targets"].as_array().expect("targets") {
-                let title = format!("{name}: {}", panel["title"].as_str().expect("a title"));
-                found.push((title, target["expr"].as_str().expect("a query").to_owned()));
+        for panel in dashboard["panels"].as_array().expect("dashboard has no panels") {
+            for target in panel["targets"].as_array().expect("panel has no targets") {
+                let title = format!("{name}: {}", panel["title"].as_str().expect("missing title"));
+                found.push((title, target["expr"].as_str().expect("missing query").to_owned()));
             }
         }
     }
     found
 }
 
-/// As Grafana asks it, of all nodes. The cluster under test has no namespace.
+/// Substitutes the variables of a query as Grafana does with all nodes selected. The test cluster has no namespace.
 fn substitute_variables(query: &str) -> String {
     let variables = [("$__rate_interval", "5s"), ("$namespace", ""), ("$job", "rollcall"), ("$instance", ".*")];
     variables.iter().fold(query.to_owned(), |query, (name, value)| query.replace(name, value))
 }
 
-/// Every panel has something to show in a cluster at work; what only shows something in trouble is asked without that
-/// condition.
+/// Asserts that every panel's query returns data for a busy cluster.
+///
+/// A trailing `> 0`, which hides a series while nothing is wrong, is removed first.
 pub async fn assert_panels_have_data(prometheus: &Prometheus) {
     for (title, query) in panel_queries() {
         let query = substitute_variables(query.strip_suffix(" > 0").unwrap_or(&query));
         let found = prometheus.query(&query).await.unwrap_or_else(|error| panic!("{title}: {error}"));
-        assert!(!found.is_empty(), "{title} shows nothing: {query}");
+        assert!(!found.is_empty(), "{title} has no data: {query}");
     }
 }
 
-/// Every alert's link leads to its section, without a token.
+/// Asserts that the node serves the runbook page without a token, with a section for every alert.
 pub async fn assert_runbooks_are_served(node: &TestNode, rules: &str) {
-    let page =
-        reqwest::get(format!("http://127.0.0.1:{}/docs/runbooks", node.spec.http_port)).await.expect("an answer");
-    let page = page.error_for_status().expect("the runbooks").text().await.expect("a page");
+    let page = reqwest::get(format!("http://127.0.0.1:{}/docs/runbooks", node.spec.http_port))
+        .await
+        .expect("HTTP request failed");
+    let page = page.error_for_status().expect("failed to get runbooks").text().await.expect("failed to get page");
     for name in alert_names(rules) {
         assert!(page.contains(&format!("<h2 id=\"{}\">{name}</h2>", name.to_lowercase())), "{name}: {page}");
     }
 }
 
-/// All metrics that a text names.
+/// Returns the metric names that occur in `text`.
 fn metric_names_in(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| word.starts_with("rollcall_") || word.starts_with("process_")).collect()
@@ -79,21 +83,21 @@ fn alerts_and_dashboards_use_only_known_metrics() {
             if let MetricKind::Histogram(_) = metric.kind { &["_bucket", "_sum", "_count"] } else { &[""] };
         known.extend(endings.iter().map(|ending| format!("{}{ending}", metric.name)));
     }
-    let rules = fs::read_to_string(alerts_file()).expect("the rules are there");
+    let rules = fs::read_to_string(alerts_file()).expect("failed to read alert rules");
     let queries = panel_queries().into_iter().map(|(_, query)| query);
     for text in queries.chain([rules]) {
-        let strange: Vec<&str> = metric_names_in(&text).into_iter().filter(|name| !known.contains(*name)).collect();
-        assert!(strange.is_empty(), "{strange:?} in {text}");
+        let unknown: Vec<&str> = metric_names_in(&text).into_iter().filter(|name| !known.contains(*name)).collect();
+        assert!(unknown.is_empty(), "{unknown:?} in {text}");
     }
 }
 
 #[test]
 fn alerts_and_runbooks_match_one_to_one() {
-    let rules = fs::read_to_string(alerts_file()).expect("the rules are there");
-    let runbooks = fs::read_to_string(workspace_root().join("docs/runbooks.md")).expect("the runbooks are there");
+    let rules = fs::read_to_string(alerts_file()).expect("failed to read alert rules");
+    let runbooks = fs::read_to_string(workspace_root().join("docs/runbooks.md")).expect("failed to read runbooks");
     let sections = runbooks.lines().filter_map(|line| line.strip_prefix("## "));
     let sections: Vec<&str> = sections.filter(|title| title.starts_with("Rollcall")).collect();
-    assert_eq!(alert_names(&rules), sections, "in the same order");
+    assert_eq!(alert_names(&rules), sections, "runbook sections must match the alerts, in order");
     for name in sections {
         for annotation in ["runbook: docs/runbooks.md", "runbook_url: http://127.0.0.1:8080/docs/runbooks"] {
             let place = format!("{annotation}#{}", name.to_lowercase());
@@ -104,8 +108,9 @@ fn alerts_and_runbooks_match_one_to_one() {
 
 #[test]
 fn every_alert_has_firing_and_non_firing_test_case() {
-    let rules = fs::read_to_string(alerts_file()).expect("the rules are there");
-    let cases = fs::read_to_string(workspace_root().join("tests/tests/alerts/rules.yaml")).expect("the cases are there");
+    let rules = fs::read_to_string(alerts_file()).expect("failed to read alert rules");
+    let cases =
+        fs::read_to_string(workspace_root().join("tests/tests/alerts/rules.yaml")).expect("failed to read rule tests");
     let cases: Vec<(&str, bool)> = cases
         .split("alertname: ")
         .skip(1)
@@ -113,7 +118,7 @@ fn every_alert_has_firing_and_non_firing_test_case() {
         .collect();
     for name in alert_names(&rules) {
         for fires in [true, false] {
-            assert!(cases.contains(&(&*name, fires)), "{name}: no case in which it fires is {fires}");
+            assert!(cases.contains(&(&*name, fires)), "{name}: no test case with fires = {fires}");
         }
     }
 }
@@ -129,11 +134,11 @@ fn dashboard_queries_are_valid_promql() {
     let rule = |(number, (_, query)): (usize, (String, String))| json!({"record": format!("query:{number}"), "expr": substitute_variables(&query)});
     let rules: Vec<Value> = panel_queries().into_iter().enumerate().map(rule).collect();
     assert!(rules.len() > 40, "{}", rules.len());
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
     // JSON is YAML.
-    let file = folder.path().join("queries.yaml");
+    let file = dir.path().join("queries.yaml");
     let groups = json!({"groups": [{"name": "dashboards", "rules": rules}]});
-    fs::write(&file, groups.to_string()).expect("the file is written");
+    fs::write(&file, groups.to_string()).expect("failed to write file");
     promtool(&["check", "rules"], &file);
 }
 
@@ -155,7 +160,7 @@ fn dashboard_and_panel_ids_are_unique() {
     let uids: BTreeSet<&str> = all.iter().filter_map(|(_, dashboard)| dashboard["uid"].as_str()).collect();
     assert_eq!(uids.len(), all.len());
     for (name, dashboard) in &all {
-        let panels = dashboard["panels"].as_array().expect("panels");
+        let panels = dashboard["panels"].as_array().expect("dashboard has no panels");
         let ids: BTreeSet<u64> = panels.iter().filter_map(|panel| panel["id"].as_u64()).collect();
         assert_eq!(ids.len(), panels.len(), "{name}");
     }

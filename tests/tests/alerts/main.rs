@@ -1,5 +1,6 @@
-//! The alert rules and dashboards that are shipped: they name what is there, and every alert fires when its cause is.
-//! Needs Prometheus, which `cargo xtask` installs, and root.
+//! Tests of the shipped alert rules and dashboards: they use only existing metrics, and every alert fires on its cause.
+//!
+//! They need Prometheus, which `cargo xtask` installs, and root.
 
 mod causes;
 mod files;
@@ -12,7 +13,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use rollcall_chaos::clock::SkewedClock;
-use rollcall_chaos::disk::{InjectedErrno, DiskOperation, SmallDisk, FaultyDisk, damage};
+use rollcall_chaos::disk::{DiskOperation, FaultyDisk, InjectedErrno, SmallDisk, damage};
 use rollcall_chaos::net::LinkCondition;
 use rollcall_tests::authority::TestCa;
 use rollcall_tests::cluster::TestCluster;
@@ -20,19 +21,21 @@ use rollcall_tests::patience::until;
 use rollcall_tests::ports;
 use rollcall_tests::prometheus::{Prometheus, alerts_file, minutes_to_seconds};
 
-/// The longest `for` and all ranges but one are ten minutes, here seconds, one after the other.
+/// How long an alert may take to fire.
+///
+/// The longest `for` and all ranges but one are ten minutes. The test scales minutes to seconds, and the two add up.
 const FIRING_TIMEOUT: Duration = Duration::from_secs(40);
 
 async fn wait_for_alerts(prometheus: &Prometheus, alerts: &[&str]) {
     until(&format!("{alerts:?} fire"), FIRING_TIMEOUT, || async {
         let fired = prometheus.fired_alerts().await?;
         let missing: Vec<_> = alerts.iter().filter(|name| !fired.contains(**name)).collect();
-        if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?} do not, {fired:?} do")) }
+        if missing.is_empty() { Ok(()) } else { Err(format!("not firing: {missing:?}, firing: {fired:?}")) }
     })
     .await;
 }
 
-/// Two environments, of which each preloads a library.
+/// Merges two sets of environment variables that each preload a library.
 fn merge_preload_envs(one: Vec<(String, String)>, other: Vec<(String, String)>) -> Vec<(String, String)> {
     let preloaded =
         |env: &[(String, String)]| env.iter().find(|(key, _)| key == "LD_PRELOAD").map(|(_, path)| path.clone());
@@ -41,18 +44,21 @@ fn merge_preload_envs(one: Vec<(String, String)>, other: Vec<(String, String)>) 
     rest.chain([("LD_PRELOAD".into(), both.join(":"))]).collect()
 }
 
-/// First Prometheus loses a target, then the node with the failed disk loses data, and then the cluster its majority.
-async fn cause_node_loss_alerts(cluster: &mut TestCluster, prometheus: &Prometheus, leader: usize, sick: usize) {
+/// Removes a scrape target, corrupts the log of the node whose disk failed, and then kills a majority of the nodes.
+async fn cause_node_loss_alerts(cluster: &mut TestCluster, prometheus: &Prometheus, leader: usize, faulty: usize) {
     prometheus.set_targets(&cluster.nodes[..2]);
     wait_for_alerts(prometheus, &["RollcallNodeMissing"]).await;
     prometheus.set_targets(&cluster.nodes);
-    assert!(!prometheus.fired_alerts().await.expect("an answer").contains("RollcallNoLeader"), "only a target was missing");
-    cluster.nodes[sick].kill();
-    FaultyDisk::for_data_dir(&cluster.nodes[sick].spec.data_dir).heal();
-    damage::truncate_log(&cluster.nodes[sick].spec.data_dir).expect("a log");
-    cluster.nodes[sick].spawn();
+    assert!(
+        !prometheus.fired_alerts().await.expect("HTTP request failed").contains("RollcallNoLeader"),
+        "only a target was missing"
+    );
+    cluster.nodes[faulty].kill();
+    FaultyDisk::for_data_dir(&cluster.nodes[faulty].spec.data_dir).heal();
+    damage::truncate_log(&cluster.nodes[faulty].spec.data_dir).expect("failed to modify log files");
+    cluster.nodes[faulty].spawn();
     wait_for_alerts(prometheus, &["RollcallDataDamaged"]).await;
-    cluster.nodes[sick].kill();
+    cluster.nodes[faulty].kill();
     cluster.nodes[leader].kill();
     wait_for_alerts(prometheus, &["RollcallDown", "RollcallNoLeader", "RollcallNoService"]).await;
     prometheus.set_targets(&[]);
@@ -61,16 +67,19 @@ async fn cause_node_loss_alerts(cluster: &mut TestCluster, prometheus: &Promethe
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_alert_fires_on_its_cause() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let soon = Duration::from_secs(3 * 86_400);
-    let identity = TestCa::new(folder.path(), "ca").issue_with_validity("node", soon);
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let validity = Duration::from_secs(3 * 86_400);
+    let identity = TestCa::new(dir.path(), "ca").issue_with_validity("node", validity);
     let clocks = Mutex::new(Vec::new());
     let disks = Mutex::new(Vec::new());
     let (mut cluster, net) = network::start(|spec| {
-        disks.lock().expect("nobody panicked").push(SmallDisk::mount(&spec.data_dir, 400).expect("this runs as root"));
+        disks
+            .lock()
+            .expect("mutex poisoned")
+            .push(SmallDisk::mount(&spec.data_dir, 400).expect("mounting a small disk needs root"));
         let clock = SkewedClock::for_data_dir(&spec.data_dir);
         spec.env = merge_preload_envs(FaultyDisk::for_data_dir(&spec.data_dir).env(), clock.env());
-        clocks.lock().expect("nobody panicked").push(clock);
+        clocks.lock().expect("mutex poisoned").push(clock);
         let tls = [
             "type=tls".to_owned(),
             format!("bind=127.0.0.1:{}", ports::reserve_consecutive(1)),
@@ -83,52 +92,60 @@ async fn every_alert_fires_on_its_cause() {
         spec.settings.extend(once.map(str::to_owned));
     })
     .await;
-    // They go before the folder that they are in.
-    let disks = disks.into_inner().expect("nobody panicked");
-    let rules = std::fs::read_to_string(alerts_file()).expect("the rules are there");
+    // Declared after the cluster, so that the disks are unmounted before its directory is removed.
+    let disks = disks.into_inner().expect("mutex poisoned");
+    let rules = std::fs::read_to_string(alerts_file()).expect("failed to read alert rules");
     let prometheus = Prometheus::start(&cluster, &minutes_to_seconds(&rules), None).await;
-    assert_eq!(prometheus.fired_alerts().await, Ok(BTreeSet::new()), "nothing is wrong yet");
+    assert_eq!(prometheus.fired_alerts().await, Ok(BTreeSet::new()), "no alert fires on a healthy cluster");
     files::assert_runbooks_are_served(&cluster.nodes[0], &rules).await;
 
     causes::fill_disabled_sink(&cluster).await;
     let leader = cluster.leader().await;
-    let [well, sick] = cluster.others(leader)[..] else { panic!("three nodes") };
-    let staying = causes::connect_idle_clients(cluster.nodes[well].mqtt()).await;
-    clocks.lock().expect("nobody panicked")[sick].set_offset(600);
-    let trouble = FaultyDisk::for_data_dir(&cluster.nodes[sick].spec.data_dir);
-    trouble.slow_down(Duration::from_millis(150));
-    net.set_pair(well, sick, LinkCondition::CUT);
-    let few_files = causes::lower_file_limit(&cluster.nodes[well]).await;
-    let led = cluster.nodes[leader].mqtt();
-    let busy = [causes::cause_refused_connections(led), causes::cause_dropped_messages(led), causes::cause_shard_writes(led)];
-    let silent = causes::cause_keep_alive_timeouts(led);
+    let [healthy, faulty] = cluster.others(leader)[..] else { panic!("expected three nodes") };
+    let idle_clients = causes::connect_idle_clients(cluster.nodes[healthy].mqtt()).await;
+    clocks.lock().expect("mutex poisoned")[faulty].set_offset(600);
+    let fault = FaultyDisk::for_data_dir(&cluster.nodes[faulty].spec.data_dir);
+    fault.slow_down(Duration::from_millis(150));
+    net.set_pair(healthy, faulty, LinkCondition::CUT);
+    let file_limit = causes::lower_file_limit(&cluster.nodes[healthy]).await;
+    let leader_address = cluster.nodes[leader].mqtt();
+    let busy = [
+        causes::cause_refused_connections(leader_address),
+        causes::cause_dropped_messages(leader_address),
+        causes::cause_shard_writes(leader_address),
+    ];
+    let silent = causes::cause_keep_alive_timeouts(leader_address);
     wait_for_alerts(&prometheus, &["RollcallKeepAliveTimeouts"]).await;
     drop(silent);
     causes::limit_connections(&cluster.nodes[leader]).await;
     causes::add_unreachable_sink(&cluster.nodes[leader]).await;
-    wait_for_alerts(&prometheus, &["RollcallDiskSlow", "RollcallPeerSilent", "RollcallFenced", "RollcallCertificateExpiring"])
+    wait_for_alerts(
+        &prometheus,
+        &["RollcallDiskSlow", "RollcallPeerSilent", "RollcallFenced", "RollcallCertificateExpiring"],
+    )
+    .await;
+    wait_for_alerts(&prometheus, &["RollcallConnectionsRefused", "RollcallEventsMissing", "RollcallMessagesDropped"])
         .await;
-    wait_for_alerts(&prometheus, &["RollcallConnectionsRefused", "RollcallEventsMissing", "RollcallMessagesDropped"]).await;
     wait_for_alerts(&prometheus, &["RollcallClockWrong"]).await;
     wait_for_alerts(&prometheus, &["RollcallSinkFailing", "RollcallDeadLetters", "RollcallSinkFilling"]).await;
     wait_for_alerts(&prometheus, &["RollcallConnectionsNearLimit", "RollcallFilesNearLimit"]).await;
-    drop(few_files);
+    drop(file_limit);
     net.heal();
-    disks[well].fill(150 << 20);
+    disks[healthy].fill(150 << 20);
     wait_for_alerts(&prometheus, &["RollcallDiskFilling"]).await;
-    disks[well].fill(50 << 20);
+    disks[healthy].fill(50 << 20);
     wait_for_alerts(&prometheus, &["RollcallDiskLow"]).await;
 
-    // Nothing is stored while a disk is low, and the failing node would lack nothing.
-    disks[well].remove_filler();
-    trouble.hang();
+    // Nothing is stored while a disk is low, so the failing node could not fall behind.
+    disks[healthy].remove_filler();
+    fault.hang();
     wait_for_alerts(&prometheus, &["RollcallDiskStalled"]).await;
-    trouble.inject_error(DiskOperation::Sync, InjectedErrno::Io);
+    fault.inject_error(DiskOperation::Sync, InjectedErrno::Io);
     wait_for_alerts(&prometheus, &["RollcallDiskFailed", "RollcallNotReady", "RollcallReplicaBehind"]).await;
     files::assert_panels_have_data(&prometheus).await;
-    drop((staying, busy));
+    drop((idle_clients, busy));
 
-    cause_node_loss_alerts(&mut cluster, &prometheus, leader, sick).await;
+    cause_node_loss_alerts(&mut cluster, &prometheus, leader, faulty).await;
     let all: BTreeSet<String> = files::alert_names(&rules).into_iter().collect();
-    assert_eq!(prometheus.fired_alerts().await, Ok(all), "an alert that nothing here causes");
+    assert_eq!(prometheus.fired_alerts().await, Ok(all), "this test must trigger every alert");
 }

@@ -1,4 +1,4 @@
-//! What people on call are told: one notification for one cause, however many alerts it raises.
+//! Alertmanager sends one notification per cause, however many alerts the cause raises.
 
 use std::fs;
 use std::sync::Mutex;
@@ -12,20 +12,24 @@ use rollcall_tests::patience::until;
 use rollcall_tests::prometheus::{Prometheus, alerts_file, minutes_to_seconds};
 use tokio::time::sleep;
 
-use crate::{wait_for_alerts, network};
+use crate::{network, wait_for_alerts};
 
-/// Alertmanager would send a second notification after one second.
+/// How long to watch for a second notification, which Alertmanager would send after one second.
 const DUPLICATE_WINDOW: Duration = Duration::from_secs(2);
 
-/// Who is told what when something happens that raises all these alerts.
-async fn collect_notifications(cluster: &mut TestCluster, cause: impl FnOnce(&mut TestCluster), raised: &[&str]) -> Vec<Vec<String>> {
-    let rules = fs::read_to_string(alerts_file()).expect("the rules are there");
+/// Applies `cause`, waits for the `raised` alerts, and returns the alert names in each notification.
+async fn collect_notifications(
+    cluster: &mut TestCluster,
+    cause: impl FnOnce(&mut TestCluster),
+    raised: &[&str],
+) -> Vec<Vec<String>> {
+    let rules = fs::read_to_string(alerts_file()).expect("failed to read alert rules");
     let alertmanager = Alertmanager::start().await;
     let prometheus = Prometheus::start(cluster, &minutes_to_seconds(&rules), Some(&alertmanager)).await;
     cause(cluster);
     wait_for_alerts(&prometheus, raised).await;
-    until("somebody is told", Duration::from_secs(20), || async {
-        if alertmanager.notifications().is_empty() { Err("nobody is".to_owned()) } else { Ok(()) }
+    until("a notification arrives", Duration::from_secs(20), || async {
+        if alertmanager.notifications().is_empty() { Err("no notification yet".to_owned()) } else { Ok(()) }
     })
     .await;
     sleep(DUPLICATE_WINDOW).await;
@@ -36,10 +40,13 @@ async fn collect_notifications(cluster: &mut TestCluster, cause: impl FnOnce(&mu
 async fn one_cause_sends_one_notification() {
     let disks = Mutex::new(Vec::new());
     let (mut cluster, net) = network::start(|spec| {
-        disks.lock().expect("nobody panicked").push(SmallDisk::mount(&spec.data_dir, 400).expect("this runs as root"));
+        disks
+            .lock()
+            .expect("mutex poisoned")
+            .push(SmallDisk::mount(&spec.data_dir, 400).expect("mounting a small disk needs root"));
     })
     .await;
-    let disks = disks.into_inner().expect("nobody panicked");
+    let disks = disks.into_inner().expect("mutex poisoned");
 
     let fill = |_: &mut TestCluster| disks.iter().for_each(|disk| disk.fill(50 << 20));
     let full = collect_notifications(&mut cluster, fill, &["RollcallDiskLow"]).await;
@@ -47,7 +54,8 @@ async fn one_cause_sends_one_notification() {
     disks.iter().for_each(SmallDisk::remove_filler);
 
     let cut = |_: &mut TestCluster| (0..3).for_each(|node| net.set_all_links_of(node, LinkCondition::CUT));
-    let alone = collect_notifications(&mut cluster, cut, &["RollcallNoService", "RollcallNoLeader", "RollcallFenced"]).await;
+    let alone =
+        collect_notifications(&mut cluster, cut, &["RollcallNoService", "RollcallNoLeader", "RollcallFenced"]).await;
     assert_eq!(alone, [["RollcallNoService"]], "no node reaches another");
     net.heal();
     cluster.wait_until_all_ready().await;

@@ -1,4 +1,7 @@
-//! The live page in a real browser. `cargo xtask` installs Node's packages and the browser.
+//! Tests of the live page in a real browser. `cargo xtask` installs the Node packages and the browser.
+//!
+//! Most tests start a script that drives the browser. It prints what it has checked and what it needs the test to do,
+//! one line at a time.
 
 mod page;
 mod page_clients;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::external::{RunningProgram, run_bench, clients_dir, command, run_successfully};
+use rollcall_tests::external::{RunningProgram, clients_dir, command, run_bench, run_successfully};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::ChildStdin;
@@ -18,13 +18,14 @@ use crate::PROFILE;
 
 const ADMIN_TOKEN: &str = "let-me-in";
 
-/// Until the page shows a change: five times what is promised.
+/// How long the page may take to show a change: five times the documented delay.
 const UPDATE_DEADLINE: Duration = PROFILE.deadline(Duration::from_secs(5));
 
 const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(90);
 
+/// Writes a line to the standard input of the browser script.
 pub async fn send_line(script: &mut ChildStdin, line: &str) {
-    script.write_all(format!("{line}\n").as_bytes()).await.expect("the script listens");
+    script.write_all(format!("{line}\n").as_bytes()).await.expect("failed to write to script");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -34,10 +35,10 @@ async fn overview_shows_live_changes_and_runs_operator_actions() {
     let mut script = command("node", &[]);
     script.arg(clients_dir().join("page.js")).arg(cluster.scratch_path("browser")).stdin(Stdio::piped());
     let mut script = RunningProgram::start(script);
-    let mut answers = script.child.stdin.take().expect("it is piped");
+    let mut script_input = script.child.stdin.take().expect("stdin is piped");
     let urls: Vec<String> = cluster.nodes.iter().map(|node| node.api().base().to_owned()).collect();
-    send_line(&mut answers, &json!({ "urls": urls, "token": ADMIN_TOKEN }).to_string()).await;
-    let mut complaints = Vec::new();
+    send_line(&mut script_input, &json!({ "urls": urls, "token": ADMIN_TOKEN }).to_string()).await;
+    let mut errors = Vec::new();
     let mut seen = 0;
     let mut clients = Vec::new();
     loop {
@@ -50,46 +51,46 @@ async fn overview_shows_live_changes_and_runs_operator_actions() {
                 let mut client = RawClient::connect(node.mqtt(), &ClientOptions::v5(rest)).await;
                 client.subscribe("plant/7/#", QoS::AtLeastOnce).await;
                 clients.push(client);
-                send_line(&mut answers, "done").await;
+                send_line(&mut script_input, "done").await;
             }
             "burst" => {
-                for number in 0..rest.parse().expect("a number") {
+                for number in 0..rest.parse().expect("expected a number") {
                     let client = ClientOptions::v5(format!("burst-{number}"));
                     RawClient::connect(cluster.nodes[0].mqtt(), &client).await.disconnect().await;
                 }
-                send_line(&mut answers, "done").await;
+                send_line(&mut script_input, "done").await;
             }
             "lose" | "restore" => {
-                let node = &mut cluster.nodes[rest.parse::<usize>().expect("a number")];
+                let node = &mut cluster.nodes[rest.parse::<usize>().expect("expected a number")];
                 if word == "lose" {
                     node.kill()
                 } else {
                     node.spawn()
                 }
-                send_line(&mut answers, "done").await;
+                send_line(&mut script_input, "done").await;
             }
             "seen" => {
-                let (took, what) = rest.split_once(' ').expect("how long it took, and what");
-                let took: u64 = took.parse().expect("milliseconds");
-                // What clients or nodes have to wait for takes its time.
+                let (took, what) = rest.split_once(' ').expect("expected a duration and a description");
+                let took: u64 = took.parse().expect("expected milliseconds");
+                // Changes marked "at last" wait for a timeout of a client or node, so the deadline does not apply.
                 if Duration::from_millis(took) > UPDATE_DEADLINE && !what.starts_with("at last") {
-                    complaints.push(format!("{what}: seen after {took} ms"));
+                    errors.push(format!("{what}: seen after {took} ms"));
                 }
                 seen += 1;
             }
-            "complaint" => complaints.push(rest.to_owned()),
+            "complaint" => errors.push(rest.to_owned()),
             _ => break,
         }
     }
-    assert!(complaints.is_empty(), "{}", complaints.join("\n"));
-    assert!(seen > 10, "it has seen {seen} things alone");
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+    assert!(seen > 10, "the script made only {seen} checks");
 }
 
-/// A thousand events a second: clients that come and go.
+/// Connects and disconnects clients forever, which causes a thousand events per second.
 async fn churn_connections(node: SocketAddr) -> Infallible {
-    let mut turns = interval(Duration::from_millis(20));
+    let mut rounds = interval(Duration::from_millis(20));
     loop {
-        turns.tick().await;
+        rounds.tick().await;
         let passing = (0..10).map(async |number| {
             let client = ClientOptions::v5(format!("passer-{number}"));
             RawClient::connect(node, &client).await.disconnect().await;
@@ -98,20 +99,20 @@ async fn churn_connections(node: SocketAddr) -> Infallible {
     }
 }
 
-/// `SESSIONS=1000000` for as many as are promised; fewer have five times the time.
+/// `SESSIONS=1000000` tests the documented scale. Without `SESSIONS`, the deadline is five times as long.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_are_found_within_deadline_at_scale() {
     let strict = std::env::var("SESSIONS").ok();
     let count = strict.as_deref().unwrap_or("10000");
     let deadline = PROFILE.deadline(Duration::from_millis(if strict.is_some() { 200 } else { 1_000 }));
     let cluster = PROFILE.start(1).await;
-    let made = run_bench(&cluster, &["connect", "--clients", count, "--leave-sessions"]).await;
-    println!("{made}");
-    let mut looking = command("node", &[]);
-    looking.arg(clients_dir().join("page_sessions.js")).arg(cluster.scratch_path("browser"));
-    looking.args([cluster.nodes[0].api().base(), count]);
+    let report = run_bench(&cluster, &["connect", "--clients", count, "--leave-sessions"]).await;
+    println!("{report}");
+    let mut script = command("node", &[]);
+    script.arg(clients_dir().join("page_sessions.js")).arg(cluster.scratch_path("browser"));
+    script.args([cluster.nodes[0].api().base(), count]);
     let output = tokio::select! {
-        output = run_successfully(looking) => output,
+        output = run_successfully(script) => output,
         never = churn_connections(cluster.nodes[0].mqtt()) => match never {},
     };
     let text = String::from_utf8_lossy(&output.stdout);

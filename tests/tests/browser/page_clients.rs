@@ -1,4 +1,4 @@
-//! The clients' views of the live page, used in a browser.
+//! The client views of the live page, in a browser.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::page::send_line;
 
 const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(40);
-/// Between two messages of the client that is recorded.
+/// Time between two messages of the client whose packets are captured.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(300);
 
 fn pump_options(client_id: &str) -> ClientOptions {
@@ -30,24 +30,25 @@ async fn client_views_support_search_packet_capture_and_bulk_actions() {
     }
     let mut clients = HashMap::new();
     for client_id in ["pump-7", "pump-8"] {
-        clients.insert(client_id.to_owned(), RawClient::connect(cluster.nodes[1].mqtt(), &pump_options(client_id)).await);
+        clients
+            .insert(client_id.to_owned(), RawClient::connect(cluster.nodes[1].mqtt(), &pump_options(client_id)).await);
     }
     let mut script = command("node", &[]);
     script.arg(clients_dir().join("page_clients.js")).arg(cluster.scratch_path("browser")).stdin(Stdio::piped());
     script.arg(cluster.nodes[0].api().base()).args(std::env::var_os("PICTURES").as_deref().map(Path::new));
     let mut script = RunningProgram::start(script);
-    let mut answers = script.child.stdin.take().expect("it is piped");
-    let mut complaints = Vec::new();
+    let mut script_input = script.child.stdin.take().expect("stdin is piped");
+    let mut errors = Vec::new();
     let mut seen = 0;
     loop {
-        let asked = Instant::now();
+        let waiting_since = Instant::now();
         let line = loop {
             if let Ok(line) = timeout(PUBLISH_INTERVAL, script.next_line(SCRIPT_LINE_TIMEOUT)).await {
                 break line;
             }
-            assert!(asked.elapsed() < SCRIPT_LINE_TIMEOUT, "the script is silent");
+            assert!(waiting_since.elapsed() < SCRIPT_LINE_TIMEOUT, "timed out waiting for script output");
             if let Some(client) = clients.get_mut("pump-7") {
-                // Once it is blocked, nobody takes it.
+                // Publishing fails once the script has blocked the client.
                 client.try_publish("plant/7/temperature", b"21 degrees").await;
             }
         };
@@ -55,19 +56,19 @@ async fn client_views_support_search_packet_capture_and_bulk_actions() {
         match line.split_once(' ').unwrap_or((&line, "")) {
             ("leave", client_id) => {
                 drop(clients.remove(client_id));
-                send_line(&mut answers, "done").await;
+                send_line(&mut script_input, "done").await;
             }
             ("return", client_id) => {
                 let mut client = RawClient::connect(cluster.nodes[2].mqtt(), &pump_options(client_id)).await;
                 client.subscribe("plant/7/#", QoS::AtMostOnce).await;
                 clients.insert(client_id.to_owned(), client);
-                send_line(&mut answers, "done").await;
+                send_line(&mut script_input, "done").await;
             }
-            ("complaint", what) => complaints.push(what.to_owned()),
+            ("complaint", what) => errors.push(what.to_owned()),
             ("seen", _) => seen += 1,
             _ => break,
         }
     }
-    assert!(complaints.is_empty(), "{}", complaints.join("\n"));
-    assert!(seen >= 19, "it has seen {seen} things alone");
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+    assert!(seen >= 19, "the script made only {seen} checks");
 }

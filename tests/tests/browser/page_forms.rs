@@ -7,7 +7,7 @@ use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{RunningProgram, clients_dir, command};
 
-/// From one thing that the script sees to the next.
+/// Maximum time between two lines of the script's output.
 const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -24,14 +24,14 @@ async fn forms_show_missing_fields_and_preview_disconnects() {
     script.arg(clients_dir().join("page_forms.js")).arg(cluster.scratch_path("browser"));
     script.arg(cluster.nodes[0].api().base()).args(std::env::var_os("PICTURES"));
     let mut script = RunningProgram::start(script);
-    let mut complaints = Vec::new();
+    let mut errors = Vec::new();
     loop {
         let line = script.next_line(SCRIPT_LINE_TIMEOUT).await;
         println!("{line}");
         if line == "done" {
             break;
         }
-        complaints.extend(line.strip_prefix("complaint ").map(str::to_owned));
+        errors.extend(line.strip_prefix("complaint ").map(str::to_owned));
     }
-    assert!(complaints.is_empty(), "{}", complaints.join("\n"));
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
 }

@@ -1,4 +1,4 @@
-//! What the live page shows of the past month, of each node, of sinks and of the cluster's health, used in a browser.
+//! The history, node, sink and health views of the live page, in a browser.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -15,10 +15,12 @@ use crate::page::send_line;
 const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(40);
 const MINUTE_MS: u64 = 60_000;
 
-/// The file of a node that has run for a month: a day of minutes, and 30 days of ten minutes. Each record has eight numbers
-/// and their checksum; its place follows from its time.
+/// Builds the `activity` file of a node that has run for a month.
+///
+/// It holds one day of one-minute records and 30 days of ten-minute records. Each record has eight numbers and a
+/// checksum, and its timestamp determines its position.
 fn month_of_activity() -> Vec<u8> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("system clock is before 1970").as_millis() as u64;
     let mut file = Vec::new();
     for (length, count) in [(MINUTE_MS, 1_440), (10 * MINUTE_MS, 4_320)] {
         let newest = now / length;
@@ -40,7 +42,7 @@ async fn start_with_history() -> TestCluster {
         TestCluster::start_with(3, &["http.token=let-me-in", "http.grafana_url=https://grafana.example.org/"]).await;
     cluster.kill_all();
     for node in &mut cluster.nodes {
-        std::fs::write(node.spec.data_dir.join("activity"), month_of_activity()).expect("it is written");
+        std::fs::write(node.spec.data_dir.join("activity"), month_of_activity()).expect("failed to write file");
         node.spawn();
     }
     cluster.wait_until_all_ready().await;
@@ -52,16 +54,16 @@ async fn page_shows_history_health_and_node_details() {
     let mut cluster = start_with_history().await;
     let api = cluster.nodes[0].api().with_token("let-me-in");
     let sink = json!({ "type": "webhook", "url": "http://127.0.0.1:1/" });
-    api.request(Method::PUT, "/api/v1/sinks/backend", Some(&sink)).await.expect("it is made");
+    api.request(Method::PUT, "/api/v1/sinks/backend", Some(&sink)).await.expect("failed to create sink");
     let file = json!({ "type": "topic", "topic": "presence" });
-    api.request(Method::PUT, "/api/v1/sinks/presence", Some(&file)).await.expect("it is made");
+    api.request(Method::PUT, "/api/v1/sinks/presence", Some(&file)).await.expect("failed to create sink");
     RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump-7")).await.disconnect().await;
     let mut script = command("node", &[]);
     script.arg(clients_dir().join("page_history.js")).arg(cluster.scratch_path("browser")).stdin(Stdio::piped());
     script.arg(api.base()).args(std::env::var_os("PICTURES").as_deref().map(Path::new));
     let mut script = RunningProgram::start(script);
-    let mut answers = script.child.stdin.take().expect("it is piped");
-    let mut complaints = Vec::new();
+    let mut script_input = script.child.stdin.take().expect("stdin is piped");
+    let mut errors = Vec::new();
     let mut seen = 0;
     loop {
         let line = script.next_line(SCRIPT_LINE_TIMEOUT).await;
@@ -69,23 +71,23 @@ async fn page_shows_history_health_and_node_details() {
         match line.split_once(' ').unwrap_or((&line, "")) {
             ("lose", _) => {
                 cluster.nodes[1].kill();
-                send_line(&mut answers, "done").await;
+                send_line(&mut script_input, "done").await;
             }
             ("compare", sentence) => {
                 for arguments in [["health"], ["status"]] {
-                    let told = cluster.ctl(0, &[&["--token", "let-me-in"][..], &arguments].concat(), "").await;
-                    let told = String::from_utf8_lossy(&told.stdout).into_owned();
-                    if !told.starts_with(sentence) {
-                        complaints.push(format!("ctl {arguments:?} does not say {sentence}: {told}"));
+                    let output = cluster.ctl(0, &[&["--token", "let-me-in"][..], &arguments].concat(), "").await;
+                    let output = String::from_utf8_lossy(&output.stdout).into_owned();
+                    if !output.starts_with(sentence) {
+                        errors.push(format!("ctl {arguments:?} does not say {sentence}: {output}"));
                     }
                 }
-                send_line(&mut answers, "done").await;
+                send_line(&mut script_input, "done").await;
             }
-            ("complaint", what) => complaints.push(what.to_owned()),
+            ("complaint", what) => errors.push(what.to_owned()),
             ("seen", _) => seen += 1,
             _ => break,
         }
     }
-    assert!(complaints.is_empty(), "{}", complaints.join("\n"));
-    assert!(seen >= 12, "it has seen {seen} things alone");
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+    assert!(seen >= 12, "the script made only {seen} checks");
 }

@@ -1,4 +1,4 @@
-//! Messages on the live page, as a developer of devices uses it.
+//! Watching and publishing messages on the live page, in a browser.
 
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{clients_dir, command, run_successfully};
@@ -13,6 +13,6 @@ async fn page_streams_and_publishes_messages() {
     let output = run_successfully(script).await;
     let text = String::from_utf8_lossy(&output.stdout);
     println!("{text}");
-    let complaints: Vec<&str> = text.lines().filter(|line| line.starts_with("complaint ")).collect();
-    assert!(complaints.is_empty() && text.lines().any(|line| line == "done"), "{}", complaints.join("\n"));
+    let errors: Vec<&str> = text.lines().filter(|line| line.starts_with("complaint ")).collect();
+    assert!(errors.is_empty() && text.lines().any(|line| line == "done"), "{}", errors.join("\n"));
 }

@@ -1,5 +1,6 @@
-//! People sign in to the live page, with a token or at a provider of OpenID Connect, and out again. Each request of their browser
-//! reaches another node.
+//! Signing in to and out of the live page, with a token or through OpenID Connect.
+//!
+//! A load balancer sends each request of the browser to a different node.
 
 mod balancer;
 mod provider;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use reqwest::header::{COOKIE, HeaderMap, LOCATION, SET_COOKIE};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, Response};
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{RunningProgram, clients_dir, command};
 use rollcall_tests::patience::until;
@@ -18,10 +19,11 @@ use serde_json::{Value, json};
 
 use crate::page::send_line;
 use balancer::RoundRobinBalancer;
-use provider::{CLIENT_ID, TokenFault, USER_PASSWORD, MockOidcProvider, CLIENT_SECRET};
+use provider::{CLIENT_ID, CLIENT_SECRET, MockOidcProvider, TokenFault, USER_PASSWORD};
 
 const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(40);
 
+/// A cluster behind a load balancer, configured to use a mock OpenID Connect provider.
 struct SignInFixture {
     cluster: TestCluster,
     balancer: RoundRobinBalancer,
@@ -29,10 +31,11 @@ struct SignInFixture {
     http: Client,
 }
 
-/// What a browser has after a visit to the provider.
+/// A node's response to the redirect from the provider.
 struct CallbackResponse {
     status: u16,
     text: String,
+    /// The session cookie, if the sign-in succeeded.
     cookie: Option<String>,
 }
 
@@ -53,32 +56,37 @@ impl SignInFixture {
         ];
         let cluster = TestCluster::start_with(3, &settings.each_ref().map(String::as_str)).await;
         balancer.set_nodes(cluster.nodes.iter().map(|node| node.api().base().to_owned()).collect());
-        let http = Client::builder().redirect(Policy::none()).build().expect("an HTTP client");
+        let http = Client::builder().redirect(Policy::none()).build().expect("failed to build HTTP client");
         Self { cluster, balancer, provider, http }
     }
 
     async fn get(&self, url: &str, cookie: &str) -> Response {
-        self.http.get(url).header(COOKIE, cookie).send().await.expect("an answer")
+        self.http.get(url).header(COOKIE, cookie).send().await.expect("HTTP request failed")
     }
 
-    /// Begins at one node, signs in at the provider, and comes back to another node with the address and the cookie that `meddle`
-    /// has had its way with.
+    /// Starts the sign-in at one node, logs in at the provider, and sends the callback to another node.
+    ///
+    /// `tamper` may modify the callback URL and the cookie first.
     async fn sign_in(&self, user: &str, tamper: impl Fn(&mut String, &mut String)) -> CallbackResponse {
         let [first, second] = [0, 1].map(|node| self.cluster.nodes[node].api().base().to_owned());
-        let begun = self.get(&format!("{first}/api/v1/signin/start"), "").await;
-        let form = redirect_location(&begun);
-        let mut ticket = extract_cookies(begun.headers()).join("; ");
+        let started = self.get(&format!("{first}/api/v1/signin/start"), "").await;
+        let form = redirect_location(&started);
+        let mut start_cookie = extract_cookies(started.headers()).join("; ");
         let given = format!("username={user}&password={}", USER_PASSWORD.replace(' ', "+"));
         let request = self.http.post(form).header("content-type", "application/x-www-form-urlencoded").body(given);
-        let signed_in = request.send().await.expect("the provider answers");
-        let mut back = redirect_location(&signed_in).replace(&self.balancer.url, &second);
-        tamper(&mut back, &mut ticket);
-        let answer = self.get(&back, &ticket).await;
-        let cookie = extract_cookies(answer.headers()).into_iter().find(|cookie| cookie.starts_with("rollcall="));
-        CallbackResponse { status: answer.status().as_u16(), cookie, text: answer.text().await.expect("text") }
+        let signed_in = request.send().await.expect("request to provider failed");
+        let mut callback_url = redirect_location(&signed_in).replace(&self.balancer.url, &second);
+        tamper(&mut callback_url, &mut start_cookie);
+        let response = self.get(&callback_url, &start_cookie).await;
+        let cookie = extract_cookies(response.headers()).into_iter().find(|cookie| cookie.starts_with("rollcall="));
+        CallbackResponse {
+            status: response.status().as_u16(),
+            cookie,
+            text: response.text().await.expect("invalid UTF-8"),
+        }
     }
 
-    /// What each node answers somebody with this cookie.
+    /// Returns the status with which each node responds to a request with this cookie.
     async fn statuses_with_cookie(&self, cookie: &str) -> Vec<u16> {
         let mut statuses = Vec::new();
         for node in &self.cluster.nodes {
@@ -88,12 +96,12 @@ impl SignInFixture {
     }
 }
 
-fn redirect_location(answer: &Response) -> String {
-    assert_eq!(answer.status(), 303);
-    answer.headers()[LOCATION].to_str().expect("text").to_owned()
+fn redirect_location(response: &Response) -> String {
+    assert_eq!(response.status(), 303);
+    response.headers()[LOCATION].to_str().expect("invalid UTF-8").to_owned()
 }
 
-/// The cookies that an answer sets, as a browser sends them back.
+/// Returns the cookies that a response sets, in the form in which a browser sends them back.
 fn extract_cookies(headers: &HeaderMap) -> Vec<String> {
     let set = headers.get_all(SET_COOKIE).iter().filter_map(|line| line.to_str().ok());
     let set = set.filter(|line| line.contains("HttpOnly") && !line.contains("Max-Age=0"));
@@ -102,47 +110,57 @@ fn extract_cookies(headers: &HeaderMap) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oidc_session_is_valid_on_every_node_until_sign_out() {
-    let site = SignInFixture::start().await;
-    let api = site.cluster.nodes[2].api().with_token("adm1n");
+    let fixture = SignInFixture::start().await;
+    let api = fixture.cluster.nodes[2].api().with_token("adm1n");
     let user = api.request(Method::PUT, "/api/v1/users/eve", Some(&json!({ "password": "hush" }))).await;
-    assert_eq!(user.expect("an answer").status(), 201);
-    let _client = RawClient::connect(site.cluster.nodes[1].mqtt(), &ClientOptions::v5("pump-7").credentials("eve", "hush")).await;
+    assert_eq!(user.expect("HTTP request failed").status(), 201);
+    let _client =
+        RawClient::connect(fixture.cluster.nodes[1].mqtt(), &ClientOptions::v5("pump-7").credentials("eve", "hush"))
+            .await;
 
     let mut script = command("node", &[]);
-    script.arg(clients_dir().join("page_signin.js")).arg(site.cluster.scratch_path("browser")).stdin(Stdio::piped());
+    script.arg(clients_dir().join("page_signin.js")).arg(fixture.cluster.scratch_path("browser")).stdin(Stdio::piped());
     let mut script = RunningProgram::start(script);
-    let mut answers = script.child.stdin.take().expect("it is piped");
-    send_line(&mut answers, &json!({ "url": site.balancer.url, "password": USER_PASSWORD, "token": "v1ewer" }).to_string()).await;
-    let mut complaints = Vec::new();
+    let mut script_input = script.child.stdin.take().expect("stdin is piped");
+    send_line(
+        &mut script_input,
+        &json!({ "url": fixture.balancer.url, "password": USER_PASSWORD, "token": "v1ewer" }).to_string(),
+    )
+    .await;
+    let mut errors = Vec::new();
     let mut seen = 0;
     loop {
         let line = script.next_line(SCRIPT_LINE_TIMEOUT).await;
         println!("{line}");
         match line.split_once(' ').unwrap_or((&line, "")) {
             ("cookie", cookie) => {
-                let statuses = site.statuses_with_cookie(cookie).await;
-                send_line(&mut answers, &statuses.iter().map(u16::to_string).collect::<Vec<_>>().join(" ")).await;
+                let statuses = fixture.statuses_with_cookie(cookie).await;
+                send_line(&mut script_input, &statuses.iter().map(u16::to_string).collect::<Vec<_>>().join(" ")).await;
             }
             ("seen", _) => seen += 1,
-            ("complaint", what) => complaints.push(what.to_owned()),
+            ("complaint", what) => errors.push(what.to_owned()),
             _ => break,
         }
     }
-    assert!(complaints.is_empty(), "{}", complaints.join("\n"));
-    assert!(seen > 10 && site.balancer.request_count() > 30, "it has seen {seen} things alone");
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+    assert!(seen > 10 && fixture.balancer.request_count() > 30, "the script made only {seen} checks");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_oidc_callback_is_rejected_with_reason() {
-    let site = SignInFixture::start().await;
+    let fixture = SignInFixture::start().await;
     let refused = async |user: &str, status: u16, words: &str, tamper: fn(&mut String, &mut String)| {
-        let visit = site.sign_in(user, tamper).await;
+        let visit = fixture.sign_in(user, tamper).await;
         assert_eq!((visit.status, &visit.cookie), (status, &None), "{words}: {}", visit.text);
         assert!(visit.text.contains(words), "{words}: {}", visit.text);
     };
-    refused("ann", 400, "not begun in this browser", |back, _| *back = back.replace("state=", "state=x")).await;
-    refused("ann", 400, "not begun in this browser", |_, ticket| ticket.clear()).await;
-    refused("ann", 403, "invalid_grant", |back, _| *back = back.replace("code=", "code=x")).await;
+    refused("ann", 400, "not begun in this browser", |callback_url, _| {
+        *callback_url = callback_url.replace("state=", "state=x")
+    })
+    .await;
+    refused("ann", 400, "not begun in this browser", |_, start_cookie| start_cookie.clear()).await;
+    refused("ann", 403, "invalid_grant", |callback_url, _| *callback_url = callback_url.replace("code=", "code=x"))
+        .await;
     refused(
         "eve",
         403,
@@ -157,45 +175,45 @@ async fn invalid_oidc_callback_is_rejected_with_reason() {
         (TokenFault::WrongAudience, "InvalidAudience"),
         (TokenFault::WrongSignature, "InvalidSignature"),
     ] {
-        site.provider.set_fault(Some(fault));
+        fixture.provider.set_fault(Some(fault));
         refused("ann", 403, words, |_, _| {}).await;
     }
-    site.provider.set_fault(None);
-    site.provider.rotate_key();
-    let visit = site.sign_in("ann", |_, _| {}).await;
-    let cookie = visit.cookie.expect("she is signed in, although the provider has another key now");
-    assert_eq!((visit.status, site.statuses_with_cookie(&cookie).await), (303, vec![200; 3]));
-    assert_eq!(site.statuses_with_cookie(&cookie.replace("rollcall=", "rollcall=x")).await, [401; 3]);
+    fixture.provider.set_fault(None);
+    fixture.provider.rotate_key();
+    let visit = fixture.sign_in("ann", |_, _| {}).await;
+    let cookie = visit.cookie.expect("sign-in failed after key rotation");
+    assert_eq!((visit.status, fixture.statuses_with_cookie(&cookie).await), (303, vec![200; 3]));
+    assert_eq!(fixture.statuses_with_cookie(&cookie.replace("rollcall=", "rollcall=x")).await, [401; 3]);
 
     let change = async |headers: &[(&str, &str)]| {
-        let url = format!("{}/api/v1/limits", site.cluster.nodes[2].api().base());
-        let request = site.http.put(url).header(COOKIE, &cookie).json(&json!({ "max_connections": 1000 }));
+        let url = format!("{}/api/v1/limits", fixture.cluster.nodes[2].api().base());
+        let request = fixture.http.put(url).header(COOKIE, &cookie).json(&json!({ "max_connections": 1000 }));
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        request.send().await.expect("an answer").status().as_u16()
+        request.send().await.expect("HTTP request failed").status().as_u16()
     };
     assert_eq!(change(&[]).await, 403, "a form of another site cannot send the page's header");
     assert_eq!(change(&[("x-rollcall-page", "1"), ("sec-fetch-site", "same-site")]).await, 403);
     assert_eq!(change(&[("x-rollcall-page", "1"), ("sec-fetch-site", "same-origin")]).await, 200);
 
-    let api = site.cluster.nodes[0].api().with_token("v1ewer");
+    let api = fixture.cluster.nodes[0].api().with_token("v1ewer");
     let expected = [
         ("ann", "change the limits on connections", "node-2", json!(200)),
         ("ann", "change the limits on connections", "node-2", json!(403)),
         ("ann", "sign in (the provider calls them id-of-ann)", "node-1", json!(303)),
         ("eve", "sign in without a role here", "node-1", json!(403)),
     ];
-    until("all of it is on the list that another node shows", HANG_TIMEOUT, || async {
+    until("another node's audit log has all entries", HANG_TIMEOUT, || async {
         let list = api.get("audit").await?;
-        let told = |(user, what, node, status): &(&str, &str, &str, Value)| {
-            let is_it = |change: &Value| {
+        let is_listed = |(user, what, node, status): &(&str, &str, &str, Value)| {
+            let is_match = |change: &Value| {
                 change["user"] == *user
                     && change["what"] == *what
                     && change["node"] == *node
                     && change["status"] == *status
             };
-            list["items"].as_array().is_some_and(|items| items.iter().any(is_it))
+            list["items"].as_array().is_some_and(|items| items.iter().any(is_match))
         };
-        if expected.iter().all(told) { Ok(()) } else { Err(format!("{list:#}")) }
+        if expected.iter().all(is_listed) { Ok(()) } else { Err(format!("{list:#}")) }
     })
     .await;
 }

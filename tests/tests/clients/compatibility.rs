@@ -2,7 +2,7 @@
 
 use rollcall_proto::packet::QoS;
 use rollcall_tests::bench::BenchBroker;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{clients_dir, python, run_successfully};
 use rollcall_tests::patience::until;
@@ -24,8 +24,8 @@ async fn home_assistant_zigbee2mqtt_and_frigate_startup_sequences_work() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emqx_api_client_library_lists_clients() {
-    let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(&file, "monitor:s3cret:viewer\n").expect("it is written");
+    let file = tempfile::NamedTempFile::new().expect("failed to access file");
+    std::fs::write(&file, "monitor:s3cret:viewer\n").expect("failed to write file");
     let keys = format!("http.api_keys_file={}", file.path().display());
     let cluster = TestCluster::start_with(1, &["http.token=adm1n", &keys]).await;
     let node = &cluster.nodes[0];
@@ -38,6 +38,7 @@ async fn emqx_api_client_library_lists_clients() {
     run_successfully(monitor).await;
 }
 
+/// Asserts the topic and payload of the next message, and returns its retain flag.
 async fn expect_message(client: &mut RawClient, topic: &str, payload: &str) -> bool {
     let message = client.next_message(HANG_TIMEOUT).await;
     assert_eq!((&*message.topic, &*String::from_utf8_lossy(&message.payload)), (topic, payload));
@@ -54,7 +55,7 @@ async fn mosquitto_bridge_forwards_both_ways_without_loop_and_reports_state() {
     let state = watcher.next_message(HANG_TIMEOUT).await;
     assert_eq!(state.payload, "1");
     let api = cluster.nodes[1].api();
-    let id = state.topic.split('/').nth(3).expect("a client id");
+    let id = state.topic.split('/').nth(3).expect("topic has no client id");
     let has_subscribed = async || {
         let session = api.session(id).await.unwrap_or_default();
         (session["subscriptions"][0]["no_local"] == true).then_some(()).ok_or(session.to_string())

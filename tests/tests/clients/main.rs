@@ -1,18 +1,19 @@
-//! Other people's clients talk to a three-node cluster, publisher and subscriber on different nodes, at QoS 0, 1 and 2.
-//! `cargo xtask` installs them.
+//! Third-party clients against a three-node cluster. `cargo xtask` installs them.
+//!
+//! The round trips use QoS 0, 1 and 2, with publisher and subscriber on different nodes.
 
 mod compatibility;
 mod devices;
-mod terminal;
 mod pull;
 mod storage;
+mod terminal;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use reqwest::Method;
 use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::string_field;
 use rollcall_tests::external::{RunningProgram, clients_dir, command, line_buffered_command, python, run_successfully};
@@ -26,9 +27,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::Command;
 
-/// One line for each QoS, as the round-trip scripts print it.
-fn expected_lines(who: &str) -> Vec<String> {
-    (0..3).map(|qos| format!("{qos} {who} at QoS {qos}")).collect()
+/// Returns the lines that a round-trip script prints, one per QoS.
+fn expected_lines(client_name: &str) -> Vec<String> {
+    (0..3).map(|qos| format!("{qos} {client_name} at QoS {qos}")).collect()
 }
 
 async fn stdout_lines(command: Command) -> Vec<String> {
@@ -88,29 +89,29 @@ async fn mqtt_js_round_trips_with_3_1_1_and_5() {
     }
 }
 
-/// Three nodes that speak TLS and both kinds of WebSocket too, by certificates of a private CA.
+/// Three nodes that also listen for TLS, WebSocket and secure WebSocket, with a certificate from a private CA.
 struct AllTransportsCluster {
     cluster: TestCluster,
     first_port: u16,
     ca: PathBuf,
-    /// For clients that trust the CA.
+    /// A client configuration that trusts the CA.
     tls: Arc<ClientConfig>,
-    /// The nodes'.
+    /// The certificate that all nodes present.
     certificate: PathBuf,
     _dir: TempDir,
 }
 
-/// Besides the port of plain TCP; node *i* has them in a row.
+/// The listener type and URL scheme of each transport besides plain TCP. Each node has consecutive ports for them.
 const EXTRA_TRANSPORTS: [(&str, &str); 3] = [("tls", "mqtts"), ("ws", "ws"), ("wss", "wss")];
 
 impl AllTransportsCluster {
     async fn start() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let authority = TestCa::new(folder.path(), "ca");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
+        let authority = TestCa::new(dir.path(), "ca");
         let identity = authority.issue("node");
         let first_port = ports::reserve_consecutive(3 * EXTRA_TRANSPORTS.len() as u16);
         let cluster = TestCluster::start_customized(3, &[], |spec| {
-            let index: u16 = spec.name.trim_start_matches("node-").parse().expect("a number");
+            let index: u16 = spec.name.trim_start_matches("node-").parse().expect("expected a number");
             for (place, (kind, _)) in (0..).zip(EXTRA_TRANSPORTS) {
                 let port = first_port + index * EXTRA_TRANSPORTS.len() as u16 + place;
                 spec.settings.push(format!("listeners.{kind}.type={kind}"));
@@ -123,14 +124,14 @@ impl AllTransportsCluster {
         });
         let ca = authority.certificate_path("ca");
         let tls = authority.client_config(&TLS13, None);
-        AllTransportsCluster { cluster: cluster.await, first_port, ca, tls, certificate: identity.cert, _dir: folder }
+        AllTransportsCluster { cluster: cluster.await, first_port, ca, tls, certificate: identity.cert, _dir: dir }
     }
 
     fn port(&self, node: u16, kind: usize) -> u16 {
         self.first_port + node * EXTRA_TRANSPORTS.len() as u16 + kind as u16
     }
 
-    /// On two nodes, by one kind.
+    /// Returns the URLs of the first two nodes for the transport at index `kind` of [`EXTRA_TRANSPORTS`].
     fn urls(&self, kind: usize) -> [String; 2] {
         [0, 1].map(|node| format!("{}://127.0.0.1:{}/mqtt", EXTRA_TRANSPORTS[kind].1, self.port(node, kind)))
     }
@@ -178,30 +179,36 @@ async fn rumqttc_round_trips_over_tcp_tls_ws_and_wss() {
     let transports: [&dyn Fn() -> Transport; 3] =
         [&|| Transport::tls_with_config(tls()), &Transport::ws, &|| Transport::wss_with_config(tls())];
     for (kind, transport) in transports.into_iter().enumerate() {
-        // It takes a URL where it speaks WebSocket, and a host where it does not.
+        // rumqttc expects a URL for WebSocket and a host name otherwise.
         let host = |url: String| if kind == 0 { "127.0.0.1".to_owned() } else { url };
         let brokers = (0..).zip(fixture.urls(kind)).map(|(node, url)| (host(url), fixture.port(node, kind)));
-        assert_eq!(rumqttc_round_trip(brokers.collect(), transport).await, expected_lines("rumqttc"), "{:?}", EXTRA_TRANSPORTS[kind]);
+        assert_eq!(
+            rumqttc_round_trip(brokers.collect(), transport).await,
+            expected_lines("rumqttc"),
+            "{:?}",
+            EXTRA_TRANSPORTS[kind]
+        );
     }
 }
 
-/// Subscribes at the first broker, publishes at the second.
+/// Subscribes at the first broker, publishes at the second at each QoS, and returns one line per received message.
 async fn rumqttc_round_trip(brokers: Vec<(String, u16)>, transport: &dyn Fn() -> Transport) -> Vec<String> {
     let mut connected = brokers.into_iter().zip(["sub", "pub"]).map(|((host, port), name)| {
         let mut options = MqttOptions::new(format!("rumqttc-{name}"), host, port);
         options.set_transport(transport());
         AsyncClient::new(options, 10)
     });
-    let (subscriber, mut arriving) = connected.next().expect("a broker to subscribe at");
-    let (publisher, mut leaving) = connected.next().expect("a broker to publish at");
-    subscriber.subscribe("rumqttc/#", QoS::ExactlyOnce).await.expect("it asks");
-    wait_for_event(&mut arriving, |event| matches!(event, Event::Incoming(Packet::SubAck(_))).then_some(())).await;
-    let publishing = tokio::spawn(async move { while leaving.poll().await.is_ok() {} });
+    let (subscriber, mut subscriber_events) = connected.next().expect("there are two brokers");
+    let (publisher, mut publisher_events) = connected.next().expect("there are two brokers");
+    subscriber.subscribe("rumqttc/#", QoS::ExactlyOnce).await.expect("failed to subscribe");
+    wait_for_event(&mut subscriber_events, |event| matches!(event, Event::Incoming(Packet::SubAck(_))).then_some(()))
+        .await;
+    let publishing = tokio::spawn(async move { while publisher_events.poll().await.is_ok() {} });
     let mut lines = Vec::new();
     for (number, qos) in [(0, QoS::AtMostOnce), (1, QoS::AtLeastOnce), (2, QoS::ExactlyOnce)] {
         let payload = format!("rumqttc at QoS {number}");
-        publisher.publish(format!("rumqttc/{number}"), qos, false, payload).await.expect("it publishes");
-        let message = wait_for_event(&mut arriving, |event| match event {
+        publisher.publish(format!("rumqttc/{number}"), qos, false, payload).await.expect("failed to publish");
+        let message = wait_for_event(&mut subscriber_events, |event| match event {
             Event::Incoming(Packet::Publish(message)) => Some(message),
             _ => None,
         });
@@ -212,15 +219,15 @@ async fn rumqttc_round_trip(brokers: Vec<(String, u16)>, transport: &dyn Fn() ->
     lines
 }
 
-async fn wait_for_event<T>(events: &mut EventLoop, wanted: impl Fn(Event) -> Option<T>) -> T {
-    let looking = async {
+async fn wait_for_event<T>(events: &mut EventLoop, select: impl Fn(Event) -> Option<T>) -> T {
+    let search = async {
         loop {
-            if let Some(found) = wanted(events.poll().await.expect("it stays connected")) {
+            if let Some(found) = select(events.poll().await.expect("connection failed")) {
                 return found;
             }
         }
     };
-    tokio::time::timeout(HANG_TIMEOUT, looking).await.expect("it comes in time")
+    tokio::time::timeout(HANG_TIMEOUT, search).await.expect("timed out waiting for event")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -253,9 +260,9 @@ async fn events_have_client_address_behind_haproxy() {
         "defaults\n mode tcp\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n\
          listen mqtt\n bind 127.0.0.1:{front}\n server node 127.0.0.1:{listener} send-proxy-v2\n"
     );
-    std::fs::write(&file, configuration).expect("its configuration is written");
+    std::fs::write(&file, configuration).expect("failed to write HAProxy configuration");
     let _haproxy = RunningProgram::start(command("haproxy", &["-db", "-f", &file.display().to_string()]));
-    // From an address of its own, which no other connection of this test comes from.
+    // The source address is one that no other connection of this test uses.
     let mut device = command("mosquitto_pub", &["-h", "127.0.0.1", "-A", "127.0.0.77", "-i", "device"]);
     device.args(["-t", "t", "-m", "hello", "-q", "1", "-p", &front.to_string()]);
     until("haproxy accepts", HANG_TIMEOUT, || async move {
@@ -264,11 +271,11 @@ async fn events_have_client_address_behind_haproxy() {
     .await;
     run_successfully(device).await;
     let events = cluster.nodes[0].api().events_after(0).await;
-    let event = events.iter().find(|event| event["clientid"] == "device").expect("it has connected");
+    let event = events.iter().find(|event| event["clientid"] == "device").expect("no event for the device");
     assert!(string_field(event, "peername").starts_with("127.0.0.77:"), "{event}");
 }
 
-/// The keys of an event and of its data, as Azure documents them for each type.
+/// The fields in `data` that Azure documents for each event type.
 const AZURE_EVENT_FIELDS: [(&str, &[&str]); 4] = [
     (
         "Microsoft.EventGrid.MQTTClientSessionConnected",
@@ -286,42 +293,57 @@ const AZURE_EVENT_FIELDS: [(&str, &[&str]); 4] = [
 ];
 
 fn assert_azure_event_fields(event: &Value) {
-    let keys = |value: &Value| value.as_object().expect("an object").keys().cloned().collect::<Vec<_>>();
-    let (_, expected) = AZURE_EVENT_FIELDS.iter().find(|(kind, _)| event["type"] == *kind).expect("one of Azure's types");
+    let keys = |value: &Value| value.as_object().expect("expected a JSON object").keys().cloned().collect::<Vec<_>>();
+    let (_, expected) = AZURE_EVENT_FIELDS.iter().find(|(kind, _)| event["type"] == *kind).expect("unknown event type");
     assert_eq!(keys(&event["data"]), *expected);
     let own = ["specversion", "id", "time", "type", "source", "subject", "sequence", "data"];
     assert_eq!(keys(event), own, "`sequence` is an extension of CloudEvents");
 }
 
-/// Goes through all four types at a webhook of that mode, and writes down the requests for other programs.
+/// Triggers one event of each type for a webhook in `mode`.
+///
+/// Returns the webhook, which has recorded the requests, and the type and id of each event.
 async fn trigger_azure_events(cluster: &TestCluster, mode: &str) -> (WebhookReceiver, Vec<(String, String)>) {
     let receiver = WebhookReceiver::start().await;
     let api = cluster.nodes[0].api();
     let sink = json!({ "type": "webhook", "url": receiver.url, "mode": mode, "subject_begins_with": "clients/ann" });
-    let ask = async |method: Method, path: &str, body: Option<Value>| {
-        let answer = api.request(method, &format!("/api/v1/{path}"), body.as_ref()).await.expect("an answer");
-        assert!(answer.status().is_success(), "{path}: {}", answer.status());
+    let request_ok = async |method: Method, path: &str, body: Option<Value>| {
+        let response =
+            api.request(method, &format!("/api/v1/{path}"), body.as_ref()).await.expect("HTTP request failed");
+        assert!(response.status().is_success(), "{path}: {}", response.status());
     };
-    ask(Method::PUT, &format!("sinks/{mode}"), Some(sink)).await;
-    ask(Method::PUT, "clients/ann", Some(json!({ "attributes": { "type": "pump" } }))).await;
-    RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("session").credentials("ann", "p")).await.disconnect().await;
-    ask(Method::DELETE, "clients/ann", None).await;
-    let told = until("all four arrive", 2 * HANG_TIMEOUT, || async {
+    request_ok(Method::PUT, &format!("sinks/{mode}"), Some(sink)).await;
+    request_ok(Method::PUT, "clients/ann", Some(json!({ "attributes": { "type": "pump" } }))).await;
+    RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("session").credentials("ann", "p"))
+        .await
+        .disconnect()
+        .await;
+    request_ok(Method::DELETE, "clients/ann", None).await;
+    let types_and_ids = until("all four events arrive", 2 * HANG_TIMEOUT, || async {
         let calls = receiver.calls();
-        let told = if mode == "binary" {
+        let types_and_ids = if mode == "binary" {
             calls.iter().map(|call| (call.header("ce-type").to_owned(), call.header("ce-id").to_owned())).collect()
         } else {
             let events = receiver.accepted_events();
             events.iter().for_each(assert_azure_event_fields);
-            let told = events.iter().map(|event| (string_field(event, "type").to_owned(), string_field(event, "id").to_owned()));
-            told.collect::<Vec<_>>()
+            let types_and_ids = events
+                .iter()
+                .map(|event| (string_field(event, "type").to_owned(), string_field(event, "id").to_owned()));
+            types_and_ids.collect::<Vec<_>>()
         };
-        if told.len() == AZURE_EVENT_FIELDS.len() { Ok(told) } else { Err(format!("{told:?}")) }
+        if types_and_ids.len() == AZURE_EVENT_FIELDS.len() {
+            Ok(types_and_ids)
+        } else {
+            Err(format!("{types_and_ids:?}"))
+        }
     })
     .await;
-    assert!(AZURE_EVENT_FIELDS.iter().all(|(kind, _)| told.iter().any(|(found, _)| found == kind)), "{told:?}");
-    ask(Method::DELETE, &format!("sinks/{mode}"), None).await;
-    (receiver, told)
+    assert!(
+        AZURE_EVENT_FIELDS.iter().all(|(kind, _)| types_and_ids.iter().any(|(found, _)| found == kind)),
+        "{types_and_ids:?}"
+    );
+    request_ok(Method::DELETE, &format!("sinks/{mode}"), None).await;
+    (receiver, types_and_ids)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -329,9 +351,9 @@ async fn azure_event_consumers_parse_webhook_calls_in_every_mode() {
     let cluster = TestCluster::start(1).await;
     let user = json!({ "password": "p" });
     let entered = cluster.nodes[0].api().request(Method::PUT, "/api/v1/users/ann", Some(&user)).await;
-    assert!(entered.expect("an answer").status().is_success());
+    assert!(entered.expect("HTTP request failed").status().is_success());
     for mode in ["structured", "binary", "batch"] {
-        let (receiver, told) = trigger_azure_events(&cluster, mode).await;
+        let (receiver, types_and_ids) = trigger_azure_events(&cluster, mode).await;
         let calls: Vec<Value> = receiver
             .calls()
             .iter()
@@ -345,7 +367,7 @@ async fn azure_event_consumers_parse_webhook_calls_in_every_mode() {
             })
             .collect();
         let file = cluster.scratch_path(&format!("{mode}.json"));
-        std::fs::write(&file, json!(calls).to_string()).expect("the file is written");
+        std::fs::write(&file, json!(calls).to_string()).expect("failed to write file");
         let read = async |mut program: Command, script: &str| {
             program.arg(clients_dir().join(script)).arg(&file).kill_on_drop(true);
             stdout_lines(program).await
@@ -360,8 +382,8 @@ async fn azure_event_consumers_parse_webhook_calls_in_every_mode() {
         } else {
             2
         };
-        assert_eq!(lines.len(), readers * told.len(), "{mode}: {lines:?}");
-        for (kind, id) in &told {
+        assert_eq!(lines.len(), readers * types_and_ids.len(), "{mode}: {lines:?}");
+        for (kind, id) in &types_and_ids {
             assert_eq!(
                 lines.iter().filter(|line| line.ends_with(&format!("{kind} {id}"))).count(),
                 readers,

@@ -1,4 +1,4 @@
-//! The consumer of `azure-eventgrid` receives lifecycle events: it is told another address, and whose certificate to trust.
+//! The consumer of `azure-eventgrid` receives lifecycle events, with only its endpoint and trusted CA changed.
 
 use reqwest::Method;
 use rollcall_tests::authority::TestCa;
@@ -14,8 +14,8 @@ const KEY: &str = "c2VjcmV0IG9mIHRoZSBiYWNrIGVuZA==";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn azure_pull_consumer_receives_events_from_any_node_with_and_without_tls() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = TestCa::new(folder.path(), "ca");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let authority = TestCa::new(dir.path(), "ca");
     let identity = authority.issue("node");
     let mut cluster = TestCluster::spawn_customized(3, &[], |spec| {
         if spec.name == "node-2" {
@@ -28,7 +28,7 @@ async fn azure_pull_consumer_receives_events_from_any_node_with_and_without_tls(
     let types = ["Microsoft.EventGrid.MQTTClientSessionConnected", "Microsoft.EventGrid.MQTTClientSessionDisconnected"];
     let sink = json!({ "type": "pull", "secret": KEY, "types": types });
     let made = cluster.nodes[0].api().request(Method::PUT, "/api/v1/sinks/backend", Some(&sink)).await;
-    assert!(made.expect("an answer").status().is_success());
+    assert!(made.expect("HTTP request failed").status().is_success());
     for client_id in ["pump", "valve"] {
         RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5(client_id)).await.disconnect().await;
     }
@@ -51,6 +51,6 @@ async fn azure_pull_consumer_receives_events_from_any_node_with_and_without_tls(
         "refused Unauthorized",
     ];
     assert_eq!(stdout_lines(consumer).await, expected);
-    let shown = cluster.nodes[1].api().get("sinks/backend").await.expect("the sink");
-    assert_eq!((&shown["waiting"], &shown["dead_letters"]), (&json!(0), &json!(1)), "{shown}");
+    let details = cluster.nodes[1].api().get("sinks/backend").await.expect("failed to get sink");
+    assert_eq!((&details["waiting"], &details["dead_letters"]), (&json!(0), &json!(1)), "{details}");
 }

@@ -1,4 +1,4 @@
-//! Backups in object storage: a real server that speaks the protocol of Amazon S3.
+//! Backups in object storage, tested against a real S3-compatible server and a mock of AWS.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
@@ -11,7 +11,7 @@ use axum::response::{IntoResponse as _, Response};
 use rollcall_harness::http_server::{HttpServer, Request};
 use rollcall_proto::packet::QoS;
 use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{RunningProgram, clients_dir, command, run_successfully};
 use rollcall_tests::patience::until;
@@ -19,7 +19,7 @@ use rollcall_tests::ports;
 
 const ACCESS_KEY_ID: &str = "somebody";
 const SECRET_ACCESS_KEY: &str = "who-may-write";
-/// So many of this size are more than two parts of an upload.
+/// Enough messages for the upload to need more than two parts.
 const MESSAGE_COUNT: usize = 20;
 const PAYLOAD_BYTES: usize = 2_000_000;
 
@@ -29,18 +29,18 @@ struct MinioServer {
 }
 
 impl MinioServer {
-    async fn start(folder: &Path) -> Self {
-        // One that has a folder has a bucket.
-        std::fs::create_dir_all(folder.join("backups")).expect("a folder");
+    async fn start(dir: &Path) -> Self {
+        // MinIO treats each directory as a bucket.
+        std::fs::create_dir_all(dir.join("backups")).expect("failed to create temp dir");
         let port = ports::reserve_consecutive(2);
         let console = "127.0.0.1:0";
         let address = format!("127.0.0.1:{port}");
         let program = clients_dir().join(".storage/bin/minio").display().to_string();
-        let folder = folder.display().to_string();
-        let mut server = command(&program, &["server", "--address", &address, "--console-address", console, &folder]);
+        let dir = dir.display().to_string();
+        let mut server = command(&program, &["server", "--address", &address, "--console-address", console, &dir]);
         server.env("MINIO_ROOT_USER", ACCESS_KEY_ID).env("MINIO_ROOT_PASSWORD", SECRET_ACCESS_KEY);
         let server = RunningProgram::start(server);
-        until("the storage answers", HANG_TIMEOUT, || async {
+        until("MinIO accepts connections", HANG_TIMEOUT, || async {
             tokio::net::TcpStream::connect(&address).await.map(drop).map_err(|error| error.to_string())
         })
         .await;
@@ -49,8 +49,11 @@ impl MinioServer {
 
     async fn run(&self, secret: &str, arguments: &[&str]) -> Output {
         let mut command = command(&rollcall_binary().display().to_string(), arguments);
-        command.env("AWS_ENDPOINT_URL", &self.url).env("AWS_ACCESS_KEY_ID", ACCESS_KEY_ID).env("AWS_SECRET_ACCESS_KEY", secret);
-        command.output().await.expect("it runs")
+        command
+            .env("AWS_ENDPOINT_URL", &self.url)
+            .env("AWS_ACCESS_KEY_ID", ACCESS_KEY_ID)
+            .env("AWS_SECRET_ACCESS_KEY", secret);
+        command.output().await.expect("failed to run process")
     }
 
     async fn run_ok(&self, arguments: &[&str]) -> String {
@@ -59,11 +62,11 @@ impl MinioServer {
         combined_output(&output)
     }
 
-    async fn assert_fails(&self, secret: &str, arguments: &[&str], why: &str) {
+    async fn assert_fails(&self, secret: &str, arguments: &[&str], expected_error: &str) {
         let output = self.run(secret, arguments).await;
-        let said = combined_output(&output);
-        assert!(!output.status.success() && said.contains(why), "{arguments:?}: {said}");
-        assert!(!said.contains("Signature="), "whoever reads this could do the same: {said}");
+        let printed = combined_output(&output);
+        assert!(!output.status.success() && printed.contains(expected_error), "{arguments:?}: {printed}");
+        assert!(!printed.contains("Signature="), "the output leaks a signed URL: {printed}");
     }
 }
 
@@ -71,18 +74,18 @@ fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-/// A node that dies while it sends this backup.
+/// Serves the first half of `backup` and then closes the connection, like a node that crashes. Returns the URL.
 fn serve_half_of_backup(backup: Vec<u8>) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to get a port");
+    let url = format!("http://{}", listener.local_addr().expect("failed to get address"));
     thread::spawn(move || {
-        let (mut socket, _) = listener.accept().expect("a request");
-        let _ = socket.read(&mut [0; 4096]).expect("its head");
+        let (mut socket, _) = listener.accept().expect("failed to build or accept request");
+        let _ = socket.read(&mut [0; 4096]).expect("failed to read request head");
         let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", backup.len());
         socket
             .write_all(head.as_bytes())
             .and_then(|()| socket.write_all(&backup[..backup.len() / 2]))
-            .expect("half of it");
+            .expect("failed to send half of the backup");
     });
     url
 }
@@ -93,9 +96,12 @@ async fn s3_backup_is_restored_and_interrupted_upload_leaves_no_object() {
     let storage = MinioServer::start(&cluster.scratch_path("storage")).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("writer")).await;
     for number in 0..MESSAGE_COUNT {
-        // Nothing that repeats, or a part in the wrong place would not be noticed.
+        // The payloads differ, so that a misplaced part is detected.
         client
-            .retain(&format!("kept/{number}"), number.to_string().repeat(PAYLOAD_BYTES).split_at(PAYLOAD_BYTES).0.as_bytes())
+            .retain(
+                &format!("kept/{number}"),
+                number.to_string().repeat(PAYLOAD_BYTES).split_at(PAYLOAD_BYTES).0.as_bytes(),
+            )
             .await;
     }
     let url = cluster.nodes[0].api().base().to_owned();
@@ -106,24 +112,29 @@ async fn s3_backup_is_restored_and_interrupted_upload_leaves_no_object() {
         storage.run_ok(&back_up(day).each_ref().map(String::as_str)).await;
     }
     let latest = back_up("s3://backups/daily/");
-    let told = storage.run_ok(&[&latest.each_ref().map(String::as_str)[..], &["--keep", "2"]].concat()).await;
-    assert!(told.starts_with("s3://backups/daily/rollcall-20"), "{told}");
+    let output = storage.run_ok(&[&latest.each_ref().map(String::as_str)[..], &["--keep", "2"]].concat()).await;
+    assert!(output.starts_with("s3://backups/daily/rollcall-20"), "{output}");
 
     let file = cluster.scratch_path("file").display().to_string();
     storage.run_ok(&["backup", "--url", &url, "--out", &file]).await;
-    let url = serve_half_of_backup(std::fs::read(&file).expect("a backup"));
-    storage.assert_fails(SECRET_ACCESS_KEY, &["backup", "--url", &url, "--out", "s3://backups/half"], "not complete").await;
+    let url = serve_half_of_backup(std::fs::read(&file).expect("failed to read backup"));
+    storage
+        .assert_fails(SECRET_ACCESS_KEY, &["backup", "--url", &url, "--out", "s3://backups/half"], "not complete")
+        .await;
 
     cluster.kill_all();
-    std::fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).expect("the disk is emptied");
+    std::fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).expect("failed to remove data dir");
     let settings = cluster.nodes[0].spec.settings.clone();
-    let restore =
-        |from| [&["restore", from], &settings.iter().flat_map(|it| ["--set", it]).collect::<Vec<_>>()[..]].concat();
+    let restore = |from| {
+        [&["restore", from], &settings.iter().flat_map(|setting| ["--set", setting]).collect::<Vec<_>>()[..]].concat()
+    };
     storage.assert_fails("wrong", &restore("s3://backups/daily/"), "SignatureDoesNotMatch").await;
     storage.assert_fails(SECRET_ACCESS_KEY, &restore("s3://backups/half"), "NoSuchKey").await;
-    storage.assert_fails(SECRET_ACCESS_KEY, &restore("s3://backups/daily/rollcall-20260101T000000Z.backup"), "NoSuchKey").await;
+    storage
+        .assert_fails(SECRET_ACCESS_KEY, &restore("s3://backups/daily/rollcall-20260101T000000Z.backup"), "NoSuchKey")
+        .await;
     storage.run_ok(&restore("s3://backups/daily/rollcall-20260102T000000Z.backup")).await;
-    std::fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).expect("the disk is emptied");
+    std::fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).expect("failed to remove data dir");
     storage.run_ok(&restore("s3://backups/daily/")).await;
     cluster.nodes[0].spawn();
     cluster.wait_until_ready(0).await;
@@ -131,12 +142,12 @@ async fn s3_backup_is_restored_and_interrupted_upload_leaves_no_object() {
     client.subscribe("kept/#", QoS::AtLeastOnce).await;
     for _ in 0..MESSAGE_COUNT {
         let message = client.next_message(HANG_TIMEOUT).await;
-        let number = message.topic.strip_prefix("kept/").expect("its topic");
+        let number = message.topic.strip_prefix("kept/").expect("unexpected topic");
         assert!(message.payload == number.repeat(PAYLOAD_BYTES).split_at(PAYLOAD_BYTES).0, "{}", message.topic);
     }
 }
 
-/// STS, the agent of a container, and a bucket with Object Lock, as their documentation describes them.
+/// Mocks STS, the container credentials agent and a bucket with Object Lock, following their documentation.
 fn mock_aws_response(request: &Request) -> Response {
     let query = request.uri().query().unwrap_or_default();
     let body = String::from_utf8_lossy(request.body());
@@ -168,7 +179,7 @@ async fn s3_backup_uses_pod_role_and_sends_checksums() {
     let aws = HttpServer::start(|request| std::future::ready(mock_aws_response(&request))).await;
     let url = format!("http://127.0.0.1:{}", aws.port());
     let token = cluster.scratch_path("token").display().to_string();
-    std::fs::write(&token, "pod-token\n").expect("it is written");
+    std::fs::write(&token, "pod-token\n").expect("failed to write file");
     let web_identity = vec![
         ("AWS_WEB_IDENTITY_TOKEN_FILE", token.clone()),
         ("AWS_ROLE_ARN", "arn:aws:iam::1:role/backup".to_owned()),

@@ -1,4 +1,4 @@
-//! The command line at a terminal, driven by scripts that compare its output with the documents.
+//! The command line in a terminal, driven by scripts that compare its output with the documentation.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rollcall_tests::binary::{rollcall_binary, workspace_root};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{run_bench, clients_dir, command, python, run_successfully};
+use rollcall_tests::external::{clients_dir, command, python, run_bench, run_successfully};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Runs a script of ours that has no questions.
+/// Runs a non-interactive Python script with `input` on its standard input, and asserts that it succeeds.
 async fn assert_script_passes(script: &str, arguments: &[&Path], input: &str) {
     let mut script = {
         let mut program = Command::new(python());
@@ -22,8 +22,11 @@ async fn assert_script_passes(script: &str, arguments: &[&Path], input: &str) {
         program.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         program.spawn().expect("`cargo xtask` installs the Python clients")
     };
-    script.stdin.take().expect("it is piped").write_all(input.as_bytes()).await.expect("it listens");
-    let output = timeout(SCRIPT_TIMEOUT, script.wait_with_output()).await.expect("it ends in time").expect("it ends");
+    script.stdin.take().expect("stdin is piped").write_all(input.as_bytes()).await.expect("failed to write to script");
+    let output = timeout(SCRIPT_TIMEOUT, script.wait_with_output())
+        .await
+        .expect("script timed out")
+        .expect("failed to wait for exit");
     let out = String::from_utf8_lossy(&output.stdout);
     let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{out}\n{err}");
@@ -34,35 +37,43 @@ async fn getting_started_guide_works_as_written() {
     assert_script_passes("guide.py", &[rollcall_binary(), &workspace_root().join("docs/getting-started.md")], "").await;
 }
 
-/// The shapes of events about a client and a certificate, as JSON Schema has them.
+/// Validates the cluster's events against `docs/events.schema.json`.
 async fn assert_events_match_schema(cluster: &TestCluster) {
     let events = cluster.nodes[0].api().events_after(0).await;
     let kinds: std::collections::BTreeSet<&str> = events.iter().filter_map(|event| event["event"].as_str()).collect();
     assert!(kinds.len() >= 7, "{kinds:?}");
     let file = cluster.scratch_path("events.json");
-    std::fs::write(&file, json!(events).to_string()).expect("it is written");
-    let mut judge = command("node", &[]);
-    judge.arg(clients_dir().join("events_schema.js")).arg(workspace_root().join("docs/events.schema.json")).arg(file);
-    run_successfully(judge).await;
+    std::fs::write(&file, json!(events).to_string()).expect("failed to write file");
+    let mut validator = command("node", &[]);
+    validator
+        .arg(clients_dir().join("events_schema.js"))
+        .arg(workspace_root().join("docs/events.schema.json"))
+        .arg(file);
+    run_successfully(validator).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn command_output_matches_docs_and_every_route_has_a_command() {
     let cluster = TestCluster::start_with(3, &["device_http.url=https://firmware.example.org"]).await;
-    let folder: PathBuf = cluster.scratch_path("terminal");
-    std::fs::create_dir(&folder).expect("a folder for it");
+    let dir: PathBuf = cluster.scratch_path("terminal");
+    std::fs::create_dir(&dir).expect("failed to create directory");
     let ports = |of: fn(&rollcall_tests::node::TestNode) -> u16| cluster.nodes.iter().map(of).collect::<Vec<_>>();
     let rpc = |node: &rollcall_tests::node::TestNode| {
-        let bind = node.spec.setting("cluster.rpc_bind").expect("a setting");
-        bind.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
+        let bind = node.spec.setting("cluster.rpc_bind").expect("missing setting");
+        bind.rsplit(':').next().and_then(|port| port.parse().ok()).expect("failed to get a port")
     };
-    let told = json!({
-        "folder": folder,
+    let input = json!({
+        "folder": dir,
         "mqtt": ports(|node| node.spec.mqtt_port),
         "http": ports(|node| node.spec.http_port),
         "rpc": cluster.nodes.iter().map(rpc).collect::<Vec<u16>>(),
     });
-    assert_script_passes("commands.py", &[rollcall_binary(), &workspace_root().join("docs/commands.md")], &told.to_string()).await;
+    assert_script_passes(
+        "commands.py",
+        &[rollcall_binary(), &workspace_root().join("docs/commands.md")],
+        &input.to_string(),
+    )
+    .await;
     assert_events_match_schema(&cluster).await;
 }
 
@@ -73,10 +84,10 @@ async fn bench_command_accounts_for_every_message() {
     assert_eq!(taken["clients"], 100, "{taken}");
     for (shape, qos, copies) in [("pairs", "0", 1), ("fan-in", "1", 1), ("fan-out", "2", 5)] {
         let load = ["publish", "--shape", shape, "--qos", qos, "--clients", "5", "--time", "1s"];
-        let seen = run_bench(&cluster, &load).await;
-        let published = seen["published"].as_u64().expect("a number");
-        assert!(published > 0, "{seen}");
-        assert_eq!(seen["received"], published * copies, "{seen}");
+        let report = run_bench(&cluster, &load).await;
+        let published = report["published"].as_u64().expect("expected a number");
+        assert!(published > 0, "{report}");
+        assert_eq!(report["received"], published * copies, "{report}");
         if shape == "pairs" {
             let mut forwarded = 0.0;
             for node in &cluster.nodes {

@@ -1,4 +1,4 @@
-//! Users, policies and block rules: entered at one node, in force at all, also for those who are connected.
+//! Users, policies and block rules that are created on one node apply on all nodes, also to connected clients.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::{Packet, PacketId, QoS, Subscribe, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{delete, wait_for_disconnect_event, connack_reason, wait_until_accepted, put};
-use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT};
+use rollcall_tests::access::{connack_reason, delete, put, wait_for_disconnect_event, wait_until_accepted};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::string_field;
 use rollcall_tests::patience::until;
@@ -20,12 +20,12 @@ async fn disconnect_reason(cluster: &TestCluster, client_id: &str) -> String {
     string_field(&wait_for_disconnect_event(cluster, client_id).await, "reason").to_owned()
 }
 
-/// Whether a client that has just subscribed to it is refused, or closed soon after.
+/// Subscribes, and returns whether the subscription is refused or the connection is closed soon after.
 async fn is_subscription_denied(client: &mut RawClient, filter: &str) -> bool {
     let filters = vec![(filter.into(), SubscribeOptions::default())];
-    let packet_id = PacketId::new(1).expect("not 0");
+    let packet_id = PacketId::new(1).expect("value is not zero");
     let subscribe = Subscribe { packet_id, filters, properties: SubscribeProperties::default() };
-    client.send(&Packet::Subscribe(Box::new(subscribe))).await.expect("it is sent");
+    client.send(&Packet::Subscribe(Box::new(subscribe))).await.expect("failed to send");
     loop {
         match client.receive(PROFILE.revocation_deadline()).await {
             Received::Packet(Packet::SubAck(ack)) if ack.reasons == [ReasonCode::NotAuthorized] => return true,
@@ -39,14 +39,17 @@ async fn is_subscription_denied(client: &mut RawClient, filter: &str) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscribe_racing_with_deny_policy_is_refused_or_disconnected() {
     let cluster = PROFILE.start_with(3, &[]).await;
-    // Connections are judged anew a tenth of a second after the change: some of these SUBSCRIBEs are under way then.
+    // Connections are reauthorized 100 ms after the change, while some of these SUBSCRIBEs are in flight.
     for round in (0..40).step_by(PROFILE.size(2, 1)) {
         let name = format!("eager-{round}");
         let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5(&name)).await;
         let deny = json!({ "effect": "deny", "actions": ["sub"], "resources": ["secret/#"], "client_id": name });
         put(&cluster, &format!("policies/{name}"), deny).await;
         sleep(Duration::from_millis(70 + round)).await;
-        assert!(is_subscription_denied(&mut client, "secret/plan").await, "round {round}: it goes on listening");
+        assert!(
+            is_subscription_denied(&mut client, "secret/plan").await,
+            "round {round}: the denied subscription is still active"
+        );
     }
 }
 
@@ -65,30 +68,37 @@ async fn new_policy_applies_to_next_connect_on_same_node() {
 async fn user_needs_password_and_is_disconnected_when_it_changes() {
     let cluster = PROFILE.start_with(3, &["access.anonymous=false"]).await;
     assert_eq!(put(&cluster, "users/eve", json!({ "password": "first" })).await, StatusCode::CREATED);
-    let right = ClientOptions::v5("device").credentials("eve", "first");
-    let wrong = ClientOptions::v5("device").credentials("eve", "second");
-    assert_eq!(connack_reason(&cluster, 1, &wrong).await, ReasonCode::BadUserNameOrPassword);
-    assert_eq!(connack_reason(&cluster, 1, &ClientOptions::v5("device").username("eve")).await, ReasonCode::BadUserNameOrPassword);
+    let first_password = ClientOptions::v5("device").credentials("eve", "first");
+    let second_password = ClientOptions::v5("device").credentials("eve", "second");
+    assert_eq!(connack_reason(&cluster, 1, &second_password).await, ReasonCode::BadUserNameOrPassword);
+    assert_eq!(
+        connack_reason(&cluster, 1, &ClientOptions::v5("device").username("eve")).await,
+        ReasonCode::BadUserNameOrPassword
+    );
     assert_eq!(
         connack_reason(&cluster, 1, &ClientOptions::v5("device").credentials("adam", "first")).await,
         ReasonCode::BadUserNameOrPassword
     );
-    let mut device = RawClient::connect(cluster.nodes[1].mqtt(), &right).await;
-    let mut older = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v311("older").credentials("eve", "first")).await;
+    let mut device = RawClient::connect(cluster.nodes[1].mqtt(), &first_password).await;
+    let mut older =
+        RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v311("older").credentials("eve", "first")).await;
     assert_eq!(put(&cluster, "users/eve", json!({ "password": "second" })).await, StatusCode::NO_CONTENT);
     assert_eq!(
-        device.wait_for_close(PROFILE.revocation_deadline()).await.expect("it is told").reason,
+        device.wait_for_close(PROFILE.revocation_deadline()).await.expect("closed without DISCONNECT").reason,
         ReasonCode::NotAuthorized
     );
-    assert!(older.wait_for_close(PROFILE.revocation_deadline()).await.is_none(), "3.1.1 has no words");
+    assert!(
+        older.wait_for_close(PROFILE.revocation_deadline()).await.is_none(),
+        "3.1.1 has no DISCONNECT from the server"
+    );
     assert_eq!(disconnect_reason(&cluster, "device").await, "not_authenticated");
-    assert_eq!(connack_reason(&cluster, 1, &right).await, ReasonCode::BadUserNameOrPassword);
-    assert_eq!(connack_reason(&cluster, 1, &wrong).await, ReasonCode::Success);
-    let users = cluster.nodes[2].api().get("users").await.expect("the list");
+    assert_eq!(connack_reason(&cluster, 1, &first_password).await, ReasonCode::BadUserNameOrPassword);
+    assert_eq!(connack_reason(&cluster, 1, &second_password).await, ReasonCode::Success);
+    let users = cluster.nodes[2].api().get("users").await.expect("failed to get list");
     let eve = json!({ "username": "eve", "scram": false, "superuser": false, "hash": "argon2id" });
     assert_eq!(users, json!({ "items": [eve], "next": null }), "the hash itself is not shown");
     assert_eq!(delete(&cluster, "users/eve").await, StatusCode::NO_CONTENT);
-    assert_eq!(connack_reason(&cluster, 1, &wrong).await, ReasonCode::BadUserNameOrPassword);
+    assert_eq!(connack_reason(&cluster, 1, &second_password).await, ReasonCode::BadUserNameOrPassword);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -112,14 +122,14 @@ async fn policies_control_connect_publish_and_subscribe() {
         _ => None,
     });
     assert_eq!(refused.await, ReasonCode::NotAuthorized);
-    for (question, is_allowed, by) in [
+    for (query, is_allowed, by) in [
         ("sub&topic=home/%23", false, "access.default, as no policy fits"),
         ("pub&topic=home/pump/in&qos=1", true, "the policy own"),
         ("connect", true, "the policy everybody"),
     ] {
-        let told = cluster.nodes[0].api().get(&format!("access/check?clientid=pump&action={question}")).await;
-        let told = told.expect("a decision");
-        assert_eq!((&told["allowed"], &told["decided_by"]), (&json!(is_allowed), &json!(by)), "{question}");
+        let decision = cluster.nodes[0].api().get(&format!("access/check?clientid=pump&action={query}")).await;
+        let decision = decision.expect("access check failed");
+        assert_eq!((&decision["allowed"], &decision["decided_by"]), (&json!(is_allowed), &json!(by)), "{query}");
     }
     let will = connack_reason(&cluster, 1, &ClientOptions::v5("wilful").will("home/other", b"x")).await;
     assert_eq!((will, &*disconnect_reason(&cluster, "wilful").await), (ReasonCode::NotAuthorized, "bad_will_message"));
@@ -127,9 +137,12 @@ async fn policies_control_connect_publish_and_subscribe() {
     older.publish_without_waiting("home/other", b"no").await;
     assert!(older.wait_for_close(HANG_TIMEOUT).await.is_none());
     assert_eq!(disconnect_reason(&cluster, "older").await, "not_authorized");
-    // What it follows is no longer its to follow.
+    // Without the policy, its existing subscription is no longer allowed.
     assert_eq!(delete(&cluster, "policies/own").await, StatusCode::NO_CONTENT);
-    assert_eq!(pump.wait_for_close(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    assert_eq!(
+        pump.wait_for_close(PROFILE.revocation_deadline()).await.expect("closed without DISCONNECT").reason,
+        ReasonCode::NotAuthorized
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -138,19 +151,22 @@ async fn block_rule_disconnects_and_refuses_clients_until_deleted() {
     let mut pump = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("pump-1").persistent()).await;
     let mut valve = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("valve-1")).await;
     assert_eq!(put(&cluster, "block-rules/pumps", json!({ "client_id": "pump-*" })).await, StatusCode::CREATED);
-    assert_eq!(pump.wait_for_close(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    assert_eq!(
+        pump.wait_for_close(PROFILE.revocation_deadline()).await.expect("closed without DISCONNECT").reason,
+        ReasonCode::NotAuthorized
+    );
     valve.ping().await;
     for version in [Version::V311, Version::V5] {
         // 3.1.1 has one code for both.
         let code = if version == Version::V5 { ReasonCode::Banned } else { ReasonCode::NotAuthorized };
-        until("another node keeps pumps out", PROFILE.revocation_deadline(), || async {
-            let said = connack_reason(&cluster, 1, &ClientOptions::new(version, "pump-2")).await;
-            if said == code { Ok(()) } else { Err(format!("{said:?}")) }
+        until("another node refuses the blocked clients", PROFILE.revocation_deadline(), || async {
+            let reason = connack_reason(&cluster, 1, &ClientOptions::new(version, "pump-2")).await;
+            if reason == code { Ok(()) } else { Err(format!("{reason:?}")) }
         })
         .await;
     }
     assert_eq!(delete(&cluster, "block-rules/pumps").await, StatusCode::NO_CONTENT);
-    until("pumps may come again", HANG_TIMEOUT, || async {
+    until("the unblocked clients are accepted", HANG_TIMEOUT, || async {
         let code = connack_reason(&cluster, 1, &ClientOptions::v5("pump-1")).await;
         if code == ReasonCode::Success { Ok(()) } else { Err(format!("{code:?}")) }
     })
@@ -168,22 +184,25 @@ async fn block_rule_disconnects_and_refuses_clients_until_deleted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paused_node_accepts_user_created_during_pause() {
     let mut cluster = PROFILE.start(3).await;
-    // The registry is there when all nodes have said that they know it.
+    // The registry becomes available once all nodes have reported that they support it.
     assert_eq!(put(&cluster, "users/old", json!({ "password": "old" })).await, StatusCode::CREATED);
     let paused = cluster.follower().await;
-    let asked = cluster.others(paused)[0];
+    let other_node = cluster.others(paused)[0];
     cluster.nodes[paused].pause();
-    // It is answered when that node may no longer let anybody in by what it knew.
+    // The response comes once the paused node may no longer accept clients based on its stale state.
     let user = json!({ "password": "new" });
-    let answer = cluster.nodes[asked].api().request(Method::PUT, "/api/v1/users/new", Some(&user)).await;
-    assert_eq!(answer.expect("an answer").status(), StatusCode::CREATED);
+    let response = cluster.nodes[other_node].api().request(Method::PUT, "/api/v1/users/new", Some(&user)).await;
+    assert_eq!(response.expect("HTTP request failed").status(), StatusCode::CREATED);
     // The CONNECT is in the node's socket before the node resumes.
-    let mut device = RawClient::open_tcp(cluster.nodes[paused].mqtt(), Version::V5).await.expect("a connection");
+    let mut device = RawClient::open_tcp(cluster.nodes[paused].mqtt(), Version::V5).await.expect("failed to connect");
     let connect = ClientOptions::v5("device").credentials("new", "new").to_packet();
-    device.send(&Packet::Connect(Box::new(connect))).await.expect("CONNECT is sent");
+    device.send(&Packet::Connect(Box::new(connect))).await.expect("failed to send CONNECT");
     cluster.nodes[paused].resume();
-    let Received::Packet(Packet::ConnAck(greeting)) = device.receive(HANG_TIMEOUT).await else { panic!("no CONNACK") };
-    assert_eq!(greeting.reason, ReasonCode::Success);
-    assert!(!device.is_closed_within(Duration::from_secs(1)).await, "it has shown the right password");
+    let Received::Packet(Packet::ConnAck(connack)) = device.receive(HANG_TIMEOUT).await else { panic!("no CONNACK") };
+    assert_eq!(connack.reason, ReasonCode::Success);
+    assert!(
+        !device.is_closed_within(Duration::from_secs(1)).await,
+        "a client with the correct password stays connected"
+    );
     device.ping().await;
 }

@@ -1,4 +1,4 @@
-//! Users and permissions from files: what they mean, and how changes reach all nodes.
+//! User files: how changes reach all nodes, and how stale or invalid files are handled.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -6,8 +6,11 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, with_windows_encoding, connack_reason, wait_until_accepted, wait_for_file_warnings, user_options};
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::access::{
+    BCRYPT_HASH, PASSWORD, connack_reason, user_options, wait_for_file_warnings, wait_until_accepted,
+    with_windows_encoding,
+};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::node::NodeSpec;
 use rollcall_tests::patience::until;
@@ -22,14 +25,14 @@ fn users_file_path(spec: &NodeSpec) -> PathBuf {
     spec.log.with_extension("users")
 }
 
-/// As Kubernetes changes a mounted Secret: a link is pointed to a new file.
+/// Replaces the file as Kubernetes updates a mounted Secret: by pointing a symlink to a new file.
 fn mount_users_file(path: &Path, names: &[&str]) {
     let file = path.with_extension(rand::random::<u64>().to_string());
     let link = path.with_extension("link");
     fs::write(&file, users_file_text(names))
         .and_then(|()| symlink(&file, &link))
         .and_then(|()| fs::rename(&link, path))
-        .expect("a file");
+        .expect("failed to access file");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -44,16 +47,18 @@ async fn user_removal_reaches_all_nodes_despite_stale_or_invalid_files() {
     let mut alice = RawClient::connect(cluster.nodes[0].mqtt(), &user_options("alice")).await;
     let mut bobs = Vec::new();
     for node in &cluster.nodes {
-        bobs.push(RawClient::connect(node.mqtt(), &ClientOptions::v5(&node.spec.name).credentials("bob", PASSWORD)).await);
+        bobs.push(
+            RawClient::connect(node.mqtt(), &ClientOptions::v5(&node.spec.name).credentials("bob", PASSWORD)).await,
+        );
     }
-    // The first line alone would be a good file, but without alice.
-    let mut writer = File::create(&files[1]).expect("a file");
-    writer.write_all(users_file_text(&["bob"]).as_bytes()).expect("a line");
+    // The first line alone would be a valid file, but without alice.
+    let mut writer = File::create(&files[1]).expect("failed to access file");
+    writer.write_all(users_file_text(&["bob"]).as_bytes()).expect("failed to read or write line");
     wait_for_file_warnings(&cluster, &["still writing"]).await;
-    writer.write_all(&users_file_text(&["alice"]).as_bytes()[..30]).expect("half a line");
+    writer.write_all(&users_file_text(&["alice"]).as_bytes()[..30]).expect("failed to write partial line");
     drop(writer);
     wait_for_file_warnings(&cluster, &["node-1.users: line 2"]).await;
-    fs::write(&files[1], "").expect("a file");
+    fs::write(&files[1], "").expect("failed to access file");
     wait_for_file_warnings(&cluster, &["it is empty"]).await;
 
     mount_users_file(&files[1], &["alice"]);
@@ -62,20 +67,20 @@ async fn user_removal_reaches_all_nodes_despite_stale_or_invalid_files() {
     }
     wait_for_file_warnings(&cluster, &["node-0 differs", "node-2 differs"]).await;
 
-    // One stale file is edited, and the other is mounted anew by a node that restarts.
+    // One stale file is edited, and the other is remounted while its node restarts.
     mount_users_file(&files[0], &["bob", "alice", "carol"]);
     cluster.nodes[2].kill();
     mount_users_file(&files[2], &["bob", "alice"]);
     cluster.nodes[2].spawn();
     cluster.wait_until_ready(2).await;
-    fs::remove_file(&files[2]).expect("it was there");
+    fs::remove_file(&files[2]).expect("failed to remove file");
     wait_for_file_warnings(&cluster, &["node-0 differs", "No such file"]).await;
     for node in 0..3 {
         wait_until_accepted(&cluster, node, &ClientOptions::v5("again").credentials("alice", PASSWORD)).await;
         assert_eq!(connack_reason(&cluster, node, &user_options("bob")).await, ReasonCode::BadUserNameOrPassword);
     }
     mount_users_file(&files[0], &["alice"]);
-    fs::write(&files[2], with_windows_encoding(&users_file_text(&["alice"]))).expect("a file");
+    fs::write(&files[2], with_windows_encoding(&users_file_text(&["alice"]))).expect("failed to access file");
     wait_for_file_warnings(&cluster, &[]).await;
 
     // A node that is up to date may go back to an earlier file.
@@ -87,7 +92,7 @@ async fn user_removal_reaches_all_nodes_despite_stale_or_invalid_files() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_users_file_fails_only_first_start_and_unsetting_it_removes_users() {
     let mut cluster = TestCluster::spawn_customized(1, &["access.anonymous=false"], |spec| {
-        fs::write(users_file_path(spec), "alice:hunter2\n").expect("a file");
+        fs::write(users_file_path(spec), "alice:hunter2\n").expect("failed to access file");
         spec.settings.push(format!("access.users_file={}", users_file_path(spec).display()));
     });
     let file = users_file_path(&cluster.nodes[0].spec);
@@ -101,7 +106,7 @@ async fn invalid_users_file_fails_only_first_start_and_unsetting_it_removes_user
     node.spawn();
     is_logged(&cluster, "now in force").await;
     cluster.nodes[0].kill();
-    fs::write(&file, "alice").expect("a file");
+    fs::write(&file, "alice").expect("failed to access file");
     cluster.nodes[0].spawn();
     cluster.wait_until_ready(0).await;
     wait_until_accepted(&cluster, 0, &user_options("alice")).await;

@@ -1,4 +1,4 @@
-//! HTTP servers that were written for EMQX or for mosquitto-go-auth decide who may do what.
+//! Authentication and authorization by HTTP backends that were written for EMQX or mosquitto-go-auth.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,14 +7,14 @@ use reqwest::StatusCode;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::access::{PASSWORD, connack_reason, may_publish, user_options};
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::receiver::{WebhookCall, WebhookReceiver};
 use serde_json::{Value, json};
 
 use crate::PROFILE;
 
 fn json_body(call: &WebhookCall) -> Value {
-    serde_json::from_slice(&call.body).expect("JSON")
+    serde_json::from_slice(&call.body).expect("invalid JSON")
 }
 
 async fn topics_before_marker(client: &mut RawClient) -> Vec<String> {
@@ -27,7 +27,7 @@ fn emqx_authn_response(call: &WebhookCall) -> (StatusCode, String) {
         { "permission": "deny", "action": "subscribe", "topic": "eq allow/#" },
         { "permission": "deny", "action": "subscribe", "topic": "allow/x/secret" },
     ]);
-    let answer = match &call.body[..] {
+    let response = match &call.body[..] {
         b"u=root&p=secret" => json!({ "result": "allow", "is_superuser": true }),
         b"u=alice&p=secret" => json!({ "result": "allow", "client_attrs": { "site": "north" }, "acl": acl }),
         b"u=late&p=secret" => json!({ "result": "allow", "expire_at": 1_654_254_601 }),
@@ -35,10 +35,10 @@ fn emqx_authn_response(call: &WebhookCall) -> (StatusCode, String) {
         b"u=stranger&p=secret" => json!({ "result": "ignore" }),
         _ => json!({ "result": "deny" }),
     };
-    (StatusCode::OK, answer.to_string())
+    (StatusCode::OK, response.to_string())
 }
 
-/// The first level of the topic is the answer.
+/// Uses the first level of the topic as the result.
 fn emqx_authz_response(call: &WebhookCall) -> (StatusCode, String) {
     match json_body(call)["topic"].as_str().and_then(|topic| topic.split('/').next()) {
         Some("broken") => (StatusCode::INTERNAL_SERVER_ERROR, String::new()),
@@ -72,26 +72,28 @@ async fn emqx_http_backend_controls_connect_publish_and_subscribe() {
     }
     assert_eq!(users.calls()[0].header("x-key"), "k3y");
     let mut alice = RawClient::connect(cluster.nodes[0].mqtt(), &user_options("alice")).await;
-    for (topic, may) in [("allow/a", true), ("deny/a", false), ("ignore/a", false), ("own/alice", true)].repeat(2) {
-        assert_eq!(may_publish(&mut alice, topic).await, may, "{topic}");
+    for (topic, is_allowed) in
+        [("allow/a", true), ("deny/a", false), ("ignore/a", false), ("own/alice", true)].repeat(2)
+    {
+        assert_eq!(may_publish(&mut alice, topic).await, is_allowed, "{topic}");
     }
     assert_eq!(acl.calls().len(), 5, "two wills, and three topics once each");
     assert_eq!(
         json_body(&acl.calls()[2]),
         json!({ "who": "alice@north", "topic": "allow/a", "action": "publish", "qos": "1" })
     );
-    for (filter, may) in [
+    for (filter, is_allowed) in [
         ("$share/g/allow/x/#", true),
         ("allow/#", false),
         ("allow/x/secret", false),
         ("deny/#", false),
         ("broken", false),
     ] {
-        assert_eq!(!alice.subscribe(filter, QoS::AtMostOnce).await.is_error(), may, "{filter}");
+        assert_eq!(!alice.subscribe(filter, QoS::AtMostOnce).await.is_error(), is_allowed, "{filter}");
     }
     assert_eq!(alice.publish_with(new_publish("broken", "", QoS::AtLeastOnce)).await, ReasonCode::UnspecifiedError);
 
-    // Neither a message whose answer is known nor the DISCONNECT overtakes one that waits.
+    // Neither a message with a cached decision nor the DISCONNECT overtakes a message that waits for its decision.
     let mut root = RawClient::connect(cluster.nodes[0].mqtt(), &user_options("root")).await;
     assert_eq!(root.subscribe("+/order/#", QoS::AtMostOnce).await, ReasonCode::Success);
     let topics: Vec<_> = (0..40).map(|number| format!("allow/order/{}", number * (number % 2))).collect();
@@ -108,12 +110,12 @@ async fn go_auth_backend_authorizes_each_delivery_and_its_outage_loses_no_queued
     let is_down = Arc::new(AtomicBool::new(false));
     let fails = is_down.clone();
     let server = WebhookReceiver::start_responding(move |call| {
-        let asked = json_body(call);
-        let is_ok = match (asked["acc"].as_u64(), asked["topic"].as_str()) {
+        let request = json_body(call);
+        let is_ok = match (request["acc"].as_u64(), request["topic"].as_str()) {
             (Some(1), _) if fails.load(Ordering::SeqCst) => return (StatusCode::BAD_GATEWAY, String::new()),
-            (Some(1), Some(topic)) => topic.starts_with("open/") && asked["username"] == asked["clientid"],
+            (Some(1), Some(topic)) => topic.starts_with("open/") && request["username"] == request["clientid"],
             (Some(acc), _) => acc == 4,
-            (None, _) => asked["password"] == PASSWORD || asked == json!({ "username": "root" }),
+            (None, _) => request["password"] == PASSWORD || request == json!({ "username": "root" }),
         };
         (StatusCode::OK, json!({ "Ok": is_ok, "Error": "" }).to_string())
     })

@@ -1,4 +1,4 @@
-//! What waits for sessions that are away comes completely, however much more it is than memory may hold.
+//! Messages queued for offline sessions are delivered completely, even if they far exceed the memory limit.
 
 use rollcall_tests::backlog::BacklogScenario;
 
@@ -16,6 +16,6 @@ async fn backlog_larger_than_memory_drains_completely_and_frees_disk() {
     let report = backlog.run(|_| {}).await;
     println!("{report}");
     let queued = u64::from(backlog.sessions * backlog.messages) * backlog.payload_bytes as u64;
-    assert!(report.disk_full_bytes > queued, "all of it was on disk");
+    assert!(report.disk_full_bytes > queued, "the whole backlog was on disk");
     assert!(report.peak_memory_bytes < 1 << 30);
 }

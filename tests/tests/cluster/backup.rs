@@ -1,4 +1,4 @@
-//! A backup holds the whole cluster as it was at one moment, and a new cluster can be made from it.
+//! A backup is a consistent snapshot of the whole cluster, from which a new cluster can be restored.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use reqwest::Method;
 use rollcall_proto::packet::{Connect, QoS};
 use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{assert_alternating, assert_gap_free};
 use rollcall_tests::external::command;
@@ -25,16 +25,15 @@ use crate::PROFILE;
 
 const SESSION_COUNT: usize = 12;
 const PUBLISHER_COUNT: usize = 4;
-/// Before the backup begins.
 const MESSAGES_BEFORE_BACKUP: usize = PROFILE.size(100, 800);
-/// So that some are spilled.
+/// Large enough for some messages to be spilled to disk.
 const PAYLOAD_BYTES: usize = PROFILE.size(24 << 10, 4 << 10);
 
 fn offline_session(index: usize) -> ClientOptions {
     ClientOptions::v5(format!("away-{index}")).persistent()
 }
 
-/// Every second one publishes at QoS 2 and has an inbox of its own, from which its messages go on to others.
+/// Every second publisher has a persistent session and uses QoS 2, so its messages are handed off from its own inbox.
 fn publisher_options(index: usize) -> ClientOptions {
     let options = ClientOptions::v5(format!("publisher-{index}"));
     if index.is_multiple_of(2) { options } else { options.persistent() }
@@ -44,12 +43,12 @@ fn publisher_qos(index: usize) -> QoS {
     if index.is_multiple_of(2) { QoS::AtLeastOnce } else { QoS::ExactlyOnce }
 }
 
-/// Publishers that go on until they are told to stop, and what was acknowledged to them.
+/// Publishers that run until they are stopped, and a record of what was acknowledged to them.
 #[derive(Default)]
 struct PublishLoad {
-    /// Session and beginning of the payload.
+    /// The target session and payload prefix of each acknowledged message.
     acknowledged: Arc<Mutex<Vec<(usize, String)>>>,
-    /// The last value of the retained topic `count`.
+    /// The last acknowledged value of the retained topic `count`.
     last_retained_count: Arc<Mutex<usize>>,
     stop: Arc<AtomicBool>,
     tasks: JoinSet<RawClient>,
@@ -69,7 +68,7 @@ impl PublishLoad {
                     let name = format!("{index}:{number:06}");
                     let payload = format!("{name:<PAYLOAD_BYTES$}");
                     client.publish(&format!("to/{session}"), payload.as_bytes(), publisher_qos(index)).await;
-                    acknowledged.lock().expect("nobody panics").push((session, name));
+                    acknowledged.lock().expect("mutex poisoned").push((session, name));
                     number += 1;
                 }
                 client
@@ -83,7 +82,7 @@ impl PublishLoad {
             while !stop.load(Ordering::Relaxed) {
                 number += 1;
                 client.retain("count", number.to_string().as_bytes()).await;
-                *counted.lock().expect("nobody panics") = number;
+                *counted.lock().expect("mutex poisoned") = number;
             }
             client
         });
@@ -91,30 +90,32 @@ impl PublishLoad {
     }
 
     fn acknowledged(&self) -> Vec<(usize, String)> {
-        self.acknowledged.lock().expect("nobody panics").clone()
+        self.acknowledged.lock().expect("mutex poisoned").clone()
     }
 
-    /// Their connections stay.
+    /// Stops the publishers and returns their connections, which are still open.
     async fn finish(self) -> Vec<RawClient> {
         self.stop.store(true, Ordering::Relaxed);
         self.tasks.join_all().await
     }
 }
 
+/// Runs `rollcall` with these arguments, and with the settings of `node` if there is one.
 async fn run_rollcall(arguments: &[&str], node: Option<&NodeSpec>) -> Output {
     let mut command = command(&rollcall_binary().display().to_string(), arguments);
     for setting in node.into_iter().flat_map(|node| &node.settings) {
         command.args(["--set", setting]);
     }
-    command.output().await.expect("it runs")
+    command.output().await.expect("failed to run process")
 }
 
 fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-async fn back_up(cluster: &TestCluster, asked: usize, file: &Path) -> Output {
-    run_rollcall(&["backup", "--url", cluster.nodes[asked].api().base(), "--out", &file.display().to_string()], None).await
+async fn back_up(cluster: &TestCluster, node: usize, file: &Path) -> Output {
+    run_rollcall(&["backup", "--url", cluster.nodes[node].api().base(), "--out", &file.display().to_string()], None)
+        .await
 }
 
 async fn restore(node: &NodeSpec, file: &Path) -> Output {
@@ -124,64 +125,66 @@ async fn restore(node: &NodeSpec, file: &Path) -> Output {
 fn wipe_disks(cluster: &mut TestCluster) {
     cluster.kill_all();
     for node in &cluster.nodes {
-        std::fs::remove_dir_all(&node.spec.data_dir).expect("the disk is emptied");
+        std::fs::remove_dir_all(&node.spec.data_dir).expect("failed to remove data dir");
     }
 }
 
 fn connect_packet_with_will() -> Connect {
     let mut connect = ClientOptions::v5("mortal").will("wills/mortal", b"gone").to_packet();
-    connect.will.as_mut().expect("a will").qos = QoS::AtLeastOnce;
+    connect.will.as_mut().expect("missing will").qos = QoS::AtLeastOnce;
     connect
 }
 
-/// Sessions that are away, and what else is to come back.
+/// Creates the offline sessions, retained messages and limits that a restore must bring back.
 async fn create_initial_state(cluster: &TestCluster) {
     for index in 0..SESSION_COUNT {
         let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &offline_session(index)).await;
         client.subscribe(&format!("to/{index}"), QoS::ExactlyOnce).await;
         client.disconnect().await;
     }
-    let mut heir = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("heir").persistent()).await;
-    heir.subscribe("wills/#", QoS::AtLeastOnce).await;
+    let mut subscriber = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("heir").persistent()).await;
+    subscriber.subscribe("wills/#", QoS::AtLeastOnce).await;
     for index in 0..SESSION_COUNT {
-        heir.retain(&format!("kept/{index}"), index.to_string().as_bytes()).await;
+        subscriber.retain(&format!("kept/{index}"), index.to_string().as_bytes()).await;
     }
-    heir.disconnect().await;
+    subscriber.disconnect().await;
     let limits = json!({"max_connections": 77, "max_connections_per_node": 66});
-    let answer = cluster.nodes[0].api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await;
-    assert!(answer.expect("an answer").status().is_success());
+    let response = cluster.nodes[0].api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await;
+    assert!(response.expect("HTTP request failed").status().is_success());
 }
 
-/// The retained messages below `filter`.
+/// Returns the payloads of the first `count` retained messages that match `filter`.
 async fn retained_payloads(cluster: &TestCluster, filter: &str, count: usize) -> Vec<String> {
     let mut client = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("reader")).await;
     client.subscribe(filter, QoS::AtLeastOnce).await;
     let mut found = Vec::new();
     for _ in 0..count {
         let message = client.next_message(HANG_TIMEOUT).await;
-        found.push(String::from_utf8(message.payload.to_vec()).expect("text"));
+        found.push(String::from_utf8(message.payload.to_vec()).expect("invalid UTF-8"));
     }
     found
 }
 
-/// All that was acknowledged is there, each once and in its publisher's order, and so is what is published now.
+/// Asserts that every acknowledged message is delivered once and in its publisher's order, followed by a new message.
 async fn assert_delivered(cluster: &TestCluster, acknowledged: &[(usize, String)]) {
-    // It goes on with the numbers of its session.
+    // This publisher resumes a restored persistent session, whose numbering must continue.
     let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &publisher_options(1)).await;
     for index in 0..SESSION_COUNT {
         publisher.publish(&format!("to/{index}"), b"last", QoS::ExactlyOnce).await;
-        let (mut client, ack) =
-            RawClient::try_connect(cluster.nodes[index % 3].mqtt(), &offline_session(index)).await.expect("a CONNACK");
+        let (mut client, ack) = RawClient::try_connect(cluster.nodes[index % 3].mqtt(), &offline_session(index))
+            .await
+            .expect("no CONNACK received");
         assert!(ack.session_present, "away-{index}");
-        let came = client.messages_before(b"last").await;
-        let came: Vec<String> =
-            came.iter().map(|message| String::from_utf8_lossy(&message.payload).trim_end().to_owned()).collect();
+        let received = client.messages_before(b"last").await;
+        let received: Vec<String> =
+            received.iter().map(|message| String::from_utf8_lossy(&message.payload).trim_end().to_owned()).collect();
         for number in 0..PUBLISHER_COUNT {
-            let from: Vec<&String> = came.iter().filter(|name| name.starts_with(&format!("{number}:"))).collect();
+            let from: Vec<&String> = received.iter().filter(|name| name.starts_with(&format!("{number}:"))).collect();
             assert!(from.is_sorted_by(|one, next| one < next), "from {number} to {index}: {from:?}");
         }
-        let came: BTreeSet<String> = came.into_iter().collect();
-        let missing: Vec<_> = acknowledged.iter().filter(|(to, name)| *to == index && !came.contains(name)).collect();
+        let received: BTreeSet<String> = received.into_iter().collect();
+        let missing: Vec<_> =
+            acknowledged.iter().filter(|(to, name)| *to == index && !received.contains(name)).collect();
         assert!(missing.is_empty(), "{} messages to away-{index} are lost: {missing:?}", missing.len());
     }
 }
@@ -190,9 +193,9 @@ async fn assert_delivered(cluster: &TestCluster, acknowledged: &[(usize, String)
 async fn backup_under_load_restores_everything_acknowledged_before_it() {
     let mut cluster = PROFILE.start_with(3, &["inbox.memory=1MiB", "inbox.max_messages=100000"]).await;
     create_initial_state(&cluster).await;
-    let mortal = RawClient::connect(cluster.nodes[1].mqtt(), connect_packet_with_will()).await;
+    let client_with_will = RawClient::connect(cluster.nodes[1].mqtt(), connect_packet_with_will()).await;
     let load = PublishLoad::start(&cluster).await;
-    until("there is something to lose", 4 * HANG_TIMEOUT, || async {
+    until("enough messages are acknowledged", 4 * HANG_TIMEOUT, || async {
         let count = load.acknowledged().len();
         if count >= MESSAGES_BEFORE_BACKUP { Ok(()) } else { Err(format!("{count} messages")) }
     })
@@ -207,19 +210,23 @@ async fn backup_under_load_restores_everything_acknowledged_before_it() {
         })
         .await;
     }
-    let told = cluster.nodes[0].api().events_after(0).await;
+    let events_before = cluster.nodes[0].api().events_after(0).await;
     let acknowledged = load.acknowledged();
-    let counted = *load.last_retained_count.lock().expect("nobody panics");
+    let counted = *load.last_retained_count.lock().expect("mutex poisoned");
 
     let file = cluster.scratch_path("backup");
     let output = back_up(&cluster, 1, &file).await;
     assert!(output.status.success(), "{}", combined_output(&output));
-    assert!(load.acknowledged().len() > acknowledged.len(), "the load went on");
+    assert!(load.acknowledged().len() > acknowledged.len(), "publishing continued during the backup");
     let connections = load.finish().await;
     wipe_disks(&mut cluster);
-    drop((connections, mortal));
+    drop((connections, client_with_will));
     let output = restore(&cluster.nodes[0].spec, &file).await;
-    assert!(output.status.success() && combined_output(&output).contains("it is the whole cluster"), "{}", combined_output(&output));
+    assert!(
+        output.status.success() && combined_output(&output).contains("it is the whole cluster"),
+        "{}",
+        combined_output(&output)
+    );
     cluster.nodes[0].spawn();
     cluster.wait_until_ready(0).await;
     for node in [1, 2] {
@@ -227,25 +234,29 @@ async fn backup_under_load_restores_everything_acknowledged_before_it() {
     }
     cluster.wait_until_all_ready().await;
 
-    let limits = cluster.nodes[2].api().get("limits").await.expect("the limits");
+    let limits = cluster.nodes[2].api().get("limits").await.expect("failed to get limits");
     assert_eq!(limits, json!({"max_connections": 77, "max_connections_per_node": 66}));
     let mut kept = retained_payloads(&cluster, "kept/#", SESSION_COUNT).await;
-    kept.sort_by_key(|number| number.parse::<usize>().expect("a number"));
+    kept.sort_by_key(|number| number.parse::<usize>().expect("expected a number"));
     assert_eq!(kept, (0..SESSION_COUNT).map(|number| number.to_string()).collect::<Vec<_>>());
-    let count: usize = retained_payloads(&cluster, "count", 1).await[0].parse().expect("a number");
+    let count: usize = retained_payloads(&cluster, "count", 1).await[0].parse().expect("expected a number");
     assert!(count >= counted, "{count} is older than {counted}, which was acknowledged");
     assert_delivered(&cluster, &acknowledged).await;
-    let mut heir = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("heir").persistent()).await;
-    assert_eq!(heir.next_message(HANG_TIMEOUT).await.payload, "gone", "the will of a client whose connection was lost");
+    let mut subscriber = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("heir").persistent()).await;
+    assert_eq!(
+        subscriber.next_message(HANG_TIMEOUT).await.payload,
+        "gone",
+        "the will of a client whose connection was lost"
+    );
     let events: Vec<Value> = cluster.agreed_events().await;
-    assert_eq!(events[..told.len()], told[..], "what was told stays told");
+    assert_eq!(events[..events_before.len()], events_before[..], "earlier events are unchanged");
     assert_gap_free(&events);
     assert_alternating(&events);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_restore_is_refused_and_leaves_directory_empty() {
-    // No node has all groups.
+    // With one replica, no node holds all groups.
     let mut cluster = PROFILE.start_with(3, &["cluster.replicas=1"]).await;
     create_initial_state(&cluster).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &publisher_options(1)).await;
@@ -255,10 +266,14 @@ async fn invalid_restore_is_refused_and_leaves_directory_empty() {
     let file = cluster.scratch_path("backup");
     let bad = cluster.scratch_path("bad");
     let output = back_up(&cluster, 0, &cluster.scratch_path("no/such/folder")).await;
-    assert!(!output.status.success() && combined_output(&output).contains("in a directory that is there"), "{}", combined_output(&output));
+    assert!(
+        !output.status.success() && combined_output(&output).contains("in a directory that is there"),
+        "{}",
+        combined_output(&output)
+    );
     let output = back_up(&cluster, 0, &file).await;
     assert!(output.status.success(), "{}", combined_output(&output));
-    let good = std::fs::read(&file).expect("the backup");
+    let good = std::fs::read(&file).expect("failed to read backup");
 
     let spec = cluster.nodes[0].spec.clone();
     let output = restore(&spec, &file).await;
@@ -266,9 +281,9 @@ async fn invalid_restore_is_refused_and_leaves_directory_empty() {
     cluster.kill_all();
     let output = restore(&spec, &file).await;
     assert!(combined_output(&output).contains("holds a node's data already; empty it"), "{}", combined_output(&output));
-    std::fs::remove_dir_all(&spec.data_dir).expect("the disk is emptied");
+    std::fs::remove_dir_all(&spec.data_dir).expect("failed to remove data dir");
 
-    // In the very last record: all else is on the disk by then.
+    // Corrupt the last record, so that everything else is on disk by the time the error is found.
     let mut flipped = good.clone();
     flipped[good.len() - 3] ^= 1;
     let mut newer = good.clone();
@@ -281,13 +296,17 @@ async fn invalid_restore_is_refused_and_leaves_directory_empty() {
         (&newer, "use the newer program"),
         (b"something else", "no backup of Rollcall"),
     ];
-    for (bytes, why) in cases {
-        std::fs::write(&bad, bytes).expect("a file");
+    for (bytes, expected_error) in cases {
+        std::fs::write(&bad, bytes).expect("failed to access file");
         let output = restore(&spec, &bad).await;
-        assert!(!output.status.success() && combined_output(&output).contains(why), "{why}: {}", combined_output(&output));
+        assert!(
+            !output.status.success() && combined_output(&output).contains(expected_error),
+            "{expected_error}: {}",
+            combined_output(&output)
+        );
         let left = std::fs::read_dir(&spec.data_dir).into_iter().flatten();
-        let mut left = left.map(|item| item.expect("an entry").file_name());
-        assert!(left.all(|name| name == "lock"), "{why}: something is left");
+        let mut left = left.map(|item| item.expect("failed to read directory entry").file_name());
+        assert!(left.all(|name| name == "lock"), "{expected_error}: the data dir is not empty");
     }
     let output = restore(&spec, &file).await;
     assert!(output.status.success(), "{}", combined_output(&output));
@@ -310,44 +329,51 @@ async fn backup_and_restore_work_through_pipes_and_detect_truncation() {
         "{}",
         combined_output(&backup)
     );
-    // A link: the device itself is nobody's to lose.
+    // Use a symlink, so that a bug cannot replace the real device.
     let device = cluster.scratch_path("device");
-    std::os::unix::fs::symlink("/dev/null", &device).expect("a link");
+    std::os::unix::fs::symlink("/dev/null", &device).expect("failed to create symlink");
     let refused = run_rollcall(&["backup", "--url", &url, "--out", &device.display().to_string()], None).await;
     assert!(!refused.status.success() && device.is_symlink(), "{}", combined_output(&refused));
 
-    // The node dies while it sends.
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let dying = format!("http://{}", listener.local_addr().expect("an address"));
+    // Simulate a node that crashes while it sends the backup.
+    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to get a port");
+    let crashing_url = format!("http://{}", listener.local_addr().expect("failed to get address"));
     let half = backup.stdout[..backup.stdout.len() / 2].to_owned();
     let sent = half.clone();
     let node = std::thread::spawn(move || {
-        let (mut socket, _) = listener.accept().expect("a request");
-        let _ = socket.read(&mut [0; 4096]).expect("its head");
-        socket.write_all(b"HTTP/1.1 200 OK\r\n\r\n").and_then(|()| socket.write_all(&sent)).expect("half of it");
+        let (mut socket, _) = listener.accept().expect("failed to build or accept request");
+        let _ = socket.read(&mut [0; 4096]).expect("failed to read request head");
+        socket
+            .write_all(b"HTTP/1.1 200 OK\r\n\r\n")
+            .and_then(|()| socket.write_all(&sent))
+            .expect("failed to send half of the backup");
     });
-    let broken_off = run_rollcall(&["backup", "--url", &dying, "--out", "-"], None).await;
-    node.join().expect("it has died");
+    let broken_off = run_rollcall(&["backup", "--url", &crashing_url, "--out", "-"], None).await;
+    node.join().expect("server thread panicked");
     assert!(!broken_off.status.success() && broken_off.stdout == half, "{:?}", broken_off.status);
     assert!(String::from_utf8_lossy(&broken_off.stderr).contains("not complete"));
 
     cluster.kill_all();
     let spec = cluster.nodes[0].spec.clone();
-    std::fs::remove_dir_all(&spec.data_dir).expect("the disk is emptied");
+    std::fs::remove_dir_all(&spec.data_dir).expect("failed to remove data dir");
     let refused = restore_from_pipe(&spec, &half).await;
-    assert!(!refused.status.success() && combined_output(&refused).contains("before it is complete"), "{}", combined_output(&refused));
+    assert!(
+        !refused.status.success() && combined_output(&refused).contains("before it is complete"),
+        "{}",
+        combined_output(&refused)
+    );
     let restored = restore_from_pipe(&spec, &backup.stdout).await;
     assert!(restored.status.success(), "{}", combined_output(&restored));
     cluster.nodes[0].spawn();
     cluster.wait_until_ready(0).await;
-    assert_eq!(cluster.nodes[0].api().get("limits").await.expect("the limits")["max_connections"], 77);
+    assert_eq!(cluster.nodes[0].api().get("limits").await.expect("failed to get limits")["max_connections"], 77);
 }
 
 async fn restore_from_pipe(node: &NodeSpec, backup: &[u8]) -> Output {
     let mut command = command(&rollcall_binary().display().to_string(), &["restore", "-"]);
     command.args(node.settings.iter().flat_map(|setting| ["--set", setting]));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut command = command.spawn().expect("it runs");
-    command.stdin.take().expect("a pipe").write_all(backup).await.expect("it reads to the end");
-    command.wait_with_output().await.expect("it ends")
+    let mut command = command.spawn().expect("failed to run process");
+    command.stdin.take().expect("stdin is piped").write_all(backup).await.expect("failed to write backup to stdin");
+    command.wait_with_output().await.expect("failed to wait for exit")
 }

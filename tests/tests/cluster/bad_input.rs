@@ -1,10 +1,10 @@
-//! A malformed packet closes its own connection with the right code, and nothing else.
+//! A malformed packet closes its own connection with the correct reason code and affects no other connection.
 
 use std::net::SocketAddr;
 
 use rollcall_proto::packet::{Packet, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
@@ -13,7 +13,8 @@ use crate::PROFILE;
 /// Keeps the connect timeout from closing a connection that the broker should have closed for its bytes.
 const NO_CONNECT_TIMEOUT: [&str; 1] = ["session.connect_timeout=10m"];
 
-/// What a connected client sends, and what a 5.0 client is told in the DISCONNECT before it is closed.
+/// Invalid packets from a connected client: a description, the bytes, and the reason codes that a 5.0 DISCONNECT may
+/// have.
 const INVALID_AFTER_CONNECT: &[(&str, &[u8], &[ReasonCode])] = &[
     ("packet type 0", &[0x00, 0x00], &[ReasonCode::MalformedPacket]),
     ("reserved flags of PINGREQ", &[0xC1, 0x00], &[ReasonCode::MalformedPacket]),
@@ -66,7 +67,7 @@ const INVALID_AFTER_CONNECT: &[(&str, &[u8], &[ReasonCode])] = &[
     ("a header of more than the limit", &[0x30, 0xFF, 0xFF, 0xFF, 0x7F], &[ReasonCode::PacketTooLarge]),
 ];
 
-/// What is sent instead of a CONNECT: the connection is closed.
+/// Bytes that close the connection when they are sent instead of a valid CONNECT.
 const INVALID_FIRST_PACKETS: &[(&str, &[u8])] = &[
     ("another protocol", b"GET / HTTP/1.1\r\n\r\n"),
     ("a PUBLISH first", &[0x30, 0x03, 0, 1, b'a']),
@@ -84,11 +85,16 @@ async fn malformed_packet_closes_only_its_connection_with_reason_code() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
     let mut bystander = RawClient::connect(address, &ClientOptions::v5("bystander")).await;
-    for (what, bytes, right) in INVALID_AFTER_CONNECT {
+    for (what, bytes, expected) in INVALID_AFTER_CONNECT {
         let mut client = RawClient::connect(address, &ClientOptions::v5("clumsy")).await;
-        client.send_raw(bytes).await.expect("bytes are sent");
-        let goodbye = client.wait_for_close(HANG_TIMEOUT).await.unwrap_or_else(|| panic!("{what}: closed without DISCONNECT"));
-        assert!(right.contains(&goodbye.reason), "{what}: {:?} instead of one of {right:?}", goodbye.reason);
+        client.send_raw(bytes).await.expect("failed to send bytes");
+        let disconnect =
+            client.wait_for_close(HANG_TIMEOUT).await.unwrap_or_else(|| panic!("{what}: closed without DISCONNECT"));
+        assert!(
+            expected.contains(&disconnect.reason),
+            "{what}: {:?} instead of one of {expected:?}",
+            disconnect.reason
+        );
         bystander.ping().await;
     }
 }
@@ -101,7 +107,7 @@ async fn malformed_v3_packet_closes_connection_without_response() {
     for options in [ClientOptions::v31("clumsy"), ClientOptions::v311("clumsy")] {
         for bytes in [&[0x36, 0x06, 0, 1, b'a', 0, 1, b'x'][..], &[0xF0, 0x00], &[0x30, 0x03, 0, 1, b'+']] {
             let mut client = RawClient::connect(address, &options).await;
-            client.send_raw(bytes).await.expect("bytes are sent");
+            client.send_raw(bytes).await.expect("failed to send bytes");
             assert_eq!(client.wait_for_close(HANG_TIMEOUT).await, None, "{:?} {bytes:?}", options.version);
             bystander.ping().await;
         }
@@ -114,8 +120,8 @@ async fn invalid_first_packet_closes_connection() {
     let address = cluster.nodes[0].mqtt();
     let mut bystander = RawClient::connect(address, &ClientOptions::v5("bystander")).await;
     for (what, bytes) in INVALID_FIRST_PACKETS {
-        let mut client = RawClient::open_tcp(address, Version::V311).await.expect("a TCP connection");
-        client.send_raw(bytes).await.expect("bytes are sent");
+        let mut client = RawClient::open_tcp(address, Version::V311).await.expect("failed to connect");
+        client.send_raw(bytes).await.expect("failed to send bytes");
         match client.receive(HANG_TIMEOUT).await {
             Received::Closed => {}
             other => panic!("{what}: {other:?} instead of a closed connection"),
@@ -124,13 +130,13 @@ async fn invalid_first_packet_closes_connection() {
     }
 }
 
-/// So many connections from another address of this machine.
+/// Opens `count` connections from a second loopback address, and sends nothing on them.
 async fn open_idle_sockets(to: SocketAddr, count: usize) -> Vec<TcpStream> {
     let mut silent = Vec::new();
     for _ in 0..count {
-        let socket = TcpSocket::new_v4().expect("a socket");
-        socket.bind(([127, 0, 0, 2], 0).into()).expect("another address of this machine");
-        silent.push(socket.connect(to).await.expect("a connection"));
+        let socket = TcpSocket::new_v4().expect("failed to create socket");
+        socket.bind(([127, 0, 0, 2], 0).into()).expect("failed to bind to 127.0.0.2");
+        silent.push(socket.connect(to).await.expect("failed to connect"));
     }
     silent
 }
@@ -143,7 +149,10 @@ async fn idle_sockets_from_one_address_do_not_block_other_clients() {
     let node = &cluster.nodes[0];
     let _http = open_idle_sockets(([127, 0, 0, 1], node.spec.http_port).into(), 8).await;
     let _mqtt = open_idle_sockets(node.mqtt(), 8).await;
-    timeout(HANG_TIMEOUT, node.api().check_ready()).await.expect("HTTP answers in time").expect("it is ready");
+    timeout(HANG_TIMEOUT, node.api().check_ready())
+        .await
+        .expect("readiness request timed out")
+        .expect("node is not ready");
     RawClient::connect(node.mqtt(), &ClientOptions::v5("not-silent")).await.ping().await;
 }
 
@@ -154,8 +163,8 @@ async fn unknown_protocol_name_or_level_gets_return_code_1() {
     let name = [0x10, 0x0C, 0, 4, b'M', b'Q', b'T', b'X', 4, 2, 0, 0, 0, 0];
     let level = [0x10, 0x0D, 0, 4, b'M', b'Q', b'T', b'T', 6, 2, 0, 0, 0, 1, b'x'];
     for connect in [&name[..], &level] {
-        let mut client = RawClient::open_tcp(address, Version::V311).await.expect("a TCP connection");
-        client.send_raw(connect).await.expect("bytes are sent");
+        let mut client = RawClient::open_tcp(address, Version::V311).await.expect("failed to connect");
+        client.send_raw(connect).await.expect("failed to send bytes");
         match client.receive(HANG_TIMEOUT).await {
             Received::Packet(Packet::ConnAck(ack)) => assert_eq!(ack.reason, ReasonCode::UnsupportedProtocolVersion),
             other => panic!("{other:?} instead of a CONNACK"),
@@ -167,10 +176,10 @@ async fn unknown_protocol_name_or_level_gets_return_code_1() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn packet_sent_byte_by_byte_is_decoded() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
-    let mut client = RawClient::open_tcp(cluster.nodes[0].mqtt(), Version::V311).await.expect("a TCP connection");
+    let mut client = RawClient::open_tcp(cluster.nodes[0].mqtt(), Version::V311).await.expect("failed to connect");
     let connect_and_ping = b"\x10\x10\x00\x04MQTT\x04\x02\x00\x00\x00\x04slow\xC0\x00";
     for byte in connect_and_ping {
-        client.send_raw(&[*byte]).await.expect("a byte is sent");
+        client.send_raw(&[*byte]).await.expect("failed to send byte");
         tokio::task::yield_now().await;
     }
     client.wait_for("CONNACK", HANG_TIMEOUT, |packet| matches!(packet, Packet::ConnAck(_)).then_some(())).await;

@@ -1,4 +1,4 @@
-//! Clients of the registry: who they are, what they may do, and why they were disconnected, in the words that a webhook gets.
+//! Registered clients: their authentication, their permissions, and the disconnection reasons that a webhook gets.
 
 use reqwest::StatusCode;
 use ring::digest::{SHA256, digest};
@@ -6,7 +6,7 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::access::{delete, put};
 use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::profile::SHORT_LEASES;
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use crate::PROFILE;
 
 async fn connack_reason(cluster: &TestCluster, options: &ClientOptions) -> ReasonCode {
-    RawClient::try_connect(cluster.nodes[0].mqtt(), options).await.expect("a CONNACK").1.reason
+    RawClient::try_connect(cluster.nodes[0].mqtt(), options).await.expect("no CONNACK received").1.reason
 }
 
 async fn create_entries(cluster: &TestCluster, entries: &[(&str, Value)]) {
@@ -61,33 +61,42 @@ async fn client_gets_group_permissions_and_is_disconnected_when_disabled() {
     pump.publish("plant/3/Pump/x", b"on", QoS::AtLeastOnce).await;
     assert_eq!(pump.next_message(HANG_TIMEOUT).await.payload, "on");
     let mut fan = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("fan").credentials("fan", "p")).await;
-    assert!(!fan.try_publish("plant/3/fan/x", b"on").await, "fans publish nothing");
+    assert!(!fan.try_publish("plant/3/fan/x", b"on").await, "the fan has no permission to publish");
 
     let _second = RawClient::connect(cluster.nodes[0].mqtt(), &two).await;
-    assert_eq!(connack_reason(&cluster, &ClientOptions::v5("three").credentials("pump", "p")).await, ReasonCode::QuotaExceeded);
+    assert_eq!(
+        connack_reason(&cluster, &ClientOptions::v5("three").credentials("pump", "p")).await,
+        ReasonCode::QuotaExceeded
+    );
     assert_eq!(
         connack_reason(&cluster, &ClientOptions::v5("one").credentials("fan", "p")).await,
         ReasonCode::NotAuthorized,
-        "it is the pump's"
+        "the session belongs to another client"
     );
 
-    let told = cluster.ctl(1, &["clients", "disable", "PUMP"], "").await;
-    assert!(told.status.success(), "{told:?}");
-    assert_eq!(pump.wait_for_close(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    let output = cluster.ctl(1, &["clients", "disable", "PUMP"], "").await;
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(
+        pump.wait_for_close(PROFILE.revocation_deadline()).await.expect("closed without DISCONNECT").reason,
+        ReasonCode::NotAuthorized
+    );
     assert_eq!(connack_reason(&cluster, &one).await, ReasonCode::BadUserNameOrPassword);
     let away = ClientOptions::v5("away").credentials("fan", "p").persistent();
     RawClient::connect(cluster.nodes[0].mqtt(), &away).await.disconnect().await;
     assert_eq!(delete(&cluster, "clients/fan").await, StatusCode::NO_CONTENT);
-    assert!(cluster.nodes[0].api().session("away").await.is_none(), "its sessions go with it");
-    assert_eq!(fan.wait_for_close(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    assert!(cluster.nodes[0].api().session("away").await.is_none(), "deleting a client deletes its sessions");
+    assert_eq!(
+        fan.wait_for_close(PROFILE.revocation_deadline()).await.expect("closed without DISCONNECT").reason,
+        ReasonCode::NotAuthorized
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_certificate_must_match_name_or_thumbprint() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = TestCa::new(folder.path(), "server");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let authority = TestCa::new(dir.path(), "server");
     let server = authority.issue("127.0.0.1");
-    let own = TestCa::new(folder.path(), "nobody").issue("self-made");
+    let own = TestCa::new(dir.path(), "nobody").issue("self-made");
     let address = std::net::SocketAddr::from(([127, 0, 0, 1], ports::reserve_consecutive(1)));
     let [cert, key] = [&server.cert, &server.key].map(|file| file.display());
     let settings = [
@@ -102,22 +111,26 @@ async fn client_certificate_must_match_name_or_thumbprint() {
     let client = authority.client_config(&TLS13, Some(&own));
     let connects = async |name: &str| {
         let tunnel = tunnel::tls(address, client.clone()).await;
-        let answered = RawClient::try_connect(tunnel, &ClientOptions::v5("device").username(name)).await;
-        answered.map(|answered| answered.1.reason).ok()
+        let connected = RawClient::try_connect(tunnel, &ClientOptions::v5("device").username(name)).await;
+        connected.map(|connected| connected.1.reason).ok()
     };
-    assert_eq!(connects("pump").await, None, "nobody has issued it");
-    let der = CertificateDer::from_pem_file(&own.cert).expect("a certificate");
+    assert_eq!(connects("pump").await, None, "the certificate has no trusted issuer");
+    let der = CertificateDer::from_pem_file(&own.cert).expect("failed to parse certificate");
     let thumbprint: String = digest(&SHA256, &der).as_ref().iter().map(|byte| format!("{byte:02X}")).collect();
     let certificate = json!({ "validation_scheme": "ThumbprintMatch", "allowed_thumbprints": [thumbprint] });
     create_entries(&cluster, &[("clients/pump", json!({ "certificate": certificate }))]).await;
     assert_eq!(connects("pump").await, Some(ReasonCode::Success));
-    assert_eq!(connects("fan").await, Some(ReasonCode::BadUserNameOrPassword), "it is good for one name");
+    assert_eq!(
+        connects("fan").await,
+        Some(ReasonCode::BadUserNameOrPassword),
+        "the thumbprint is valid for one name only"
+    );
     let subject = json!({ "certificate": { "validation_scheme": "SubjectMatchesAuthenticationName" } });
     assert_eq!(put(&cluster, "clients/pump", subject).await, StatusCode::NO_CONTENT);
-    assert_eq!(connects("pump").await, None, "its thumbprint is no longer there");
+    assert_eq!(connects("pump").await, None, "the thumbprint is no longer allowed");
 }
 
-/// A PUBLISH of 5.0 at QoS 0.
+/// An MQTT 5.0 PUBLISH at QoS 0 to the topic `t`.
 pub const QOS_0_PUBLISH: [u8; 7] = [0x30, 5, 0, 1, b't', 0, b'x'];
 
 const AZURE_DISCONNECT_REASONS: [&str; 11] = [
@@ -134,6 +147,7 @@ const AZURE_DISCONNECT_REASONS: [&str; 11] = [
     "ServerError",
 ];
 
+/// Connects a client whose id is `reason`, and makes it disconnect for that reason.
 async fn trigger_disconnect(cluster: &mut TestCluster, reason: &str) {
     let node = cluster.nodes[0].mqtt();
     let options = ClientOptions::v5(reason).credentials("ann", "p");
@@ -156,14 +170,16 @@ async fn trigger_disconnect(cluster: &mut TestCluster, reason: &str) {
             assert_eq!(put(cluster, "policies/secret", deny).await, StatusCode::CREATED);
             client.wait_for_close(PROFILE.revocation_deadline()).await;
         }
-        "ClientError" => client.send_raw(&[0x36, 0x07, 0, 1, b'a', 0, 1, 0, b'x']).await.expect("a PUBLISH of QoS 3"),
+        "ClientError" => {
+            client.send_raw(&[0x36, 0x07, 0, 1, b'a', 0, 1, 0, b'x']).await.expect("failed to send PUBLISH with QoS 3")
+        }
         "ClientInitiatedDisconnect" => client.disconnect().await,
         "ConnectionLost" => drop(client),
         "IpForbidden" => {
             assert_eq!(put(cluster, "block-rules/here", json!({ "ip": "127.0.0.1" })).await, StatusCode::CREATED);
             client.wait_for_close(PROFILE.revocation_deadline()).await;
             assert_eq!(delete(cluster, "block-rules/here").await, StatusCode::NO_CONTENT);
-            until("it may come again", PROFILE.revocation_deadline(), || async {
+            until("the unblocked address is accepted", PROFILE.revocation_deadline(), || async {
                 match connack_reason(cluster, &ClientOptions::v5("another")).await {
                     ReasonCode::Success => Ok(()),
                     other => Err(format!("{other:?}")),
@@ -172,8 +188,8 @@ async fn trigger_disconnect(cluster: &mut TestCluster, reason: &str) {
             .await;
         }
         "QuotaExceeded" => {
-            // At once: the connection ends before they are all taken.
-            client.send_raw(&QOS_0_PUBLISH.repeat(200)).await.expect("messages are sent");
+            // Send them in one write, because the connection is closed before all of them are read.
+            client.send_raw(&QOS_0_PUBLISH.repeat(200)).await.expect("failed to send messages");
             client.wait_for_close(HANG_TIMEOUT).await;
         }
         "ServerInitiatedDisconnect" => {
@@ -188,7 +204,7 @@ async fn trigger_disconnect(cluster: &mut TestCluster, reason: &str) {
             client.wait_for_close(HANG_TIMEOUT).await;
         }
         "SessionTakenOver" => drop(RawClient::connect(node, &options).await),
-        other => panic!("nothing brings about {other}"),
+        other => panic!("no trigger for {other}"),
     }
 }
 
@@ -215,11 +231,11 @@ async fn webhook_gets_every_azure_disconnection_reason() {
         trigger_disconnect(&mut cluster, reason).await;
         until(reason, 4 * HANG_TIMEOUT, || async {
             let events = receiver.accepted_events();
-            let told = events.iter().find(|event| {
+            let found = events.iter().find(|event| {
                 event["data"]["clientSessionName"] == reason && event["data"]["disconnectionReason"].is_string()
             });
-            match told.map(|event| &event["data"]["disconnectionReason"]) {
-                Some(told) if told == reason => Ok(()),
+            match found.map(|event| &event["data"]["disconnectionReason"]) {
+                Some(found) if found == reason => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })

@@ -1,4 +1,4 @@
-//! No clock is trusted (P12): what is to live for some seconds lives for them, whatever the wall clocks of the nodes say.
+//! Session and message expiry do not depend on the wall clocks of the nodes (P12).
 
 use std::sync::Mutex;
 
@@ -6,17 +6,17 @@ use futures_util::future::join_all;
 use rollcall_chaos::clock::SkewedClock;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 
 use crate::PROFILE;
 
-/// Each goes to either of two nodes; so many never all go to the same one.
+/// Each election is won by one of two nodes, so this many practically never all have the same winner.
 const MAX_ELECTIONS: usize = 24;
 const HOUR_SECS: i64 = 3_600;
 
-/// Nodes with a clock of their own each, all wrong by so many seconds at first.
+/// Starts nodes that each have an adjustable clock, initially off by `offset_secs`.
 async fn start_with_clock_offset(count: u16, offset_secs: i64) -> (TestCluster, Vec<SkewedClock>) {
     let clocks = Mutex::new(Vec::new());
     let cluster = PROFILE
@@ -24,16 +24,17 @@ async fn start_with_clock_offset(count: u16, offset_secs: i64) -> (TestCluster, 
             let clock = SkewedClock::for_data_dir(&spec.data_dir);
             clock.set_offset(offset_secs);
             spec.env.extend(clock.env());
-            clocks.lock().expect("nobody panicked").push(clock);
+            clocks.lock().expect("mutex poisoned").push(clock);
         })
         .await;
-    (cluster, clocks.into_inner().expect("nobody panicked"))
+    (cluster, clocks.into_inner().expect("mutex poisoned"))
 }
 
 async fn create_offline_sessions(cluster: &TestCluster) {
     for number in 0..6 {
         let mut client =
-            RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5(format!("away-{number}")).persistent()).await;
+            RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5(format!("away-{number}")).persistent())
+                .await;
         client.subscribe(&format!("away/{number}"), QoS::AtLeastOnce).await;
         client.disconnect().await;
     }
@@ -63,24 +64,25 @@ async fn wait_for_expiry_sweep(cluster: &TestCluster) {
     }
 }
 
-/// Waits until the cluster's dates are `ahead` seconds ahead of this machine's clock.
+/// Waits until the cluster's clock is `ahead_secs` ahead of this machine's clock.
 async fn wait_for_cluster_clock(cluster: &TestCluster, ahead_secs: i64) {
-    until("dates follow the clock", HANG_TIMEOUT, || async {
-        // The date advances with new log entries.
+    until("the cluster's clock follows the node's", HANG_TIMEOUT, || async {
+        // The cluster's clock only advances with new log entries.
         RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("passer-by")).await.disconnect().await;
         let date = cluster.nodes[0].api().get("cluster").await?["time"].as_i64().unwrap_or_default();
-        let now = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as i64;
+        let now = std::time::UNIX_EPOCH.elapsed().expect("system clock is before 1970").as_millis() as i64;
         let expected = now + ahead_secs * 1_000;
         if date.abs_diff(expected) < 60_000 { Ok(()) } else { Err(format!("{date} instead of {expected}")) }
     })
     .await;
 }
 
+/// Asserts that the sessions of [`create_offline_sessions`] and their messages have not expired.
 async fn assert_sessions_survive(cluster: &TestCluster) {
     for number in 0..6 {
         let options = ClientOptions::v5(format!("away-{number}")).persistent();
         let node = cluster.nodes[number % cluster.nodes.len()].mqtt();
-        let (mut client, ack) = RawClient::try_connect(node, &options).await.expect("a CONNACK");
+        let (mut client, ack) = RawClient::try_connect(node, &options).await.expect("no CONNACK received");
         assert!(ack.session_present, "session {number} has expired");
         assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, b"kept"[..]);
         client.disconnect().await;
@@ -99,9 +101,9 @@ async fn leader_with_fast_clock_expires_nothing_and_keeps_timestamps_correct() {
             break;
         }
         cluster.nodes[leader].kill();
-        // A leader that is back before anyone missed it leads on.
+        // A leader that restarts before an election would remain the leader.
         until("another node leads", HANG_TIMEOUT, || async {
-            if cluster.leader().await == leader { Err(format!("node {leader} still does")) } else { Ok(()) }
+            if cluster.leader().await == leader { Err(format!("node {leader} is still the leader")) } else { Ok(()) }
         })
         .await;
         cluster.nodes[leader].spawn();
@@ -110,10 +112,10 @@ async fn leader_with_fast_clock_expires_nothing_and_keeps_timestamps_correct() {
     assert_eq!(cluster.leader().await, skewed);
     wait_for_expiry_sweep(&cluster).await;
     assert_sessions_survive(&cluster).await;
-    let told = cluster.nodes[skewed].api().events_after(0).await;
-    let last = told.last().and_then(|event| event["timestamp"].as_u64().or(event["disconnected_at"].as_u64()));
-    let now = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as u64;
-    assert!(last.expect("a date").abs_diff(now) < 60_000, "events are dated by the clock in the middle");
+    let events = cluster.nodes[skewed].api().events_after(0).await;
+    let last = events.last().and_then(|event| event["timestamp"].as_u64().or(event["disconnected_at"].as_u64()));
+    let now = std::time::UNIX_EPOCH.elapsed().expect("system clock is before 1970").as_millis() as u64;
+    assert!(last.expect("event has no timestamp").abs_diff(now) < 60_000, "event timestamps use the median clock");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

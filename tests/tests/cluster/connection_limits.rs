@@ -1,8 +1,8 @@
-//! The cluster never holds more connections than its limit, however many nodes accept at once (P2).
+//! The cluster never exceeds its connection limit, however many nodes accept connections concurrently (P2).
 
 use rollcall_proto::packet::ConnAck;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{event_summary, string_field};
 use rollcall_tests::patience::until;
@@ -14,7 +14,7 @@ const CLIENT_COUNT: usize = PROFILE.size(90, 300);
 const MAX_CONNECTIONS: usize = CLIENT_COUNT / 3;
 const ROUNDS: usize = PROFILE.size(3, 20);
 
-/// Every third client speaks 3.1.1, the others 5.0; client `i` goes to node `i % 3`.
+/// A third of the clients use 3.1.1, the others 5.0. Client `i` connects to node `i % 3`.
 fn client_options(round: usize, index: usize) -> ClientOptions {
     let client_id = format!("limit-{round}-{index}");
     if index % 9 < 3 { ClientOptions::v311(client_id) } else { ClientOptions::v5(client_id) }
@@ -26,22 +26,28 @@ async fn connect_concurrently(cluster: &TestCluster, round: usize) -> Vec<(RawCl
         let node = cluster.nodes[index % 3].mqtt();
         tasks.spawn(async move { RawClient::try_connect(node, &client_options(round, index)).await });
     }
-    let answers = tasks.join_all().await;
-    answers.into_iter().map(|answer| answer.expect("every client gets a CONNACK")).collect()
+    let results = tasks.join_all().await;
+    results.into_iter().map(|result| result.expect("no CONNACK received")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_connects_across_nodes_fill_limit_exactly() {
     let cluster = PROFILE.start_with(3, &[&format!("limits.max_connections={MAX_CONNECTIONS}")]).await;
     for round in 0..ROUNDS {
-        let before = cluster.nodes[0].api().last_seq().await.expect("the log is there");
-        let (accepted, refused): (Vec<_>, Vec<_>) =
-            connect_concurrently(&cluster, round).await.into_iter().partition(|(_, ack)| ack.reason == ReasonCode::Success);
-        assert_eq!((accepted.len(), refused.len()), (MAX_CONNECTIONS, CLIENT_COUNT - MAX_CONNECTIONS), "accepted and refused in round {round}");
+        let before = cluster.nodes[0].api().last_seq().await.expect("failed to get last event seq");
+        let (accepted, refused): (Vec<_>, Vec<_>) = connect_concurrently(&cluster, round)
+            .await
+            .into_iter()
+            .partition(|(_, ack)| ack.reason == ReasonCode::Success);
+        assert_eq!(
+            (accepted.len(), refused.len()),
+            (MAX_CONNECTIONS, CLIENT_COUNT - MAX_CONNECTIONS),
+            "accepted and refused in round {round}"
+        );
         for (mut client, ack) in refused {
-            // The client's decoder names return code 3 of 3.x with the one 5.0 reason it stands for.
-            let right = [ReasonCode::QuotaExceeded, ReasonCode::ServerUnavailable];
-            assert!(right.contains(&ack.reason), "refused with {:?}", ack.reason);
+            // The client's decoder maps return code 3 of MQTT 3.x to `ServerUnavailable`.
+            let valid = [ReasonCode::QuotaExceeded, ReasonCode::ServerUnavailable];
+            assert!(valid.contains(&ack.reason), "refused with {:?}", ack.reason);
             client.wait_for_close(HANG_TIMEOUT).await;
         }
         for (client, _) in accepted {
@@ -57,8 +63,8 @@ async fn assert_one_event_per_transition(cluster: &TestCluster, before: u64) {
     let api = cluster.nodes[0].api();
     let expected = (CLIENT_COUNT + MAX_CONNECTIONS) as u64;
     until("every event of the round is in the log", HANG_TIMEOUT, || async {
-        let got = api.last_seq().await? - before;
-        if got >= expected { Ok(()) } else { Err(format!("{got} of {expected}")) }
+        let received = api.last_seq().await? - before;
+        if received >= expected { Ok(()) } else { Err(format!("{received} of {expected}")) }
     })
     .await;
     let events = api.events_after(before).await;
@@ -67,8 +73,11 @@ async fn assert_one_event_per_transition(cluster: &TestCluster, before: u64) {
     assert_eq!(count("client.disconnected(normal)"), MAX_CONNECTIONS);
     assert_eq!(count("client.disconnected(too_many_connection)"), CLIENT_COUNT - MAX_CONNECTIONS);
     assert_eq!(events.len(), CLIENT_COUNT + MAX_CONNECTIONS, "nothing else happened");
-    let mut refused: Vec<&str> =
-        events.iter().filter(|e| string_field(e, "reason") == "too_many_connection").map(|e| string_field(e, "clientid")).collect();
+    let mut refused: Vec<&str> = events
+        .iter()
+        .filter(|e| string_field(e, "reason") == "too_many_connection")
+        .map(|e| string_field(e, "clientid"))
+        .collect();
     refused.sort_unstable();
     refused.dedup();
     assert_eq!(refused.len(), CLIENT_COUNT - MAX_CONNECTIONS, "one event for each refused client");
@@ -82,9 +91,9 @@ async fn per_node_limit_applies_while_other_nodes_have_room() {
         let node = cluster.nodes[1].mqtt();
         tasks.spawn(async move { RawClient::try_connect(node, &ClientOptions::v5(format!("crowd-{index}"))).await });
     }
-    let answers = tasks.join_all().await;
+    let results = tasks.join_all().await;
     let reasons: Vec<ReasonCode> =
-        answers.iter().map(|answer| answer.as_ref().expect("every client gets a CONNACK").1.reason).collect();
+        results.iter().map(|result| result.as_ref().expect("no CONNACK received").1.reason).collect();
     assert_eq!(reasons.iter().filter(|reason| **reason == ReasonCode::Success).count(), 10);
     assert_eq!(reasons.iter().filter(|reason| **reason == ReasonCode::QuotaExceeded).count(), 20);
     let elsewhere = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("room-here")).await;
@@ -92,8 +101,11 @@ async fn per_node_limit_applies_while_other_nodes_have_room() {
     let events = cluster.agreed_events().await;
     let refused: Vec<_> = events.iter().filter(|e| string_field(e, "reason") == "too_many_connection").collect();
     assert_eq!(refused.len(), 20);
-    let refuser = cluster.nodes[1].event_name();
-    assert!(refused.iter().all(|event| string_field(event, "node") == refuser), "the refusing node is named: {refused:?}");
+    let refusing_node = cluster.nodes[1].event_name();
+    assert!(
+        refused.iter().all(|event| string_field(event, "node") == refusing_node),
+        "the refusing node is named: {refused:?}"
+    );
     elsewhere.disconnect().await;
 }
 
@@ -102,10 +114,11 @@ async fn takeover_succeeds_at_connection_limit() {
     let cluster = PROFILE.start_with(3, &["limits.max_connections=1"]).await;
     let mut first = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("only-one")).await;
     let second = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("only-one")).await;
-    let goodbye = first.wait_for_close(HANG_TIMEOUT).await.expect("5.0 clients are told why");
-    assert_eq!(goodbye.reason, ReasonCode::SessionTakenOver);
-    let (_, answer) =
-        RawClient::try_connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("one-too-many")).await.expect("CONNACK");
-    assert_eq!(answer.reason, ReasonCode::QuotaExceeded);
+    let disconnect = first.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT");
+    assert_eq!(disconnect.reason, ReasonCode::SessionTakenOver);
+    let (_, connack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("one-too-many"))
+        .await
+        .expect("no CONNACK received");
+    assert_eq!(connack.reason, ReasonCode::QuotaExceeded);
     second.disconnect().await;
 }

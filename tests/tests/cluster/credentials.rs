@@ -1,4 +1,4 @@
-//! Tokens, signatures and enhanced authentication: who shows a good one is in, and out when it ends.
+//! Authentication with JWTs, shared access signatures and MQTT 5.0 enhanced authentication, including token expiry.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -10,8 +10,8 @@ use ring::hmac::{self, HMAC_SHA256};
 use rollcall_proto::packet::{Auth, Connect, Packet};
 use rollcall_proto::properties::AuthProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{wait_for_disconnect_event, put};
-use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT};
+use rollcall_tests::access::{put, wait_for_disconnect_event};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::scram;
 use serde_json::{Value, json};
@@ -21,15 +21,20 @@ use crate::PROFILE;
 pub const JWT_SECRET: &str = "signing-secret";
 const JWT_AUTH_METHOD: &str = "OAUTH2-JWT";
 
+/// Returns a Unix time that is at least `seconds` in the future.
 fn unix_time_after_secs(seconds: u64) -> u64 {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("it is later than 1970");
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("system clock is before 1970");
     now.as_secs() + 1 + seconds
 }
 
+/// Signs a JWT for the user `eve`. `more` adds or overrides claims.
 pub fn sign_jwt(expires_at: u64, more: Value) -> String {
     let mut claims = json!({ "sub": "eve", "exp": expires_at });
-    claims.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
-    encode(&Header::default(), &claims, &EncodingKey::from_secret(JWT_SECRET.as_bytes())).expect("a token")
+    claims
+        .as_object_mut()
+        .expect("expected a JSON object")
+        .extend(more.as_object().expect("expected a JSON object").clone());
+    encode(&Header::default(), &claims, &EncodingKey::from_secret(JWT_SECRET.as_bytes())).expect("failed to get token")
 }
 
 fn enhanced_auth_connect(client_id: &str, method: &str, data: impl Into<Bytes>) -> Connect {
@@ -45,12 +50,16 @@ async fn send_auth(client: &mut RawClient, reason: ReasonCode, method: &str, dat
         authentication_data: Some(data.into()),
         ..AuthProperties::default()
     };
-    client.send(&Packet::Auth(Box::new(Auth { reason, properties }))).await.expect("AUTH is sent");
+    client.send(&Packet::Auth(Box::new(Auth { reason, properties }))).await.expect("failed to send AUTH");
 }
 
 async fn receive_auth(client: &mut RawClient) -> Auth {
     client
-        .wait_for("AUTH", HANG_TIMEOUT, |packet| if let Packet::Auth(auth) = packet { Some((**auth).clone()) } else { None })
+        .wait_for(
+            "AUTH",
+            HANG_TIMEOUT,
+            |packet| if let Packet::Auth(auth) = packet { Some((**auth).clone()) } else { None },
+        )
         .await
 }
 
@@ -61,25 +70,32 @@ async fn expired_token_closes_connection_unless_renewed() {
     let cluster = PROFILE.start_with(2, &settings).await;
     let node = cluster.nodes[0].mqtt();
     let other = cluster.nodes[1].mqtt();
-    let began = Instant::now();
+    let started = Instant::now();
     let short = sign_jwt(unix_time_after_secs(TOKEN_LIFETIME.as_secs()), json!({}));
-    let mut told = RawClient::connect(node, &ClientOptions::v5("told").credentials("whoever", &short)).await;
-    let mut closed = RawClient::connect(other, &ClientOptions::v311("closed").credentials("whoever", &short)).await;
-    let (mut renewed, greeting) =
-        RawClient::try_connect(other, enhanced_auth_connect("renewed", JWT_AUTH_METHOD, short.clone())).await.expect("a CONNACK");
+    let mut v5_client = RawClient::connect(node, &ClientOptions::v5("told").credentials("whoever", &short)).await;
+    let mut v311_client =
+        RawClient::connect(other, &ClientOptions::v311("closed").credentials("whoever", &short)).await;
+    let (mut renewed, connack) =
+        RawClient::try_connect(other, enhanced_auth_connect("renewed", JWT_AUTH_METHOD, short.clone()))
+            .await
+            .expect("no CONNACK received");
     assert_eq!(
-        (greeting.reason, greeting.properties.authentication_method.as_deref()),
+        (connack.reason, connack.properties.authentication_method.as_deref()),
         (ReasonCode::Success, Some(JWT_AUTH_METHOD))
     );
-    send_auth(&mut renewed, ReasonCode::ReAuthenticate, JWT_AUTH_METHOD, sign_jwt(unix_time_after_secs(60), json!({}))).await;
+    send_auth(&mut renewed, ReasonCode::ReAuthenticate, JWT_AUTH_METHOD, sign_jwt(unix_time_after_secs(60), json!({})))
+        .await;
     assert_eq!(receive_auth(&mut renewed).await.reason, ReasonCode::Success);
 
-    assert_eq!(told.wait_for_close(HANG_TIMEOUT).await.expect("it is told").reason, ReasonCode::NotAuthorized);
-    let took = began.elapsed();
+    assert_eq!(
+        v5_client.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT").reason,
+        ReasonCode::NotAuthorized
+    );
+    let took = started.elapsed();
     // Tokens expire at whole seconds.
     let deadline = TOKEN_LIFETIME + Duration::from_secs(1) + PROFILE.revocation_deadline();
     assert!((TOKEN_LIFETIME..deadline).contains(&took), "{took:?}");
-    assert!(closed.wait_for_close(HANG_TIMEOUT).await.is_none(), "3.1.1 has no words");
+    assert!(v311_client.wait_for_close(HANG_TIMEOUT).await.is_none(), "3.1.1 has no DISCONNECT from the server");
     for client_id in ["told", "closed"] {
         let event = wait_for_disconnect_event(&cluster, client_id).await;
         assert_eq!(
@@ -89,16 +105,29 @@ async fn expired_token_closes_connection_unless_renewed() {
         );
     }
     renewed.ping().await;
-    // Another's token does not do.
-    send_auth(&mut renewed, ReasonCode::ReAuthenticate, JWT_AUTH_METHOD, sign_jwt(unix_time_after_secs(60), json!({ "sub": "adam" }))).await;
-    assert_eq!(renewed.wait_for_close(HANG_TIMEOUT).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    // Reauthenticating with another user's token fails.
+    send_auth(
+        &mut renewed,
+        ReasonCode::ReAuthenticate,
+        JWT_AUTH_METHOD,
+        sign_jwt(unix_time_after_secs(60), json!({ "sub": "adam" })),
+    )
+    .await;
+    assert_eq!(
+        renewed.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT").reason,
+        ReasonCode::NotAuthorized
+    );
     for (options, code) in [
         (ClientOptions::v5("late").credentials("x", &short), ReasonCode::NotAuthorized),
         (ClientOptions::v311("late").credentials("x", &short), ReasonCode::NotAuthorized),
         (ClientOptions::v5("forger").credentials("x", &format!("{short}x")), ReasonCode::BadUserNameOrPassword),
         (ClientOptions::v5("nobody"), ReasonCode::BadUserNameOrPassword),
     ] {
-        assert_eq!(RawClient::try_connect(node, &options).await.expect("a CONNACK").1.reason, code, "{options:?}");
+        assert_eq!(
+            RawClient::try_connect(node, &options).await.expect("no CONNACK received").1.reason,
+            code,
+            "{options:?}"
+        );
     }
     assert_eq!(wait_for_disconnect_event(&cluster, "late").await["reason"], "authentication_expired");
     let log = cluster.nodes.iter().map(|node| node.log_tail(usize::MAX)).collect::<String>();
@@ -114,22 +143,23 @@ async fn token_in_username_does_not_appear_in_events() {
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v311("good").username(&good)).await;
     client.ping().await;
     let refused = RawClient::try_connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("forger").username(&forged)).await;
-    assert_eq!(refused.expect("a CONNACK").1.reason, ReasonCode::BadUserNameOrPassword);
+    assert_eq!(refused.expect("no CONNACK received").1.reason, ReasonCode::BadUserNameOrPassword);
     assert_eq!(wait_for_disconnect_event(&cluster, "forger").await["username"], "");
     let events = cluster.nodes[0].api().events_after(0).await;
     assert!(events.iter().any(|event| event["username"] == "eve"), "{events:?}");
     assert!(!json!(events).to_string().contains(&good), "{events:?}");
 }
 
-/// What a node says to whoever begins with that name.
+/// Starts a SCRAM exchange as `username`, and returns the salt and iteration count of the node's challenge.
 async fn scram_salt(cluster: &TestCluster, node: usize, username: &str) -> String {
     let node = cluster.nodes[node].mqtt();
-    let mut client = RawClient::open_tcp(node, rollcall_proto::packet::Version::V5).await.expect("a connection");
-    let connect = enhanced_auth_connect("curious", scram::AUTH_METHOD, scram::ScramClient::new(username, "").client_first());
-    client.send(&Packet::Connect(Box::new(connect))).await.expect("CONNECT is sent");
-    let data = receive_auth(&mut client).await.properties.authentication_data.expect("a challenge");
+    let mut client = RawClient::open_tcp(node, rollcall_proto::packet::Version::V5).await.expect("failed to connect");
+    let connect =
+        enhanced_auth_connect("curious", scram::AUTH_METHOD, scram::ScramClient::new(username, "").client_first());
+    client.send(&Packet::Connect(Box::new(connect))).await.expect("failed to send CONNECT");
+    let data = receive_auth(&mut client).await.properties.authentication_data.expect("missing SCRAM challenge");
     let text = String::from_utf8_lossy(&data).into_owned();
-    text.split_once(",s=").expect("a salt").1.to_owned()
+    text.split_once(",s=").expect("missing salt").1.to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -138,30 +168,44 @@ async fn scram_does_not_reveal_which_users_exist() {
     put(&cluster, "users/eve", json!({ "password": "pencil", "scram": true })).await;
     for username in ["eve", "nobody"] {
         let [one, other] = [scram_salt(&cluster, 0, username).await, scram_salt(&cluster, 1, username).await];
-        assert_eq!(one, other, "{username}: what is asked is the same on every node");
+        assert_eq!(one, other, "{username}: the salt is the same on every node");
     }
     let lengths = [scram_salt(&cluster, 0, "eve").await.len(), scram_salt(&cluster, 0, "nobody").await.len()];
     assert_eq!(lengths[0], lengths[1]);
 }
 
-/// Connects by SCRAM; the CONNACK's code.
-async fn connect_with_scram(cluster: &TestCluster, client_id: &str, username: &str, password: &str) -> (RawClient, ReasonCode) {
+/// Connects with SCRAM, and returns the client and the CONNACK's reason code.
+async fn connect_with_scram(
+    cluster: &TestCluster,
+    client_id: &str,
+    username: &str,
+    password: &str,
+) -> (RawClient, ReasonCode) {
     run_scram_exchange(cluster, client_id, scram::ScramClient::new(username, password)).await
 }
 
-async fn run_scram_exchange(cluster: &TestCluster, client_id: &str, exchange: scram::ScramClient) -> (RawClient, ReasonCode) {
-    let mut client =
-        RawClient::open_tcp(cluster.nodes[1].mqtt(), rollcall_proto::packet::Version::V5).await.expect("a connection");
+async fn run_scram_exchange(
+    cluster: &TestCluster,
+    client_id: &str,
+    exchange: scram::ScramClient,
+) -> (RawClient, ReasonCode) {
+    let mut client = RawClient::open_tcp(cluster.nodes[1].mqtt(), rollcall_proto::packet::Version::V5)
+        .await
+        .expect("failed to connect");
     let connect = enhanced_auth_connect(client_id, scram::AUTH_METHOD, exchange.client_first());
-    client.send(&Packet::Connect(Box::new(connect))).await.expect("CONNECT is sent");
+    client.send(&Packet::Connect(Box::new(connect))).await.expect("failed to send CONNECT");
     let challenge = receive_auth(&mut client).await;
     assert_eq!(challenge.reason, ReasonCode::ContinueAuthentication);
-    let last = exchange.client_final(&challenge.properties.authentication_data.expect("a challenge"));
+    let last = exchange.client_final(&challenge.properties.authentication_data.expect("missing SCRAM challenge"));
     send_auth(&mut client, ReasonCode::ContinueAuthentication, scram::AUTH_METHOD, last.proof).await;
     match client.receive(HANG_TIMEOUT).await {
         Received::Packet(Packet::ConnAck(ack)) => {
             if ack.reason == ReasonCode::Success {
-                assert_eq!(ack.properties.authentication_data, Some(last.expected_server_final), "the server knows it too");
+                assert_eq!(
+                    ack.properties.authentication_data,
+                    Some(last.expected_server_final),
+                    "the server's signature is correct"
+                );
             }
             (client, ack.reason)
         }
@@ -185,7 +229,10 @@ async fn scram_and_shared_access_signatures_authenticate_clients() {
         assert_eq!(code, ReasonCode::BadUserNameOrPassword, "{username} {password}");
     }
     put(&cluster, "users/eve", json!({ "password": "other", "scram": true })).await;
-    assert_eq!(eve.wait_for_close(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    assert_eq!(
+        eve.wait_for_close(PROFILE.revocation_deadline()).await.expect("closed without DISCONNECT").reason,
+        ReasonCode::NotAuthorized
+    );
     assert_eq!(wait_for_disconnect_event(&cluster, "quiet").await["reason"], "not_authenticated");
 
     let sign = |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(HMAC_SHA256, key), text.as_bytes());
@@ -196,6 +243,6 @@ async fn scram_and_shared_access_signatures_authenticate_clients() {
     let signature = format!("SharedAccessSignature sr={resource}&sig={signed}&se={expiry}");
     RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v311("pump").credentials("hub/pump", &signature)).await;
     let other = ClientOptions::v311("valve").credentials("hub/pump", &signature);
-    let refused = RawClient::try_connect(cluster.nodes[0].mqtt(), &other).await.expect("a CONNACK").1.reason;
-    assert_eq!(refused, ReasonCode::BadUserNameOrPassword, "it is another's");
+    let refused = RawClient::try_connect(cluster.nodes[0].mqtt(), &other).await.expect("no CONNACK received").1.reason;
+    assert_eq!(refused, ReasonCode::BadUserNameOrPassword, "the credential belongs to another party");
 }

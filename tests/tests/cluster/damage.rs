@@ -1,10 +1,10 @@
-//! A node that finds its data damaged, shortened or rolled back repairs itself, and nothing that was acknowledged is lost (P14).
+//! A node whose data is corrupt, truncated or rolled back repairs itself without losing acknowledged data (P14).
 
 use std::ops::Range;
 
 use rollcall_chaos::disk::damage;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::node::TestNode;
 use rollcall_tests::patience::until;
@@ -36,10 +36,10 @@ async fn node_with_truncated_log_waits_for_only_complete_replica() {
     publish_numbers(&cluster, 0, 0..200).await;
     cluster.nodes[0].kill();
     cluster.nodes[1].kill();
-    damage::truncate_log(&cluster.nodes[1].spec.data_dir).expect("a log");
+    damage::truncate_log(&cluster.nodes[1].spec.data_dir).expect("failed to modify log files");
     cluster.nodes[2].spawn();
     cluster.nodes[1].spawn();
-    until("the node notices", HANG_TIMEOUT, || async {
+    until("the node detects the truncation", HANG_TIMEOUT, || async {
         cluster.nodes[1].log_lines("is shorter than it was").pop().ok_or("not yet".to_owned())
     })
     .await;
@@ -57,13 +57,13 @@ async fn node_on_restored_volume_detects_rollback_and_catches_up() {
     let data_dir = cluster.nodes[node].spec.data_dir.clone();
     let volume_snapshot = cluster.scratch_path("volume");
     cluster.nodes[node].kill();
-    damage::copy_replicated(&data_dir, &volume_snapshot).expect("a copy");
+    damage::copy_replicated(&data_dir, &volume_snapshot).expect("failed to copy data dir");
     cluster.nodes[node].spawn();
     cluster.wait_until_all_ready().await;
     publish_numbers(&cluster, node, 0..50).await;
     cluster.wait_for_same_seq().await;
     cluster.nodes[node].kill();
-    damage::copy_replicated(&volume_snapshot, &data_dir).expect("a copy");
+    damage::copy_replicated(&volume_snapshot, &data_dir).expect("failed to copy data dir");
     cluster.nodes[node].spawn();
     cluster.wait_until_all_ready().await;
     wait_for_repair(&cluster.nodes[node]).await;
@@ -76,7 +76,7 @@ async fn single_node_refuses_to_start_on_corrupt_log_and_names_file() {
     publish_numbers(&cluster, 0, 0..1).await;
     let node = &mut cluster.nodes[0];
     node.kill();
-    assert!(damage::flip_bit(&node.spec.data_dir.join("raft-log")).expect("a log"));
+    assert!(damage::flip_bit(&node.spec.data_dir.join("raft-log")).expect("failed to modify log files"));
     node.spawn();
     assert!(!node.wait_for_exit(HANG_TIMEOUT).await.success());
     assert!(node.log_tail(10).contains(".wal is damaged"), "{}", node.log_tail(10));
@@ -93,8 +93,11 @@ async fn running_leader_repairs_corrupt_files_and_new_node_gets_its_data() {
         client.subscribe(&format!("{number:0200}"), QoS::AtMostOnce).await;
     }
     cluster.wait_for_same_seq().await;
-    for folder in damage::REPLICATED_DIRS {
-        assert!(damage::flip_bit(&cluster.nodes[leader].spec.data_dir.join(folder)).expect("a file"), "{folder}");
+    for dir in damage::REPLICATED_DIRS {
+        assert!(
+            damage::flip_bit(&cluster.nodes[leader].spec.data_dir.join(dir)).expect("failed to access file"),
+            "{dir}"
+        );
     }
     cluster.join(&PROFILE.prepare(&settings));
     cluster.wait_until_all_ready().await;

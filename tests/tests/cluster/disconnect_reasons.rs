@@ -1,13 +1,12 @@
-//! Each of the reasons for which a connection ends or is refused, by what brings it about, for both versions: what the client
-//! is told, and what its event says.
+//! Triggers every disconnect reason with MQTT 3.1.1 and 5.0, and checks the client's reason code and the event.
 
 use reqwest::Method;
 use rollcall_proto::packet::{Packet, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::access::put;
-use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{u64_field, string_field};
+use rollcall_tests::events::{string_field, u64_field};
 use rollcall_tests::patience::until;
 use rollcall_tests::profile::SHORT_LEASES;
 use serde_json::{Value, json};
@@ -15,9 +14,10 @@ use serde_json::{Value, json};
 use crate::PROFILE;
 use crate::credentials::{JWT_SECRET, sign_jwt};
 
+/// The reason code that a client gets, or `None` if its connection just closes.
 type ClientReasonCode = Option<ReasonCode>;
 
-/// Reason, and what a client of 3.1.1 and of 5.0 is told, in a CONNACK or a DISCONNECT.
+/// Each reason, with the code that a 3.1.1 and a 5.0 client get in a CONNACK or DISCONNECT.
 const DISCONNECT_REASONS: [(&str, ClientReasonCode, ClientReasonCode); 14] = [
     ("normal", None, None),
     ("takeovered", None, Some(ReasonCode::SessionTakenOver)),
@@ -35,17 +35,17 @@ const DISCONNECT_REASONS: [(&str, ClientReasonCode, ClientReasonCode); 14] = [
     ("bad_will_message", Some(ReasonCode::NotAuthorized), Some(ReasonCode::NotAuthorized)),
 ];
 
-/// The code of the CONNACK that refuses it, or of the DISCONNECT behind it.
+/// Returns the code of the CONNACK or DISCONNECT that ends the connection.
 async fn closing_reason_code(mut client: RawClient) -> ClientReasonCode {
     match client.receive(HANG_TIMEOUT).await {
         Received::Packet(Packet::ConnAck(ack)) => Some(ack.reason),
-        Received::Packet(Packet::Disconnect(told)) => Some(told.reason),
+        Received::Packet(Packet::Disconnect(disconnect)) => Some(disconnect.reason),
         Received::Closed => None,
         other => panic!("{other:?}"),
     }
 }
 
-/// The client that the event is to name, and what it was told.
+/// Ends a connection for `reason`. Returns the client id that the event must have, and the code that the client got.
 async fn trigger_disconnect(cluster: &TestCluster, reason: &str, version: Version) -> (String, ClientReasonCode) {
     let node = cluster.nodes[1].mqtt();
     let client_id = match reason {
@@ -55,7 +55,9 @@ async fn trigger_disconnect(cluster: &TestCluster, reason: &str, version: Versio
         _ => format!("{reason}-{version:?}"),
     };
     let options = ClientOptions::new(version, client_id.clone()).username("somebody");
-    let refused = async |options: ClientOptions| RawClient::try_connect(node, &options).await.expect("a CONNACK").1.reason;
+    let refused = async |options: ClientOptions| {
+        RawClient::try_connect(node, &options).await.expect("no CONNACK received").1.reason
+    };
     let online = async || RawClient::connect(node, &options).await;
     let code = match reason {
         "normal" => {
@@ -72,9 +74,13 @@ async fn trigger_disconnect(cluster: &TestCluster, reason: &str, version: Versio
             cluster.nodes[0].api().kick(&client_id).await;
             closing_reason_code(client).await
         }
-        "keepalive_timeout" => closing_reason_code(RawClient::connect(node, &options.clone().keep_alive(1)).await).await,
+        "keepalive_timeout" => {
+            closing_reason_code(RawClient::connect(node, &options.clone().keep_alive(1)).await).await
+        }
         "not_authenticated" => Some(refused(options.credentials("eve", "wrong")).await),
-        "authentication_expired" => Some(refused(options.credentials("somebody", &sign_jwt(1_000_000_000, json!({})))).await),
+        "authentication_expired" => {
+            Some(refused(options.credentials("somebody", &sign_jwt(1_000_000_000, json!({})))).await)
+        }
         "not_authorized" | "client_id_too_long" | "client_id_invalid" | "client_id_required" => {
             Some(refused(options).await)
         }
@@ -84,8 +90,8 @@ async fn trigger_disconnect(cluster: &TestCluster, reason: &str, version: Versio
             None
         }
         "ping_without_connect" => {
-            let mut client = RawClient::open_tcp(node, version).await.expect("a connection");
-            client.send_raw(&[0xC0, 0]).await.expect("PINGREQ is sent");
+            let mut client = RawClient::open_tcp(node, version).await.expect("failed to connect");
+            client.send_raw(&[0xC0, 0]).await.expect("failed to send PINGREQ");
             closing_reason_code(client).await
         }
         "too_many_connection" => {
@@ -94,18 +100,19 @@ async fn trigger_disconnect(cluster: &TestCluster, reason: &str, version: Versio
             set_max_connections(cluster, Value::Null).await;
             Some(code)
         }
-        other => panic!("nothing brings about {other}"),
+        other => panic!("no trigger for {other}"),
     };
     (client_id, code)
 }
 
 async fn set_max_connections(cluster: &TestCluster, max_connections: Value) {
     let body = json!({ "max_connections": max_connections });
-    let answer = cluster.nodes[0].api().request(Method::PUT, "/api/v1/limits", Some(&body)).await.expect("an answer");
-    assert!(answer.status().is_success(), "{}", answer.status());
+    let response =
+        cluster.nodes[0].api().request(Method::PUT, "/api/v1/limits", Some(&body)).await.expect("HTTP request failed");
+    assert!(response.status().is_success(), "{}", response.status());
 }
 
-/// Waits for the client's last event and holds each of its fields against the table of Tencent's documentation.
+/// Waits for the client's last event, and compares each field with the table in Tencent's documentation.
 async fn assert_disconnected_event(cluster: &TestCluster, after: u64, client_id: &str, reason: &str, username: &str) {
     let event = until(&format!("{client_id} ended by {reason}"), 2 * HANG_TIMEOUT, || async {
         let events = cluster.nodes[0].api().events_after(after).await;
@@ -131,7 +138,7 @@ async fn assert_disconnected_event(cluster: &TestCluster, after: u64, client_id:
     assert_eq!(event, expected);
     let node = cluster.nodes.iter().find(|node| node.event_name() == string_field(&event, "sockname"));
     if reason != "server_internal_error" {
-        assert_eq!(event["node"], node.expect("it was ours").event_name(), "{event}");
+        assert_eq!(event["node"], node.expect("sockname is not a node's address").event_name(), "{event}");
     }
 }
 
@@ -144,9 +151,9 @@ async fn all_sixteen_disconnect_reasons_match_documented_table() {
         .await;
     for (reason, v311, v5) in DISCONNECT_REASONS {
         for (version, code) in [(Version::V311, v311), (Version::V5, v5)] {
-            let after = cluster.nodes[0].api().last_seq().await.expect("a position");
-            let (client_id, told_to_client) = trigger_disconnect(&cluster, reason, version).await;
-            assert_eq!(told_to_client, code, "{reason} {version:?}");
+            let after = cluster.nodes[0].api().last_seq().await.expect("failed to get last event seq");
+            let (client_id, actual_code) = trigger_disconnect(&cluster, reason, version).await;
+            assert_eq!(actual_code, code, "{reason} {version:?}");
             let username = match reason {
                 "ping_without_connect" => "",
                 "not_authenticated" => "eve",
@@ -155,10 +162,11 @@ async fn all_sixteen_disconnect_reasons_match_documented_table() {
             assert_disconnected_event(&cluster, after, &client_id, reason, username).await;
         }
     }
-    // Those that a whole node has to do with.
+    // The two reasons that affect a whole node.
     for (reason, v5) in [("server_internal_error", None), ("go_away", Some(ReasonCode::UseAnotherServer))] {
-        let after = cluster.nodes[0].api().last_seq().await.expect("a position");
-        let options = [ClientOptions::v311("older"), ClientOptions::v5("newer")].map(|options| options.username("somebody"));
+        let after = cluster.nodes[0].api().last_seq().await.expect("failed to get last event seq");
+        let options =
+            [ClientOptions::v311("older"), ClientOptions::v5("newer")].map(|options| options.username("somebody"));
         let node = cluster.nodes[2].mqtt();
         let older = RawClient::connect(node, &options[0]).await;
         let newer = RawClient::connect(node, &options[1]).await;

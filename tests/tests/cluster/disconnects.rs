@@ -1,24 +1,26 @@
-//! Every way a connection ends: the packet the client gets, the reason the event tells, the node it names.
+//! The ways in which a connection ends: the packet that the client gets, and the reason and node in the event.
 
 use std::time::{Duration, Instant};
 
 use reqwest::StatusCode;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{u64_field, events_of_client, string_field};
+use rollcall_tests::events::{events_of_client, string_field, u64_field};
 use rollcall_tests::patience::until;
 use serde_json::Value;
 
 use crate::PROFILE;
 
-/// The disconnected event of a client that connected once, as every node tells it, with its connected beside it.
+/// Waits for the disconnected event of a client that connected once, and returns it.
+///
+/// Asserts that all running nodes have the same event, and that its epoch is that of the connected event.
 async fn wait_for_disconnected_event(cluster: &TestCluster, client_id: &str) -> Value {
-    let mut told = Vec::new();
+    let mut pairs = Vec::new();
     for node in cluster.nodes.iter().filter(|node| node.is_running()) {
         let api = node.api();
-        let pair = until("the client's end is in the log", HANG_TIMEOUT, || async {
+        let pair = until("the disconnected event is in the log", HANG_TIMEOUT, || async {
             let events = events_of_client(&api.events_after(0).await, client_id);
             match events.iter().position(|event| string_field(event, "event") == "client.disconnected") {
                 Some(place) => Ok((events[0].clone(), events[place].clone())),
@@ -26,10 +28,10 @@ async fn wait_for_disconnected_event(cluster: &TestCluster, client_id: &str) -> 
             }
         })
         .await;
-        told.push(pair);
+        pairs.push(pair);
     }
-    let (connected, disconnected) = told.remove(0);
-    assert!(told.iter().all(|(_, other)| *other == disconnected), "every node tells the same");
+    let (connected, disconnected) = pairs.remove(0);
+    assert!(pairs.iter().all(|(_, other)| *other == disconnected), "every node has the same event");
     assert_eq!(string_field(&connected, "event"), "client.connected");
     assert_eq!(u64_field(&connected, "epoch"), u64_field(&disconnected, "epoch"), "one connection, one epoch");
     disconnected
@@ -42,7 +44,7 @@ fn assert_disconnected_event(event: &Value, reason: &str, node: &str) {
         assert!(event[field].is_string(), "{field} is missing: {event}");
     }
     assert!(event["disconnected_at"].as_u64().is_some_and(|ms| ms > 1_600_000_000_000), "milliseconds: {event}");
-    assert!(event.get("timestamp").is_none(), "a disconnected has no timestamp: {event}");
+    assert!(event.get("timestamp").is_none(), "a disconnected event has no timestamp: {event}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,13 +70,13 @@ async fn each_kind_of_disconnect_has_its_reason() {
 
     let mut kicked = RawClient::connect(address, &ClientOptions::v5("kicked")).await;
     assert!(cluster.nodes[2].api().kick("kicked").await.status().is_success());
-    let goodbye = kicked.wait_for_close(HANG_TIMEOUT).await.expect("5.0 clients are told why");
-    assert_eq!(goodbye.reason, ReasonCode::AdministrativeAction);
+    let disconnect = kicked.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT");
+    assert_eq!(disconnect.reason, ReasonCode::AdministrativeAction);
     assert_disconnected_event(&wait_for_disconnected_event(&cluster, "kicked").await, "kicked", &name);
 
     let mut kicked = RawClient::connect(address, &ClientOptions::v311("kicked-311")).await;
     assert!(cluster.nodes[1].api().kick("kicked-311").await.status().is_success());
-    assert_eq!(kicked.wait_for_close(HANG_TIMEOUT).await, None, "3.1.1 knows no DISCONNECT from the broker");
+    assert_eq!(kicked.wait_for_close(HANG_TIMEOUT).await, None, "3.1.1 has no DISCONNECT from the server");
     assert_disconnected_event(&wait_for_disconnected_event(&cluster, "kicked-311").await, "kicked", &name);
     assert_eq!(cluster.nodes[1].api().kick("nobody").await.status(), StatusCode::NOT_FOUND);
 }
@@ -92,15 +94,15 @@ async fn silent_client_is_closed_after_one_and_a_half_keep_alives() {
         assert!(started.elapsed() < HANG_TIMEOUT, "the silent client is not closed");
         talking.ping().await;
     }
-    let goodbye = silent.wait_for_close(HANG_TIMEOUT).await.expect("5.0 clients are told why");
+    let disconnect = silent.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT");
     let took = started.elapsed();
-    assert_eq!(goodbye.reason, ReasonCode::KeepAliveTimeout);
+    assert_eq!(disconnect.reason, ReasonCode::KeepAliveTimeout);
     assert_eq!(silent_311.wait_for_close(HANG_TIMEOUT).await, None);
     assert!(
         took >= Duration::from_millis(2_900) && took < PROFILE.deadline(Duration::from_secs(5)),
         "closed after {took:?}"
     );
-    // It outlasts one and a half keep alives of its own.
+    // Keep the active client running until more than one and a half of its own keep alives have passed.
     let mut later = RawClient::connect(address, &ClientOptions::v5("later").keep_alive(1)).await;
     while !later.is_closed_within(Duration::from_millis(200)).await {
         assert!(started.elapsed() < 2 * HANG_TIMEOUT, "the silent client is not closed");
@@ -119,9 +121,9 @@ async fn terminated_node_sends_go_away_and_exits_cleanly() {
     let mut older = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v311("sent-away-311")).await;
     let mut elsewhere = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("stays")).await;
     cluster.nodes[0].terminate();
-    let goodbye = modern.wait_for_close(HANG_TIMEOUT).await.expect("5.0 clients are told why");
-    match goodbye.reason {
-        ReasonCode::UseAnotherServer => assert!(goodbye.properties.server_reference.is_some(), "{goodbye:?}"),
+    let disconnect = modern.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT");
+    match disconnect.reason {
+        ReasonCode::UseAnotherServer => assert!(disconnect.properties.server_reference.is_some(), "{disconnect:?}"),
         other => assert_eq!(other, ReasonCode::ServerShuttingDown),
     }
     assert_eq!(older.wait_for_close(HANG_TIMEOUT).await, None);
@@ -131,7 +133,7 @@ async fn terminated_node_sends_go_away_and_exits_cleanly() {
         assert_disconnected_event(&wait_for_disconnected_event(&cluster, client).await, "go_away", &name);
     }
     elsewhere.ping().await;
-    // What the node held is known as gone, not as lost.
+    // The node's connections must be recorded as drained, not as lost.
     let events = cluster.agreed_events().await;
     assert!(events.iter().all(|event| string_field(event, "reason") != "server_internal_error"));
     cluster.nodes[0].spawn();

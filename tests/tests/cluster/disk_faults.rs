@@ -1,10 +1,10 @@
-//! A node whose disk fails stops serving what it can no longer promise and says so; the others go on, and nothing that was
-//! acknowledged is lost (P4, P8).
+//! Disk errors and stalls: the affected node stops serving and reports why, the others continue, and no acknowledged
+//! data is lost (P4, P8).
 
-use rollcall_chaos::disk::{InjectedErrno, DiskOperation, FaultyDisk};
+use rollcall_chaos::disk::{DiskOperation, FaultyDisk, InjectedErrno};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::profile::SHORT_LEASES;
@@ -12,42 +12,43 @@ use rollcall_tests::profile::SHORT_LEASES;
 use crate::PROFILE;
 
 pub const QUEUED_TOPIC: &str = "to/the/absent";
-/// So many numbers each publisher has to itself: order is promised for what one has published.
+/// The size of each publisher's range of message numbers. Order is only guaranteed per publisher.
 const NUMBERS_PER_PUBLISHER: u32 = 500;
 
 pub fn offline_session() -> ClientOptions {
     ClientOptions::v5("absent").persistent()
 }
 
+/// Creates an offline session that is subscribed to [`QUEUED_TOPIC`].
 pub async fn create_offline_session(cluster: &TestCluster) {
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &offline_session()).await;
     client.subscribe(QUEUED_TOPIC, QoS::AtLeastOnce).await;
     client.disconnect().await;
 }
 
-/// Everything that waits for the session, as numbers.
+/// Resumes the offline session, and asserts that it gets all `acknowledged` numbers in the order of their publishers.
 pub async fn assert_queued(cluster: &TestCluster, node: usize, acknowledged: &[u32]) {
     let mut client = RawClient::connect(cluster.nodes[node].mqtt(), &offline_session()).await;
-    let mut came = Vec::new();
-    while acknowledged.iter().any(|number| !came.contains(number)) {
+    let mut received = Vec::new();
+    while acknowledged.iter().any(|number| !received.contains(number)) {
         let message = client.next_message(HANG_TIMEOUT).await;
-        came.push(u32::from_be_bytes(message.payload[..].try_into().expect("a number")));
+        received.push(u32::from_be_bytes(message.payload[..].try_into().expect("expected a number")));
     }
-    for publisher in came.iter().map(|number| number / NUMBERS_PER_PUBLISHER) {
-        let its_own = came.iter().filter(|number| **number / NUMBERS_PER_PUBLISHER == publisher);
-        assert!(its_own.is_sorted(), "in the order of publishing: {came:?}");
+    for publisher in received.iter().map(|number| number / NUMBERS_PER_PUBLISHER) {
+        let its_own = received.iter().filter(|number| **number / NUMBERS_PER_PUBLISHER == publisher);
+        assert!(its_own.is_sorted(), "in the order of publishing: {received:?}");
     }
     client.disconnect().await;
 }
 
-/// What the node's readiness says once it has given up.
+/// Waits until the node's readiness check reports a failed disk, and returns its message.
 async fn wait_for_disk_failure(cluster: &TestCluster, node: usize) -> String {
     let api = cluster.nodes[node].api();
-    until("the node says that its disk failed", HANG_TIMEOUT, || {
+    until("the node reports a failed disk", HANG_TIMEOUT, || {
         let api = api.clone();
         async move {
             match api.check_ready().await {
-                Err(why) if why.contains("the disk failed") => Ok(why),
+                Err(error) if error.contains("the disk failed") => Ok(error),
                 other => Err(format!("{other:?}")),
             }
         }
@@ -56,11 +57,12 @@ async fn wait_for_disk_failure(cluster: &TestCluster, node: usize) -> String {
 }
 
 async fn is_disk_failed_metric_set(cluster: &TestCluster, node: usize) -> bool {
-    let answer = reqwest::get(format!("{}/metrics", cluster.nodes[node].api().base())).await.expect("metrics");
-    answer.text().await.expect("text").lines().any(|line| line == "rollcall_disk_failed 1")
+    let response =
+        reqwest::get(format!("{}/metrics", cluster.nodes[node].api().base())).await.expect("failed to get metrics");
+    response.text().await.expect("invalid UTF-8").lines().any(|line| line == "rollcall_disk_failed 1")
 }
 
-/// Publishes one message after the other until one is not acknowledged; which were.
+/// Publishes consecutive numbers until one is not acknowledged, and returns the acknowledged ones.
 async fn publish_until_failure(mut client: RawClient, from: u32) -> Vec<u32> {
     let mut acknowledged = Vec::new();
     for number in from.. {
@@ -74,43 +76,44 @@ async fn publish_until_failure(mut client: RawClient, from: u32) -> Vec<u32> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_with_failed_disk_stops_serving_while_others_continue() {
-    let mut cluster =
-        PROFILE.start_customized(3, &["node.exit_delay=1h"], |spec| spec.env = FaultyDisk::for_data_dir(&spec.data_dir).env()).await;
+    let mut cluster = PROFILE
+        .start_customized(3, &["node.exit_delay=1h"], |spec| spec.env = FaultyDisk::for_data_dir(&spec.data_dir).env())
+        .await;
     create_offline_session(&cluster).await;
-    let troubles = [
+    let faults = [
         (DiskOperation::Sync, InjectedErrno::Io, "Input/output error"),
         (DiskOperation::Write, InjectedErrno::Full, "No space left on device"),
         (DiskOperation::Write, InjectedErrno::Io, "Input/output error"),
     ];
     let mut acknowledged = Vec::new();
-    for (round, (operation, errno, words)) in troubles.into_iter().enumerate() {
-        // Once the roster's leader.
-        let sick = if round == 0 { cluster.leader().await } else { round };
-        let other = (sick + 1) % 3;
-        let trouble = FaultyDisk::for_data_dir(&cluster.nodes[sick].spec.data_dir);
-        let mut here = RawClient::connect(cluster.nodes[sick].mqtt(), &ClientOptions::v5("here")).await;
+    for (round, (operation, errno, words)) in faults.into_iter().enumerate() {
+        // The first round hits the roster's leader.
+        let faulty = if round == 0 { cluster.leader().await } else { round };
+        let other = (faulty + 1) % 3;
+        let fault = FaultyDisk::for_data_dir(&cluster.nodes[faulty].spec.data_dir);
+        let mut here = RawClient::connect(cluster.nodes[faulty].mqtt(), &ClientOptions::v5("here")).await;
         let first = 1_000 * round as u32;
-        let publisher = RawClient::connect(cluster.nodes[sick].mqtt(), &ClientOptions::v5("publisher-here")).await;
+        let publisher = RawClient::connect(cluster.nodes[faulty].mqtt(), &ClientOptions::v5("publisher-here")).await;
         let publishing = tokio::spawn(publish_until_failure(publisher, first));
-        trouble.inject_error(operation, errno);
-        let why = wait_for_disk_failure(&cluster, sick).await;
-        assert!(why.contains(words), "{operation:?} {errno:?}: {why}");
-        assert!(is_disk_failed_metric_set(&cluster, sick).await);
-        assert!(cluster.nodes[sick].log_tail(1_000).contains("this node stops serving"));
+        fault.inject_error(operation, errno);
+        let error = wait_for_disk_failure(&cluster, faulty).await;
+        assert!(error.contains(words), "{operation:?} {errno:?}: {error}");
+        assert!(is_disk_failed_metric_set(&cluster, faulty).await);
+        assert!(cluster.nodes[faulty].log_tail(1_000).contains("this node stops serving"));
         here.wait_for_close(HANG_TIMEOUT).await;
-        acknowledged.extend(publishing.await.expect("it ends"));
-        // It stays so when the trouble is over: what was not synced may be gone, whatever a later sync says.
-        trouble.heal();
-        let refused = RawClient::try_connect(cluster.nodes[sick].mqtt(), &ClientOptions::v5("late")).await;
+        acknowledged.extend(publishing.await.expect("failed to wait for exit"));
+        // The node stays failed when the fault ends: unsynced data may be lost even if a later sync succeeds.
+        fault.heal();
+        let refused = RawClient::try_connect(cluster.nodes[faulty].mqtt(), &ClientOptions::v5("late")).await;
         assert!(refused.is_err() || refused.is_ok_and(|(_, ack)| ack.reason == ReasonCode::ServerUnavailable));
         let mut publisher = RawClient::connect(cluster.nodes[other].mqtt(), &ClientOptions::v5("publisher")).await;
         for number in first + NUMBERS_PER_PUBLISHER..first + NUMBERS_PER_PUBLISHER + 20 {
             publisher.publish(QUEUED_TOPIC, &number.to_be_bytes(), QoS::AtLeastOnce).await;
             acknowledged.push(number);
         }
-        wait_for_disk_failure(&cluster, sick).await;
-        cluster.nodes[sick].kill();
-        cluster.nodes[sick].spawn();
+        wait_for_disk_failure(&cluster, faulty).await;
+        cluster.nodes[faulty].kill();
+        cluster.nodes[faulty].spawn();
         cluster.wait_until_all_ready().await;
     }
     assert_queued(&cluster, 1, &acknowledged).await;
@@ -118,8 +121,9 @@ async fn node_with_failed_disk_stops_serving_while_others_continue() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_with_failed_disk_exits() {
-    let mut cluster =
-        PROFILE.start_customized(1, &["node.exit_delay=0s"], |spec| spec.env = FaultyDisk::for_data_dir(&spec.data_dir).env()).await;
+    let mut cluster = PROFILE
+        .start_customized(1, &["node.exit_delay=0s"], |spec| spec.env = FaultyDisk::for_data_dir(&spec.data_dir).env())
+        .await;
     let node = &mut cluster.nodes[0];
     FaultyDisk::for_data_dir(&node.spec.data_dir).inject_error(DiskOperation::Sync, InjectedErrno::Io);
     drop(RawClient::try_connect(node.mqtt(), &ClientOptions::v5("writes")).await);
@@ -130,16 +134,17 @@ async fn node_with_failed_disk_exits() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_stalled_disk_hands_over_and_exits() {
     let settings = ["disk.stall_timeout=8s", "node.exit_delay=0s"];
-    let mut cluster = PROFILE.start_customized(3, &settings, |spec| spec.env = FaultyDisk::for_data_dir(&spec.data_dir).env()).await;
-    let sick = cluster.leader().await;
-    let mut client = RawClient::connect(cluster.nodes[(sick + 1) % 3].mqtt(), &offline_session()).await;
-    FaultyDisk::for_data_dir(&cluster.nodes[sick].spec.data_dir).hang();
-    // More entries than a replica takes without syncing.
+    let mut cluster =
+        PROFILE.start_customized(3, &settings, |spec| spec.env = FaultyDisk::for_data_dir(&spec.data_dir).env()).await;
+    let faulty = cluster.leader().await;
+    let mut client = RawClient::connect(cluster.nodes[(faulty + 1) % 3].mqtt(), &offline_session()).await;
+    FaultyDisk::for_data_dir(&cluster.nodes[faulty].spec.data_dir).hang();
+    // More entries than a replica accepts without syncing.
     for number in 0..100 {
         assert_eq!(client.subscribe(&format!("a/{number}"), QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
     }
-    assert!(!cluster.nodes[sick].wait_for_exit(HANG_TIMEOUT).await.success());
-    let log = cluster.nodes[sick].log_tail(100);
+    assert!(!cluster.nodes[faulty].wait_for_exit(HANG_TIMEOUT).await.success());
+    let log = cluster.nodes[faulty].log_tail(100);
     assert!(log.contains("handing over all groups") && log.contains("disk.stall_timeout"), "{log}");
     client.ping().await;
 }
@@ -148,8 +153,9 @@ async fn leader_with_stalled_disk_hands_over_and_exits() {
 async fn clients_stay_connected_while_all_disks_stall() {
     for count in [1, 3] {
         let settings = [&SHORT_LEASES[..], &["disk.stall_timeout=1s"]].concat();
-        let cluster =
-            PROFILE.start_customized(count, &settings, |spec| spec.env = FaultyDisk::for_data_dir(&spec.data_dir).env()).await;
+        let cluster = PROFILE
+            .start_customized(count, &settings, |spec| spec.env = FaultyDisk::for_data_dir(&spec.data_dir).env())
+            .await;
         let node = &cluster.nodes[0];
         let mut client = RawClient::connect(node.mqtt(), &ClientOptions::v5("stays")).await;
         client.subscribe("live", QoS::AtMostOnce).await;

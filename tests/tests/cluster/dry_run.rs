@@ -1,9 +1,9 @@
-//! Whom a change would disconnect is told before it is made, and is what then happens.
+//! A dry run predicts which clients a change of the registry would disconnect.
 
 use std::time::Duration;
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::access::{delete, wait_until_accepted, put};
+use rollcall_tests::access::{delete, put, wait_until_accepted};
 use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use serde_json::{Value, json};
@@ -13,14 +13,15 @@ use crate::PROFILE;
 /// How long a client that must stay connected is watched.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
+/// Requests a dry run of saving `entry` as `name` in `section`, or of deleting it if `entry` is `None`.
 async fn dry_run(cluster: &TestCluster, section: &str, name: &str, entry: Option<&Value>) -> Value {
-    let mut url = reqwest::Url::parse("http://node/").expect("a URL");
+    let mut url = reqwest::Url::parse("http://node/").expect("invalid URL");
     url.query_pairs_mut().append_pair("section", section).append_pair("name", name);
     if let Some(entry) = entry {
         url.query_pairs_mut().append_pair("entry", &entry.to_string());
     }
-    let path = format!("access/dry-run?{}", url.query().expect("it has one"));
-    cluster.nodes[1].api().get(&path).await.expect("an answer")
+    let path = format!("access/dry-run?{}", url.query().expect("URL has a query"));
+    cluster.nodes[1].api().get(&path).await.expect("HTTP request failed")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,11 +54,15 @@ async fn dry_run_predicts_exactly_which_clients_are_disconnected() {
         ("policies", "closer", Some(elsewhere), 0),
         ("policies", "closer", Some(secret.clone()), 3),
     ] {
-        let told = dry_run(&cluster, section, name, entry.as_ref()).await;
-        assert_eq!((&told["count"], &told["uncertain"]), (&json!(count), &json!(0)), "{section} {entry:?}: {told}");
-        assert_eq!(told["examples"].as_array().map(Vec::len), Some(count.min(10)), "{told}");
+        let prediction = dry_run(&cluster, section, name, entry.as_ref()).await;
+        assert_eq!(
+            (&prediction["count"], &prediction["uncertain"]),
+            (&json!(count), &json!(0)),
+            "{section} {entry:?}: {prediction}"
+        );
+        assert_eq!(prediction["examples"].as_array().map(Vec::len), Some(count.min(10)), "{prediction}");
     }
-    assert_eq!(cluster.nodes[0].api().get("cluster").await.expect("an answer")["connections"], 12);
+    assert_eq!(cluster.nodes[0].api().get("cluster").await.expect("HTTP request failed")["connections"], 12);
     put(&cluster, "policies/closer", secret).await;
     let mut gone = Vec::new();
     for (number, client) in clients.iter_mut().enumerate().take(4) {
@@ -68,7 +73,8 @@ async fn dry_run_predicts_exactly_which_clients_are_disconnected() {
     assert_eq!(gone, [0, 1, 2]);
     delete(&cluster, "users/ann").await;
     assert!(
-        clients[4].is_closed_within(PROFILE.revocation_deadline()).await && !clients[5].is_closed_within(QUIET_PERIOD).await
+        clients[4].is_closed_within(PROFILE.revocation_deadline()).await
+            && !clients[5].is_closed_within(QUIET_PERIOD).await
     );
 }
 
@@ -84,9 +90,9 @@ async fn registry_search_matches_any_field_across_pages() {
     let mut found = Vec::new();
     let mut cursor = String::new();
     loop {
-        let page = api.get(&format!("block-rules?search=vALVe&limit=2{cursor}")).await.expect("a page");
-        let items = page["items"].as_array().expect("a list");
-        found.extend(items.iter().map(|item| item["name"].as_str().expect("a name").to_owned()));
+        let page = api.get(&format!("block-rules?search=vALVe&limit=2{cursor}")).await.expect("failed to get page");
+        let items = page["items"].as_array().expect("expected a list");
+        found.extend(items.iter().map(|item| item["name"].as_str().expect("missing name").to_owned()));
         let Some(next) = page["next"].as_str() else { break };
         cursor = format!("&cursor={next}");
     }

@@ -1,4 +1,4 @@
-//! Every node tells the same events, in one order, without a gap (P5).
+//! Every node has the same events in the same order, without gaps (P5).
 
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{ClientOptions, RawClient};
@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 
 use crate::PROFILE;
 
-/// Each turn is connected, subscribed, unsubscribed, disconnected.
+/// Each round connects, subscribes, unsubscribes and disconnects.
 const EVENTS_PER_ROUND: usize = 4;
 const WORKER_COUNT: usize = PROFILE.size(20, 60);
 const ROUNDS_PER_WORKER: usize = PROFILE.size(14, 84);
@@ -18,9 +18,9 @@ async fn generate_session_churn(cluster: &TestCluster) {
     for worker in 0..WORKER_COUNT {
         let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.mqtt()).collect();
         tasks.spawn(async move {
-            for turn in 0..ROUNDS_PER_WORKER {
-                let node = addresses[(worker + turn) % addresses.len()];
-                let mut client = RawClient::connect(node, &ClientOptions::v5(format!("log-{worker}-{turn}"))).await;
+            for round in 0..ROUNDS_PER_WORKER {
+                let node = addresses[(worker + round) % addresses.len()];
+                let mut client = RawClient::connect(node, &ClientOptions::v5(format!("log-{worker}-{round}"))).await;
                 client.subscribe("some/+/filter", QoS::AtLeastOnce).await;
                 client.unsubscribe("some/+/filter").await;
                 client.disconnect().await;
@@ -40,15 +40,19 @@ async fn every_node_serves_identical_events_without_its_peers() {
     assert_alternating(&events);
     assert_eq!(events.len(), transitions, "one event for each transition");
     for what in ["client.connected", "client.subscribed", "client.unsubscribed", "client.disconnected(normal)"] {
-        assert_eq!(events.iter().filter(|event| event_summary(event) == what).count(), WORKER_COUNT * ROUNDS_PER_WORKER, "{what}");
+        assert_eq!(
+            events.iter().filter(|event| event_summary(event) == what).count(),
+            WORKER_COUNT * ROUNDS_PER_WORKER,
+            "{what}"
+        );
     }
     for alone in 0..3 {
         let others = cluster.others(alone);
         others.iter().for_each(|&other| cluster.nodes[other].pause());
-        let told = cluster.nodes[alone].api().events_after(0).await;
+        let own_events = cluster.nodes[alone].api().events_after(0).await;
         others.iter().for_each(|&other| cluster.nodes[other].resume());
-        assert_gap_free(&told);
-        assert_identical(&events, &told);
+        assert_gap_free(&own_events);
+        assert_identical(&events, &own_events);
         cluster.wait_until_all_ready().await;
     }
 }

@@ -1,7 +1,7 @@
-//! A persistent subscriber to lifecycle events is away, and misses none (P5).
+//! A persistent subscriber to lifecycle events misses none while it is offline (P5).
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::events::u64_field;
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ async fn offline_event_subscriber_misses_no_event_across_leader_failure() {
     let watcher = ClientOptions::v5("watcher").persistent();
     let mut client = RawClient::connect(cluster.nodes[here].mqtt(), &watcher).await;
     client.subscribe("$events/#", QoS::AtLeastOnce).await;
-    let first: Value = serde_json::from_slice(&client.next_message(HANG_TIMEOUT).await.payload).expect("JSON");
+    let first: Value = serde_json::from_slice(&client.next_message(HANG_TIMEOUT).await.payload).expect("invalid JSON");
     client.disconnect().await;
     for index in 0..CLIENTS {
         let node = cluster.nodes[index % 3].mqtt();
@@ -30,19 +30,21 @@ async fn offline_event_subscriber_misses_no_event_across_leader_failure() {
     cluster.nodes[leader].spawn();
     cluster.wait_until_all_ready().await;
 
-    let (mut client, ack) = RawClient::try_connect(cluster.nodes[leader].mqtt(), &watcher).await.expect("a CONNACK");
+    let (mut client, ack) =
+        RawClient::try_connect(cluster.nodes[leader].mqtt(), &watcher).await.expect("no CONNACK received");
     assert!(ack.session_present);
-    let last = cluster.nodes[here].api().last_seq().await.expect("a seq");
+    let last = cluster.nodes[here].api().last_seq().await.expect("failed to get last event seq");
     let mut seq = u64_field(&first, "seq");
     while seq < last {
         let message = client.next_message(HANG_TIMEOUT).await;
-        let event: Value = serde_json::from_slice(&message.payload).expect("JSON");
+        let event: Value = serde_json::from_slice(&message.payload).expect("invalid JSON");
         assert_eq!((u64_field(&event, "seq"), message.qos), (seq + 1, QoS::AtLeastOnce));
         seq += 1;
     }
     client.disconnect().await;
-    // What was acknowledged does not come again: the next one is that of the disconnect.
-    let (mut client, _) = RawClient::try_connect(cluster.nodes[here].mqtt(), &watcher).await.expect("a CONNACK");
-    let event: Value = serde_json::from_slice(&client.next_message(HANG_TIMEOUT).await.payload).expect("JSON");
+    // Acknowledged events are not resent, so the next one is that of the disconnect.
+    let (mut client, _) =
+        RawClient::try_connect(cluster.nodes[here].mqtt(), &watcher).await.expect("no CONNACK received");
+    let event: Value = serde_json::from_slice(&client.next_message(HANG_TIMEOUT).await.payload).expect("invalid JSON");
     assert!(u64_field(&event, "seq") > seq, "{event} came before {seq}");
 }

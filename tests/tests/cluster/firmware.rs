@@ -1,12 +1,12 @@
-//! What devices report about their firmware, and campaigns that upgrade it, while nodes die.
+//! Firmware version reports and upgrade campaigns, while nodes fail.
 
 use std::time::Duration;
 
 use reqwest::Method;
 use rollcall_proto::packet::{Packet, Publish};
-use rollcall_tests::client::{RawClient, Received, HANG_TIMEOUT};
+use rollcall_tests::client::{HANG_TIMEOUT, RawClient, Received};
 use rollcall_tests::events::string_field;
-use rollcall_tests::fleet::{FleetDevice, PRODUCT_KEY, FleetAddresses};
+use rollcall_tests::fleet::{FleetAddresses, FleetDevice, PRODUCT_KEY};
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -25,20 +25,20 @@ async fn acknowledged_firmware_version_survives_node_failure() {
     }
     fleet.cluster.nodes[1].kill();
     until("the others know the last version", HANG_TIMEOUT, || async {
-        let shown = fleet.api().get(&format!("products/{PRODUCT_KEY}/devices/pump")).await?;
-        if shown["version"] == "20" { Ok(()) } else { Err(shown.to_string()) }
+        let details = fleet.api().get(&format!("products/{PRODUCT_KEY}/devices/pump")).await?;
+        if details["version"] == "20" { Ok(()) } else { Err(details.to_string()) }
     })
     .await;
 }
 
-/// What one device does until it runs the new version, or has failed to get it. It comes back when its node dies.
+/// Plays one device until it has reported the new version or a failed download. It reconnects if its node fails.
 async fn simulate_device_upgrade(ports: FleetAddresses, number: usize) {
     let device = device(&format!("d{number}"));
     let mut nodes = ports.mqtt.into_iter().cycle().skip(number % 3);
     let old = device.ota_message("inform", &json!({ "version": "1.0" }));
     let new = device.ota_message("inform", &json!({ "version": "2.0" }));
     let failed = device.ota_message("progress", &json!({ "step": "-2", "desc": "" }));
-    // It is repeated until it is acknowledged: the node may die between storing and acknowledging it.
+    // The report is repeated until it is acknowledged: the node may fail between storing and acknowledging it.
     let mut result: Option<&Publish> = None;
     loop {
         let mut client = until("a node accepts the device", 2 * HANG_TIMEOUT, || {
@@ -58,9 +58,9 @@ async fn simulate_device_upgrade(ports: FleetAddresses, number: usize) {
             Received::Packet(Packet::Publish(notice)) => notice,
             Received::Packet(other) => panic!("{}: {other:?}", device.0),
             Received::Closed => continue,
-            Received::TimedOut => panic!("{} was told of nothing", device.0),
+            Received::TimedOut => panic!("{} got no upgrade notice", device.0),
         };
-        let notice: Value = serde_json::from_slice(&notice.payload).expect("JSON");
+        let notice: Value = serde_json::from_slice(&notice.payload).expect("invalid JSON");
         let report = if number.is_multiple_of(10) {
             &failed
         } else {
@@ -74,14 +74,14 @@ async fn simulate_device_upgrade(ports: FleetAddresses, number: usize) {
     }
 }
 
-/// Bytes of the firmware, from the first node that is there, as behind a load balancer.
-async fn download_firmware(ports: &FleetAddresses, told: &Value) -> Option<u64> {
-    let url = string_field(told, "url");
-    let host = url.split('/').nth(2).expect("a host");
+/// Downloads the firmware from the first node that responds, like a load balancer would, and returns its size.
+async fn download_firmware(ports: &FleetAddresses, notice: &Value) -> Option<u64> {
+    let url = string_field(notice, "url");
+    let host = url.split('/').nth(2).expect("URL has no host");
     for address in ports.http {
-        if let Ok(answer) = reqwest::get(url.replacen(host, &address.to_string(), 1)).await
-            && answer.status() == 200
-            && let Ok(firmware) = answer.bytes().await
+        if let Ok(response) = reqwest::get(url.replacen(host, &address.to_string(), 1)).await
+            && response.status() == 200
+            && let Ok(firmware) = response.bytes().await
         {
             return Some(firmware.len() as u64);
         }
@@ -98,40 +98,40 @@ async fn campaign_finishes_with_correct_counts_after_leader_failure() {
     let leader = fleet.cluster.leader().await;
     let api = fleet.cluster.nodes[(leader + 1) % 3].api();
     let url = format!("{}/api/v1/products/{PRODUCT_KEY}/firmware/2.0", api.base());
-    let uploaded = reqwest::Client::new().put(url).body(vec![7_u8; 100_000]).send().await.expect("an answer");
+    let uploaded = reqwest::Client::new().put(url).body(vec![7_u8; 100_000]).send().await.expect("HTTP request failed");
     assert_eq!(uploaded.status(), 201, "{}", uploaded.text().await.unwrap_or_default());
 
     let ports = fleet.addresses();
     let mut upgrading: JoinSet<()> = (0..DEVICES).map(|number| simulate_device_upgrade(ports, number)).collect();
-    until("all have said what they run", Duration::from_secs(60), || async {
+    until("all devices have reported their version", Duration::from_secs(60), || async {
         let listed = api.get(&format!("products/{PRODUCT_KEY}/devices?limit=1000")).await?;
         let known = listed["items"].as_array().into_iter().flatten().filter(|item| item["version"] == "1.0").count();
         if known == DEVICES { Ok(()) } else { Err(format!("{known} have")) }
     })
     .await;
     let campaign = json!({ "product_key": PRODUCT_KEY, "version": "2.0", "rate": DEVICES / 5 });
-    let begun = api.request(Method::PUT, "/api/v1/campaigns/go", Some(&campaign)).await.expect("an answer");
-    assert_eq!(begun.status(), 201, "{}", begun.text().await.unwrap_or_default());
+    let started = api.request(Method::PUT, "/api/v1/campaigns/go", Some(&campaign)).await.expect("HTTP request failed");
+    assert_eq!(started.status(), 201, "{}", started.text().await.unwrap_or_default());
     let counts = || async {
         api.get("campaigns/go").await.map(|campaign| (campaign["state"].clone(), campaign["devices"].clone()))
     };
-    until("some have it", HANG_TIMEOUT, || async {
+    until("some devices have upgraded", HANG_TIMEOUT, || async {
         let (_, devices) = counts().await?;
         if devices["succeeded"].as_u64() > Some(DEVICES as u64 / 5) { Ok(()) } else { Err(devices.to_string()) }
     })
     .await;
     fleet.cluster.nodes[leader].kill();
     while let Some(ended) = upgrading.join_next().await {
-        ended.expect("a device");
+        ended.expect("device task failed");
     }
-    until("it is over", Duration::from_secs(60), || async {
+    until("the campaign is finished", Duration::from_secs(60), || async {
         let (state, devices) = counts().await?;
         if state == "finished" { Ok(()) } else { Err(format!("{state} {devices}")) }
     })
     .await;
     let expected =
         json!({ "waiting": 0, "told": 0, "upgrading": 0, "succeeded": DEVICES / 10 * 9, "failed": DEVICES / 10 });
-    assert_eq!(counts().await.expect("an answer").1, expected);
-    let failed = api.get("campaigns/go/devices?state=failed&limit=1000").await.expect("a list");
+    assert_eq!(counts().await.expect("HTTP request failed").1, expected);
+    let failed = api.get("campaigns/go/devices?state=failed&limit=1000").await.expect("expected a list");
     assert!(failed["items"][0]["detail"] == "the download failed", "{failed}");
 }

@@ -1,10 +1,10 @@
-//! A device gets only its own topics, and a gateway no more than the devices behind it.
+//! A device can only use its own topics, and a gateway only its own and those of its sub-devices.
 
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
-use rollcall_tests::fleet::{FleetDevice, DeviceFleet, PRODUCT_KEY};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_tests::fleet::{DeviceFleet, FleetDevice, PRODUCT_KEY};
 use serde_json::{Value, json};
 
 use crate::PROFILE;
@@ -12,10 +12,10 @@ use crate::devices::device;
 
 async fn next_json(client: &mut RawClient) -> (String, Value) {
     let message = client.next_message(HANG_TIMEOUT).await;
-    (message.topic.to_string(), serde_json::from_slice(&message.payload).expect("JSON"))
+    (message.topic.to_string(), serde_json::from_slice(&message.payload).expect("invalid JSON"))
 }
 
-/// The code of the reply.
+/// Logs a sub-device in through its gateway, and returns the code of the reply.
 async fn log_in_sub_device(gateway: &mut RawClient, hub: &FleetDevice, sub_device: &FleetDevice) -> Value {
     let params = json!({
         "productKey": PRODUCT_KEY, "deviceName": sub_device.0, "clientId": "behind", "timestamp": 789, "signMethod": "hmacSha1",
@@ -52,7 +52,7 @@ async fn device_cannot_access_ext_topics_of_another_device() {
     assert_eq!(client.messages_before(b"end").await, []);
 
     let with_will = stranger.options().will(&call(&pump), b"forged");
-    let (_, ack) = RawClient::try_connect(fleet.mqtt(0), &with_will).await.expect("a CONNACK");
+    let (_, ack) = RawClient::try_connect(fleet.mqtt(0), &with_will).await.expect("no CONNACK received");
     assert_eq!(ack.reason, ReasonCode::NotAuthorized);
 }
 
@@ -95,7 +95,7 @@ async fn disabled_sub_device_is_reported_to_gateway_and_gets_no_messages() {
         assert_eq!(gateway.subscribe(&service(device), QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
     }
     let path = format!("/api/v1/products/{PRODUCT_KEY}/devices/valve");
-    fleet.api().request(Method::PUT, &path, Some(&json!({ "state": "Disabled" }))).await.expect("an answer");
+    fleet.api().request(Method::PUT, &path, Some(&json!({ "state": "Disabled" }))).await.expect("HTTP request failed");
     backend.publish(&service(&valve), b"too late", QoS::AtLeastOnce).await;
     let (topic, error) = next_json(&mut gateway).await;
     assert_eq!(topic, format!("/ext/error/{}", hub.path()));

@@ -1,5 +1,6 @@
-//! What needs an operator's attention is told wherever it is asked for: a lost majority, a sink that takes nothing, a listener that is
-//! open to everybody, a certificate that has expired.
+//! Health warnings in the API, the command line, metrics and logs.
+//!
+//! They cover a lost quorum, a failing sink, a listener without authentication and an expired certificate.
 
 use std::process::Output;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use reqwest::{Method, StatusCode};
 use rollcall_tests::access::put;
 use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::samples::{fetch_samples, sum_samples};
@@ -23,16 +24,17 @@ fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Until `rollcall ctl health` tells of it, or no longer does.
-async fn wait_for_health_text(cluster: &TestCluster, words: &str, is_told: bool) -> String {
-    until(&format!("health tells of {words}: {is_told}"), HANG_TIMEOUT, || async {
+/// Waits until the output of `rollcall ctl health` contains `words`, or no longer contains them. Returns the output.
+async fn wait_for_health_text(cluster: &TestCluster, words: &str, is_expected: bool) -> String {
+    until(&format!("health mentions {words}: {is_expected}"), HANG_TIMEOUT, || async {
         let health = cluster.ctl(0, &["health"], "").await;
-        let said = stdout_text(&health);
-        if said.contains(words) == is_told { Ok(said) } else { Err(format!("{health:?}")) }
+        let text = stdout_text(&health);
+        if text.contains(words) == is_expected { Ok(text) } else { Err(format!("{health:?}")) }
     })
     .await
 }
 
+/// Returns how many nodes the first node reports as up and as unknown.
 async fn node_state_counts(cluster: &TestCluster) -> [f64; 2] {
     let samples = fetch_samples(&cluster.nodes[0].api()).await;
     ["up", "unknown"].map(|state| sum_samples(&samples, "rollcall_cluster_nodes", &[("state", state)]))
@@ -40,7 +42,7 @@ async fn node_state_counts(cluster: &TestCluster) -> [f64; 2] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quorum_loss_is_reported_and_undecided_change_can_be_tracked() {
-    // A change without a majority is answered after the claim timeout.
+    // Without a quorum, a change gets its response after the claim timeout.
     let mut cluster = PROFILE.start_with(3, &["cluster.claim_timeout=5s"]).await;
     assert!(!stdout_text(&cluster.ctl(0, &["status"], "").await).contains("WARNING"));
     assert_eq!(node_state_counts(&cluster).await, [3.0, 0.0]);
@@ -64,22 +66,22 @@ async fn quorum_loss_is_reported_and_undecided_change_can_be_tracked() {
     assert!(api.metric("rollcall_majority_silence_seconds").await > 2.0);
 
     let limits = json!({ "max_connections": 77 });
-    let answer = api.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("an answer");
-    assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
-    let problem: Value = answer.json().await.expect("problem JSON");
+    let response = api.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("HTTP request failed");
+    assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+    let problem: Value = response.json().await.expect("invalid problem JSON");
     assert_eq!(problem["title"], "Not decided yet", "{problem}");
     let change = format!("changes/{}", problem["change"]);
-    assert_eq!(api.get(&change).await.expect("it is known")["state"], "undecided");
+    assert_eq!(api.get(&change).await.expect("change not found")["state"], "undecided");
 
     cluster.nodes[1].spawn();
     cluster.nodes[2].spawn();
     let decided = until("the change is decided", HANG_TIMEOUT, || async {
-        let told = api.get(&change).await?;
-        if told["state"] == "undecided" { Err(told.to_string()) } else { Ok(told) }
+        let change_status = api.get(&change).await?;
+        if change_status["state"] == "undecided" { Err(change_status.to_string()) } else { Ok(change_status) }
     })
     .await;
-    // Its caller was told that it is not decided: it may be made or not, as long as what is told is so.
-    let is_made = api.get("limits").await.expect("limits")["max_connections"] == 77;
+    // An undecided change may or may not be applied, but the reported state must match what happened.
+    let is_made = api.get("limits").await.expect("failed to get limits")["max_connections"] == 77;
     assert_eq!(decided["state"], if is_made { "made" } else { "not_made" }, "{decided}");
     cluster.wait_until_all_ready().await;
     wait_for_health_text(&cluster, "reaches no majority", false).await;
@@ -88,8 +90,8 @@ async fn quorum_loss_is_reported_and_undecided_change_can_be_tracked() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_reports_failing_sink_open_listener_and_expired_certificate() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let old = TestCa::new(folder.path(), "authority").issue_with_validity("old", Duration::ZERO);
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let old = TestCa::new(dir.path(), "authority").issue_with_validity("old", Duration::ZERO);
     let tls = [
         "listeners.old.type=tls".to_owned(),
         "listeners.old.bind=127.0.0.1:0".to_owned(),

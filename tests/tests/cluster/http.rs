@@ -1,12 +1,12 @@
-//! The admin HTTP: sessions page by page with the position they are true at, events read and followed, limits changed,
-//! readiness, metrics, and errors as problem JSON.
+//! The admin API: paginated sessions, reading and streaming events, limits, readiness, metrics, and errors as problem
+//! JSON.
 
 use futures_util::future::join_all;
 use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
-use rollcall_tests::events::{u64_field, event_summary, string_field};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_tests::events::{event_summary, string_field, u64_field};
 use rollcall_tests::http::ApiClient;
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
@@ -32,10 +32,10 @@ async fn sessions_are_paginated_with_event_seq() {
         let mut cursor = String::new();
         let mut pages = 0;
         loop {
-            let page = api.get(&format!("sessions?prefix=paged-&limit=10{cursor}")).await.expect("a page");
-            assert_eq!(u64_field(&page, "seq"), head, "a quiet cluster's page is true at the last event");
-            let items = page["items"].as_array().expect("items").clone();
-            assert!(items.len() <= 10, "no page is longer than asked");
+            let page = api.get(&format!("sessions?prefix=paged-&limit=10{cursor}")).await.expect("failed to get page");
+            assert_eq!(u64_field(&page, "seq"), head, "on an idle cluster, a page has the seq of the last event");
+            let items = page["items"].as_array().expect("missing items").clone();
+            assert!(items.len() <= 10, "no page exceeds the limit");
             ids.extend(items.iter().map(|session| string_field(session, "clientid").to_owned()));
             pages += 1;
             match page["next"].as_str() {
@@ -48,7 +48,7 @@ async fn sessions_are_paginated_with_event_seq() {
         assert_eq!(pages, 3);
     }
     let api = cluster.nodes[1].api();
-    let count = async |query: &str| api.get(query).await.expect("a page")["items"].as_array().map(Vec::len);
+    let count = async |query: &str| api.get(query).await.expect("failed to get page")["items"].as_array().map(Vec::len);
     assert_eq!(count("sessions?prefix=paged-&online=false").await, Some(1));
     assert_eq!(count("sessions?prefix=paged-&online=true").await, Some(24));
     assert_eq!(count("sessions?prefix=paged-&online=true&node=node-1").await, Some(8));
@@ -58,18 +58,19 @@ async fn sessions_are_paginated_with_event_seq() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_returns_same_session_details() {
     let cluster = PROFILE.start(3).await;
-    let mut client = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("a/strange id?").username("ann")).await;
+    let mut client =
+        RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("a/strange id?").username("ann")).await;
     client.subscribe("told/+", QoS::AtLeastOnce).await;
     cluster.agreed_events().await;
-    let mut told = Vec::new();
+    let mut sessions = Vec::new();
     for node in &cluster.nodes {
-        told.push(node.api().session("a/strange id?").await.expect("every node knows the session"));
+        sessions.push(node.api().session("a/strange id?").await.expect("session not found"));
     }
-    assert_eq!(string_field(&told[0], "clientid"), "a/strange id?");
-    assert_eq!(told[0]["online"], true);
-    assert!(told[0].to_string().contains("told/+"), "its subscriptions are told: {}", told[0]);
-    assert_eq!(told[0], told[1]);
-    assert_eq!(told[0], told[2]);
+    assert_eq!(string_field(&sessions[0], "clientid"), "a/strange id?");
+    assert_eq!(sessions[0]["online"], true);
+    assert!(sessions[0].to_string().contains("told/+"), "the subscriptions are listed: {}", sessions[0]);
+    assert_eq!(sessions[0], sessions[1]);
+    assert_eq!(sessions[0], sessions[2]);
     assert_eq!(cluster.nodes[0].api().session("nobody").await, None);
 }
 
@@ -80,8 +81,8 @@ async fn events_can_be_read_from_offset_and_streamed_live() {
     cluster.nodes[0].api().wait_for_events(2).await;
     let events = cluster.agreed_events().await;
     let api = cluster.nodes[1].api();
-    let page = api.get("events?after=0&limit=1").await.expect("a page");
-    assert_eq!(page["items"].as_array().map(Vec::len), Some(1), "no more than asked");
+    let page = api.get("events?after=0&limit=1").await.expect("failed to get page");
+    assert_eq!(page["items"].as_array().map(Vec::len), Some(1), "the page respects the limit");
     let rest = api.events_after(u64_field(&events[0], "seq")).await;
     assert_eq!(rest, events[1..]);
 
@@ -90,15 +91,18 @@ async fn events_can_be_read_from_offset_and_streamed_live() {
     while followed.len() < events.len() {
         followed.push(stream.next_event().await);
     }
-    assert_eq!(followed, events, "what was, comes first");
+    assert_eq!(followed, events, "past events come first");
     let client = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("while-followed")).await;
     let live = stream.next_event().await;
-    assert_eq!((string_field(&live, "clientid"), event_summary(&live).as_str()), ("while-followed", "client.connected"));
-    assert_eq!(u64_field(&live, "seq"), u64_field(events.last().expect("two events"), "seq") + 1);
+    assert_eq!(
+        (string_field(&live, "clientid"), event_summary(&live).as_str()),
+        ("while-followed", "client.connected")
+    );
+    assert_eq!(u64_field(&live, "seq"), u64_field(events.last().expect("there are events"), "seq") + 1);
     client.disconnect().await;
 }
 
-/// An event stream, event by event.
+/// A reader of server-sent events.
 struct EventStream {
     response: reqwest::Response,
     buffer: String,
@@ -107,9 +111,9 @@ struct EventStream {
 async fn open_event_stream(api: &ApiClient, after: u64) -> EventStream {
     let url = format!("{}/api/v1/events?after={after}", api.base());
     let request = reqwest::Client::new().get(url).header("accept", "text/event-stream");
-    let response = request.send().await.expect("the stream opens");
+    let response = request.send().await.expect("failed to open stream");
     assert_eq!(response.status(), StatusCode::OK);
-    let kind = response.headers()["content-type"].to_str().expect("a content type").to_owned();
+    let kind = response.headers()["content-type"].to_str().expect("invalid content type").to_owned();
     assert!(kind.starts_with("text/event-stream"), "{kind}");
     EventStream { response, buffer: String::new() }
 }
@@ -119,17 +123,19 @@ impl EventStream {
         loop {
             if let Some((block, rest)) = self.buffer.split_once("\n\n") {
                 let field = |name: &str| block.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-                let found = field("data:").map(|data| serde_json::from_str::<Value>(data).expect("an event is JSON"));
+                let found =
+                    field("data:").map(|data| serde_json::from_str::<Value>(data).expect("event is not valid JSON"));
                 let id = field("id:").map(str::to_owned);
                 self.buffer = rest.to_owned();
-                // A block without data is there to keep the connection alive.
+                // A block without data is a keep-alive.
                 let Some(event) = found else { continue };
-                assert_eq!(id, Some(u64_field(&event, "seq").to_string()), "the id of each is its seq");
+                assert_eq!(id, Some(u64_field(&event, "seq").to_string()), "the id of an event is its seq");
                 return event;
             }
-            let chunk = tokio::time::timeout(HANG_TIMEOUT, self.response.chunk()).await.expect("the stream goes on");
-            let chunk = chunk.expect("the stream is whole").expect("the stream does not end");
-            self.buffer.push_str(std::str::from_utf8(&chunk).expect("events are UTF-8"));
+            let chunk =
+                tokio::time::timeout(HANG_TIMEOUT, self.response.chunk()).await.expect("stream stalled or failed");
+            let chunk = chunk.expect("failed to read stream").expect("stream ended");
+            self.buffer.push_str(std::str::from_utf8(&chunk).expect("invalid UTF-8"));
         }
     }
 }
@@ -154,18 +160,18 @@ async fn reading_events_beyond_retention_returns_410() {
     .await;
     for after in [0, head - 1_001] {
         let path = format!("/api/v1/events?after={after}&limit=10");
-        let answer = api.request(Method::GET, &path, None).await.expect("an answer");
-        assert_problem(answer, StatusCode::GONE).await;
+        let response = api.request(Method::GET, &path, None).await.expect("HTTP request failed");
+        assert_problem(response, StatusCode::GONE).await;
     }
-    assert_eq!(api.events_after(head - 1_000).await.len(), 1_000, "what is to be kept is there");
+    assert_eq!(api.events_after(head - 1_000).await.len(), 1_000, "events within the retention are kept");
 }
 
-/// An answer of this status whose body is RFC 9457 problem JSON that names the status.
-async fn assert_problem(answer: reqwest::Response, status: StatusCode) {
-    assert_eq!(answer.status(), status);
-    let kind = answer.headers().get("content-type").map(|kind| kind.to_str().unwrap_or_default().to_owned());
+/// Asserts that the response has this status and an RFC 9457 problem JSON body with the same status.
+async fn assert_problem(response: reqwest::Response, status: StatusCode) {
+    assert_eq!(response.status(), status);
+    let kind = response.headers().get("content-type").map(|kind| kind.to_str().unwrap_or_default().to_owned());
     assert_eq!(kind.as_deref(), Some("application/problem+json"));
-    let body: Value = answer.json().await.expect("a problem is JSON");
+    let body: Value = response.json().await.expect("invalid problem JSON");
     assert!(!string_field(&body, "title").is_empty(), "a problem has a title: {body}");
     assert_eq!(body["status"], status.as_u16(), "{body}");
 }
@@ -186,17 +192,17 @@ async fn every_error_is_problem_json() {
         (Method::GET, "/api/v1/sessions?cursor=%00nonsense", StatusCode::BAD_REQUEST),
         (Method::GET, "/api/v1/sessions?online=perhaps", StatusCode::BAD_REQUEST),
     ] {
-        let answer = api.request(method.clone(), path, None).await.expect("an answer");
+        let response = api.request(method.clone(), path, None).await.expect("HTTP request failed");
         println!("{method} {path}");
-        assert_problem(answer, status).await;
+        assert_problem(response, status).await;
     }
     for body in
         [json!({"max_connections": -1}), json!({"max_conections": 5}), json!([]), json!({"max_connections": "x"})]
     {
-        let answer = api.request(Method::PUT, "/api/v1/limits", Some(&body)).await.expect("an answer");
-        let status = answer.status();
+        let response = api.request(Method::PUT, "/api/v1/limits", Some(&body)).await.expect("HTTP request failed");
+        let status = response.status();
         assert!(status == StatusCode::BAD_REQUEST || status == StatusCode::UNPROCESSABLE_ENTITY, "{body}: {status}");
-        assert_problem(answer, status).await;
+        assert_problem(response, status).await;
     }
 }
 
@@ -206,12 +212,14 @@ async fn limit_set_on_one_node_applies_to_all_immediately() {
     let api = cluster.nodes[0].api();
     let first = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("first")).await;
     let limits = json!({"max_connections": 1});
-    let answer = api.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("an answer");
-    assert!(answer.status().is_success(), "{}", answer.status());
-    let (_, ack) = RawClient::try_connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("second")).await.expect("a CONNACK");
+    let response = api.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("HTTP request failed");
+    assert!(response.status().is_success(), "{}", response.status());
+    let (_, ack) = RawClient::try_connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("second"))
+        .await
+        .expect("no CONNACK received");
     assert_eq!(ack.reason, ReasonCode::QuotaExceeded);
     for node in &cluster.nodes {
-        // A follower answers from its own copy, which may lag.
+        // A follower responds from its own copy, which may lag.
         until("the node shows the limit", HANG_TIMEOUT, || async {
             let limits = node.api().get("limits").await?;
             if limits["max_connections"] == 1 { Ok(()) } else { Err(limits.to_string()) }
@@ -219,8 +227,8 @@ async fn limit_set_on_one_node_applies_to_all_immediately() {
         .await;
     }
     let lifted = json!({"max_connections": null});
-    let answer = api.request(Method::PUT, "/api/v1/limits", Some(&lifted)).await.expect("an answer");
-    assert!(answer.status().is_success(), "{}", answer.status());
+    let response = api.request(Method::PUT, "/api/v1/limits", Some(&lifted)).await.expect("HTTP request failed");
+    assert!(response.status().is_success(), "{}", response.status());
     RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("third")).await.disconnect().await;
     first.disconnect().await;
 }
@@ -230,24 +238,31 @@ async fn health_readiness_nodes_and_metrics_routes_report_state() {
     let mut cluster = PROFILE.start(3).await;
     let api = cluster.nodes[0].api();
     let _client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("counted")).await;
-    let healthy = api.request(Method::GET, "/healthz", None).await.expect("an answer");
+    let healthy = api.request(Method::GET, "/healthz", None).await.expect("HTTP request failed");
     assert!(healthy.status().is_success());
-    let nodes = api.get("nodes").await.expect("the nodes");
-    let mut names: Vec<&str> = nodes["items"].as_array().expect("items").iter().map(|n| string_field(n, "name")).collect();
+    let nodes = api.get("nodes").await.expect("failed to list nodes");
+    let mut names: Vec<&str> =
+        nodes["items"].as_array().expect("missing items").iter().map(|n| string_field(n, "name")).collect();
     names.sort_unstable();
     assert_eq!(names, ["node-0", "node-1", "node-2"], "{nodes}");
-    let metrics = api.request(Method::GET, "/metrics", None).await.expect("an answer").text().await.expect("text");
+    let metrics = api
+        .request(Method::GET, "/metrics", None)
+        .await
+        .expect("HTTP request failed")
+        .text()
+        .await
+        .expect("invalid UTF-8");
     let samples = metrics.lines().filter(|line| line.starts_with("rollcall_")).count();
     assert!(samples > 5, "Prometheus samples of our own:\n{metrics}");
     assert!(!metrics.contains("counted"), "a client id is never a label");
 
-    // Two of three are gone: the third is alive, but may not serve once its lease has run out.
+    // With two of three nodes down, the third is alive but must stop serving once its lease expires.
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
-    until("the node without a quorum says it is not ready", HANG_TIMEOUT, || async {
+    until("the node without a quorum reports that it is not ready", HANG_TIMEOUT, || async {
         let status = api.request(Method::GET, "/readyz", None).await?.status();
         if status == StatusCode::SERVICE_UNAVAILABLE { Ok(()) } else { Err(status.to_string()) }
     })
     .await;
-    assert!(api.request(Method::GET, "/healthz", None).await.expect("an answer").status().is_success());
+    assert!(api.request(Method::GET, "/healthz", None).await.expect("HTTP request failed").status().is_success());
 }

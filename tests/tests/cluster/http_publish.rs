@@ -1,17 +1,17 @@
-//! Messages published over HTTP: as a client publishes them, or to one client alone.
+//! Publishing over HTTP, to all matching subscribers or to a single client.
 
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use serde_json::{Value, json};
 
 use crate::PROFILE;
 
 async fn publish(cluster: &TestCluster, node: usize, body: Value) -> (u16, Value) {
-    let answer = cluster.nodes[node].api().request(Method::POST, "/api/v1/publish", Some(&body)).await;
-    let answer = answer.expect("an answer");
-    (answer.status().as_u16(), answer.json().await.expect("JSON"))
+    let response = cluster.nodes[node].api().request(Method::POST, "/api/v1/publish", Some(&body)).await;
+    let response = response.expect("HTTP request failed");
+    (response.status().as_u16(), response.json().await.expect("invalid JSON"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -22,7 +22,8 @@ async fn http_publish_reaches_all_subscribers_or_one_client_on_any_node() {
     assert_eq!(publish(&cluster, 0, json!({ "topic": "a/b", "payload": "nobody" })).await, unmatched);
     let mut clients = Vec::new();
     for index in 0..3 {
-        let mut client = RawClient::connect(cluster.nodes[index].mqtt(), &ClientOptions::v5(format!("live-{index}"))).await;
+        let mut client =
+            RawClient::connect(cluster.nodes[index].mqtt(), &ClientOptions::v5(format!("live-{index}"))).await;
         client.subscribe("a/+", QoS::ExactlyOnce).await;
         clients.push(client);
     }
@@ -49,17 +50,17 @@ async fn http_publish_reaches_all_subscribers_or_one_client_on_any_node() {
         }
     }
     assert_eq!(publish(&cluster, 0, only("away", 1)).await, matched);
-    assert_eq!(later.next_message(HANG_TIMEOUT).await.payload, "psst", "out of its inbox");
+    assert_eq!(later.next_message(HANG_TIMEOUT).await.payload, "psst", "delivered from the inbox");
     later.disconnect().await;
     cluster.wait_for_same_seq().await;
-    assert_eq!(publish(&cluster, 2, only("away", 0)).await, unmatched, "QoS 0 waits for nobody");
+    assert_eq!(publish(&cluster, 2, only("away", 0)).await, unmatched, "QoS 0 is not queued for offline sessions");
     assert_eq!(publish(&cluster, 2, only("away", 1)).await, matched);
     assert_eq!(publish(&cluster, 2, only("nobody", 1)).await.0, 404);
     for client in &mut clients {
         client.ping().await;
-        assert_eq!(client.buffered_messages().count(), 0, "it was for another");
+        assert_eq!(client.buffered_messages().count(), 0, "the message was for another client");
     }
-    // What was answered is on a majority of disks.
+    // An acknowledged message is on a majority of disks.
     cluster.nodes[2].kill();
     let mut back = RawClient::connect(cluster.nodes[0].mqtt(), &away).await;
     assert_eq!(back.next_message(HANG_TIMEOUT).await.payload, "psst");
@@ -68,7 +69,7 @@ async fn http_publish_reaches_all_subscribers_or_one_client_on_any_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_http_publish_is_rejected_with_reason() {
     let cluster = PROFILE.start_with(1, &["inbox.max_bytes=64KiB", "listeners.tcp.max_packet=64KiB"]).await;
-    for (body, status, says) in [
+    for (body, status, expected_error) in [
         (json!({ "topic": "$events/client/connected" }), 422, "only the cluster itself"),
         (json!({ "topic": "a/#" }), 422, "topic: \"a/#\""),
         (json!({ "topic": "" }), 422, "topic"),
@@ -77,8 +78,8 @@ async fn invalid_http_publish_is_rejected_with_reason() {
         (json!({ "topic": "a", "client_id": "one", "retain": true }), 422, "retain"),
         (json!({ "topic": "a", "payload": "x".repeat(64 << 10) }), 413, "inbox.max_bytes"),
     ] {
-        let (answered, problem) = publish(&cluster, 0, body).await;
-        assert_eq!(answered, status, "{problem}");
-        assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains(says)), "{problem}");
+        let (actual_status, problem) = publish(&cluster, 0, body).await;
+        assert_eq!(actual_status, status, "{problem}");
+        assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains(expected_error)), "{problem}");
     }
 }

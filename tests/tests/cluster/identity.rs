@@ -1,4 +1,6 @@
-//! A node is known by its data directory: it may move to another address, but it may not run twice. Its clients wait while it starts.
+//! A node is identified by its data directory: it may change its address, but must not run twice.
+//!
+//! Clients that connect while a node starts are held until it is ready.
 
 use std::fs;
 use std::time::Instant;
@@ -6,7 +8,7 @@ use std::time::Instant;
 use rollcall_chaos::disk::damage;
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
@@ -21,8 +23,8 @@ async fn copy_of_running_node_is_refused() {
     let original = cluster.nodes[1].spec.data_dir.clone();
     cluster.nodes[1].pause();
     cluster.join_customized(&["node.name=node-1", "node.exit_delay=0s"], |copy| {
-        damage::copy_replicated(&original, &copy.data_dir).expect("a copy");
-        fs::copy(original.join("meta"), copy.data_dir.join("meta")).expect("a copy");
+        damage::copy_replicated(&original, &copy.data_dir).expect("failed to copy data dir");
+        fs::copy(original.join("meta"), copy.data_dir.join("meta")).expect("failed to copy data dir");
     });
     cluster.nodes[1].resume();
     assert!(!cluster.nodes[3].wait_for_exit(HANG_TIMEOUT).await.success());
@@ -39,7 +41,8 @@ async fn nodes_can_change_address_singly_or_all_together() {
             node.kill();
             node.spec.settings.push(format!("cluster.rpc_bind=127.0.0.1:{}", ports::reserve_consecutive(1)));
         }
-        let addresses = cluster.nodes.iter().map(|node| node.spec.setting("cluster.rpc_bind").expect("an address"));
+        let addresses =
+            cluster.nodes.iter().map(|node| node.spec.setting("cluster.rpc_bind").expect("failed to get address"));
         let peers = format!("cluster.peers={}", addresses.collect::<Vec<_>>().join(","));
         for node in &mut cluster.nodes[moving] {
             node.spec.settings.push(peers.clone());
@@ -81,8 +84,10 @@ async fn first_client_after_restart_gets_no_expired_state() {
     .await;
     node.kill();
     let stopped = Instant::now();
-    until("it has expired", HANG_TIMEOUT, || async { (stopped.elapsed().as_secs() >= 4).then_some(()).ok_or(String::new()) })
-        .await;
+    until("the expiry interval has passed", HANG_TIMEOUT, || async {
+        (stopped.elapsed().as_secs() >= 4).then_some(()).ok_or(String::new())
+    })
+    .await;
     node.spawn();
     let (_, ack) = until("the node listens", HANG_TIMEOUT, || async {
         RawClient::try_connect(node.mqtt(), connect.clone()).await.map_err(|error| error.to_string())

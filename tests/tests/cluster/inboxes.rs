@@ -1,4 +1,4 @@
-//! What waits for a persistent session survives its absence, its nodes and its handshakes (P4).
+//! Messages queued for a persistent session survive disconnects, node failures and interrupted QoS handshakes (P4).
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use reqwest::Method;
 use rollcall_proto::packet::{Ack, Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use serde_json::json;
@@ -24,7 +24,7 @@ fn persistent_options(version: Version, client_id: &str) -> ClientOptions {
     ClientOptions::new(version, client_id).persistent()
 }
 
-/// A PUBLISH that the test acknowledges itself, or not.
+/// Receives the next PUBLISH without acknowledging it.
 async fn receive_unacknowledged(client: &mut RawClient) -> Publish {
     client
         .wait_for("PUBLISH", HANG_TIMEOUT, |packet| match packet {
@@ -52,14 +52,15 @@ fn pubcomp_id(packet: &Packet) -> Option<PacketId> {
 
 /// Queues a marker for the client, and panics unless it is the next packet that the client gets.
 async fn assert_drained(cluster: &TestCluster, client: &mut RawClient) {
-    let node = cluster.nodes.iter().find(|node| node.is_running()).expect("a running node");
+    let node = cluster.nodes.iter().find(|node| node.is_running()).expect("no node is running");
     let marker = json!({ "topic": "marker", "payload": "", "client_id": client.client_id(), "qos": 1 });
-    let answer = node.api().request(Method::POST, "/api/v1/publish", Some(&marker)).await.expect("an answer");
-    assert_eq!(answer.status(), 200);
-    assert_eq!(client.try_next_message(HANG_TIMEOUT).await.expect("the marker").topic, "marker");
+    let response =
+        node.api().request(Method::POST, "/api/v1/publish", Some(&marker)).await.expect("HTTP request failed");
+    assert_eq!(response.status(), 200);
+    assert_eq!(client.try_next_message(HANG_TIMEOUT).await.expect("marker did not arrive").topic, "marker");
 }
 
-/// Connects, subscribes and leaves.
+/// Connects, subscribes and disconnects.
 async fn create_offline_session(cluster: &TestCluster, node: usize, options: &ClientOptions, filter: &str, qos: QoS) {
     let mut client = RawClient::connect(cluster.nodes[node].mqtt(), options).await;
     client.subscribe(filter, qos).await;
@@ -67,7 +68,7 @@ async fn create_offline_session(cluster: &TestCluster, node: usize, options: &Cl
 }
 
 async fn resume_session(cluster: &TestCluster, node: usize, options: &ClientOptions) -> RawClient {
-    let (client, ack) = RawClient::try_connect(cluster.nodes[node].mqtt(), options).await.expect("a CONNACK");
+    let (client, ack) = RawClient::try_connect(cluster.nodes[node].mqtt(), options).await.expect("no CONNACK received");
     // 3.1 has no such flag.
     let present = ack.session_present || options.version == Version::V31;
     assert_eq!((ack.reason, present), (ReasonCode::Success, true), "{}", options.client_id);
@@ -93,7 +94,7 @@ async fn queued_messages_arrive_on_any_node_in_order_with_their_qos() {
             let message = client.next_message(HANG_TIMEOUT).await;
             assert_eq!(message.payload, number.to_be_bytes()[..], "{version:?}");
             assert_eq!(message.qos, if number % 2 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce });
-            assert!(!message.dup, "it was never sent before");
+            assert!(!message.dup, "a first delivery has no DUP flag");
         }
         publisher.publish("meanwhile/x", b"and live", QoS::AtMostOnce).await;
         assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "and live");
@@ -115,7 +116,7 @@ async fn unacknowledged_message_is_resent_on_another_node_with_dup_and_same_pack
     let first = [receive_unacknowledged(&mut client).await, receive_unacknowledged(&mut client).await];
     assert!(first.iter().all(|publish| !publish.dup));
     drop(client);
-    // A takeover of a connection that still stands, and one after it was closed.
+    // Resume twice, on different nodes, without acknowledging anything.
     for node in [1, 2] {
         let mut client = resume_session(&cluster, node, &options).await;
         for before in &first {
@@ -139,13 +140,13 @@ async fn only_pubrel_is_resent_after_pubrec() {
     client.subscribe("halfway", QoS::ExactlyOnce).await;
     let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
     publisher.publish("halfway", b"once", QoS::ExactlyOnce).await;
-    let id = receive_unacknowledged(&mut client).await.packet_id.expect("a packet id");
-    client.send(&Packet::PubRec(success_ack(id))).await.expect("PUBREC is sent");
+    let id = receive_unacknowledged(&mut client).await.packet_id.expect("missing packet id");
+    client.send(&Packet::PubRec(success_ack(id))).await.expect("failed to send PUBREC");
     assert_eq!(wait_for_ack(&mut client, pubrel_id).await, id);
     drop(client);
     let mut client = resume_session(&cluster, 2, &options).await;
     assert_eq!(wait_for_ack(&mut client, pubrel_id).await, id);
-    client.send(&Packet::PubComp(success_ack(id))).await.expect("PUBCOMP is sent");
+    client.send(&Packet::PubComp(success_ack(id))).await.expect("failed to send PUBCOMP");
     assert_drained(&cluster, &mut client).await;
     client.disconnect().await;
     assert_drained(&cluster, &mut resume_session(&cluster, 1, &options).await).await;
@@ -161,7 +162,7 @@ async fn resent_qos_2_publish_of_persistent_session_is_delivered_once() {
         let kept = persistent_options(Version::V5, &format!("kept-{shard}"));
         create_offline_session(&cluster, 1, &kept, "once", QoS::ExactlyOnce).await;
     }
-    let id = PacketId::new(7).expect("not zero");
+    let id = PacketId::new(7).expect("value is not zero");
     let publish = |dup| {
         Packet::Publish(Publish {
             dup,
@@ -174,18 +175,18 @@ async fn resent_qos_2_publish_of_persistent_session_is_delivered_once() {
         })
     };
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
-    publisher.send(&publish(false)).await.expect("PUBLISH is sent");
+    publisher.send(&publish(false)).await.expect("failed to send PUBLISH");
     assert_eq!(wait_for_ack(&mut publisher, pubrec_id).await, id);
     assert_eq!(live.next_message(HANG_TIMEOUT).await.payload, "once");
-    // Its node dies with the handshake open.
+    // Kill the publisher's node in the middle of the QoS 2 handshake.
     cluster.nodes[0].kill();
     let mut publisher = resume_session(&cluster, 2, &options).await;
-    publisher.send(&publish(true)).await.expect("PUBLISH is sent again");
+    publisher.send(&publish(true)).await.expect("failed to resend PUBLISH");
     assert_eq!(wait_for_ack(&mut publisher, pubrec_id).await, id);
-    publisher.send(&Packet::PubRel(success_ack(id))).await.expect("PUBREL is sent");
+    publisher.send(&Packet::PubRel(success_ack(id))).await.expect("failed to send PUBREL");
     assert_eq!(wait_for_ack(&mut publisher, pubcomp_id).await, id);
-    // The same packet id again is another message.
-    publisher.send(&publish(false)).await.expect("PUBLISH is sent");
+    // After PUBCOMP, the same packet id starts a new message.
+    publisher.send(&publish(false)).await.expect("failed to send PUBLISH");
     assert_eq!(wait_for_ack(&mut publisher, pubrec_id).await, id);
     for shard in 0..6 {
         let mut kept = resume_session(&cluster, 1, &persistent_options(Version::V5, &format!("kept-{shard}"))).await;
@@ -199,7 +200,8 @@ async fn resent_qos_2_publish_of_persistent_session_is_delivered_once() {
 async fn inboxes_survive_failure_of_one_node_and_of_all() {
     const MESSAGES: u32 = 100;
     let mut cluster = PROFILE.start(3).await;
-    let sessions: Vec<ClientOptions> = (0..10).map(|n| persistent_options(Version::V5, &format!("asleep-{n}"))).collect();
+    let sessions: Vec<ClientOptions> =
+        (0..10).map(|n| persistent_options(Version::V5, &format!("asleep-{n}"))).collect();
     for (n, options) in sessions.iter().enumerate() {
         create_offline_session(&cluster, n % 3, options, "while/asleep", QoS::AtLeastOnce).await;
     }
@@ -210,7 +212,7 @@ async fn inboxes_survive_failure_of_one_node_and_of_all() {
     cluster.nodes[0].kill();
     let mut client = resume_session(&cluster, 1, &sessions[0]).await;
     for number in 0..MESSAGES {
-        assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, number.to_be_bytes()[..], "after one death");
+        assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, number.to_be_bytes()[..], "after one node failed");
     }
     client.disconnect().await;
     cluster.kill_all();
@@ -219,7 +221,11 @@ async fn inboxes_survive_failure_of_one_node_and_of_all() {
     for (n, options) in sessions.iter().enumerate().skip(1) {
         let mut client = resume_session(&cluster, n % 3, options).await;
         for number in 0..MESSAGES {
-            assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, number.to_be_bytes()[..], "after the death of all");
+            assert_eq!(
+                client.next_message(HANG_TIMEOUT).await.payload,
+                number.to_be_bytes()[..],
+                "after all nodes failed"
+            );
         }
         assert_drained(&cluster, &mut client).await;
     }
@@ -260,10 +266,10 @@ async fn inbox_overflow_can_end_session() {
     let api = cluster.nodes[2].api();
     until("the session has ended", HANG_TIMEOUT, || {
         let api = api.clone();
-        async move { if api.session("full").await.is_none() { Ok(()) } else { Err("it is there".to_owned()) } }
+        async move { if api.session("full").await.is_none() { Ok(()) } else { Err("the session still exists".to_owned()) } }
     })
     .await;
-    let (_, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &full).await.expect("a CONNACK");
+    let (_, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &full).await.expect("no CONNACK received");
     assert!(!ack.session_present);
     drop(resume_session(&cluster, 2, &spared).await);
 }
@@ -285,7 +291,7 @@ async fn queued_message_expires_by_log_time() {
             properties: Some(Box::new(properties)),
             payload: Bytes::from_static(payload.as_bytes()),
         };
-        publisher.send(&Packet::Publish(publish)).await.expect("PUBLISH is sent");
+        publisher.send(&Packet::Publish(publish)).await.expect("failed to send PUBLISH");
     }
     for _ in 0..2 {
         let puback = |packet: &Packet| if let Packet::PubAck(ack) = packet { Some(ack.packet_id) } else { None };
@@ -296,16 +302,17 @@ async fn queued_message_expires_by_log_time() {
     tokio::time::sleep(Duration::from_millis(2_100)).await;
     cluster.nodes.iter_mut().for_each(|node| node.spawn());
     cluster.wait_until_all_ready().await;
-    // The leader asks the others first.
-    until("the log's time has gone on", HANG_TIMEOUT, || async {
-        let is_told = cluster.nodes.iter().any(|node| !node.log_lines("the cluster was away for so long").is_empty());
-        if is_told { Ok(()) } else { Err("it stands where it stood".to_owned()) }
+    // The leader consults the other nodes before it advances log time.
+    until("log time has advanced", HANG_TIMEOUT, || async {
+        let is_reported =
+            cluster.nodes.iter().any(|node| !node.log_lines("the cluster was away for so long").is_empty());
+        if is_reported { Ok(()) } else { Err("log time has not advanced".to_owned()) }
     })
     .await;
     let mut client = resume_session(&cluster, 2, &options).await;
     let message = client.next_message(HANG_TIMEOUT).await;
     assert_eq!(message.payload, "there");
-    let left = message.properties.and_then(|properties| properties.message_expiry).expect("an expiry");
+    let left = message.properties.and_then(|properties| properties.message_expiry).expect("missing message expiry");
     assert!((3_400..3_599).contains(&left), "{left} s are left");
     assert_drained(&cluster, &mut client).await;
 }
@@ -318,7 +325,7 @@ async fn clean_start_discards_previous_inbox() {
     let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
     publisher.publish("fresh", b"old", QoS::AtLeastOnce).await;
     let clean = ClientOptions { clean_start: true, ..options.clone() };
-    let (mut client, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &clean).await.expect("a CONNACK");
+    let (mut client, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &clean).await.expect("no CONNACK received");
     assert!(!ack.session_present);
     client.subscribe("fresh", QoS::AtLeastOnce).await;
     publisher.publish("fresh", b"new", QoS::AtLeastOnce).await;
@@ -343,10 +350,10 @@ async fn clients_with_full_inboxes_publishing_to_each_other_do_not_deadlock() {
             client.publish(&topic, &number.to_be_bytes(), QoS::AtLeastOnce).await;
         }
     };
-    let second = pair.pop().expect("two");
-    let first = pair.pop().expect("two");
+    let second = pair.pop().expect("there are two clients");
+    let first = pair.pop().expect("there are two clients");
     let both = async { tokio::join!(flood(first), flood(second)) };
-    tokio::time::timeout(4 * HANG_TIMEOUT, both).await.expect("both come to their end");
+    tokio::time::timeout(4 * HANG_TIMEOUT, both).await.expect("publishers deadlocked");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -366,11 +373,11 @@ async fn no_message_is_skipped_while_packet_ids_are_exhausted() {
         }
     }
     let mut client = resume_session(&cluster, 0, &away).await;
-    let first = client.next_message_without_ack().await.packet_id.expect("a packet id");
+    let first = client.next_message_without_ack().await.packet_id.expect("missing packet id");
     for number in 1..MESSAGES {
         if number == PACKET_IDS {
             assert_eq!(client.try_next_message(QUIET_PERIOD).await, None, "all packet ids are in use");
-            client.send(&Packet::PubAck(success_ack(first))).await.expect("it is sent");
+            client.send(&Packet::PubAck(success_ack(first))).await.expect("failed to send");
         }
         assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, number.to_be_bytes()[..], "message {number}");
     }

@@ -1,4 +1,4 @@
-//! A node with an empty disk joins a cluster that is at work, and becomes equal.
+//! A node with an empty disk joins a running cluster and takes over its share of the replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use serde_json::Value;
@@ -17,20 +17,20 @@ use crate::PROFILE;
 /// Long enough for replicas to move one at a time on a busy machine.
 const REPLICA_MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// By group: the hashes that nodes tell at the same index, each with how many tell it, and how many hold the group.
+/// Checks that every group has the expected number of replicas, all with the same applied index and state hash.
 async fn check_replicas_agree(cluster: &TestCluster) -> Result<(), String> {
-    let mut told: BTreeMap<String, Vec<(u64, String)>> = BTreeMap::new();
+    let mut replicas: BTreeMap<String, Vec<(u64, String)>> = BTreeMap::new();
     for node in &cluster.nodes {
         let view = node.api().get("cluster?hash=true").await?;
         for group in view["groups"].as_array().ok_or("no groups")? {
             if group["held"] == Value::Bool(true) {
                 let name = group["group"].as_str().unwrap_or_default().to_owned();
                 let hash = group["state_hash"].as_str().unwrap_or_default().to_owned();
-                told.entry(name).or_default().push((group["applied"].as_u64().unwrap_or_default(), hash));
+                replicas.entry(name).or_default().push((group["applied"].as_u64().unwrap_or_default(), hash));
             }
         }
     }
-    for (group, copies) in &told {
+    for (group, copies) in &replicas {
         if copies.iter().any(|copy| copy != &copies[0] || copy.1.is_empty()) {
             return Err(format!("{group}: {copies:?}"));
         }
@@ -39,8 +39,8 @@ async fn check_replicas_agree(cluster: &TestCluster) -> Result<(), String> {
             return Err(format!("{group} has {} copies", copies.len()));
         }
     }
-    let held = |name: &str| told.keys().filter(|group| group.starts_with(name)).count();
-    if held("shard-") == 8 { Ok(()) } else { Err(format!("groups: {:?}", told.keys())) }
+    let held = |name: &str| replicas.keys().filter(|group| group.starts_with(name)).count();
+    if held("shard-") == 8 { Ok(()) } else { Err(format!("groups: {:?}", replicas.keys())) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -75,17 +75,18 @@ async fn fourth_node_joins_under_load_and_all_replicas_agree() {
             let view = api.get("cluster").await?;
             let groups = view["groups"].as_array().ok_or("no groups")?;
             let held = groups.iter().filter(|group| group["held"] == Value::Bool(true)).count();
-            if held >= 6 { Ok(()) } else { Err(format!("it holds {held} groups")) }
+            if held >= 6 { Ok(()) } else { Err(format!("the node holds {held} groups")) }
         }
     })
     .await;
     stop.store(true, Ordering::Relaxed);
-    let count = publishing.await.expect("the publisher ends well");
+    let count = publishing.await.expect("publisher task failed");
     let cluster = &cluster;
     until("every group is equal on its members", REPLICA_MOVE_TIMEOUT, || check_replicas_agree(cluster)).await;
-    // A session is taken up there, wherever its inbox is.
+    // The new node can resume a session, whichever nodes hold its inbox.
     let options = ClientOptions::v5("asleep-0").persistent();
-    let (mut client, ack) = RawClient::try_connect(cluster.nodes[3].mqtt(), &options).await.expect("a CONNACK");
+    let (mut client, ack) =
+        RawClient::try_connect(cluster.nodes[3].mqtt(), &options).await.expect("no CONNACK received");
     assert!(ack.session_present);
     for number in 0..count {
         assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, number.to_be_bytes()[..]);
@@ -94,7 +95,7 @@ async fn fourth_node_joins_under_load_and_all_replicas_agree() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connected_client_keeps_receiving_after_its_shard_moves() {
-    /// Enough for every shard at every node.
+    /// Enough clients for every node to have one in every shard.
     const CLIENTS: usize = 60;
     let mut cluster = PROFILE.start(3).await;
     let mut clients = Vec::new();
@@ -107,7 +108,7 @@ async fn connected_client_keeps_receiving_after_its_shard_moves() {
     cluster.join(&PROFILE.prepare(&[]));
     cluster.wait_until_ready(3).await;
     let moved = &cluster;
-    until("the new node holds shards, and the others let them go", REPLICA_MOVE_TIMEOUT, || check_replicas_agree(moved)).await;
+    until("the replicas have moved to the new node", REPLICA_MOVE_TIMEOUT, || check_replicas_agree(moved)).await;
     let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
     for index in 0..CLIENTS {
         publisher.publish(&format!("awake/{index}"), b"still here", QoS::AtLeastOnce).await;
@@ -145,6 +146,6 @@ async fn pubacks_do_not_wait_for_moved_replica() {
     .await;
     stop.store(true, Ordering::Relaxed);
     for publisher in publishers {
-        publisher.await.expect("every message is acknowledged");
+        publisher.await.expect("publisher task failed");
     }
 }

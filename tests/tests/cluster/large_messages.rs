@@ -1,11 +1,12 @@
-//! Messages as large as MQTT allows, between nodes and on their way to persistent sessions.
+//! Very large messages, forwarded between nodes and stored for persistent sessions.
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 
 use crate::PROFILE;
 
-/// More than gRPC allows by default. The full size is also more than the requests between nodes of earlier versions.
+/// Larger than gRPC's default limit. The full size also exceeds the limit on requests between nodes of earlier
+/// versions.
 const LARGE_PAYLOAD_BYTES: usize = PROFILE.size(5 << 20, 70 << 20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

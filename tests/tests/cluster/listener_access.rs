@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use rollcall_tests::access::{BCRYPT_HASH, wait_for_file_warnings, may_publish, put, user_options};
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::access::{BCRYPT_HASH, may_publish, put, user_options, wait_for_file_warnings};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::import::{LegacyHost, can_connect, free_address};
 use rollcall_tests::patience::until;
@@ -12,12 +12,18 @@ use serde_json::json;
 use crate::PROFILE;
 
 fn second_listener(cluster: &TestCluster, node: usize) -> SocketAddr {
-    cluster.nodes[node].spec.setting("listeners.second.bind").and_then(|bind| bind.parse().ok()).expect("an address")
+    cluster.nodes[node]
+        .spec
+        .setting("listeners.second.bind")
+        .and_then(|bind| bind.parse().ok())
+        .expect("failed to get address")
 }
 
 async fn start_with_second_listener(count: u16, settings: &[&str]) -> TestCluster {
     PROFILE
-        .start_customized(count, settings, |spec| spec.settings.push(format!("listeners.second.bind={}", free_address())))
+        .start_customized(count, settings, |spec| {
+            spec.settings.push(format!("listeners.second.bind={}", free_address()))
+        })
         .await
 }
 
@@ -65,7 +71,7 @@ async fn listener_files_override_shared_files_and_changes_reach_every_node() {
             assert!(!can_connect(second_listener(&cluster, 0), &user_options("ann")).await);
         }
     }
-    until("the shared users count again", HANG_TIMEOUT, || async {
+    until("the shared users file applies again", HANG_TIMEOUT, || async {
         if can_connect(own, &user_options("ann")).await { Ok(()) } else { Err("ann is refused".into()) }
     })
     .await;
@@ -103,9 +109,12 @@ async fn unknown_username_is_anonymous_refused_or_trusted() {
         let address = second_listener(&cluster, 0);
         assert!(can_connect(address, &ClientOptions::v5("c")).await);
         assert!(!can_connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("c")).await);
-        assert!(!can_connect(address, &ClientOptions::v5("c").username("ann")).await, "a known user needs the password");
-        let (mut eve, answer) = RawClient::try_connect(address, &user_options("eve")).await.unwrap();
-        assert_eq!(!answer.reason.is_error(), is_accepted, "{setting}");
+        assert!(
+            !can_connect(address, &ClientOptions::v5("c").username("ann")).await,
+            "a known user needs the password"
+        );
+        let (mut eve, connack) = RawClient::try_connect(address, &user_options("eve")).await.unwrap();
+        assert_eq!(!connack.reason.is_error(), is_accepted, "{setting}");
         assert_eq!(is_accepted && may_publish(&mut eve, "a").await, has_own_rights, "{setting}");
     }
 }

@@ -1,4 +1,4 @@
-//! Nodes that drain, leave, and come back without their disk: from the command line and over HTTP.
+//! Draining, removing, replacing and recovering nodes, from the command line and over HTTP.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use reqwest::Method;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{events_of_client, string_field};
 use rollcall_tests::external::command;
@@ -32,7 +32,7 @@ fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-/// Every group has these voters, no learners, and a leader among them.
+/// Waits until every group has exactly these voters, no learners, and a leader among the voters.
 async fn wait_for_voters(cluster: &TestCluster, via_node: usize, names: &[&str]) {
     until("every group has the right members", REPLICA_MOVE_TIMEOUT, || async {
         let view = cluster.nodes[via_node].api().get("cluster").await?;
@@ -52,11 +52,16 @@ async fn wait_for_voters(cluster: &TestCluster, via_node: usize, names: &[&str])
 }
 
 async fn node_names(cluster: &TestCluster, via_node: usize) -> Vec<String> {
-    let nodes = cluster.nodes[via_node].api().get("nodes").await.expect("the nodes");
-    nodes["items"].as_array().expect("a list").iter().map(|node| string_field(node, "name").to_owned()).collect()
+    let nodes = cluster.nodes[via_node].api().get("nodes").await.expect("failed to list nodes");
+    nodes["items"]
+        .as_array()
+        .expect("expected a list")
+        .iter()
+        .map(|node| string_field(node, "name").to_owned())
+        .collect()
 }
 
-/// One message waits in its inbox.
+/// Creates an offline session called `name` with one queued message.
 async fn create_session_with_message(cluster: &TestCluster, name: &str, on: usize) {
     let mut client = RawClient::connect(cluster.nodes[on].mqtt(), &ClientOptions::v5(name).persistent()).await;
     client.subscribe(name, QoS::AtLeastOnce).await;
@@ -65,9 +70,11 @@ async fn create_session_with_message(cluster: &TestCluster, name: &str, on: usiz
     publisher.publish(name, b"waits", QoS::AtLeastOnce).await;
 }
 
+/// Resumes a session of [`create_session_with_message`], and asserts that it gets its message.
 async fn assert_session_has_message(cluster: &TestCluster, name: &str, on: usize) {
     let options = ClientOptions::v5(name).persistent();
-    let (mut client, ack) = RawClient::try_connect(cluster.nodes[on].mqtt(), &options).await.expect("a CONNACK");
+    let (mut client, ack) =
+        RawClient::try_connect(cluster.nodes[on].mqtt(), &options).await.expect("no CONNACK received");
     assert!(ack.session_present, "{name}");
     assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, b"waits"[..]);
 }
@@ -77,20 +84,28 @@ async fn drain_through_another_node_redirects_clients() {
     let mut cluster = PROFILE.start(3).await;
     let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("sent-away")).await;
     let output = ctl(&cluster, 0, &["drain", "node-1"]).await;
-    assert!(output.status.success() && combined_output(&output).contains("node-1 has stopped"), "{}", combined_output(&output));
-    let told = client.wait_for_close(HANG_TIMEOUT).await.expect("a DISCONNECT");
-    assert_eq!(told.reason, ReasonCode::UseAnotherServer);
+    assert!(
+        output.status.success() && combined_output(&output).contains("node-1 has stopped"),
+        "{}",
+        combined_output(&output)
+    );
+    let disconnect = client.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT");
+    assert_eq!(disconnect.reason, ReasonCode::UseAnotherServer);
     let others = [0, 2].map(|other: usize| cluster.nodes[other].mqtt().to_string());
-    let reference = told.properties.server_reference.expect("a server reference");
+    let reference = disconnect.properties.server_reference.expect("missing server reference");
     assert!(others.contains(&reference.to_string()), "{reference}");
     assert!(cluster.nodes[1].wait_for_exit(HANG_TIMEOUT).await.success());
     let events = events_of_client(&cluster.nodes[0].api().events_after(0).await, "sent-away");
-    assert_eq!(string_field(events.last().expect("its end"), "reason"), "go_away");
+    assert_eq!(string_field(events.last().expect("client has no events"), "reason"), "go_away");
     let again = ctl(&cluster, 0, &["drain", "node-1"]).await;
-    assert!(!again.status.success() && combined_output(&again).contains("has stopped already"), "{}", combined_output(&again));
+    assert!(
+        !again.status.success() && combined_output(&again).contains("has stopped already"),
+        "{}",
+        combined_output(&again)
+    );
     let unknown = ctl(&cluster, 0, &["drain", "node-7"]).await;
     assert!(combined_output(&unknown).contains("there are node-0, node-1, node-2"), "{}", combined_output(&unknown));
-    // The node that is asked may be the one that goes.
+    // A node can also be drained through its own API.
     let output = ctl(&cluster, 0, &["drain", "node-0", "--no-wait"]).await;
     assert!(combined_output(&output).contains("node-0 is asked to drain"), "{}", combined_output(&output));
     assert!(cluster.nodes[0].wait_for_exit(REPLICA_MOVE_TIMEOUT).await.success());
@@ -108,8 +123,15 @@ async fn removing_live_node_loses_nothing() {
     let name = format!("node-{leader}");
     let mut client = RawClient::connect(cluster.nodes[leader].mqtt(), &ClientOptions::v5("sent-away")).await;
     let output = ctl(&cluster, leader, &["node", "remove", &name]).await;
-    assert!(output.status.success() && combined_output(&output).contains("is no longer a member"), "{}", combined_output(&output));
-    assert_eq!(client.wait_for_close(HANG_TIMEOUT).await.expect("a DISCONNECT").reason, ReasonCode::UseAnotherServer);
+    assert!(
+        output.status.success() && combined_output(&output).contains("is no longer a member"),
+        "{}",
+        combined_output(&output)
+    );
+    assert_eq!(
+        client.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT").reason,
+        ReasonCode::UseAnotherServer
+    );
     assert!(cluster.nodes[leader].wait_for_exit(HANG_TIMEOUT).await.success());
     let rest = cluster.others(leader);
     let left: Vec<String> = rest.iter().map(|index| format!("node-{index}")).collect();
@@ -118,9 +140,9 @@ async fn removing_live_node_loses_nothing() {
     for (number, name) in ["a", "b", "c", "d", "e", "f", "g", "h"].into_iter().enumerate() {
         assert_session_has_message(&cluster, name, rest[number % 3]).await;
     }
-    // With its old disk it is a stranger, and says so.
+    // Restarted on its old disk, the node logs that it is no longer a member.
     cluster.nodes[leader].spawn();
-    until("the removed node says what it is", REPLICA_MOVE_TIMEOUT, || {
+    until("the removed node logs its removal", REPLICA_MOVE_TIMEOUT, || {
         let lines = cluster.nodes[leader].log_lines("was removed from the cluster");
         async move { if lines.is_empty() { Err("not yet".to_owned()) } else { Ok(()) } }
     })
@@ -133,16 +155,24 @@ async fn removing_live_node_loses_nothing() {
 async fn removal_that_would_lose_quorum_is_refused() {
     let mut cluster = PROFILE.start_with(3, &SHORT_LEASES).await;
     cluster.nodes[2].kill();
-    until("the death is known", REPLICA_MOVE_TIMEOUT, || async {
+    until("the node is marked as down", REPLICA_MOVE_TIMEOUT, || async {
         let nodes = cluster.nodes[0].api().get("nodes").await?;
         if nodes["items"][2]["state"] == "down" { Ok(()) } else { Err(nodes.to_string()) }
     })
     .await;
     let output = ctl(&cluster, 0, &["node", "remove", "node-1"]).await;
-    assert!(!output.status.success() && combined_output(&output).contains("1 of 2 voters up"), "{}", combined_output(&output));
-    let answer = cluster.nodes[0].api().request(Method::DELETE, "/api/v1/nodes/node-9", None).await.expect("an answer");
-    assert_eq!(answer.status(), 404);
-    // The dead one may go; then the two that are left are all there is.
+    assert!(
+        !output.status.success() && combined_output(&output).contains("1 of 2 voters up"),
+        "{}",
+        combined_output(&output)
+    );
+    let response = cluster.nodes[0]
+        .api()
+        .request(Method::DELETE, "/api/v1/nodes/node-9", None)
+        .await
+        .expect("HTTP request failed");
+    assert_eq!(response.status(), 404);
+    // The dead node can be removed, which leaves two voters.
     let output = ctl(&cluster, 0, &["node", "remove", "node-2"]).await;
     assert!(output.status.success(), "{}", combined_output(&output));
     wait_for_voters(&cluster, 0, &["node-0", "node-1"]).await;
@@ -160,17 +190,17 @@ async fn node_with_wiped_disk_replaces_its_old_member() {
     }
     let lost = cluster.leader().await;
     cluster.nodes[lost].kill();
-    std::fs::remove_dir_all(&cluster.nodes[lost].spec.data_dir).expect("the disk is emptied");
+    std::fs::remove_dir_all(&cluster.nodes[lost].spec.data_dir).expect("failed to remove data dir");
     cluster.nodes[lost].spawn();
     cluster.wait_until_ready(lost).await;
     let rest = cluster.others(lost);
-    until("what it was is gone", REPLICA_MOVE_TIMEOUT, || async {
+    until("the old member is removed", REPLICA_MOVE_TIMEOUT, || async {
         let names = node_names(&cluster, rest[0]).await;
         if names == ALL_NODES { Ok(()) } else { Err(format!("{names:?}")) }
     })
     .await;
     wait_for_voters(&cluster, rest[0], &ALL_NODES).await;
-    // It counts: with it alone beside it, one of the others may go.
+    // The replacement is a voter: together with one other node it forms a quorum.
     cluster.nodes[rest[0]].kill();
     cluster.wait_until_ready(rest[1]).await;
     for name in ["a", "b", "c", "d"] {
@@ -190,25 +220,29 @@ async fn rebalance_moves_surplus_connections_to_other_nodes() {
         let addresses = addresses.clone();
         let options = ClientOptions::v5(format!("client-{number}"));
         let mut client = RawClient::connect(first, &options).await;
-        // As a client that keeps to MQTT 5.0 does.
+        // Follow the server reference, like a compliant MQTT 5.0 client.
         clients.spawn(async move {
-            while let Some(told) = client.wait_for_close(Duration::from_secs(3600)).await {
-                let reference = told.properties.server_reference.expect("a server reference").to_string();
-                // Longer than connections must not have changed to count as settled.
+            while let Some(disconnect) = client.wait_for_close(Duration::from_secs(3600)).await {
+                let reference = disconnect.properties.server_reference.expect("missing server reference").to_string();
+                // Longer than the time for which the connection counts must be stable to count as settled.
                 sleep(Duration::from_millis(2_500)).await;
                 client = RawClient::connect(addresses[&reference], &options).await;
             }
         });
     }
     let output = ctl(&cluster, 1, &["rebalance"]).await;
-    assert!(output.status.success() && combined_output(&output).contains("spread evenly"), "{}", combined_output(&output));
-    let nodes = cluster.nodes[1].api().get("nodes").await.expect("the nodes");
+    assert!(
+        output.status.success() && combined_output(&output).contains("spread evenly"),
+        "{}",
+        combined_output(&output)
+    );
+    let nodes = cluster.nodes[1].api().get("nodes").await.expect("failed to list nodes");
     let counts: Vec<u64> =
-        nodes["items"].as_array().expect("a list").iter().filter_map(|n| n["connections"].as_u64()).collect();
+        nodes["items"].as_array().expect("expected a list").iter().filter_map(|n| n["connections"].as_u64()).collect();
     assert_eq!(counts, [30, 30, 30]);
     let events = cluster.nodes[1].api().events_after(0).await;
     let sent_away = events.iter().filter(|event| event["reason"] == "go_away").count();
-    assert_eq!(sent_away, CLIENTS * 2 / 3, "no one more than has to");
+    assert_eq!(sent_away, CLIENTS * 2 / 3, "only the surplus is moved");
     clients.abort_all();
 }
 
@@ -228,29 +262,44 @@ async fn recovered_node_forms_cluster_that_only_fresh_nodes_join() {
         create_session_with_message(&cluster, name, number % 3).await;
     }
     cluster.wait_for_same_seq().await;
-    let seq = cluster.nodes[0].api().last_seq().await.expect("a position");
-    let output = recover_command(&cluster, 0, &["--accept-data-loss"]).output().await.expect("it runs");
-    assert!(!output.status.success() && combined_output(&output).contains("in use by another process"), "{}", combined_output(&output));
+    let seq = cluster.nodes[0].api().last_seq().await.expect("failed to get last event seq");
+    let output = recover_command(&cluster, 0, &["--accept-data-loss"]).output().await.expect("failed to run process");
+    assert!(
+        !output.status.success() && combined_output(&output).contains("in use by another process"),
+        "{}",
+        combined_output(&output)
+    );
     cluster.kill_all();
-    let output = recover_command(&cluster, 0, &[]).output().await.expect("it runs");
-    assert!(!output.status.success() && combined_output(&output).contains("nothing was changed"), "{}", combined_output(&output));
-    assert!(combined_output(&output).contains("node-0 node-1 node-2"), "it shows whose votes there were: {}", combined_output(&output));
-    let output = recover_command(&cluster, 0, &["--accept-data-loss"]).output().await.expect("it runs");
+    let output = recover_command(&cluster, 0, &[]).output().await.expect("failed to run process");
+    assert!(
+        !output.status.success() && combined_output(&output).contains("nothing was changed"),
+        "{}",
+        combined_output(&output)
+    );
+    assert!(
+        combined_output(&output).contains("node-0 node-1 node-2"),
+        "the output lists the former voters: {}",
+        combined_output(&output)
+    );
+    let output = recover_command(&cluster, 0, &["--accept-data-loss"]).output().await.expect("failed to run process");
     assert!(output.status.success(), "{}", combined_output(&output));
     cluster.nodes[0].spawn();
     cluster.wait_until_ready(0).await;
-    until("the others are forgotten", REPLICA_MOVE_TIMEOUT, || async {
+    until("the other members are removed", REPLICA_MOVE_TIMEOUT, || async {
         let names = node_names(&cluster, 0).await;
         if names == ["node-0"] { Ok(()) } else { Err(format!("{names:?}")) }
     })
     .await;
-    assert!(cluster.nodes[0].api().last_seq().await.expect("a position") >= seq, "the log of events goes on");
-    // Together they were a majority.
+    assert!(
+        cluster.nodes[0].api().last_seq().await.expect("failed to get last event seq") >= seq,
+        "the event log continues"
+    );
+    // These two nodes were a majority of the old cluster.
     for node in [1, 2] {
         cluster.nodes[node].spawn();
     }
     for node in [1, 2] {
-        until("what is left of the old cluster says so", REPLICA_MOVE_TIMEOUT, || {
+        until("the old node logs its removal", REPLICA_MOVE_TIMEOUT, || {
             let lines = cluster.nodes[node].log_lines("was removed from the cluster");
             async move { if lines.is_empty() { Err("not yet".to_owned()) } else { Ok(()) } }
         })
@@ -259,7 +308,7 @@ async fn recovered_node_forms_cluster_that_only_fresh_nodes_join() {
     }
     for node in [1, 2] {
         cluster.nodes[node].kill();
-        std::fs::remove_dir_all(&cluster.nodes[node].spec.data_dir).expect("the disk is emptied");
+        std::fs::remove_dir_all(&cluster.nodes[node].spec.data_dir).expect("failed to remove data dir");
         cluster.nodes[node].spawn();
     }
     cluster.wait_until_all_ready().await;

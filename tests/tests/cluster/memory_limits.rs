@@ -1,4 +1,4 @@
-//! Limits count what messages and subscriptions really cost, whatever their shape.
+//! Memory limits count what messages and subscriptions really use, whatever their shape.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -6,7 +6,7 @@ use rollcall_proto::codec::encoded_len;
 use rollcall_proto::packet::{Packet, Publish, QoS, SubscribeOptions, Version};
 use rollcall_proto::properties::{PublishProperties, SubscribeProperties};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, ack, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack, new_publish};
 use rollcall_tests::node::TestNode;
 use rollcall_tests::patience::until;
 use rollcall_tests::samples::{fetch_samples, sum_samples};
@@ -23,7 +23,7 @@ fn with_properties(topic: &str, properties: PublishProperties) -> Publish {
     Publish { properties: Some(Box::new(properties)), ..new_publish(topic, "", QoS::AtLeastOnce) }
 }
 
-/// A subscriber that is sent one message at a time, so that all others wait in the node until it acknowledges.
+/// Connects a subscriber with a receive maximum of 1, so that further messages queue in the node until it acknowledges.
 async fn connect_stalled_subscriber(node: &TestNode, options: &ClientOptions, filter: &str) -> RawClient {
     let mut connect = options.to_packet();
     connect.properties.receive_maximum = Some(1);
@@ -32,7 +32,7 @@ async fn connect_stalled_subscriber(node: &TestNode, options: &ClientOptions, fi
     client
 }
 
-/// A message whose bytes are in one random part of the packet.
+/// Builds a message of random size. `shape` selects the part of the packet that holds its bytes.
 fn random_message(random: &mut StdRng, shape: u32, max_bytes: usize) -> Publish {
     let text = "x".repeat(random.random_range(max_bytes / 4..max_bytes));
     let none = PublishProperties::default();
@@ -53,11 +53,16 @@ fn random_message(random: &mut StdRng, shape: u32, max_bytes: usize) -> Publish 
     Publish { qos, retain: random.random_bool(0.2), ..message }
 }
 
-/// The size of the packet. An inbox stores an empty user property in two bytes instead of five.
+/// Returns the size that a message counts for. An inbox stores an empty user property in two bytes instead of five.
 fn queued_size_bytes(message: Publish, is_stored: bool) -> usize {
-    let empty_pairs = message.properties.iter().flat_map(|it| it.user.iter()).filter(|pair| *pair == ("", "")).count();
+    let empty_pairs = message
+        .properties
+        .iter()
+        .flat_map(|properties| properties.user.iter())
+        .filter(|pair| *pair == ("", ""))
+        .count();
     let saved = if is_stored { 3 * empty_pairs } else { 0 };
-    encoded_len(&Packet::Publish(message), Version::V5).expect("a packet") - saved
+    encoded_len(&Packet::Publish(message), Version::V5).expect("failed to encode packet") - saved
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -85,7 +90,7 @@ async fn queued_bytes_stay_within_limit_for_every_packet_shape() {
         }
         publisher.publish("q/end", b"end", QoS::AtLeastOnce).await;
         for subscriber in &mut subscribers {
-            // The connection has taken its mailbox by the time it has answered twice.
+            // After two round trips, the connection has drained its mailbox.
             subscriber.ping().await;
             subscriber.ping().await;
             let queued = subscriber.messages_before(b"end").await;
@@ -127,7 +132,7 @@ async fn unacknowledged_shared_deliveries_stay_within_byte_limit() {
     }
     let sent: Vec<_> = member.buffered_messages().filter_map(|message| message.packet_id).collect();
     assert_eq!(sent.len(), 7, "each is kept for another member until it is acknowledged");
-    member.send(&Packet::PubAck(ack(sent[0]))).await.expect("it is sent");
+    member.send(&Packet::PubAck(ack(sent[0]))).await.expect("failed to send");
     member.ping().await;
     assert_eq!(member.buffered_messages().count(), 8);
 }
@@ -158,7 +163,11 @@ async fn stalled_link_is_reported_and_recovers() {
     until("the link is reported", HANG_TIMEOUT, || is_reported(true)).await;
     let metrics = fetch_samples(&api).await;
     assert!(sum_samples(&metrics, "rollcall_link_stalled_seconds", &[]) >= 5.0);
-    assert_eq!(sum_samples(&metrics, "rollcall_link_waiting_messages", &[]), 5.0, "so many fill the window");
+    assert_eq!(
+        sum_samples(&metrics, "rollcall_link_waiting_messages", &[]),
+        5.0,
+        "five messages fill the link's window"
+    );
     cluster.nodes[paused].resume();
     publisher.publish("large", b"end", QoS::AtLeastOnce).await;
     subscriber.messages_before(b"end").await;
@@ -184,12 +193,12 @@ async fn session_filters_stay_within_memory_budget() {
     }
     assert_eq!(granted, 7_000, "each counts as about 9,500 bytes of 64 MiB");
     let grown = resident_mib(node).await - before;
-    assert!(grown < 128.0, "they take {grown} MiB");
+    assert!(grown < 128.0, "memory grew by {grown} MiB");
     client.unsubscribe(&filters[0]).await;
     assert_eq!(client.subscribe(&filters[9_999], QoS::AtMostOnce).await, ReasonCode::Success);
 }
 
-/// With work that is quadratic in their number, this takes many minutes.
+/// An implementation that is quadratic in the number of filters would take many minutes here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_can_hold_maximum_number_of_event_filters() {
     let cluster = PROFILE.start(1).await;
@@ -219,7 +228,7 @@ async fn broadcast_to_offline_sessions_is_stored_about_once() {
     let before = resident_mib(node).await;
     publisher.publish_all((0..MESSAGES).map(|number| new_publish("all", number.to_string(), QoS::AtLeastOnce))).await;
     let grown = resident_mib(node).await - before;
-    assert!(grown < 64.0, "they take {grown} MiB");
+    assert!(grown < 64.0, "memory grew by {grown} MiB");
     let mut client = RawClient::connect(node.mqtt(), &absent(7)).await;
     for number in 0..MESSAGES {
         assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, number.to_string());

@@ -1,8 +1,8 @@
-//! Watching messages over HTTP: everything that a subscriber would get, and nobody is disturbed.
+//! Streaming messages over HTTP: a stream gets what a subscriber would get, without affecting clients.
 
 use reqwest::{Method, Response};
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::http::ApiClient;
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
@@ -10,17 +10,16 @@ use tokio::time::timeout;
 
 use crate::PROFILE;
 
-/// Streams that a node has at the same time.
 const MAX_STREAMS_PER_NODE: usize = 32;
 
-/// A stream of messages.
+/// A reader of server-sent events that carry messages.
 struct SseMessageReader {
     response: Response,
     buffer: String,
 }
 
 async fn request_stream(api: &ApiClient, query: &str) -> Response {
-    api.request(Method::GET, &format!("/api/v1/messages?{query}"), None).await.expect("an answer")
+    api.request(Method::GET, &format!("/api/v1/messages?{query}"), None).await.expect("HTTP request failed")
 }
 
 impl SseMessageReader {
@@ -30,27 +29,30 @@ impl SseMessageReader {
         SseMessageReader { response, buffer: String::new() }
     }
 
-    /// The data of the next event.
+    /// Returns the data of the next event.
     async fn next(&mut self) -> Value {
         loop {
             if let Some((event, rest)) = self.buffer.split_once("\n\n") {
                 let data = event.lines().find_map(|line| line.strip_prefix("data: "));
-                let data = data.map(|data| serde_json::from_str(data).expect("JSON"));
+                let data = data.map(|data| serde_json::from_str(data).expect("invalid JSON"));
                 self.buffer = rest.to_owned();
                 match data {
                     Some(data) => return data,
                     None => continue,
                 }
             }
-            let more = timeout(HANG_TIMEOUT, self.response.chunk()).await.expect("it comes soon").expect("the stream goes on");
-            self.buffer += std::str::from_utf8(&more.expect("it has not ended")).expect("text");
+            let more = timeout(HANG_TIMEOUT, self.response.chunk())
+                .await
+                .expect("timed out reading stream")
+                .expect("stream stalled or failed");
+            self.buffer += std::str::from_utf8(&more.expect("stream ended")).expect("invalid UTF-8");
         }
     }
 }
 
 async fn publish(api: &ApiClient, body: Value) {
-    let answer = api.request(Method::POST, "/api/v1/publish", Some(&body)).await.expect("an answer");
-    assert_eq!(answer.status(), 200, "{body}");
+    let response = api.request(Method::POST, "/api/v1/publish", Some(&body)).await.expect("HTTP request failed");
+    assert_eq!(response.status(), 200, "{body}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -81,10 +83,14 @@ async fn stream_has_messages_of_all_nodes_with_metadata() {
     let whole = stream.next().await;
     assert_eq!((&whole["properties"], &whole["payload"], &whole["qos"]), (&properties, &json!("/wA="), &json!(0)));
 
-    assert_eq!(other.get("cluster").await.expect("the cluster")["connections"], 1, "it takes nobody's place");
+    assert_eq!(
+        other.get("cluster").await.expect("failed to get cluster status")["connections"],
+        1,
+        "a stream does not count as a connection"
+    );
     assert!(other.sessions("").await.iter().all(|session| session["clientid"] == "device"));
-    for wrong in ["", "filter=a%23", "filter=$share/a/b", "filter=$events/%23", "filter=a&qos=3", "filter=a&to=b"] {
-        assert_eq!(request_stream(&api, wrong).await.status(), 400, "{wrong}");
+    for invalid in ["", "filter=a%23", "filter=$share/a/b", "filter=$events/%23", "filter=a&qos=3", "filter=a&to=b"] {
+        assert_eq!(request_stream(&api, invalid).await.status(), 400, "{invalid}");
     }
 }
 
@@ -98,19 +104,19 @@ async fn slow_stream_reports_dropped_message_count() {
     for _ in 0..MESSAGES {
         publish(&api, json!({ "topic": "large", "payload": "x".repeat(size), "qos": 0 })).await;
     }
-    let mut came = 0;
+    let mut received = 0;
     let mut dropped = 0;
-    while came + dropped < MESSAGES {
+    while received + dropped < MESSAGES {
         let data = stream.next().await;
         if let Some(more) = data["dropped"].as_u64() {
             dropped += more;
             continue;
         }
-        came += 1;
+        received += 1;
         assert_eq!((&data["truncated"], &data["size"]), (&json!(true), &json!(size)));
         assert_eq!(data["payload"].as_str().map(str::len), Some(size - 1), "a megabyte is sent");
     }
-    assert!(came > 0 && dropped > 0, "{came} came, {dropped} were dropped");
+    assert!(received > 0 && dropped > 0, "{received} came, {dropped} were dropped");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -123,7 +129,7 @@ async fn stream_count_is_limited_and_closed_streams_are_released() {
     }
     assert_eq!(request_stream(&api, "filter=a").await.status(), 503);
     drop(streams);
-    until("there is room again", HANG_TIMEOUT, || async {
+    until("space is available again", HANG_TIMEOUT, || async {
         let status = request_stream(&api, "filter=a").await.status();
         if status == 200 { Ok(()) } else { Err(status.to_string()) }
     })

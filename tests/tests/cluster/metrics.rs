@@ -1,4 +1,4 @@
-//! What nodes tell Prometheus is what the table of metrics says, whatever clients do.
+//! Nodes export exactly the metrics and labels in the metric table, whatever clients do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_telemetry::{MetricKind, MetricSpec, table};
 use rollcall_tests::access::put;
 use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
@@ -21,7 +21,7 @@ fn all_metrics() -> impl Iterator<Item = &'static MetricSpec> {
     table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics)
 }
 
-/// The row of a sample, whose name may have what Prometheus adds for histograms.
+/// Returns the table entry of a sample, whose name may have a histogram suffix.
 fn metric_of(sample: &MetricSample) -> &'static MetricSpec {
     let is_of = |metric: &&MetricSpec| match metric.kind {
         MetricKind::Counter | MetricKind::Gauge => sample.name == metric.name,
@@ -33,7 +33,9 @@ fn metric_of(sample: &MetricSample) -> &'static MetricSpec {
     all_metrics().find(is_of).unwrap_or_else(|| panic!("{} is not in the table", sample.name))
 }
 
-/// Nothing but what the table allows for its labels; where that follows from the cluster, these names.
+/// Asserts that a sample has the labels of its table entry, with allowed values.
+///
+/// `names` lists the allowed values of labels that depend on the cluster.
 fn assert_labels_are_bounded(sample: &MetricSample, names: &BTreeMap<&str, Vec<&str>>) {
     let row = metric_of(sample);
     let labels: Vec<&str> = sample.labels.keys().map(String::as_str).filter(|name| *name != "le").collect();
@@ -53,7 +55,7 @@ async fn scrape_all_nodes(cluster: &TestCluster) -> Vec<Vec<MetricSample>> {
     all
 }
 
-/// Clients whose every word is new, and some that are no clients.
+/// Runs clients with unique, oddly formed ids and topics, and connections that do not speak MQTT.
 async fn run_unusual_clients(cluster: &TestCluster) {
     for number in 0..30 {
         let node = cluster.nodes[number % 3].mqtt();
@@ -70,10 +72,10 @@ async fn run_unusual_clients(cluster: &TestCluster) {
             0 => client.disconnect().await,
             1 => client.disconnect_with(ReasonCode::DisconnectWithWill).await,
             2 => drop(client),
-            _ => client.send_raw(&[0xF0, 0xFF, 0xFF, 0xFF, 0xFF]).await.expect("bytes are sent"),
+            _ => client.send_raw(&[0xF0, 0xFF, 0xFF, 0xFF, 0xFF]).await.expect("failed to send bytes"),
         }
-        let mut stranger = RawClient::open_tcp(node, version).await.expect("a TCP connection");
-        stranger.send_raw(format!("GET /{number} HTTP/1.1\r\n\r\n").as_bytes()).await.expect("bytes are sent");
+        let mut stranger = RawClient::open_tcp(node, version).await.expect("failed to connect");
+        stranger.send_raw(format!("GET /{number} HTTP/1.1\r\n\r\n").as_bytes()).await.expect("failed to send bytes");
         let too_long = ClientOptions::new(version, format!("{name}{}", "y".repeat(200)));
         assert!(RawClient::try_connect(node, &too_long).await.is_ok_and(|(_, ack)| ack.reason != ReasonCode::Success));
     }
@@ -81,8 +83,8 @@ async fn run_unusual_clients(cluster: &TestCluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let identity = TestCa::new(folder.path(), "ca").issue("node");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let identity = TestCa::new(dir.path(), "ca").issue("node");
     let cluster = PROFILE
         .start_customized(3, &["limits.max_connections=1000"], |spec| {
             let tls = [
@@ -105,11 +107,12 @@ async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
     ]);
     let sink = json!({ "type": "topic", "topic": "news" });
     assert_eq!(put(&cluster, "sinks/news", sink).await, StatusCode::CREATED);
-    let before = until("everything in the table is exported by somebody", HANG_TIMEOUT, || async {
+    let before = until("every metric is exported by some node", HANG_TIMEOUT, || async {
         let samples = scrape_all_nodes(&cluster).await;
         let exported: BTreeSet<&str> = samples.iter().flatten().map(|sample| metric_of(sample).name).collect();
-        let missing: Vec<&str> = all_metrics().map(|metric| metric.name).filter(|name| !exported.contains(name)).collect();
-        if missing.is_empty() { Ok(samples) } else { Err(format!("{missing:?} are not")) }
+        let missing: Vec<&str> =
+            all_metrics().map(|metric| metric.name).filter(|name| !exported.contains(name)).collect();
+        if missing.is_empty() { Ok(samples) } else { Err(format!("missing: {missing:?}")) }
     })
     .await;
     before.iter().flatten().for_each(|sample| assert_labels_are_bounded(sample, &names));
@@ -118,7 +121,7 @@ async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
     let after = scrape_all_nodes(&cluster).await;
     after.iter().flatten().for_each(|sample| assert_labels_are_bounded(sample, &names));
     for (before, after) in before.iter().zip(&after) {
-        // What tells of other nodes comes when they are first asked, and with the lead of a group.
+        // Series about other nodes appear at the first request to them, or when this node becomes a group's leader.
         let of_this_node = |sample: &&MetricSample| !sample.labels.contains_key("node");
         let series = |samples: &[MetricSample]| -> BTreeSet<String> {
             samples.iter().filter(of_this_node).map(MetricSample::series).collect()
@@ -164,18 +167,22 @@ async fn client_activity_is_counted_once() {
         ("rollcall_connect_seconds_count", &[], 3),
         ("rollcall_subscribe_seconds_count", &[], 1),
     ];
-    until("all is counted", HANG_TIMEOUT, || async {
-        let told = fetch_samples(&api).await;
-        let differs =
-            |(name, labels, value): &&(&str, &[(&str, &str)], usize)| sum_samples(&told, name, labels) != *value as f64;
-        let wrong: Vec<_> =
-            expected.iter().filter(differs).map(|(name, labels, _)| (name, sum_samples(&told, name, labels))).collect();
-        if wrong.is_empty() { Ok(()) } else { Err(format!("{wrong:?}")) }
+    until("the metrics have the expected values", HANG_TIMEOUT, || async {
+        let scraped = fetch_samples(&api).await;
+        let differs = |(name, labels, value): &&(&str, &[(&str, &str)], usize)| {
+            sum_samples(&scraped, name, labels) != *value as f64
+        };
+        let mismatches: Vec<_> = expected
+            .iter()
+            .filter(differs)
+            .map(|(name, labels, _)| (name, sum_samples(&scraped, name, labels)))
+            .collect();
+        if mismatches.is_empty() { Ok(()) } else { Err(format!("{mismatches:?}")) }
     })
     .await;
-    let told = fetch_samples(&api).await;
-    let timed = sum_samples(&told, "rollcall_publish_deliver_seconds_count", &[("source", "client")]);
+    let scraped = fetch_samples(&api).await;
+    let timed = sum_samples(&scraped, "rollcall_publish_deliver_seconds_count", &[("source", "client")]);
     assert!((2.0..20.0).contains(&timed), "one message in 64 of each thread: {timed}");
-    assert!(sum_samples(&told, "rollcall_log_sync_seconds_count", &[]) > 0.0);
-    assert!(sum_samples(&told, "rollcall_raft_commit_seconds_count", &[("log", "roster")]) > 3.0);
+    assert!(sum_samples(&scraped, "rollcall_log_sync_seconds_count", &[]) > 0.0);
+    assert!(sum_samples(&scraped, "rollcall_raft_commit_seconds_count", &[("log", "roster")]) > 3.0);
 }

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use rollcall_proto::codec::encode;
 use rollcall_proto::packet::{Packet, Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 
 use crate::PROFILE;
 
@@ -62,7 +62,7 @@ async fn messages_of_one_publisher_stay_in_order_across_nodes() {
     for number in 0..MESSAGES {
         assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload, number.to_be_bytes()[..]);
     }
-    publishing.await.expect("all were published");
+    publishing.await.expect("publisher task failed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,10 +82,10 @@ async fn burst_across_topics_and_shared_subscriptions_stays_in_order() {
     for (number, topic) in (0..MESSAGES).zip(TOPICS.into_iter().cycle()) {
         let retain = topic == "all/kept" && number < MESSAGES / 10;
         let message = Publish { retain, ..new_publish(topic, number.to_string(), QoS::AtMostOnce) };
-        encode(&Packet::Publish(message), Version::V5, &mut burst).expect("a valid packet");
+        encode(&Packet::Publish(message), Version::V5, &mut burst).expect("failed to encode packet");
     }
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
-    publisher.send_raw(&burst).await.expect("it is sent");
+    publisher.send_raw(&burst).await.expect("failed to send");
     for subscriber in &mut subscribers {
         for number in 0..MESSAGES {
             assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload, number.to_string());
@@ -96,16 +96,20 @@ async fn burst_across_topics_and_shared_subscriptions_stays_in_order() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn will_is_published_on_connection_loss_but_not_on_disconnect() {
     let cluster = PROFILE.start(3).await;
-    let mut heir = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("heir")).await;
-    heir.subscribe("wills/#", QoS::AtMostOnce).await;
+    let mut subscriber = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("heir")).await;
+    subscriber.subscribe("wills/#", QoS::AtMostOnce).await;
     let node = cluster.nodes[0].mqtt();
     RawClient::connect(node, &ClientOptions::v5("calm").will("wills/calm", b"no")).await.disconnect().await;
     drop(RawClient::connect(node, &ClientOptions::v311("sudden").will("wills/sudden", b"yes")).await);
-    let first = heir.next_message(HANG_TIMEOUT).await;
-    assert_eq!((&*first.topic, &first.payload[..]), ("wills/sudden", &b"yes"[..]), "the first will of two connections");
-    let asked = RawClient::connect(node, &ClientOptions::v5("asked").will("wills/asked", b"too")).await;
-    asked.disconnect_with(ReasonCode::DisconnectWithWill).await;
-    assert_eq!(heir.next_message(HANG_TIMEOUT).await.topic, "wills/asked");
+    let first = subscriber.next_message(HANG_TIMEOUT).await;
+    assert_eq!(
+        (&*first.topic, &first.payload[..]),
+        ("wills/sudden", &b"yes"[..]),
+        "only the broken connection's will is published"
+    );
+    let with_will = RawClient::connect(node, &ClientOptions::v5("asked").will("wills/asked", b"too")).await;
+    with_will.disconnect_with(ReasonCode::DisconnectWithWill).await;
+    assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.topic, "wills/asked");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -116,14 +120,15 @@ async fn persistent_session_keeps_subscriptions_on_another_node() {
         let mut first = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
         first.subscribe(&format!("moves/{id}"), QoS::AtLeastOnce).await;
         first.disconnect().await;
-        let (mut second, ack) = RawClient::try_connect(cluster.nodes[1].mqtt(), &options).await.expect("a CONNACK");
+        let (mut second, ack) =
+            RawClient::try_connect(cluster.nodes[1].mqtt(), &options).await.expect("no CONNACK received");
         assert!(ack.session_present, "{id} finds its session");
         let mut publisher = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("publisher")).await;
         publisher.publish(&format!("moves/{id}"), b"here", QoS::AtLeastOnce).await;
         assert_eq!(second.next_message(HANG_TIMEOUT).await.payload, "here");
         second.disconnect().await;
         let clean = ClientOptions::new(version, id);
-        let (third, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &clean).await.expect("a CONNACK");
+        let (third, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &clean).await.expect("no CONNACK received");
         assert!(!ack.session_present, "a clean start finds nothing");
         third.disconnect().await;
     }
@@ -140,10 +145,10 @@ async fn publish_to_events_topic_is_refused_and_not_delivered() {
     forger.publish("$events/client_connected", forged, QoS::AtMostOnce).await;
     let after = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("after-the-forger")).await;
     loop {
-        let told = watcher.next_message(HANG_TIMEOUT).await.payload;
-        let told = String::from_utf8_lossy(&told).into_owned();
-        assert!(!told.contains("ghost"), "a forged event was delivered: {told}");
-        if told.contains("after-the-forger") {
+        let payload = watcher.next_message(HANG_TIMEOUT).await.payload;
+        let payload = String::from_utf8_lossy(&payload).into_owned();
+        assert!(!payload.contains("ghost"), "a forged event was delivered: {payload}");
+        if payload.contains("after-the-forger") {
             break;
         }
     }

@@ -1,14 +1,16 @@
-//! A node that is killed: the survivors go on, its clients are taken in elsewhere at once, and each lost connection
-//! ends with exactly one event, in the same log on all nodes (P1, P5).
+//! Failover after a node is killed (P1, P5).
+//!
+//! The survivors keep serving and accept its clients immediately. Each lost connection gets exactly one disconnected
+//! event, in the same log on all nodes.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{assert_alternating, events_of_client, event_summary, string_field};
+use rollcall_tests::events::{assert_alternating, event_summary, events_of_client, string_field};
 use rollcall_tests::patience::until;
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -16,9 +18,9 @@ use tokio::task::JoinSet;
 use crate::PROFILE;
 
 const CLIENTS_PER_NODE: usize = PROFILE.size(30, 300);
-/// From the kill to the CONNACK elsewhere.
+/// Maximum time from the kill to the CONNACK on another node.
 const FAILOVER_DEADLINE: Duration = PROFILE.deadline(Duration::from_secs(5));
-/// Clients of the dead node that never come back.
+/// Clients of the killed node that never reconnect.
 const LOST_CLIENTS: usize = 25;
 
 async fn connect_clients(node: SocketAddr, prefix: String, count: usize) -> Vec<RawClient> {
@@ -30,14 +32,14 @@ async fn connect_clients(node: SocketAddr, prefix: String, count: usize) -> Vec<
     tasks.join_all().await
 }
 
-/// Tries until it is accepted, as a device would: refusals and closed connections are repeated.
+/// Reconnects like a device until it is accepted. Returns the client and the time since `killed`.
 async fn retry_until_accepted(node: SocketAddr, options: ClientOptions, killed: Instant) -> (RawClient, Duration) {
     let client = until(&format!("{} is accepted", options.client_id), 2 * FAILOVER_DEADLINE, || async {
         let (client, ack) = RawClient::try_connect(node, &options).await.map_err(|error| error.to_string())?;
         if ack.reason == ReasonCode::Success {
             return Ok(client);
         }
-        assert_eq!(ack.reason, ReasonCode::ServerUnavailable, "{}: the only refusal for now", options.client_id);
+        assert_eq!(ack.reason, ReasonCode::ServerUnavailable, "{}: unexpected refusal", options.client_id);
         Err("the server is unavailable".to_owned())
     })
     .await;
@@ -57,7 +59,7 @@ async fn reconnect_elsewhere(cluster: &TestCluster, survivors: &[usize], killed:
     clients
 }
 
-/// A message from one survivor to the other, both connected before the node died.
+/// Asserts that a message from `second` reaches `first`.
 async fn assert_delivery_works(first: &mut RawClient, second: &mut RawClient) {
     first.subscribe("still/here", QoS::AtLeastOnce).await;
     second.publish("still/here", b"yes", QoS::AtLeastOnce).await;
@@ -65,44 +67,50 @@ async fn assert_delivery_works(first: &mut RawClient, second: &mut RawClient) {
     first.unsubscribe("still/here").await;
 }
 
-/// Waits until every client of the dead node that stayed away has its one end in the log, told by a survivor.
+/// Waits until a surviving node has logged a disconnected event for every client that did not reconnect.
 async fn assert_orphans_are_reaped(cluster: &TestCluster, survivors: &[usize]) {
     let api = cluster.nodes[survivors[0]].api();
     let ended = |events: &[Value]| {
-        let reaped =
-            |e: &&Value| string_field(e, "reason") == "server_internal_error" && string_field(e, "clientid").starts_with("lost-");
+        let reaped = |e: &&Value| {
+            string_field(e, "reason") == "server_internal_error" && string_field(e, "clientid").starts_with("lost-")
+        };
         events.iter().filter(reaped).cloned().collect::<Vec<_>>()
     };
-    let ends = until("every lost client's end is in the log", HANG_TIMEOUT, || async {
+    let ends = until("every lost client has a disconnected event", HANG_TIMEOUT, || async {
         let ends = ended(&api.events_after(0).await);
         if ends.len() >= LOST_CLIENTS { Ok(ends) } else { Err(format!("{} of {LOST_CLIENTS}", ends.len())) }
     })
     .await;
-    let tellers: Vec<String> = survivors.iter().map(|&index| cluster.nodes[index].event_name()).collect();
+    let survivor_names: Vec<String> = survivors.iter().map(|&index| cluster.nodes[index].event_name()).collect();
     for end in ends {
-        assert!(tellers.iter().any(|teller| teller == string_field(&end, "node")), "a survivor tells it: {end}");
+        assert!(
+            survivor_names.iter().any(|name| name == string_field(&end, "node")),
+            "the event names a surviving node: {end}"
+        );
     }
 }
 
 fn assert_one_disconnect_per_lost_connection(events: &[Value]) {
     for index in 0..CLIENTS_PER_NODE {
-        let history: Vec<String> = events_of_client(events, &format!("dead-{index}")).iter().map(event_summary).collect();
+        let history: Vec<String> =
+            events_of_client(events, &format!("dead-{index}")).iter().map(event_summary).collect();
         assert_eq!(history.len(), 3, "dead-{index}: {history:?}");
         assert_eq!((history[0].as_str(), history[2].as_str()), ("client.connected", "client.connected"));
         let ends = ["client.disconnected(takeovered)", "client.disconnected(server_internal_error)"];
         assert!(ends.contains(&history[1].as_str()), "dead-{index}: {history:?}");
     }
     for index in 0..LOST_CLIENTS {
-        let history: Vec<String> = events_of_client(events, &format!("lost-{index}")).iter().map(event_summary).collect();
+        let history: Vec<String> =
+            events_of_client(events, &format!("lost-{index}")).iter().map(event_summary).collect();
         assert_eq!(history, ["client.connected", "client.disconnected(server_internal_error)"], "lost-{index}");
     }
     assert_alternating(events);
 }
 
-/// What one node knows of the roster: equal on all nodes that have applied the same log.
+/// Returns the applied index and state hash of each group on one node. Nodes that applied the same logs agree on it.
 async fn state_hash(cluster: &TestCluster, index: usize) -> Result<String, String> {
-    let told = cluster.nodes[index].api().get("cluster").await?;
-    let groups = told["groups"].as_array().ok_or_else(|| format!("no groups in {told}"))?;
+    let view = cluster.nodes[index].api().get("cluster").await?;
+    let groups = view["groups"].as_array().ok_or_else(|| format!("no groups in {view}"))?;
     let of = |group: &Value| format!("{} {}", group["applied"], group["state_hash"]);
     Ok(groups.iter().map(of).collect::<Vec<_>>().join(", "))
 }
@@ -134,14 +142,14 @@ async fn check_failover(cluster: &mut TestCluster, victim: usize) {
     cluster.nodes[victim].kill();
     let killed = Instant::now();
     let back = reconnect_elsewhere(cluster, &survivors, killed).await;
-    let (left, right) = bystanders.split_at_mut(1);
-    assert_delivery_works(&mut left[0][0], &mut right[0][0]).await;
+    let (left, valid) = bystanders.split_at_mut(1);
+    assert_delivery_works(&mut left[0][0], &mut valid[0][0]).await;
     assert_orphans_are_reaped(cluster, &survivors).await;
 
     cluster.nodes[victim].spawn();
     cluster.wait_until_ready(victim).await;
     let events = cluster.agreed_events().await;
-    assert_eq!(&events[..before.len()], &before[..], "what was told stays told");
+    assert_eq!(&events[..before.len()], &before[..], "earlier events are unchanged");
     assert_one_disconnect_per_lost_connection(&events);
     assert_same_state(cluster).await;
     for client in bystanders.iter_mut().flatten() {

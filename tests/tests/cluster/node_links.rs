@@ -1,39 +1,39 @@
-//! Nodes that show each other certificates, and those that are refused, which both sides say.
+//! Mutual TLS between nodes. When a connection is refused, both sides log why.
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::authority::{TestCa, IssuedCertificate};
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::authority::{IssuedCertificate, TestCa};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::node::{TestNode, NodeSpec};
+use rollcall_tests::node::{NodeSpec, TestNode};
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
 use tempfile::TempDir;
 
 use crate::PROFILE;
 
-fn tls_settings(authority: &str, folder: &TempDir, issued: &IssuedCertificate) -> [String; 4] {
+fn tls_settings(authority: &str, dir: &TempDir, issued: &IssuedCertificate) -> [String; 4] {
     [
-        format!("cluster.tls.ca={}", folder.path().join(format!("{authority}.pem")).display()),
+        format!("cluster.tls.ca={}", dir.path().join(format!("{authority}.pem")).display()),
         format!("cluster.tls.cert={}", issued.cert.display()),
         format!("cluster.tls.key={}", issued.key.display()),
         "cluster.tls.reload=1s".to_owned(),
     ]
 }
 
-/// Each node with a certificate of its own, `node-0` and so on.
-async fn start_with_tls(folder: &TempDir, authority: &TestCa) -> TestCluster {
+/// Starts three nodes, each with a certificate issued for its own name.
+async fn start_with_tls(dir: &TempDir, authority: &TestCa) -> TestCluster {
     PROFILE
         .start_customized(3, &[], |spec| {
             let issued = authority.issue(&spec.name);
-            spec.settings.extend(tls_settings("ca", folder, &issued));
+            spec.settings.extend(tls_settings("ca", dir, &issued));
         })
         .await
 }
 
-/// A node beside the cluster, with other settings, that names it as its peers.
+/// Starts a separate node with these extra settings, which lists the cluster's nodes as its peers.
 fn start_extra_node(cluster: &TestCluster, name: &str, settings: &[String]) -> TestNode {
     let port = ports::reserve_consecutive(3);
-    let known = |node: &TestNode| node.spec.setting("cluster.rpc_bind").expect("a setting").to_owned();
+    let known = |node: &TestNode| node.spec.setting("cluster.rpc_bind").expect("missing setting").to_owned();
     let own = format!("127.0.0.1:{}", port + 2);
     let peers: Vec<String> = cluster.nodes.iter().map(known).chain([own.clone()]).collect();
     let data_dir = cluster.scratch_path(name);
@@ -82,19 +82,19 @@ async fn assert_message_is_forwarded(cluster: &TestCluster, from: usize, to: usi
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_nodes_with_certificates_of_cluster_ca_can_join() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = TestCa::new(folder.path(), "ca");
-    let stranger = TestCa::new(folder.path(), "stranger");
-    let cluster = start_with_tls(&folder, &authority).await;
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let authority = TestCa::new(dir.path(), "ca");
+    let stranger = TestCa::new(dir.path(), "stranger");
+    let cluster = start_with_tls(&dir, &authority).await;
     assert_message_is_forwarded(&cluster, 0, 2).await;
-    // It trusts the cluster, and shows what a stranger has issued.
-    let mut impostor = tls_settings("ca", &folder, &stranger.issue("impostor"));
+    // This node trusts the cluster's CA, but presents a certificate from another CA.
+    let mut impostor = tls_settings("ca", &dir, &stranger.issue("impostor"));
     let node = start_extra_node(&cluster, "impostor", &impostor);
     wait_for_log_line(&node, "received fatal alert").await;
     wait_for_log_line(&cluster.nodes[0], "UnknownIssuer").await;
     drop(node);
-    // It does not trust the cluster.
-    impostor = tls_settings("stranger", &folder, &authority.issue("distrustful"));
+    // This node does not trust the cluster's CA.
+    impostor = tls_settings("stranger", &dir, &authority.issue("distrustful"));
     let node = start_extra_node(&cluster, "distrustful", &impostor);
     wait_for_log_line(&node, "UnknownIssuer").await;
     wait_for_log_line(&cluster.nodes[0], "UnknownCA").await;
@@ -103,7 +103,7 @@ async fn only_nodes_with_certificates_of_cluster_ca_can_join() {
     wait_for_log_line(&node, "this node speaks TLS: give the caller cluster.tls too").await;
     wait_for_log_line(&cluster.nodes[0], "it does not speak TLS, and this node does").await;
     drop(node);
-    let mut other = tls_settings("ca", &folder, &authority.issue("other")).to_vec();
+    let mut other = tls_settings("ca", &dir, &authority.issue("other")).to_vec();
     other.push("cluster.name=other".to_owned());
     let node = start_extra_node(&cluster, "other", &other);
     wait_for_log_line(&node, "correct cluster.name").await;
@@ -113,25 +113,25 @@ async fn only_nodes_with_certificates_of_cluster_ca_can_join() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_mismatch_is_logged_on_both_nodes() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = TestCa::new(folder.path(), "ca");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let authority = TestCa::new(dir.path(), "ca");
     let cluster = PROFILE.start(1).await;
-    let node = start_extra_node(&cluster, "encrypted", &tls_settings("ca", &folder, &authority.issue("encrypted")));
+    let node = start_extra_node(&cluster, "encrypted", &tls_settings("ca", &dir, &authority.issue("encrypted")));
     wait_for_log_line(&node, "TLS to 127.0.0.1").await;
     wait_for_log_line(&cluster.nodes[0], "it speaks TLS, and this node does not").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_certificates_are_renewed_without_downtime() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = TestCa::new(folder.path(), "ca");
-    let mut cluster = start_with_tls(&folder, &authority).await;
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let authority = TestCa::new(dir.path(), "ca");
+    let mut cluster = start_with_tls(&dir, &authority).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("staying")).await;
     for node in &cluster.nodes {
         let renewed = authority.issue(&format!("renewed-{}", node.spec.name));
-        let place = |leaf: &str| folder.path().join(format!("{}.{leaf}", node.spec.name));
-        std::fs::rename(renewed.key, place("key")).expect("the key takes its place");
-        std::fs::rename(renewed.cert, place("crt")).expect("the certificate takes its place");
+        let place = |leaf: &str| dir.path().join(format!("{}.{leaf}", node.spec.name));
+        std::fs::rename(renewed.key, place("key")).expect("failed to replace key");
+        std::fs::rename(renewed.cert, place("crt")).expect("failed to replace certificate");
     }
     for node in &cluster.nodes {
         wait_for_log_line(node, "other certificates are in use").await;

@@ -1,5 +1,6 @@
-//! What earlier versions left on their disks is opened, and has all that they promised: `tests/data/format-N.tar.gz` is the
-//! data directory of a node that was killed while format N was the newest.
+//! Data directories of earlier versions open with all acknowledged data.
+//!
+//! `tests/data/format-N.tar.gz` is the data directory of a node that was killed while format N was the newest.
 
 use std::fs::File;
 use std::path::Path;
@@ -7,7 +8,7 @@ use std::path::Path;
 use flate2::read::GzDecoder;
 use rollcall_proto::packet::{QoS, Version};
 use rollcall_tests::binary::workspace_root;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::assert_gap_free;
 use rollcall_tests::node::NodeSpec;
@@ -16,34 +17,34 @@ use tar::Archive;
 
 use crate::PROFILE;
 
-/// Formats there have been.
+/// The newest data format. Formats are numbered from 1.
 const LATEST_FORMAT: u32 = 1;
-/// Events in each of these logs, at least.
+/// Each archived event log has at least this many events.
 const MIN_EVENTS: usize = 270;
 
 fn unpack(format: u32, spec: &mut NodeSpec) {
     let archive = workspace_root().join(format!("tests/data/format-{format}.tar.gz"));
-    std::fs::create_dir_all(&spec.data_dir).expect("a folder");
-    let file = File::open(archive).expect("the archive exists");
-    Archive::new(GzDecoder::new(file)).unpack(&spec.data_dir).expect("the archive unpacks");
+    std::fs::create_dir_all(&spec.data_dir).expect("failed to create temp dir");
+    let file = File::open(archive).expect("failed to open archive");
+    Archive::new(GzDecoder::new(file)).unpack(&spec.data_dir).expect("failed to unpack archive");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_earlier_data_format_opens_with_all_acknowledged_data() {
-    let kept = std::fs::read_dir(workspace_root().join("tests/data")).expect("the folder").count();
+    let kept = std::fs::read_dir(workspace_root().join("tests/data")).expect("failed to list directory").count();
     assert_eq!(kept, LATEST_FORMAT as usize, "one directory of each format");
     for format in 1..=LATEST_FORMAT {
         let cluster =
             PROFILE.start_customized(1, &["cluster.name=old", "cluster.shards=2"], |spec| unpack(format, spec)).await;
         let node = &cluster.nodes[0];
-        let limits = node.api().get("limits").await.expect("the limits");
+        let limits = node.api().get("limits").await.expect("failed to get limits");
         assert_eq!(limits["max_connections"], 1234);
         let events = node.api().events_after(0).await;
         assert_gap_free(&events);
         assert!(events.len() >= MIN_EVENTS, "{} events", events.len());
 
         let keeper = ClientOptions::new(Version::V5, "keeper").persistent();
-        let (mut client, ack) = RawClient::try_connect(node.mqtt(), &keeper).await.expect("a CONNACK");
+        let (mut client, ack) = RawClient::try_connect(node.mqtt(), &keeper).await.expect("no CONNACK received");
         assert!(ack.session_present);
         for (topic, payload) in [("old/one", "first"), ("old/two", "second")] {
             let message = client.next_message(HANG_TIMEOUT).await;
@@ -52,7 +53,7 @@ async fn every_earlier_data_format_opens_with_all_acknowledged_data() {
         client.subscribe("kept/#", QoS::AtLeastOnce).await;
         assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "retained");
 
-        until("the level rises", HANG_TIMEOUT, || async {
+        until("the feature level rises", HANG_TIMEOUT, || async {
             let cluster = node.api().get("cluster").await?;
             (cluster["level"].as_u64() > Some(1)).then_some(()).ok_or(cluster["level"].to_string())
         })
@@ -65,8 +66,10 @@ async fn unknown_data_format_is_refused_untouched() {
     let newer = |spec: &mut NodeSpec| {
         unpack(LATEST_FORMAT, spec);
         let meta = spec.data_dir.join("meta");
-        let text = std::fs::read_to_string(&meta).expect("meta").replace("data format 1", "data format 99");
-        std::fs::write(&meta, text).expect("meta");
+        let text = std::fs::read_to_string(&meta)
+            .expect("failed to access meta file")
+            .replace("data format 1", "data format 99");
+        std::fs::write(&meta, text).expect("failed to access meta file");
     };
     let mut cluster = TestCluster::spawn_customized(1, &["cluster.name=old"], newer);
     let status = cluster.nodes[0].wait_for_exit(HANG_TIMEOUT).await;

@@ -1,4 +1,4 @@
-//! The OpenAPI document tells every route, and what it tells is what is answered.
+//! The OpenAPI document lists every route, and the routes respond as documented.
 
 use reqwest::Method;
 use rollcall_tests::client::{ClientOptions, RawClient};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::PROFILE;
 
-/// What programs rely on; `{…}` as in the document.
+/// Routes that programs rely on, with path parameters written as in the document.
 const REQUIRED_ROUTES: &[(&str, &str)] = &[
     ("get", "/healthz"),
     ("get", "/readyz"),
@@ -70,7 +70,7 @@ const REQUIRED_ROUTES: &[(&str, &str)] = &[
     ("delete", "/api/v1/device-certificates/{sn}"),
 ];
 
-/// What the routes that make something take.
+/// Returns a valid request body for a route.
 fn request_body_for(path: &str) -> Value {
     match path {
         "/api/v1/sessions" => json!({ "action": "disconnect", "clientids": ["nobody"] }),
@@ -99,8 +99,8 @@ fn request_body_for(path: &str) -> Value {
 /// Each documented operation as (method, path, operation).
 fn operations(document: &Value) -> Vec<(String, String, Value)> {
     let mut all = Vec::new();
-    for (path, item) in document["paths"].as_object().expect("paths") {
-        for (method, operation) in item.as_object().expect("a path item") {
+    for (path, item) in document["paths"].as_object().expect("document has no paths") {
+        for (method, operation) in item.as_object().expect("invalid path item") {
             if ["get", "put", "post", "delete", "patch"].contains(&method.as_str()) {
                 all.push((method.clone(), path.clone(), operation.clone()));
             }
@@ -114,11 +114,11 @@ async fn every_route_is_documented_and_responds_as_documented() {
     let cluster = PROFILE.start_with(1, &["device_http.bind=127.0.0.1:0"]).await;
     let api = cluster.nodes[0].api();
     let _client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("documented").persistent()).await;
-    let document = api.get("openapi.json").await.expect("the document");
+    let document = api.get("openapi.json").await.expect("failed to get OpenAPI document");
     assert!(document["openapi"].as_str().is_some_and(|version| version.starts_with("3.")), "{}", document["openapi"]);
     let mut operations = operations(&document);
-    // What is asked for must have been made, and goes last.
-    // What is a part of something comes after it and goes before it, and a campaign is about what products have.
+    // Create resources first and delete them last. A sub-resource is created after its parent and deleted before it,
+    // and so is a campaign relative to products.
     operations.sort_by_key(|(method, path, _)| {
         let makes = method == "put";
         let removes = method == "delete";
@@ -152,38 +152,38 @@ async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path
     let has_body = ["/publish", "/replay", "/test", "/rrpc", "/v1/import"].iter().any(|end| path.ends_with(end))
         || (method, path) == ("post", "/api/v1/sessions");
     let body = (method == "put" || has_body).then(|| request_body_for(path));
-    let verb = Method::from_bytes(method.to_uppercase().as_bytes()).expect("a method");
-    let answer = cluster.nodes[0].api().request(verb, &concrete, body.as_ref()).await.expect("an answer");
-    let status = answer.status();
+    let verb = Method::from_bytes(method.to_uppercase().as_bytes()).expect("invalid HTTP method");
+    let response = cluster.nodes[0].api().request(verb, &concrete, body.as_ref()).await.expect("HTTP request failed");
+    let status = response.status();
     let documented = &operation["responses"][status.as_str()];
-    assert!(documented.is_object(), "{method} {path} answers {status}, which is not documented");
-    // The only node stays, and there is no certificate.
+    assert!(documented.is_object(), "{method} {path} responds with {status}, which is not documented");
+    // Expected failures: the only node cannot be removed, and no certificate exists.
     let refused = match status.as_u16() {
-        // Nor is the device connected.
+        // The device is not connected either.
         409 => method == "delete" && path.contains("nodes") || path.ends_with("rrpc"),
-        // Nobody has got a link with a code.
+        // No validation link with a code was issued.
         400 => path.ends_with("/validate"),
-        // There was no such change.
+        // The change does not exist.
         404 if path.contains("/changes/") => true,
         404 | 415 | 422 => path.contains("certificates/{sn}") || method == "post" && path.ends_with("certificates"),
         _ => false,
     };
     assert!(status.is_success() || refused, "{method} {path} fails with {status}");
-    let kind = answer.headers().get("content-type").map(|kind| kind.to_str().unwrap_or_default().to_owned());
+    let kind = response.headers().get("content-type").map(|kind| kind.to_str().unwrap_or_default().to_owned());
     if let (Some(kind), Some(kinds)) = (kind, documented["content"].as_object()) {
         let plain = kind.split(';').next().unwrap_or_default().trim();
         let known = kinds.keys().any(|known| known.split(';').next() == Some(plain));
-        assert!(known, "{method} {path} answers {kind}, documented are {:?}", kinds.keys());
+        assert!(known, "{method} {path} responds with {kind}, documented are {:?}", kinds.keys());
     }
     if let Some(required) = required_fields(documented).filter(|_| status.is_success()) {
-        let body: Value = answer.json().await.expect("a JSON answer");
+        let body: Value = response.json().await.expect("invalid JSON");
         for field in required {
             assert!(body.get(&field).is_some(), "{method} {path} lacks {field}: {body}");
         }
     }
 }
 
-/// The required fields of a JSON answer whose schema stands in the document itself.
+/// Returns the required fields of a JSON response whose schema is inline.
 fn required_fields(response: &Value) -> Option<Vec<String>> {
     let required = response["content"]["application/json"]["schema"]["required"].as_array()?;
     Some(required.iter().filter_map(|field| field.as_str().map(str::to_owned)).collect())
@@ -192,13 +192,13 @@ fn required_fields(response: &Value) -> Option<Vec<String>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_operation_documents_its_errors_as_problem_json() {
     let cluster = PROFILE.start(1).await;
-    let document = cluster.nodes[0].api().get("openapi.json").await.expect("the document");
+    let document = cluster.nodes[0].api().get("openapi.json").await.expect("failed to get OpenAPI document");
     for (method, path, operation) in operations(&document) {
-        for (status, response) in operation["responses"].as_object().expect("responses") {
+        for (status, response) in operation["responses"].as_object().expect("operation has no responses") {
             let is_error = status.starts_with('4') || status.starts_with('5') || status == "default";
             if is_error && path.starts_with("/api/") {
-                let told = &response["content"]["application/problem+json"];
-                assert!(told.is_object(), "{method} {path}: {status} is no problem JSON: {response}");
+                let content = &response["content"]["application/problem+json"];
+                assert!(content.is_object(), "{method} {path}: {status} is no problem JSON: {response}");
             }
         }
     }

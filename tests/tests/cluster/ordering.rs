@@ -1,16 +1,18 @@
-//! The last word stands (P11): what a client has said before its end counts, its next connection begins after that end, and
-//! the last value that subscribers were given is the retained one.
+//! Ordering across connections and nodes (P11).
+//!
+//! Everything that a client sends before it disconnects is processed, its next connection starts after that, and the
+//! last value that subscribers receive is the retained one.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use reqwest::Method;
-use rollcall_chaos::net::{LinkCondition, FaultyNetwork};
+use rollcall_chaos::net::{FaultyNetwork, LinkCondition};
 use rollcall_proto::packet::{Connect, Disconnect, Packet, PacketId, Publish, QoS};
 use rollcall_proto::properties::DisconnectProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{events_of_client, string_field};
 use rollcall_tests::patience::until;
@@ -21,7 +23,7 @@ use tokio::time::sleep;
 use crate::PROFILE;
 use crate::network;
 
-/// How long nothing may come behind the last message.
+/// How long to check that nothing arrives after the last expected message.
 const QUIET_PERIOD: Duration = Duration::from_millis(300);
 
 async fn subscribe_on_every_node(cluster: &TestCluster, filter: &str) -> Vec<RawClient> {
@@ -34,19 +36,20 @@ async fn subscribe_on_every_node(cluster: &TestCluster, filter: &str) -> Vec<Raw
     subscribers
 }
 
-/// What that node tells who subscribes now.
+/// Returns the retained payload that a new subscriber on `node` gets.
 async fn retained_payload(cluster: &TestCluster, node: usize, topic: &str) -> Bytes {
-    let mut asker = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(format!("asker-{node}"))).await;
-    asker.subscribe(topic, QoS::AtLeastOnce).await;
-    let message = asker.next_message(HANG_TIMEOUT).await;
+    let mut subscriber =
+        RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(format!("asker-{node}"))).await;
+    subscriber.subscribe(topic, QoS::AtLeastOnce).await;
+    let message = subscriber.next_message(HANG_TIMEOUT).await;
     assert!(message.retain);
-    asker.disconnect().await;
+    subscriber.disconnect().await;
     message.payload
 }
 
-/// Panics unless the last message that each listener gets is `expected`.
+/// Panics unless the last message that each subscriber gets is `expected`.
 async fn assert_last_received(subscribers: &mut [RawClient], expected: &[u8]) {
-    let listening = subscribers.iter_mut().map(async |subscriber| {
+    let receiving = subscribers.iter_mut().map(async |subscriber| {
         subscriber.messages_before(expected).await;
         while let Some(later) = subscriber.try_next_message(QUIET_PERIOD).await {
             if later.payload != expected {
@@ -54,7 +57,7 @@ async fn assert_last_received(subscribers: &mut [RawClient], expected: &[u8]) {
             }
         }
     });
-    join_all(listening).await;
+    join_all(receiving).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -64,39 +67,43 @@ async fn reconnect_right_after_disconnect_is_not_a_takeover() {
     for round in 0..12 {
         let options = ClientOptions::v5("hasty").persistent().will("wills/hasty", b"never");
         let mut hasty = RawClient::connect(cluster.nodes[round % 3].mqtt(), &options).await;
-        let goodbye = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
-        hasty.send(&Packet::Disconnect(Box::new(goodbye))).await.expect("it is sent");
+        let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
+        hasty.send(&Packet::Disconnect(Box::new(disconnect))).await.expect("failed to send");
     }
     for round in 0..6 {
         let options = ClientOptions::v5("brief").persistent();
         let (mut brief, ack) =
-            RawClient::try_connect(cluster.nodes[round % 3].mqtt(), &options).await.expect("a CONNACK");
+            RawClient::try_connect(cluster.nodes[round % 3].mqtt(), &options).await.expect("no CONNACK received");
         assert!(!ack.session_present, "its DISCONNECT ended the session");
         let properties = DisconnectProperties { session_expiry: Some(0), ..DisconnectProperties::default() };
-        let goodbye = Disconnect { reason: ReasonCode::Success, properties };
-        brief.send(&Packet::Disconnect(Box::new(goodbye))).await.expect("it is sent");
+        let disconnect = Disconnect { reason: ReasonCode::Success, properties };
+        brief.send(&Packet::Disconnect(Box::new(disconnect))).await.expect("failed to send");
     }
     until("the last connection has ended", HANG_TIMEOUT, || async {
         let session = cluster.nodes[2].api().session("hasty").await.unwrap_or_default();
         if session["online"] == false { Ok(()) } else { Err(session.to_string()) }
     })
     .await;
-    drop(RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("marker").will("wills/marker", b"marker")).await);
+    drop(
+        RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("marker").will("wills/marker", b"marker")).await,
+    );
     for subscriber in &mut subscribers {
-        assert_eq!(subscriber.messages_before(b"marker").await, [], "a will of one who has said goodbye");
+        assert_eq!(subscriber.messages_before(b"marker").await, [], "a will was published after a DISCONNECT");
     }
     let events = cluster.agreed_events().await;
     for client in ["hasty", "brief"] {
-        let ends = events_of_client(&events, client).into_iter().filter(|event| string_field(event, "event") == "client.disconnected");
+        let ends = events_of_client(&events, client)
+            .into_iter()
+            .filter(|event| string_field(event, "event") == "client.disconnected");
         let reasons: Vec<String> = ends.map(|event| string_field(&event, "reason").to_owned()).collect();
         assert!(reasons.len() >= 5 && reasons.iter().all(|reason| reason == "normal"), "{client}: {reasons:?}");
     }
 }
 
-/// A device whose will is a retained `offline`.
+/// Builds the CONNECT of a device whose will is a retained `offline`.
 fn connect_packet_with_retained_will(id: &str) -> Connect {
     let mut connect = ClientOptions::v5(id).will("home/device", b"offline").to_packet();
-    let will = connect.will.as_mut().expect("a will");
+    let will = connect.will.as_mut().expect("missing will");
     will.retain = true;
     will.qos = QoS::AtLeastOnce;
     connect
@@ -109,10 +116,11 @@ async fn old_will_is_published_before_messages_of_next_connection() {
     let mut last = None;
     for round in 0..12 {
         if round % 2 == 0 {
-            // Its connection breaks; else it is still there, and taken over.
+            // In even rounds the old connection breaks. In odd rounds it stays open and is taken over.
             drop(last.take());
         }
-        let mut next = RawClient::connect(cluster.nodes[round % 3].mqtt(), connect_packet_with_retained_will("device")).await;
+        let mut next =
+            RawClient::connect(cluster.nodes[round % 3].mqtt(), connect_packet_with_retained_will("device")).await;
         let online = format!("online {round}");
         next.retain("home/device", online.as_bytes()).await;
         assert_eq!(retained_payload(&cluster, (round + 1) % 3, "home/device").await, online);
@@ -128,16 +136,21 @@ async fn messages_sent_before_disconnect_are_delivered() {
     for round in 0..20 {
         let mut client = RawClient::connect(cluster.nodes[round % 3].mqtt(), &ClientOptions::v311("one-shot")).await;
         let kept = Publish { retain: true, ..new_publish(format!("shots/kept/{round}"), "x", QoS::AtMostOnce) };
-        client.send(&Packet::Publish(kept)).await.expect("it is sent");
+        client.send(&Packet::Publish(kept)).await.expect("failed to send");
         for _ in 0..4 {
-            client.send(&Packet::Publish(new_publish("shots/then", "y", QoS::AtMostOnce))).await.expect("it is sent");
+            client
+                .send(&Packet::Publish(new_publish("shots/then", "y", QoS::AtMostOnce)))
+                .await
+                .expect("failed to send");
         }
-        let goodbye = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
-        client.send(&Packet::Disconnect(Box::new(goodbye))).await.expect("it is sent");
+        let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
+        client.send(&Packet::Disconnect(Box::new(disconnect))).await.expect("failed to send");
     }
     for subscriber in &mut subscribers {
         let mut topics = Vec::new();
-        while let Some(message) = subscriber.try_next_message(if topics.len() < 100 { HANG_TIMEOUT } else { QUIET_PERIOD }).await {
+        while let Some(message) =
+            subscriber.try_next_message(if topics.len() < 100 { HANG_TIMEOUT } else { QUIET_PERIOD }).await
+        {
             topics.push(message.topic.to_string());
         }
         let kept = topics.iter().filter(|topic| topic.starts_with("shots/kept/")).count();
@@ -157,7 +170,7 @@ async fn message_retained_after_suback_is_delivered_once() {
             RawClient::connect(cluster.nodes[(round + 1) % 3].mqtt(), &ClientOptions::v5("subscriber")).await;
         subscriber.subscribe(&filter, qos).await;
         publisher.publish_with(Publish { retain: true, ..new_publish(topic, "open", qos) }).await;
-        assert!(!subscriber.next_message(HANG_TIMEOUT).await.retain, "it matched a subscription that was there");
+        assert!(!subscriber.next_message(HANG_TIMEOUT).await.retain, "a live delivery has no RETAIN flag");
         let again = subscriber.try_next_message(QUIET_PERIOD).await;
         assert!(again.is_none(), "round {round}: {again:?}");
     }
@@ -178,8 +191,14 @@ async fn concurrent_retained_publishes_end_with_stored_value_for_all_subscribers
     }
 }
 
-/// Topics that a client each has retained a message on, and said another one when its node was cut off already.
-async fn publish_during_partition(cluster: &TestCluster, net: &FaultyNetwork, cut: usize) -> (Vec<String>, Vec<RawClient>) {
+/// Lets clients of node `cut` each retain a value, partitions that node, and lets them send a second value.
+///
+/// Returns the topics, which are also the client ids, and the clients.
+async fn publish_during_partition(
+    cluster: &TestCluster,
+    net: &FaultyNetwork,
+    cut: usize,
+) -> (Vec<String>, Vec<RawClient>) {
     let topics: Vec<String> = (0..8).map(|number| format!("cut/{number}")).collect();
     let mut clients = Vec::new();
     for topic in &topics {
@@ -191,12 +210,12 @@ async fn publish_during_partition(cluster: &TestCluster, net: &FaultyNetwork, cu
     for (client, topic) in clients.iter_mut().zip(&topics) {
         let late = new_publish(topic.as_str(), "late", QoS::AtLeastOnce);
         let late = Publish { retain: true, packet_id: PacketId::new(777), ..late };
-        client.send(&Packet::Publish(late)).await.expect("it is sent");
+        client.send(&Packet::Publish(late)).await.expect("failed to send");
     }
     (topics, clients)
 }
 
-/// Waits until the node that was cut off has closed the old connections and has nothing left to send for them.
+/// Waits until the formerly partitioned node has closed the old connections and has nothing left to send for them.
 async fn wait_until_settled(cluster: &TestCluster, cut: usize, old_clients: Vec<RawClient>) {
     for mut client in old_clients {
         client.wait_for_close(HANG_TIMEOUT).await;
@@ -214,6 +233,7 @@ async fn wait_until_settled(cluster: &TestCluster, cut: usize, old_clients: Vec<
     client.disconnect().await;
 }
 
+/// Reconnects the client of `topic` on `node`, and retains a newer value.
 async fn retain_newer_value(cluster: &TestCluster, node: usize, topic: &str) {
     let mut client = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(topic).persistent()).await;
     client.retain(topic, b"since").await;
@@ -228,7 +248,7 @@ async fn retained_write_after_failover_wins_over_briefly_partitioned_node() {
     let rest = cluster.others(leader)[1];
     for _ in 0..PROFILE.size(1, 3) {
         let (topics, clients) = publish_during_partition(&cluster, &net, cut).await;
-        // Less than `cluster.route_lease`, after which what was said there would count as late.
+        // Shorter than `cluster.route_lease`, after which the partitioned node's writes would count as stale anyway.
         let healing = async {
             sleep(Duration::from_millis(850)).await;
             net.heal();
@@ -251,7 +271,7 @@ async fn stale_writes_of_fenced_node_do_not_overwrite_newer_ones() {
     check_stale_writes_are_discarded(true).await;
 }
 
-/// With `fenced` the node closes its connections before it is back.
+/// With `fenced`, the partition lasts until the node has closed its connections.
 async fn check_stale_writes_are_discarded(fenced: bool) {
     let (cluster, net) = network::start(use_short_leases).await;
     let leader = cluster.leader().await;
@@ -260,14 +280,14 @@ async fn check_stale_writes_are_discarded(fenced: bool) {
     let (topics, clients) = publish_during_partition(&cluster, &net, cut).await;
     let limits = json!({ "max_connections": 77 });
     let refused = cluster.nodes[cut].api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await;
-    assert!(refused.is_ok_and(|answer| answer.status() == 503), "nobody can decide it there");
+    assert!(refused.is_ok_and(|response| response.status() == 503), "a partitioned node cannot commit a change");
     for topic in &topics {
         retain_newer_value(&cluster, rest, topic).await;
     }
     if fenced {
         until("the node has closed its connections", 2 * HANG_TIMEOUT, || async {
             let fences = cluster.nodes[cut].api().metric("rollcall_fences_total").await;
-            if fences > 0.0 { Ok(()) } else { Err("it has not".to_owned()) }
+            if fences > 0.0 { Ok(()) } else { Err("the node is not fenced yet".to_owned()) }
         })
         .await;
     }
@@ -276,6 +296,6 @@ async fn check_stale_writes_are_discarded(fenced: bool) {
     for topic in &topics {
         assert_eq!(retained_payload(&cluster, rest, topic).await, b"since"[..]);
     }
-    let told = cluster.nodes[rest].api().get("limits").await.expect("the limits");
-    assert!(told["max_connections"].is_null(), "a change that was refused was made: {told}");
+    let current_limits = cluster.nodes[rest].api().get("limits").await.expect("failed to get limits");
+    assert!(current_limits["max_connections"].is_null(), "a change that was refused was made: {current_limits}");
 }

@@ -1,8 +1,8 @@
-//! Two nodes that reach the leader and not each other: one of them is fenced until they meet again.
+//! When two nodes reach the leader but not each other, one of them is fenced until the partition heals.
 
 use rollcall_chaos::net::LinkCondition;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::patience::until;
 use rollcall_tests::profile::use_short_leases;
 
@@ -22,10 +22,10 @@ async fn partial_partition_fences_node_with_fewer_connections_until_healed() {
     }
     let mut losing = RawClient::connect(cluster.nodes[emptier].mqtt(), &ClientOptions::v5("losing")).await;
     net.set_pair(fuller, emptier, LinkCondition::CUT);
-    assert!(losing.is_closed_within(HANG_TIMEOUT).await, "nobody could tell it what is published on the other");
-    until("the emptier one says why it does not serve", HANG_TIMEOUT, || async {
+    assert!(losing.is_closed_within(HANG_TIMEOUT).await, "the fenced node closes its connections");
+    until("the fenced node reports that it has no lease", HANG_TIMEOUT, || async {
         let readiness = cluster.nodes[emptier].api().check_ready().await;
-        if readiness.as_ref().is_err_and(|why| why.contains("has no lease")) {
+        if readiness.as_ref().is_err_and(|reason| reason.contains("has no lease")) {
             Ok(())
         } else {
             Err(format!("{readiness:?}"))
@@ -35,7 +35,7 @@ async fn partial_partition_fences_node_with_fewer_connections_until_healed() {
     for client in &mut staying {
         client.ping().await;
     }
-    // Whoever was there is served by the others, wherever what it needs was led.
+    // The other nodes serve the fenced node's client, even if the fenced node led its shard.
     let options = ClientOptions::v5("losing").persistent();
     let mut losing = RawClient::connect(cluster.nodes[fuller].mqtt(), &options).await;
     losing.subscribe("half/cut", QoS::AtLeastOnce).await;

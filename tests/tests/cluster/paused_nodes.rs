@@ -1,10 +1,12 @@
-//! The SUBACK barrier (P3) while a node stands still: it waits no longer than it must, and what clients had sent to the
-//! stopped node by then reaches the subscriber once the node goes on.
+//! The SUBACK barrier (P3) while a node's process is paused.
+//!
+//! The SUBACK waits no longer than necessary, and messages sent to the paused node after it reach the subscriber once
+//! the node resumes.
 
 use std::time::{Duration, Instant};
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::latency::Latencies;
 use tokio::task::JoinSet;
@@ -12,12 +14,13 @@ use tokio::task::JoinSet;
 use crate::PROFILE;
 
 const SUBSCRIBERS: usize = PROFILE.size(10, 40);
-/// On a busy machine a stop may last longer than the default lease, after which the node would close its connections.
+/// On a busy machine a pause may outlast the default lease, after which the node would close its connections.
 const LEASE_SETTINGS: &[&str] = PROFILE.size(&["cluster.lease=1m", "cluster.node_timeout=2m"], &[]);
 
-/// Stops `victim` and subscribes elsewhere; at each SUBACK a message is written to a connection of the stopped node.
-/// The stop ends as soon as the last SUBACK is there, well before the node would have to fence itself. Answers with how
-/// long the SUBACKs took.
+/// Pauses `victim`, subscribes on the other nodes, and returns the SUBACK latencies.
+///
+/// At each SUBACK a message is written to a connection of the paused node. The pause ends with the last SUBACK, well
+/// before the node would have to fence itself.
 async fn subscribe_while_paused(cluster: &mut TestCluster, victim: usize, limit: Duration, round: usize) -> Latencies {
     let others = cluster.others(victim);
     let mut pairs = Vec::new();

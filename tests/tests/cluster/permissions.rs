@@ -1,9 +1,9 @@
-//! Permissions hold on the paths beside MQTT's PUBLISH and SUBSCRIBE, too.
+//! Permissions also apply on paths other than MQTT's PUBLISH and SUBSCRIBE.
 
 use reqwest::{Client, Method, StatusCode, header};
 use rollcall_proto::packet::QoS;
 use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, delete, put, user_options};
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
 use rollcall_tests::receiver::WebhookReceiver;
@@ -25,7 +25,7 @@ async fn http_publish_cannot_use_id_of_another_registered_client() {
     for (username, status) in [("eve", StatusCode::FORBIDDEN), ("pump", StatusCode::OK)] {
         let request = Client::new().post(format!("http://{address}/topics/state?client_id=pump"));
         assert_eq!(
-            request.basic_auth(username, Some(PASSWORD)).send().await.expect("an answer").status(),
+            request.basic_auth(username, Some(PASSWORD)).send().await.expect("HTTP request failed").status(),
             status,
             "{username}"
         );
@@ -36,7 +36,8 @@ async fn http_publish_cannot_use_id_of_another_registered_client() {
 async fn system_topics_and_sink_sessions_cannot_be_reached_from_outside() {
     let cluster = PROFILE.start_with(1, &["listeners.tcp.dialect=tencent"]).await;
     let api = cluster.nodes[0].api();
-    let post = async |path: &str, body| api.request(Method::POST, path, Some(&body)).await.expect("an answer");
+    let post =
+        async |path: &str, body| api.request(Method::POST, path, Some(&body)).await.expect("HTTP request failed");
     for path in ["/api/v1/publish", "/api/v5/publish"] {
         let forged = json!({ "topic": "$SYS/broker/uptime", "payload": "0" });
         assert!(post(path, forged).await.status().is_client_error(), "{path}");
@@ -52,8 +53,8 @@ async fn system_topics_and_sink_sessions_cannot_be_reached_from_outside() {
         StatusCode::NOT_FOUND
     );
     assert_eq!(delete(&cluster, "sessions/%24sink%2Fhook?purge=true").await, StatusCode::NOT_FOUND);
-    let answer = api.request(Method::DELETE, "/api/v5/clients/%24sink%2Fhook", None).await;
-    assert_eq!(answer.expect("an answer").status(), StatusCode::NOT_FOUND);
+    let response = api.request(Method::DELETE, "/api/v5/clients/%24sink%2Fhook", None).await;
+    assert_eq!(response.expect("HTTP request failed").status(), StatusCode::NOT_FOUND);
     post("/api/v1/sessions", json!({ "action": "forget", "clientids": ["$sink/hook"] })).await;
     post("/api/v1/sinks/hook/resume", json!({})).await;
     let first = until("the sink gets a message", HANG_TIMEOUT, || async {
@@ -86,7 +87,7 @@ async fn viewer_sees_dead_letters_without_topics_and_payloads() {
     let cluster = PROFILE.start_with(1, &["http.token=adm1n", "http.viewer_token=v1ewer"]).await;
     let admin = cluster.nodes[0].api().with_token("adm1n");
     let sink = json!({ "type": "webhook", "url": receiver.url, "messages": ["pay/#"] });
-    admin.request(Method::PUT, "/api/v1/sinks/hook", Some(&sink)).await.expect("an answer");
+    admin.request(Method::PUT, "/api/v1/sinks/hook", Some(&sink)).await.expect("HTTP request failed");
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("client")).await;
     client.publish("pay/ann", b"a fortune", QoS::AtLeastOnce).await;
     until("the admin sees the payload", HANG_TIMEOUT, || async {
@@ -94,37 +95,43 @@ async fn viewer_sees_dead_letters_without_topics_and_payloads() {
         if letters.contains(PAYLOAD_BASE64) { Ok(()) } else { Err(letters) }
     })
     .await;
-    let letters = cluster.nodes[0].api().with_token("v1ewer").get("sinks/hook/dead-letters").await.expect("a list");
+    let letters =
+        cluster.nodes[0].api().with_token("v1ewer").get("sinks/hook/dead-letters").await.expect("expected a list");
     assert_eq!(letters["items"][0]["attempts"], 1);
     assert!(!letters.to_string().contains(PAYLOAD_BASE64) && !letters.to_string().contains("pay/ann"), "{letters}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_end_on_sign_out_or_token_rotation() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("rollcall.toml");
-    std::fs::write(&file, "http.operator_token = \"old\"").expect("it is written");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let file = dir.path().join("rollcall.toml");
+    std::fs::write(&file, "http.operator_token = \"old\"").expect("failed to write file");
     let cluster = PROFILE.start_customized(1, &["http.token=adm1n"], |spec| spec.file = Some(file.clone())).await;
     let admin = cluster.nodes[0].api().with_token("adm1n");
-    let signed_in = admin.request(Method::POST, "/api/v1/signin", None).await.expect("an answer");
-    let cookie =
-        signed_in.headers()[header::SET_COOKIE].to_str().expect("text").split(';').next().expect("a cookie").to_owned();
+    let signed_in = admin.request(Method::POST, "/api/v1/signin", None).await.expect("HTTP request failed");
+    let cookie = signed_in.headers()[header::SET_COOKIE]
+        .to_str()
+        .expect("invalid UTF-8")
+        .split(';')
+        .next()
+        .expect("missing cookie")
+        .to_owned();
     let request = |method: Method, path: &str| Client::new().request(method, format!("{}/api/v1/{path}", admin.base()));
     let mut streams = Vec::new();
     for path in ["messages?filter=a", "events", "sessions/a/packets?seconds=300"] {
         for (name, value) in [(header::COOKIE, &*cookie), (header::AUTHORIZATION, "Bearer old")] {
             let opening = request(Method::GET, path).header(header::ACCEPT, "text/event-stream").header(name, value);
-            let stream = opening.send().await.expect("an answer");
+            let stream = opening.send().await.expect("HTTP request failed");
             assert_eq!(stream.status(), StatusCode::OK, "{path}");
             streams.push(stream);
         }
     }
     let signing_out = request(Method::DELETE, "signin").header(header::COOKIE, &cookie).header("x-rollcall-page", "1");
-    assert_eq!(signing_out.send().await.expect("an answer").status(), StatusCode::NO_CONTENT);
-    std::fs::write(&file, "http.operator_token = \"new\"").expect("it is written");
-    admin.request(Method::POST, "/api/v1/reload", None).await.expect("an answer");
+    assert_eq!(signing_out.send().await.expect("HTTP request failed").status(), StatusCode::NO_CONTENT);
+    std::fs::write(&file, "http.operator_token = \"new\"").expect("failed to write file");
+    admin.request(Method::POST, "/api/v1/reload", None).await.expect("HTTP request failed");
     for stream in streams {
         let url = stream.url().to_string();
-        assert!(timeout(HANG_TIMEOUT, stream.bytes()).await.is_ok(), "{url} goes on");
+        assert!(timeout(HANG_TIMEOUT, stream.bytes()).await.is_ok(), "{url} did not end");
     }
 }

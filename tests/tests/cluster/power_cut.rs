@@ -1,17 +1,19 @@
-//! What was acknowledged survives a power cut that takes away whatever was not synced (P8).
+//! Acknowledged data survives a power cut, which discards everything that was not synced (P8).
 
 use std::path::Path;
 
 use rollcall_chaos::disk::{DiscardedChanges, PowerCut};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::node::TestNode;
 
 use crate::PROFILE;
 
-/// Nodes whose disks lose at a power cut what was not synced; or, to show that these tests can fail, all there ever was.
+/// Starts nodes whose disks lose unsynced writes at a power cut.
+///
+/// Without `disks_sync` they lose all writes, which shows that these tests can fail.
 async fn start_with_power_cut_layer(count: u16, disks_sync: bool) -> TestCluster {
     PROFILE
         .start_customized(count, &[], |spec| {
@@ -21,7 +23,7 @@ async fn start_with_power_cut_layer(count: u16, disks_sync: bool) -> TestCluster
         .await
 }
 
-/// Cuts the power of all nodes at one moment.
+/// Cuts the power of all nodes at the same time, and returns what each of them lost.
 fn cut_power(cluster: &mut TestCluster) -> Vec<DiscardedChanges> {
     cluster.kill_all();
     cluster.nodes.iter().map(|node: &TestNode| PowerCut::for_data_dir(&node.spec.data_dir).cut()).collect()
@@ -31,7 +33,7 @@ fn persistent_options(index: usize) -> ClientOptions {
     ClientOptions::v5(format!("kept-{index}")).persistent()
 }
 
-/// Subscribes persistently on each node; the clients stay connected as long as they are kept.
+/// Connects and subscribes persistent sessions, spread over the nodes.
 async fn subscribe_sessions(cluster: &TestCluster, sessions: usize) -> Vec<RawClient> {
     let mut clients = Vec::new();
     for index in 0..sessions {
@@ -44,12 +46,13 @@ async fn subscribe_sessions(cluster: &TestCluster, sessions: usize) -> Vec<RawCl
     clients
 }
 
-/// Every session is resumed, with its subscription.
+/// Asserts that every session can be resumed and still has its subscription.
 async fn assert_subscriptions_survive(cluster: &TestCluster, sessions: usize) {
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     for index in 0..sessions {
         let node = cluster.nodes[(index + 1) % cluster.nodes.len()].mqtt();
-        let (mut client, ack) = RawClient::try_connect(node, &persistent_options(index)).await.expect("a CONNACK");
+        let (mut client, ack) =
+            RawClient::try_connect(node, &persistent_options(index)).await.expect("no CONNACK received");
         assert_eq!((ack.reason, ack.session_present), (ReasonCode::Success, true), "kept-{index}");
         publisher.publish(&format!("kept/{index}"), b"still subscribed", QoS::AtLeastOnce).await;
         assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "still subscribed");
@@ -57,7 +60,7 @@ async fn assert_subscriptions_survive(cluster: &TestCluster, sessions: usize) {
 }
 
 fn is_empty(dir: &Path) -> bool {
-    std::fs::read_dir(dir).expect("the data directory is there").next().is_none()
+    std::fs::read_dir(dir).expect("failed to list data dir").next().is_none()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -65,12 +68,16 @@ async fn single_node_keeps_persistent_subscriptions_across_power_cuts() {
     let mut cluster = start_with_power_cut_layer(1, true).await;
     for round in 1..=3 {
         let clients = subscribe_sessions(&cluster, 10 * round).await;
-        let told = cluster.agreed_events().await;
+        let events_before = cluster.agreed_events().await;
         cut_power(&mut cluster);
         drop(clients);
         cluster.nodes[0].spawn();
         cluster.wait_until_all_ready().await;
-        assert_eq!(cluster.agreed_events().await[..told.len()], told[..], "what was told stays told");
+        assert_eq!(
+            cluster.agreed_events().await[..events_before.len()],
+            events_before[..],
+            "earlier events are unchanged"
+        );
         assert_subscriptions_survive(&cluster, 10 * round).await;
     }
 }
@@ -80,26 +87,29 @@ async fn cluster_wide_power_cut_keeps_persistent_subscriptions() {
     const SESSIONS: usize = PROFILE.size(12, 30);
     let mut cluster = start_with_power_cut_layer(3, true).await;
     let clients = subscribe_sessions(&cluster, SESSIONS).await;
-    let told = cluster.agreed_events().await;
+    let events_before = cluster.agreed_events().await;
     cut_power(&mut cluster);
     drop(clients);
     cluster.nodes.iter_mut().for_each(TestNode::spawn);
     cluster.wait_until_all_ready().await;
-    assert_eq!(cluster.agreed_events().await[..told.len()], told[..], "what was told stays told");
+    assert_eq!(cluster.agreed_events().await[..events_before.len()], events_before[..], "earlier events are unchanged");
     assert_subscriptions_survive(&cluster, SESSIONS).await;
 }
 
-/// The number of each message that waits for a session.
+/// Resumes a session and returns the numbers in its queued messages.
 async fn drain_inbox(cluster: &TestCluster, node: usize, index: usize) -> Vec<u32> {
     let connected = RawClient::try_connect(cluster.nodes[node].mqtt(), &persistent_options(index)).await;
-    let (mut client, _) = connected.expect("a CONNACK");
+    let (mut client, _) = connected.expect("no CONNACK received");
     client.subscribe("marker", QoS::AtLeastOnce).await;
-    // At QoS 2 the marker follows the messages that the publisher's own shard still has to hand on.
-    let mut publisher = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5("publisher").persistent()).await;
+    // At QoS 2 the marker follows the messages that the publisher's own shard still has to hand off.
+    let mut publisher =
+        RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5("publisher").persistent()).await;
     publisher.publish("marker", b"marker", QoS::ExactlyOnce).await;
     let messages = client.messages_before(b"marker").await;
-    let numbers =
-        messages.iter().map(|message| u32::from_be_bytes(message.payload[..].try_into().expect("a number"))).collect();
+    let numbers = messages
+        .iter()
+        .map(|message| u32::from_be_bytes(message.payload[..].try_into().expect("expected a number")))
+        .collect();
     client.disconnect().await;
     numbers
 }
@@ -125,12 +135,12 @@ async fn acknowledged_messages_survive_repeated_cluster_wide_power_cuts() {
         cluster.wait_until_all_ready().await;
     }
     for index in 0..3 {
-        let mut came = drain_inbox(&cluster, (index + 1) % 3, index).await;
-        // The order is promised for each QoS by itself: at QoS 2 the publisher's own shard comes first.
-        came.sort_by_key(|number| number % 2);
+        let mut received = drain_inbox(&cluster, (index + 1) % 3, index).await;
+        // Order is guaranteed per QoS only, because QoS 2 messages pass through the publisher's own shard first.
+        received.sort_by_key(|number| number % 2);
         let (once, exactly): (Vec<u32>, Vec<u32>) =
             (0..ROUNDS * MESSAGES).filter(|number| *number as usize % 3 == index).partition(|number| number % 2 == 0);
-        assert_eq!(came, [once, exactly].concat(), "kept-{index}");
+        assert_eq!(received, [once, exactly].concat(), "kept-{index}");
     }
 }
 
@@ -145,7 +155,10 @@ async fn power_cut_loses_acknowledged_messages_if_disks_ignore_sync() {
     cut_power(&mut cluster);
     cluster.nodes.iter_mut().for_each(TestNode::spawn);
     cluster.wait_until_all_ready().await;
-    assert!(drain_inbox(&cluster, 1, 0).await.is_empty(), "the other tests here could not fail");
+    assert!(
+        drain_inbox(&cluster, 1, 0).await.is_empty(),
+        "the power cut lost nothing, so the other tests prove nothing"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -155,9 +168,10 @@ async fn power_cut_loses_subscription_if_disk_ignores_sync() {
     let lost = cut_power(&mut cluster);
     drop(clients);
     assert!(lost[0].writes > 0 && lost[0].dir_changes > 0, "{lost:?}");
-    assert!(is_empty(&cluster.nodes[0].spec.data_dir), "the node had begun with nothing");
+    assert!(is_empty(&cluster.nodes[0].spec.data_dir), "the data dir is empty again");
     cluster.nodes[0].spawn();
     cluster.wait_until_all_ready().await;
-    let (_, ack) = RawClient::try_connect(cluster.nodes[0].mqtt(), &persistent_options(0)).await.expect("a CONNACK");
+    let (_, ack) =
+        RawClient::try_connect(cluster.nodes[0].mqtt(), &persistent_options(0)).await.expect("no CONNACK received");
     assert_eq!((ack.reason, ack.session_present), (ReasonCode::Success, false));
 }

@@ -1,4 +1,5 @@
-//! Consumers that ask for lifecycle events: each event belongs to one of them, whichever node they ask and whichever dies.
+//! Pull delivery of lifecycle events: each event is locked by one consumer, whichever node it uses and whichever node
+//! fails.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -6,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use reqwest::{Client, StatusCode};
 use rollcall_tests::access::put;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
@@ -17,38 +18,43 @@ use crate::PROFILE;
 const CONNECTED_EVENT_TYPE: &str = "Microsoft.EventGrid.MQTTClientSessionConnected";
 const KEY: &str = "key-of-the-back-end";
 
-/// What a node answers to an operation, by the requests that Azure's libraries send.
-async fn call_operation(cluster: &TestCluster, node: usize, operation: &str, body: Option<Value>) -> (StatusCode, Value) {
+/// Calls an operation of the pull API the way Azure's libraries do, and returns the status and body.
+async fn call_operation(
+    cluster: &TestCluster,
+    node: usize,
+    operation: &str,
+    body: Option<Value>,
+) -> (StatusCode, Value) {
     let base = cluster.nodes[node].api().base().to_owned();
     let url = format!("{base}/topics/any/eventsubscriptions/backend:{operation}");
     let request = Client::new().post(url).header("authorization", format!("SharedAccessKey {KEY}"));
     let request = if let Some(body) = body { request.json(&body) } else { request };
-    let answer = request.timeout(4 * HANG_TIMEOUT).send().await.expect("an answer");
-    (answer.status(), answer.json().await.expect("JSON"))
+    let response = request.timeout(4 * HANG_TIMEOUT).send().await.expect("HTTP request failed");
+    (response.status(), response.json().await.expect("invalid JSON"))
 }
 
-/// The client id, how often its event was received, and the token of each.
+/// Receives events, and returns the client id, delivery count and lock token of each.
 async fn receive(cluster: &TestCluster, node: usize, max_events: usize, seconds: u64) -> Vec<(String, u64, String)> {
     let operation = format!("receive?api-version=2024-06-01&maxEvents={max_events}&maxWaitTime={seconds}");
-    let (status, told) = call_operation(cluster, node, &operation, None).await;
-    assert_eq!(status, StatusCode::OK, "{told}");
-    let text = |value: &Value| value.as_str().expect("a text").to_owned();
-    let events = told["value"].as_array().expect("a list").iter();
-    let events = events.map(|told| {
-        let broker = &told["brokerProperties"];
-        let data = &told["event"]["data"];
-        let count = broker["deliveryCount"].as_u64().expect("a number");
+    let (status, reply) = call_operation(cluster, node, &operation, None).await;
+    assert_eq!(status, StatusCode::OK, "{reply}");
+    let text = |value: &Value| value.as_str().expect("expected a string").to_owned();
+    let events = reply["value"].as_array().expect("expected a list").iter();
+    let events = events.map(|reply| {
+        let broker = &reply["brokerProperties"];
+        let data = &reply["event"]["data"];
+        let count = broker["deliveryCount"].as_u64().expect("expected a number");
         (text(&data["clientSessionName"]), count, text(&broker["lockToken"]))
     });
     events.collect()
 }
 
-/// How many tokens were still valid.
+/// Acknowledges, releases, rejects or renews lock tokens, and returns how many of them were still valid.
 async fn settle_tokens(cluster: &TestCluster, node: usize, operation: &str, tokens: &[&String]) -> usize {
-    let (status, told) = call_operation(cluster, node, operation, Some(json!({ "lockTokens": tokens }))).await;
-    assert_eq!(status, StatusCode::OK, "{told}");
-    let count = |field: &str| told[field].as_array().expect("a list").len();
-    assert_eq!(count("succeededLockTokens") + count("failedLockTokens"), tokens.len(), "{told}");
+    let (status, reply) = call_operation(cluster, node, operation, Some(json!({ "lockTokens": tokens }))).await;
+    assert_eq!(status, StatusCode::OK, "{reply}");
+    let count = |field: &str| reply[field].as_array().expect("expected a list").len();
+    assert_eq!(count("succeededLockTokens") + count("failedLockTokens"), tokens.len(), "{reply}");
     count("succeededLockTokens")
 }
 
@@ -78,14 +84,19 @@ async fn acknowledgements_and_locks_survive_leader_failure() {
     cluster.nodes[leader].kill();
 
     let renewed = until("another node leads", 4 * HANG_TIMEOUT, || async {
-        let (status, told) = call_operation(&cluster, others[0], "renewLock", Some(json!({ "lockTokens": [c] }))).await;
-        if status.is_success() { Ok(told) } else { Err(told.to_string()) }
+        let (status, reply) =
+            call_operation(&cluster, others[0], "renewLock", Some(json!({ "lockTokens": [c] }))).await;
+        if status.is_success() { Ok(reply) } else { Err(reply.to_string()) }
     })
     .await;
     assert_eq!(renewed["succeededLockTokens"], json!([c]));
     let rest = receive(&cluster, others[1], 10, 10).await;
     assert_eq!(ids_and_delivery_counts(&rest), [("b", 2), ("d", 1)]);
-    assert_eq!(settle_tokens(&cluster, others[0], "acknowledge", &[b, &rest[0].2, &rest[1].2]).await, 2, "one is outdated");
+    assert_eq!(
+        settle_tokens(&cluster, others[0], "acknowledge", &[b, &rest[0].2, &rest[1].2]).await,
+        2,
+        "one lock token is outdated"
+    );
     assert_eq!(
         settle_tokens(&cluster, others[1], "acknowledge", &[a, c]).await,
         1,
@@ -95,10 +106,10 @@ async fn acknowledgements_and_locks_survive_leader_failure() {
     assert_eq!(sink_counts(&cluster, others[0]).await, [0, 0, 0]);
 }
 
-/// Events that the sink has not reached, that are received and not acknowledged, and that were given up.
+/// Returns the sink's lag, its received but unacknowledged events, and its dead letters.
 async fn sink_counts(cluster: &TestCluster, node: usize) -> [u64; 3] {
-    let shown = cluster.nodes[node].api().get("sinks/backend").await.expect("the sink");
-    ["lag", "waiting", "dead_letters"].map(|field| shown[field].as_u64().expect("a number"))
+    let details = cluster.nodes[node].api().get("sinks/backend").await.expect("failed to get sink");
+    ["lag", "waiting", "dead_letters"].map(|field| details[field].as_u64().expect("expected a number"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,7 +125,7 @@ async fn event_is_redelivered_after_lock_expiry_until_dead_lettered() {
     let second = receive(&cluster, 0, 1, 30).await;
     assert!(renewed_at.elapsed() >= Duration::from_millis(3_950), "{:?}", renewed_at.elapsed());
     assert_eq!((ids_and_delivery_counts(&second), sink_counts(&cluster, 0).await), (vec![("device", 2)], [0, 1, 0]));
-    assert_eq!(settle_tokens(&cluster, 0, "acknowledge", &[&first[0].2]).await, 0, "it came too late");
+    assert_eq!(settle_tokens(&cluster, 0, "acknowledge", &[&first[0].2]).await, 0, "the lock has expired");
     until("the event is a dead letter", HANG_TIMEOUT, || async {
         assert!(receive(&cluster, 0, 1, 1).await.is_empty(), "there is no third attempt");
         let progress = sink_counts(&cluster, 0).await;
@@ -122,7 +133,7 @@ async fn event_is_redelivered_after_lock_expiry_until_dead_lettered() {
     })
     .await;
 
-    // An operator gives it to them once more, and they reject it.
+    // An operator retries the dead letter, and the consumer rejects it.
     for _ in 0..2 {
         assert!(cluster.ctl(0, &["sinks", "retry", "backend"], "").await.status.success());
         let again = receive(&cluster, 0, 1, 10).await;
@@ -141,7 +152,9 @@ async fn concurrent_consumers_each_get_distinct_events() {
     const CONSUMERS: usize = 12;
     const CLIENTS: usize = 40;
     let cluster = PROFILE.start(2).await;
-    let made = cluster.ctl(0, &["sinks", "set", "backend", "--pull", "--only", CONNECTED_EVENT_TYPE], &format!("{KEY}\n")).await;
+    let made = cluster
+        .ctl(0, &["sinks", "set", "backend", "--pull", "--only", CONNECTED_EVENT_TYPE], &format!("{KEY}\n"))
+        .await;
     assert!(made.status.success(), "{made:?}");
     let cluster = &cluster;
     let count = &AtomicUsize::new(0);
@@ -174,23 +187,23 @@ async fn wrong_key_and_bad_requests_get_azure_error_format() {
     let operator = api.clone().with_token("of-the-operator");
     for (name, kind) in [("backend", json!({ "type": "pull", "secret": KEY })), ("audit", json!({ "type": "file" }))] {
         let made = operator.request(reqwest::Method::PUT, &format!("/api/v1/sinks/{name}"), Some(&kind)).await;
-        assert_eq!(made.expect("an answer").status(), StatusCode::CREATED);
+        assert_eq!(made.expect("HTTP request failed").status(), StatusCode::CREATED);
     }
     let refused = async |subscription: &str, key: &str, body: &'static str| {
         let url = format!("{}/topics/any/eventsubscriptions/{subscription}", api.base());
         let request = Client::new().post(url).header("authorization", key).body(body).timeout(HANG_TIMEOUT);
-        let answer = request.send().await.expect("an answer");
-        let status = answer.status();
-        let told = answer.json::<Value>().await.expect("JSON");
-        assert!(told["error"]["message"].as_str().is_some_and(|message| !message.is_empty()), "{told}");
-        (status.as_u16(), told["error"]["code"].as_str().expect("a code").to_owned())
+        let response = request.send().await.expect("HTTP request failed");
+        let status = response.status();
+        let reply = response.json::<Value>().await.expect("invalid JSON");
+        assert!(reply["error"]["message"].as_str().is_some_and(|message| !message.is_empty()), "{reply}");
+        (status.as_u16(), reply["error"]["code"].as_str().expect("missing code").to_owned())
     };
-    let right = format!("SharedAccessKey {KEY}");
+    let authorization = format!("SharedAccessKey {KEY}");
     for key in ["SharedAccessKey wrong", "SharedAccessKey ", "Bearer of-the-operator", KEY] {
         assert_eq!(refused("backend:receive", key, "").await, (401, "Unauthorized".into()), "{key}");
     }
     for subscription in ["nowhere:receive", "audit:receive"] {
-        assert_eq!(refused(subscription, &right, "").await.0, 401, "{subscription}");
+        assert_eq!(refused(subscription, &authorization, "").await.0, 401, "{subscription}");
     }
     for (subscription, body, status) in [
         ("backend:receive?maxEvents=101", "", 400),
@@ -201,6 +214,6 @@ async fn wrong_key_and_bad_requests_get_azure_error_format() {
         ("backend:forget", "", 404),
         ("backend", "", 404),
     ] {
-        assert_eq!(refused(subscription, &right, body).await.0, status, "{subscription}");
+        assert_eq!(refused(subscription, &authorization, body).await.0, status, "{subscription}");
     }
 }

@@ -1,11 +1,12 @@
-//! Everyone who is refused is told so as far as the protocol has words for it, and a subscriber on another node reads of
-//! it. A publish that is too large ends the connection, or by setting is dropped.
+//! A refused client gets a reason code where the protocol has one, and subscribers on other nodes get an event.
+//!
+//! An oversized publish closes the connection, or is dropped if the listener is configured to.
 
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{u64_field, string_field};
+use rollcall_tests::events::{string_field, u64_field};
 use serde_json::Value;
 
 use crate::PROFILE;
@@ -14,7 +15,7 @@ const STRICT_VERSIONS: [Version; 2] = [Version::V311, Version::V5];
 const CLEAN_FLAG: u8 = 0x02;
 const WILL_FLAG: u8 = 0x04;
 
-/// A CONNECT that may be wrong; `will` is its topic.
+/// Encodes a CONNECT without validating it. `will` is the will topic.
 fn connect_bytes(version: Version, flags: u8, client_id: &str, will: Option<&str>) -> Vec<u8> {
     let text = |text: &str| [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat();
     let no_properties: &[u8] = if version == Version::V5 { &[0] } else { &[] };
@@ -31,12 +32,12 @@ fn connect_bytes(version: Version, flags: u8, client_id: &str, will: Option<&str
 }
 
 async fn send_first_bytes(cluster: &TestCluster, version: Version, bytes: &[u8]) -> RawClient {
-    let mut client = RawClient::open_tcp(cluster.nodes[1].mqtt(), version).await.expect("a TCP connection");
-    client.send_raw(bytes).await.expect("bytes are sent");
+    let mut client = RawClient::open_tcp(cluster.nodes[1].mqtt(), version).await.expect("failed to connect");
+    client.send_raw(bytes).await.expect("failed to send bytes");
     client
 }
 
-/// The CONNACK's code before the connection closes; `None` without one.
+/// Waits for the connection to close, and returns the code of the CONNACK if there was one.
 async fn refusal_code(mut client: RawClient) -> Option<ReasonCode> {
     let code = match client.receive(HANG_TIMEOUT).await {
         Received::Packet(Packet::ConnAck(ack)) => ack.reason,
@@ -53,9 +54,9 @@ async fn subscribe_to_disconnects(cluster: &TestCluster) -> RawClient {
     watcher
 }
 
-/// The next event; `node` of it is the one that refused.
+/// Receives the next event, and asserts that it has this reason and names the refusing node.
 async fn expect_disconnected_event(cluster: &TestCluster, watcher: &mut RawClient, reason: &str) -> Value {
-    let event: Value = serde_json::from_slice(&watcher.next_message(HANG_TIMEOUT).await.payload).expect("JSON");
+    let event: Value = serde_json::from_slice(&watcher.next_message(HANG_TIMEOUT).await.payload).expect("invalid JSON");
     assert_eq!(string_field(&event, "reason"), reason, "{event}");
     assert_eq!(string_field(&event, "node"), cluster.nodes[1].event_name(), "{event}");
     event
@@ -99,7 +100,10 @@ async fn empty_client_id_is_refused_when_id_is_required() {
     for version in STRICT_VERSIONS {
         let client = send_first_bytes(&cluster, version, &connect_bytes(version, CLEAN_FLAG, "", None)).await;
         assert_eq!(refusal_code(client).await, Some(ReasonCode::ClientIdentifierNotValid), "{version:?}");
-        assert_eq!(string_field(&expect_disconnected_event(&cluster, &mut watcher, "client_id_required").await, "clientid"), "");
+        assert_eq!(
+            string_field(&expect_disconnected_event(&cluster, &mut watcher, "client_id_required").await, "clientid"),
+            ""
+        );
     }
 }
 
@@ -116,7 +120,7 @@ async fn persistent_3_1_1_session_needs_client_id() {
 async fn invalid_first_packet_causes_event_but_silent_socket_does_not() {
     let cluster = PROFILE.start(2).await;
     let mut watcher = subscribe_to_disconnects(&cluster).await;
-    drop(RawClient::open_tcp(cluster.nodes[1].mqtt(), Version::V5).await.expect("a TCP connection"));
+    drop(RawClient::open_tcp(cluster.nodes[1].mqtt(), Version::V5).await.expect("failed to connect"));
     for version in STRICT_VERSIONS {
         let client = send_first_bytes(&cluster, version, &[0xC0, 0x00]).await;
         assert_eq!(refusal_code(client).await, None);
@@ -136,7 +140,7 @@ async fn anonymous_clients_are_refused_and_reported_when_disabled() {
         let client = send_first_bytes(&cluster, version, &connect_bytes(version, CLEAN_FLAG, "anybody", None)).await;
         assert_eq!(refusal_code(client).await, Some(ReasonCode::BadUserNameOrPassword), "{version:?}");
     }
-    let told = rollcall_tests::patience::until("both are told of", HANG_TIMEOUT, || async {
+    let told = rollcall_tests::patience::until("both refusals have events", HANG_TIMEOUT, || async {
         let events = api.events_after(0).await;
         if events.len() == 2 { Ok(events) } else { Err(format!("{events:?}")) }
     })
@@ -158,11 +162,14 @@ async fn publish_to_events_topic_is_refused_or_disconnects() {
         } else {
             forger.publish_without_waiting(FORGED_TOPIC, b"{}").await;
         }
-        let goodbye = forger.wait_for_close(HANG_TIMEOUT).await.map(|goodbye| goodbye.reason);
-        assert_eq!(goodbye, (version == Version::V5).then_some(ReasonCode::NotAuthorized));
-        assert_eq!(string_field(&expect_disconnected_event(&cluster, &mut watcher, "not_authorized").await, "clientid"), "forger");
+        let disconnect = forger.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
+        assert_eq!(disconnect, (version == Version::V5).then_some(ReasonCode::NotAuthorized));
+        assert_eq!(
+            string_field(&expect_disconnected_event(&cluster, &mut watcher, "not_authorized").await, "clientid"),
+            "forger"
+        );
     }
-    // Where there is a word for it, the connection goes on.
+    // A 5.0 PUBACK can carry the refusal, so the connection stays open.
     let mut forger = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("forger")).await;
     forger.publish_without_waiting(FORGED_TOPIC, b"{}").await;
     let code = forger.wait_for("PUBACK", HANG_TIMEOUT, |packet| match packet {
@@ -179,9 +186,9 @@ async fn protocol_error_after_connect_is_reported_with_detail() {
     let mut watcher = subscribe_to_disconnects(&cluster).await;
     for version in STRICT_VERSIONS {
         let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::new(version, "clumsy")).await;
-        client.send_raw(&[0x36, 0x07, 0, 1, b'a', 0, 1, 0, b'x']).await.expect("a PUBLISH of QoS 3 is sent");
-        let goodbye = client.wait_for_close(HANG_TIMEOUT).await.map(|goodbye| goodbye.reason);
-        assert_eq!(goodbye, (version == Version::V5).then_some(ReasonCode::MalformedPacket));
+        client.send_raw(&[0x36, 0x07, 0, 1, b'a', 0, 1, 0, b'x']).await.expect("failed to send PUBLISH with QoS 3");
+        let disconnect = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
+        assert_eq!(disconnect, (version == Version::V5).then_some(ReasonCode::MalformedPacket));
         let event = expect_disconnected_event(&cluster, &mut watcher, "tcp_closed").await;
         assert!(!string_field(&event, "detail").is_empty() && u64_field(&event, "epoch") > 0, "{event}");
     }
@@ -208,7 +215,10 @@ async fn oversized_publish_closes_connection_or_is_dropped_if_configured() {
     let cluster = PROFILE.start_with(1, &[limit]).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("client")).await;
     client.publish_without_waiting("t", &large).await;
-    assert_eq!(client.wait_for_close(HANG_TIMEOUT).await.map(|goodbye| goodbye.reason), Some(ReasonCode::PacketTooLarge));
+    assert_eq!(
+        client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason),
+        Some(ReasonCode::PacketTooLarge)
+    );
 
     let cluster = PROFILE.start_with(1, &[limit, "listeners.tcp.oversize=drop"]).await;
     for version in STRICT_VERSIONS {
@@ -216,15 +226,15 @@ async fn oversized_publish_closes_connection_or_is_dropped_if_configured() {
         client.subscribe("t", QoS::ExactlyOnce).await;
         client.publish("t", &large, QoS::AtMostOnce).await;
         client.publish_without_waiting("t", &large).await;
-        let answer = client.wait_for("PUBACK", HANG_TIMEOUT, |packet| match packet {
+        let puback_reason = client.wait_for("PUBACK", HANG_TIMEOUT, |packet| match packet {
             Packet::PubAck(ack) => Some(ack.reason),
             _ => None,
         });
         let expected = if version == Version::V5 { ReasonCode::QuotaExceeded } else { ReasonCode::Success };
-        assert_eq!(answer.await, expected, "{version:?}");
+        assert_eq!(puback_reason.await, expected, "{version:?}");
         client.publish("t", b"small", QoS::ExactlyOnce).await;
         assert_eq!(&client.next_message(HANG_TIMEOUT).await.payload[..], b"small", "nothing large came before it");
-        client.send_raw(&[0x82, 0xFF, 0x7F]).await.expect("a large SUBSCRIBE is begun");
+        client.send_raw(&[0x82, 0xFF, 0x7F]).await.expect("failed to send start of oversized SUBSCRIBE");
         client.wait_for_close(HANG_TIMEOUT).await;
     }
 }

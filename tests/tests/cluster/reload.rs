@@ -1,4 +1,4 @@
-//! A configuration that is read anew while the node runs.
+//! Reloading the configuration of a running node.
 
 mod access;
 mod window;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::{ConnAck, Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::http::ApiClient;
 use rollcall_tests::patience::until;
@@ -23,14 +23,15 @@ use tokio::net::TcpStream;
 use crate::PROFILE;
 use crate::clients::QOS_0_PUBLISH;
 
-/// One node with a file that changes, and a client that is there all the time.
+/// One node with a configuration file that the test rewrites.
 struct ReloadFixture {
     cluster: TestCluster,
     file: PathBuf,
     values: BTreeMap<String, String>,
     api: ApiClient,
-    /// The keys that were seen to act.
+    /// The keys whose effect has been tested.
     tested_keys: BTreeSet<String>,
+    /// A client that must stay connected through all reloads.
     witness: RawClient,
 }
 
@@ -39,12 +40,12 @@ impl ReloadFixture {
         let cluster = PROFILE
             .start_customized(1, settings, |spec| {
                 let file = spec.data_dir.with_extension("toml");
-                std::fs::write(&file, "http.open = true\n").expect("the file is written");
+                std::fs::write(&file, "http.open = true\n").expect("failed to write file");
                 spec.file = Some(file);
                 spec.settings.push(format!("http.bind=0.0.0.0:{}", spec.http_port));
             })
             .await;
-        let file = cluster.nodes[0].spec.file.clone().expect("it has a file");
+        let file = cluster.nodes[0].spec.file.clone().expect("node has a configuration file");
         let witness = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("witness")).await;
         let api = cluster.nodes[0].api();
         let values = BTreeMap::from([("http.open".into(), "true".into())]);
@@ -53,22 +54,23 @@ impl ReloadFixture {
 
     fn write_file(&self) {
         let text: String = self.values.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
-        std::fs::write(&self.file, text).expect("the file is written");
+        std::fs::write(&self.file, text).expect("failed to write file");
     }
 
     async fn reload(&self) -> (StatusCode, Value) {
-        let answer = self.api.request(Method::POST, "/api/v1/reload", None).await;
-        let answer = answer.expect("an answer");
-        (answer.status(), answer.json().await.expect("JSON"))
+        let response = self.api.request(Method::POST, "/api/v1/reload", None).await;
+        let response = response.expect("HTTP request failed");
+        (response.status(), response.json().await.expect("invalid JSON"))
     }
 
-    /// Sets keys to values as TOML has them; each is told to be in force.
-    async fn set(&mut self, wanted: &[(&str, &str)]) {
-        self.values.extend(wanted.iter().map(|(key, value)| (key.to_string(), value.to_string())));
-        self.tested_keys.extend(wanted.iter().map(|(key, _)| key.to_string()));
-        self.assert_applied(wanted.iter().map(|(key, _)| *key).collect()).await;
+    /// Sets keys to TOML values, reloads, and asserts that all of them were applied.
+    async fn set(&mut self, values: &[(&str, &str)]) {
+        self.values.extend(values.iter().map(|(key, value)| (key.to_string(), value.to_string())));
+        self.tested_keys.extend(values.iter().map(|(key, _)| key.to_string()));
+        self.assert_applied(values.iter().map(|(key, _)| *key).collect()).await;
     }
 
+    /// Writes the file, reloads, and asserts that exactly `keys` were applied.
     async fn assert_applied(&self, mut keys: Vec<&str>) {
         keys.sort_unstable();
         self.write_file();
@@ -85,10 +87,10 @@ impl ReloadFixture {
         self.cluster.nodes[0].mqtt()
     }
 
-    /// What a new client of 5.0 is told; its keep alive is 60 s.
+    /// Connects a 5.0 client with a keep alive of 60 s, and returns its CONNACK.
     async fn connack(&self, client_id: &str) -> ConnAck {
         let connect = ClientOptions::v5(client_id).keep_alive(60);
-        RawClient::try_connect(self.mqtt(), &connect).await.expect("a CONNACK").1
+        RawClient::try_connect(self.mqtt(), &connect).await.expect("no CONNACK received").1
     }
 
     async fn connect_client(&self) -> RawClient {
@@ -96,10 +98,10 @@ impl ReloadFixture {
     }
 }
 
-/// The keys that the reference says a running node takes up, of one listener.
+/// Returns the keys that the configuration reference marks as reloadable, with `tcp` as the listener name.
 fn documented_reloadable_keys() -> BTreeSet<String> {
     let reference = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
-    let reference = std::fs::read_to_string(reference).expect("the reference is there");
+    let reference = std::fs::read_to_string(reference).expect("failed to read configuration reference");
     let rows = reference.lines().filter(|line| line.contains(" | reload | "));
     rows.filter_map(|row| row.split('`').nth(1)).map(|key| key.replace("NAME", "tcp")).collect()
 }
@@ -122,18 +124,18 @@ async fn check_connack_keys(fixture: &mut ReloadFixture) {
         ("access.anonymous", "false", |ack| ack.reason == ReasonCode::BadUserNameOrPassword),
         ("access.default", "\"deny\"", |ack| ack.reason == ReasonCode::NotAuthorized),
     ];
-    for (key, value, is_seen) in cases {
+    for (key, value, has_effect) in cases {
         let client_id = if key.ends_with("required") { "" } else { "a-client" };
         let before = fixture.connack(client_id).await;
-        assert!(!is_seen(&before), "{key} has not changed yet, and {before:?}");
+        assert!(!has_effect(&before), "{key} has not changed yet, and {before:?}");
         fixture.set(&[(key, value)]).await;
         let after = fixture.connack(client_id).await;
-        assert!(is_seen(&after), "{key} = {value}, and {after:?}");
+        assert!(has_effect(&after), "{key} = {value}, and {after:?}");
         fixture.unset(&[key]).await;
     }
 }
 
-/// With it go the defaults that are others for its devices.
+/// Changing the dialect also changes the keys for which it has other defaults.
 async fn check_dialect_key(fixture: &mut ReloadFixture) {
     let key = "listeners.tcp.dialect";
     let others = [
@@ -159,30 +161,39 @@ async fn check_dialect_key(fixture: &mut ReloadFixture) {
 
 async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
     fixture.set(&[("listeners.tcp.max_filter_bytes", "\"1KiB\"")]).await;
-    assert_eq!(fixture.connect_client().await.subscribe(&"x".repeat(200), QoS::AtLeastOnce).await, ReasonCode::QuotaExceeded);
+    assert_eq!(
+        fixture.connect_client().await.subscribe(&"x".repeat(200), QoS::AtLeastOnce).await,
+        ReasonCode::QuotaExceeded
+    );
     fixture.unset(&["listeners.tcp.max_filter_bytes"]).await;
     fixture.set(&[("listeners.tcp.max_filters", "1")]).await;
     let mut client = fixture.connect_client().await;
     assert_eq!(client.subscribe("one", QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
     assert_eq!(client.subscribe("two", QoS::AtLeastOnce).await, ReasonCode::QuotaExceeded);
     fixture.set(&[("listeners.tcp.max_topic_levels", "2")]).await;
-    assert_eq!(fixture.connect_client().await.subscribe("a/b/c", QoS::AtLeastOnce).await, ReasonCode::TopicFilterInvalid);
+    assert_eq!(
+        fixture.connect_client().await.subscribe("a/b/c", QoS::AtLeastOnce).await,
+        ReasonCode::TopicFilterInvalid
+    );
     fixture.unset(&["listeners.tcp.max_filters", "listeners.tcp.max_topic_levels"]).await;
 
     fixture.set(&[("listeners.tcp.max_packet", "\"1KiB\""), ("listeners.tcp.oversize", "\"drop\"")]).await;
     let mut client = fixture.connect_client().await;
-    assert!(!client.try_publish("t", &[0; 4 << 10]).await, "it is not taken");
+    assert!(!client.try_publish("t", &[0; 4 << 10]).await, "the oversized message is refused");
     client.ping().await;
     client.disconnect().await;
     fixture.unset(&["listeners.tcp.max_packet", "listeners.tcp.oversize"]).await;
 
     fixture.set(&[("listeners.tcp.keep_alive_grace", "\"+30s\"")]).await;
     let mut silent = RawClient::connect(fixture.mqtt(), &ClientOptions::v5("silent").keep_alive(1)).await;
-    assert!(!silent.is_closed_within(Duration::from_secs(3)).await, "it would be closed after 1.5 s");
+    assert!(!silent.is_closed_within(Duration::from_secs(3)).await, "without the grace, the timeout is 1.5 s");
 
     fixture.set(&[("session.connect_timeout", "\"500ms\"")]).await;
-    let mut mute = RawClient::open_tcp(fixture.mqtt(), Version::V5).await.expect("a connection");
-    assert!(mute.is_closed_within(PROFILE.deadline(Duration::from_secs(5))).await, "it would be closed after 10 s");
+    let mut mute = RawClient::open_tcp(fixture.mqtt(), Version::V5).await.expect("failed to connect");
+    assert!(
+        mute.is_closed_within(PROFILE.deadline(Duration::from_secs(5))).await,
+        "without the change, the timeout is 10 s"
+    );
     fixture.unset(&["session.connect_timeout"]).await;
 
     fixture.set(&[("session.expiry_max", "\"1s\"")]).await;
@@ -196,8 +207,8 @@ async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
     drop(RawClient::connect(fixture.mqtt(), &marker).await);
     assert_eq!(fixture.witness.next_message(2 * HANG_TIMEOUT).await.topic, "expired");
     for options in &stay {
-        let (client, ack) = RawClient::try_connect(fixture.mqtt(), options).await.expect("a CONNACK");
-        assert!(!ack.session_present, "it was to last for ever, and may last a second");
+        let (client, ack) = RawClient::try_connect(fixture.mqtt(), options).await.expect("no CONNACK received");
+        assert!(!ack.session_present, "the session expiry is capped at one second");
         client.disconnect().await;
     }
 
@@ -211,7 +222,7 @@ async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
     assert!(message.properties.is_none_or(|properties| properties.topic_alias.is_none()));
     fixture.witness.subscribe("t", QoS::AtMostOnce).await;
 
-    // The witness is there.
+    // Leave only the witness connected.
     client.disconnect().await;
     silent.disconnect().await;
     until("the clients are gone", HANG_TIMEOUT, || async {
@@ -222,17 +233,17 @@ async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
     .await;
     fixture.set(&[("listeners.tcp.max_connections", "1")]).await;
     let refused = RawClient::try_connect(fixture.mqtt(), &ClientOptions::v5("second")).await;
-    assert!(refused.is_err(), "it is closed on accept");
+    assert!(refused.is_err(), "the connection is closed on accept");
     fixture.unset(&["listeners.tcp.max_connections"]).await;
 }
 
 /// Causes 50 refusals, and counts their events once there are `at_least` of them.
 async fn count_refusal_events(fixture: &mut ReloadFixture, at_least: usize) -> usize {
     let api = fixture.cluster.nodes[0].api();
-    let before = api.last_seq().await.expect("a position");
+    let before = api.last_seq().await.expect("failed to get last event seq");
     for _ in 0..50 {
-        let mut client = RawClient::open_tcp(fixture.mqtt(), Version::V5).await.expect("a connection");
-        client.send_raw(&[0xC0, 0x00]).await.expect("a PINGREQ is sent");
+        let mut client = RawClient::open_tcp(fixture.mqtt(), Version::V5).await.expect("failed to connect");
+        client.send_raw(&[0xC0, 0x00]).await.expect("failed to send PINGREQ");
         client.wait_for_close(HANG_TIMEOUT).await;
     }
     // This client's events follow those of the refusals in the log.
@@ -245,30 +256,35 @@ async fn count_refusal_events(fixture: &mut ReloadFixture, at_least: usize) -> u
     .await
 }
 
-/// Who names a user need not show its password where nobody looks at passwords.
+/// Checks the listener's authentication methods and `access.sessions_per_client`.
+///
+/// A known user needs no password on a listener that does not check passwords.
 async fn check_authentication_keys(fixture: &mut ReloadFixture) {
     let user = json!({ "password": "secret" });
     let entered = fixture.cluster.nodes[0].api().request(Method::PUT, "/api/v1/users/eve", Some(&user)).await;
-    assert_eq!(entered.expect("an answer").status(), StatusCode::CREATED);
+    assert_eq!(entered.expect("HTTP request failed").status(), StatusCode::CREATED);
     let named = ClientOptions::v5("named").username("eve");
-    let answer = async |fixture: &ReloadFixture| RawClient::try_connect(fixture.mqtt(), &named).await.expect("a CONNACK").1.reason;
-    assert_eq!(answer(fixture).await, ReasonCode::BadUserNameOrPassword);
+    let connack_reason = async |fixture: &ReloadFixture| {
+        RawClient::try_connect(fixture.mqtt(), &named).await.expect("no CONNACK received").1.reason
+    };
+    assert_eq!(connack_reason(fixture).await, ReasonCode::BadUserNameOrPassword);
     fixture.set(&[("listeners.tcp.authentication", "[\"jwt\"]")]).await;
-    assert_eq!(answer(fixture).await, ReasonCode::Success);
+    assert_eq!(connack_reason(fixture).await, ReasonCode::Success);
     fixture.unset(&["listeners.tcp.authentication"]).await;
 
     let entered = fixture.cluster.nodes[0].api().request(Method::PUT, "/api/v1/clients/eve", Some(&json!({}))).await;
-    assert_eq!(entered.expect("an answer").status(), StatusCode::CREATED);
+    assert_eq!(entered.expect("HTTP request failed").status(), StatusCode::CREATED);
     let eve = |client_id: &str| ClientOptions::v5(client_id).credentials("eve", "secret");
     let _first = RawClient::connect(fixture.mqtt(), &eve("first")).await;
-    let second =
-        async |fixture: &ReloadFixture| RawClient::try_connect(fixture.mqtt(), &eve("second")).await.expect("a CONNACK").1.reason;
+    let second = async |fixture: &ReloadFixture| {
+        RawClient::try_connect(fixture.mqtt(), &eve("second")).await.expect("no CONNACK received").1.reason
+    };
     assert_eq!(second(fixture).await, ReasonCode::QuotaExceeded);
     fixture.set(&[("access.sessions_per_client", "2")]).await;
     assert_eq!(second(fixture).await, ReasonCode::Success);
 }
 
-/// Clients that come or publish faster than they may.
+/// Checks the limits on connect and publish rates.
 async fn check_rate_limit_keys(fixture: &mut ReloadFixture) {
     for key in ["node.connect_rate", "listeners.tcp.connect_rate"] {
         fixture.set(&[(key, "1")]).await;
@@ -286,13 +302,13 @@ async fn check_rate_limit_keys(fixture: &mut ReloadFixture) {
         let (limit, size) = if key.ends_with("bytes") { ("\"1KiB\"", 200) } else { ("5", 1) };
         fixture.set(&[(key, limit)]).await;
         let mut client = fixture.connect_client().await;
-        let began = Instant::now();
+        let started = Instant::now();
         for _ in 0..8 {
             client.publish("t", &vec![0; size], QoS::AtMostOnce).await;
         }
         client.ping().await;
-        let took = began.elapsed();
-        assert!(took >= Duration::from_millis(400), "{key}: {took:?} for three more than there may be in a second");
+        let took = started.elapsed();
+        assert!(took >= Duration::from_millis(400), "{key}: three messages above the rate took only {took:?}");
         fixture.unset(&[key]).await;
     }
     let own = ("listeners.tcp.client_publish_rate", "5");
@@ -300,8 +316,11 @@ async fn check_rate_limit_keys(fixture: &mut ReloadFixture) {
     let mut watcher = RawClient::connect(fixture.mqtt(), &ClientOptions::v5("watcher")).await;
     watcher.subscribe("t", QoS::AtMostOnce).await;
     let mut client = fixture.connect_client().await;
-    client.send_raw(&QOS_0_PUBLISH.repeat(8)).await.expect("messages are sent");
-    assert_eq!(client.wait_for_close(HANG_TIMEOUT).await.expect("it is told").reason, ReasonCode::QuotaExceeded);
+    client.send_raw(&QOS_0_PUBLISH.repeat(8)).await.expect("failed to send messages");
+    assert_eq!(
+        client.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT").reason,
+        ReasonCode::QuotaExceeded
+    );
     for _ in 0..5 {
         watcher.next_message(HANG_TIMEOUT).await;
     }
@@ -333,7 +352,7 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
     assert!((1..=25).contains(&few), "{few} events of 50");
     fixture.set(&[("events.refusal_rate", "1000000")]).await;
     let all = count_refusal_events(&mut fixture, 50).await;
-    assert_eq!(all, 50, "as many as are refused");
+    assert_eq!(all, 50, "one event per refusal");
 
     assert!(accepts_websocket_upgrade(ws, "/mqtt").await && !accepts_websocket_upgrade(ws, "/elsewhere").await);
     fixture.set(&[("listeners.ws.path", "\"/elsewhere\"")]).await;
@@ -356,13 +375,13 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
     assert_eq!(
         seen.collect::<BTreeSet<_>>(),
         documented_reloadable_keys(),
-        "the keys that the reference says change, and those seen to"
+        "the tested keys must be those that the reference marks as reloadable"
     );
     fixture.witness.ping().await;
     check_drain_keys(fixture).await;
 }
 
-/// The node's HTTP can be reached by others.
+/// Checks the HTTP tokens and `http.open`, on a node whose API is not bound to loopback only.
 async fn check_http_token_keys(fixture: &mut ReloadFixture) {
     let node = &fixture.cluster.nodes[0];
     let nobody = node.api();
@@ -375,7 +394,7 @@ async fn check_http_token_keys(fixture: &mut ReloadFixture) {
     check_sign_in_keys(fixture).await;
     fixture.unset(&["http.viewer_token", "http.metrics_token"]).await;
     assert!(viewer.get("cluster").await.is_err_and(|error| error.contains("401")));
-    // What makes it open must be said before it is.
+    // Removing the last token is refused unless `http.open` is set.
     fixture.unset(&["http.open"]).await;
     fixture.values.remove("http.token");
     fixture.write_file();
@@ -391,13 +410,13 @@ async fn check_http_token_keys(fixture: &mut ReloadFixture) {
     fixture.api = nobody;
 }
 
-/// An administrator asks, as `live` does.
+/// Checks the operator token and the sign-in keys. The fixture's API client must have the admin token.
 async fn check_sign_in_keys(fixture: &mut ReloadFixture) {
     let operator = fixture.cluster.nodes[0].api().with_token("o");
     fixture.set(&[("http.operator_token", "\"o\""), ("http.session", "\"1h\"")]).await;
     assert!(operator.get("retained").await.is_ok());
-    let answer = operator.request(Method::POST, "/api/v1/signin", None).await.expect("an answer");
-    let cookie = answer.headers()["set-cookie"].to_str().expect("text").to_owned();
+    let response = operator.request(Method::POST, "/api/v1/signin", None).await.expect("HTTP request failed");
+    let cookie = response.headers()["set-cookie"].to_str().expect("invalid UTF-8").to_owned();
     assert!(cookie.contains("Max-Age=3600") || cookie.contains("Max-Age=3599"), "{cookie}");
     let provider = [
         ("http.oidc.issuer", "\"https://login.example.org\""),
@@ -412,45 +431,45 @@ async fn check_sign_in_keys(fixture: &mut ReloadFixture) {
         ("http.oidc.ca", "\"ca.pem\""),
     ];
     fixture.set(&provider).await;
-    assert_eq!(operator.get("signin").await.expect("an answer")["provider"], "login.example.org");
+    assert_eq!(operator.get("signin").await.expect("HTTP request failed")["provider"], "login.example.org");
     fixture.unset(&provider.map(|(key, _)| key)).await;
-    assert!(operator.get("signin").await.expect("an answer")["provider"].is_null());
+    assert!(operator.get("signin").await.expect("HTTP request failed")["provider"].is_null());
     fixture.unset(&["http.operator_token", "http.session"]).await;
 }
 
-/// One client in a second would be too few for eleven: they are told in time all the same, and not at once.
+/// Checks that the drain is paced but ends by `drain.timeout`, although one client per second is too slow for eleven.
 async fn check_drain_keys(mut fixture: ReloadFixture) {
     let mut clients = Vec::new();
     for number in 0..10 {
         clients.push(RawClient::connect(fixture.mqtt(), &ClientOptions::v5(format!("drained-{number}"))).await);
     }
-    let began = Instant::now();
+    let started = Instant::now();
     fixture.cluster.nodes[0].terminate();
     assert!(fixture.cluster.nodes[0].wait_for_exit(HANG_TIMEOUT).await.success());
-    let took = began.elapsed();
+    let took = started.elapsed();
     assert!((Duration::from_millis(1_500)..PROFILE.deadline(Duration::from_secs(8))).contains(&took), "{took:?}");
-    let mut told = usize::from(fixture.witness.wait_for_close(HANG_TIMEOUT).await.is_some());
+    let mut disconnect_count = usize::from(fixture.witness.wait_for_close(HANG_TIMEOUT).await.is_some());
     for client in &mut clients {
-        told += usize::from(client.wait_for_close(HANG_TIMEOUT).await.is_some());
+        disconnect_count += usize::from(client.wait_for_close(HANG_TIMEOUT).await.is_some());
     }
-    assert_eq!(told, 11, "each is told");
+    assert_eq!(disconnect_count, 11, "every client gets a DISCONNECT");
 }
 
 async fn accepts_websocket_upgrade(ws: SocketAddr, path: &str) -> bool {
-    let mut stream = TcpStream::connect(ws).await.expect("a connection");
+    let mut stream = TcpStream::connect(ws).await.expect("failed to connect");
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: {ws}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
          Sec-WebSocket-Protocol: mqtt\r\nSec-WebSocket-Key: AAECAwQFBgcICQoLDA0ODw==\r\n\r\n"
     );
-    stream.write_all(request.as_bytes()).await.expect("sent");
+    stream.write_all(request.as_bytes()).await.expect("failed to send");
     let mut status = [0; 12];
     stream.read_exact(&mut status).await.is_ok() && status.ends_with(b" 101")
 }
 
 async fn accepts_proxied_client(address: SocketAddr) -> bool {
-    let mut client = RawClient::open_tcp(address, Version::V5).await.expect("a connection");
+    let mut client = RawClient::open_tcp(address, Version::V5).await.expect("failed to connect");
     let header = b"PROXY TCP4 192.0.2.7 192.0.2.8 40000 1883\r\n";
-    // It may be closed by then.
+    // The node may have closed the connection already.
     let _ = client.send_raw(header).await;
     let _ = client.send(&Packet::Connect(Box::new(ClientOptions::v5("device").to_packet()))).await;
     matches!(client.receive(HANG_TIMEOUT).await, Received::Packet(Packet::ConnAck(ack)) if ack.reason == ReasonCode::Success)
@@ -465,19 +484,19 @@ async fn invalid_reload_changes_nothing_and_restart_only_keys_are_reported() {
         fixture.write_file();
     };
     let max_qos = ("listeners.tcp.max_qos", "1");
-    for (wrong, says) in [
+    for (invalid, expected_error) in [
         (("listeners.tcp.max_quos", "1"), "did you mean listeners.tcp.max_qos"),
         (("drain.timeout", "\"soon\""), "drain.timeout"),
         (("listeners.tcp.max_packet", "\"8MiB\""), "inbox.max_bytes"),
         (("this is", "not TOML"), "TOML"),
     ] {
-        set(&mut fixture, &[max_qos, wrong]);
+        set(&mut fixture, &[max_qos, invalid]);
         let (status, problem) = fixture.reload().await;
         assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{problem}");
-        assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains(says)), "{problem}");
-        assert_eq!(fixture.connack("client").await.properties.maximum_qos, None, "nothing was changed by {wrong:?}");
+        assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains(expected_error)), "{problem}");
+        assert_eq!(fixture.connack("client").await.properties.maximum_qos, None, "nothing was changed by {invalid:?}");
     }
-    // What can be changed contradicts what is in force and cannot.
+    // A reloadable value conflicts with the running value of a key that needs a restart.
     set(&mut fixture, &[max_qos, ("inbox.max_bytes", "\"16MiB\""), ("listeners.tcp.max_packet", "\"8MiB\"")]);
     let (status, problem) = fixture.reload().await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{problem}");
@@ -491,12 +510,15 @@ async fn invalid_reload_changes_nothing_and_restart_only_keys_are_reported() {
             ("listeners.new.bind", "\"127.0.0.1:1\""),
         ],
     );
-    let (status, told) = fixture.reload().await;
-    assert_eq!(status, StatusCode::OK, "{told}");
-    assert_eq!(told["applied"], json!(["listeners.tcp.max_qos"]));
-    assert_eq!(told["only_seeds"], json!(["limits.max_connections"]));
-    let restart = told["needs_restart"].as_array().expect("a list");
-    assert!(restart.contains(&json!("inbox.max_messages")) && restart.contains(&json!("listeners.new.bind")), "{told}");
+    let (status, report) = fixture.reload().await;
+    assert_eq!(status, StatusCode::OK, "{report}");
+    assert_eq!(report["applied"], json!(["listeners.tcp.max_qos"]));
+    assert_eq!(report["only_seeds"], json!(["limits.max_connections"]));
+    let restart = report["needs_restart"].as_array().expect("expected a list");
+    assert!(
+        restart.contains(&json!("inbox.max_messages")) && restart.contains(&json!("listeners.new.bind")),
+        "{report}"
+    );
     assert_eq!(fixture.connack("client").await.properties.maximum_qos, Some(QoS::AtLeastOnce));
     fixture.witness.ping().await;
 }

@@ -1,4 +1,4 @@
-//! A resumed session gives its client no subscription and no stored message that it could not have now.
+//! Resuming a session gives a client no subscription or queued message that it is not authorized for now.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{BCRYPT_HASH, delete, connack_reason, put, user_options};
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::access::{BCRYPT_HASH, connack_reason, delete, put, user_options};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::receiver::WebhookReceiver;
@@ -42,18 +42,26 @@ async fn subscribe_and_disconnect(cluster: &TestCluster, options: &ClientOptions
 }
 
 async fn publish(cluster: &TestCluster, message: Value) {
-    let answer = cluster.nodes[0].api().request(Method::POST, "/api/v1/publish", Some(&message)).await;
-    assert_eq!(answer.expect("an answer").status(), StatusCode::OK, "{message}");
+    let response = cluster.nodes[0].api().request(Method::POST, "/api/v1/publish", Some(&message)).await;
+    assert_eq!(response.expect("HTTP request failed").status(), StatusCode::OK, "{message}");
 }
 
-/// The topics of the messages that the client gets when it resumes the session, and the filters that it then has.
+/// Resumes the session, and returns the topics of the delivered messages and the session's remaining filters.
 async fn resume_session(cluster: &TestCluster, options: &ClientOptions) -> (Vec<String>, Vec<Value>) {
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), options).await;
     publish(cluster, json!({ "topic": "end", "payload": "end", "client_id": options.client_id })).await;
     let topics = client.messages_before(b"end").await.iter().map(|message| message.topic.to_string()).collect();
-    let session = cluster.nodes[0].api().session(&options.client_id).await.expect("a session");
+    let session = cluster.nodes[0].api().session(&options.client_id).await.expect("session not found");
     client.disconnect().await;
-    (topics, session["subscriptions"].as_array().expect("a list").iter().map(|it| it["filter"].clone()).collect())
+    (
+        topics,
+        session["subscriptions"]
+            .as_array()
+            .expect("expected a list")
+            .iter()
+            .map(|subscription| subscription["filter"].clone())
+            .collect(),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -85,13 +93,13 @@ async fn queued_messages_are_reauthorized_on_resume() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn http_backend_reauthorizes_resumed_subscriptions_and_its_outage_loses_nothing() {
     let status = Arc::new(AtomicU16::new(200));
-    let answered = status.clone();
+    let response_status = status.clone();
     let acl = WebhookReceiver::start_responding(move |call| {
-        let asked: Value = serde_json::from_slice(&call.body).expect("JSON");
-        let owner = asked["topic"].as_str().and_then(|topic| topic.split('/').next());
-        let result = if owner == asked["username"].as_str() || owner == Some("news") { "allow" } else { "deny" };
+        let request: Value = serde_json::from_slice(&call.body).expect("invalid JSON");
+        let owner = request["topic"].as_str().and_then(|topic| topic.split('/').next());
+        let result = if owner == request["username"].as_str() || owner == Some("news") { "allow" } else { "deny" };
         (
-            StatusCode::from_u16(answered.load(Ordering::SeqCst)).expect("a status"),
+            StatusCode::from_u16(response_status.load(Ordering::SeqCst)).expect("failed to get status"),
             json!({ "result": result }).to_string(),
         )
     })

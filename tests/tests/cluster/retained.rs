@@ -1,4 +1,4 @@
-//! Retained messages: kept by a majority, the same on every node, there for whoever subscribes after the PUBACK (P3).
+//! Retained messages are stored by a majority and visible to any subscriber on any node after the PUBACK (P3).
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use reqwest::Method;
 use rollcall_proto::packet::{Packet, Publish, QoS, RetainHandling, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
-use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use serde_json::{Value, json};
 
 use crate::PROFILE;
@@ -20,7 +20,7 @@ fn retained(topic: &str, payload: &str) -> Publish {
 async fn assert_no_packet(client: &mut RawClient) {
     match client.receive(QUIET_PERIOD).await {
         Received::TimedOut => {}
-        other => panic!("{other:?} came where nothing is due"),
+        other => panic!("unexpected {other:?}"),
     }
 }
 
@@ -54,7 +54,7 @@ async fn retained_messages_survive_restart_and_match_wildcards_until_deleted() {
     cluster.kill_all();
     cluster.nodes.iter_mut().for_each(|node| node.spawn());
     cluster.wait_until_all_ready().await;
-    // To a clean session and, by its inbox, to a persistent one.
+    // A persistent session gets them through its inbox, a clean one directly.
     for (node, options) in [(1, ClientOptions::v5("clean")), (2, ClientOptions::v311("durable").persistent())] {
         let mut subscriber = RawClient::connect(cluster.nodes[node].mqtt(), &options).await;
         subscriber.subscribe("kept/+/state", QoS::AtLeastOnce).await;
@@ -62,9 +62,9 @@ async fn retained_messages_survive_restart_and_match_wildcards_until_deleted() {
         for _ in 1..TOPICS {
             let message = subscriber.next_message(HANG_TIMEOUT).await;
             assert!(message.retain);
-            let payload = String::from_utf8(message.payload.to_vec()).expect("a number");
+            let payload = String::from_utf8(message.payload.to_vec()).expect("expected a number");
             assert_eq!(&*message.topic, format!("kept/{payload}/state"));
-            found.push(payload.parse::<usize>().expect("a number"));
+            found.push(payload.parse::<usize>().expect("expected a number"));
         }
         found.sort_unstable();
         assert_eq!(found, (1..TOPICS).collect::<Vec<_>>());
@@ -82,13 +82,15 @@ async fn persistent_session_gets_more_retained_messages_than_inbox_holds() {
     let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &options).await;
     subscriber.subscribe("many/+", QoS::AtLeastOnce).await;
     let mut found = Vec::new();
-    while let Some(message) = subscriber.try_next_message(if found.len() < TOPICS { HANG_TIMEOUT } else { QUIET_PERIOD }).await {
+    while let Some(message) =
+        subscriber.try_next_message(if found.len() < TOPICS { HANG_TIMEOUT } else { QUIET_PERIOD }).await
+    {
         found.push(message.topic.to_string());
     }
-    let came = found.len();
+    let received = found.len();
     found.sort_unstable();
     found.dedup();
-    assert_eq!((came, found.len()), (TOPICS, TOPICS), "each once");
+    assert_eq!((received, found.len()), (TOPICS, TOPICS), "each message arrives once");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -125,12 +127,12 @@ async fn later_message_does_not_overtake_retained_message() {
             properties: None,
             payload: Bytes::copy_from_slice(&number.to_be_bytes()),
         };
-        publisher.send(&Packet::Publish(publish)).await.expect("PUBLISH is sent");
+        publisher.send(&Packet::Publish(publish)).await.expect("failed to send PUBLISH");
     }
     for number in 0..100_u32 {
         let message = subscriber.next_message(HANG_TIMEOUT).await;
         assert_eq!(message.payload, number.to_be_bytes()[..]);
-        assert!(!message.retain, "a live message is as published only for those who ask [MQTT-3.3.1-12]");
+        assert!(!message.retain, "a live message keeps RETAIN only with Retain As Published [MQTT-3.3.1-12]");
     }
 }
 
@@ -147,31 +149,33 @@ async fn api_lists_retained_messages_in_order_and_deletes_by_filter() {
     let mut found = Vec::new();
     let mut cursor = String::new();
     loop {
-        let page = api.get(&format!("retained?filter=room/%23&limit=70{cursor}")).await.expect("a page");
-        for item in page["items"].as_array().expect("items") {
+        let page = api.get(&format!("retained?filter=room/%23&limit=70{cursor}")).await.expect("failed to get page");
+        for item in page["items"].as_array().expect("missing items") {
             assert_eq!((&item["payload"], &item["clientid"]), (&item["topic"], &json!("publisher")));
-            found.push(item["topic"].as_str().expect("a topic").to_owned());
+            found.push(item["topic"].as_str().expect("missing topic").to_owned());
         }
         let Some(next) = page["next"].as_str() else { break };
         cursor = format!("&cursor={next}");
     }
     assert_eq!(found, expected);
-    let roof = api.get("retained?filter=roof").await.expect("one message");
-    let is_told = |field: &str, value: Value| assert_eq!(roof["items"][0][field], value, "{roof}");
-    is_told("payload", json!("/wA="));
-    is_told("encoding", json!("base64"));
+    let roof = api.get("retained?filter=roof").await.expect("failed to get retained message");
+    let assert_field = |field: &str, value: Value| assert_eq!(roof["items"][0][field], value, "{roof}");
+    assert_field("payload", json!("/wA="));
+    assert_field("encoding", json!("base64"));
 
     let mut subscriber = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("subscriber")).await;
     subscriber.subscribe("room/7/state", QoS::AtLeastOnce).await;
     assert!(subscriber.next_message(HANG_TIMEOUT).await.retain);
-    let cleared = api.request(Method::DELETE, "/api/v1/retained?filter=room/%23", None).await.expect("an answer");
-    assert_eq!(cleared.json::<Value>().await.expect("JSON"), json!({ "cleared": TOPICS, "more": false }));
-    assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload, b""[..], "it is told");
-    let rest = cluster.nodes[2].api().get("retained").await.expect("a page");
+    let cleared =
+        api.request(Method::DELETE, "/api/v1/retained?filter=room/%23", None).await.expect("HTTP request failed");
+    assert_eq!(cleared.json::<Value>().await.expect("invalid JSON"), json!({ "cleared": TOPICS, "more": false }));
+    assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload, b""[..], "subscribers get the deletion");
+    let rest = cluster.nodes[2].api().get("retained").await.expect("failed to get page");
     assert_eq!(rest["items"].as_array().map(Vec::len), Some(1), "{rest}");
     for (method, query) in [(Method::DELETE, ""), (Method::GET, "?filter=a/%23/b"), (Method::GET, "?filter=$share/a/b")]
     {
-        let refused = api.request(method, &format!("/api/v1/retained{query}"), None).await.expect("an answer");
+        let refused =
+            api.request(method, &format!("/api/v1/retained{query}"), None).await.expect("HTTP request failed");
         assert_eq!(refused.status(), 400, "{query}");
     }
 }

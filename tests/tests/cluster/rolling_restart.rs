@@ -1,4 +1,4 @@
-//! A rolling restart loses nothing that was acknowledged (P9), whether its client was there or not.
+//! A rolling restart loses no acknowledged message (P9), whether or not the subscriber is online.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::patience::until;
 
 use crate::PROFILE;
@@ -14,7 +14,7 @@ use crate::PROFILE;
 const TOPIC: &str = "while/we/restart";
 const MIN_MESSAGES: u32 = 50;
 
-/// Publishes number after number, each until some node has acknowledged it; how many those were.
+/// Publishes consecutive numbers, retrying each on the next node until it is acknowledged. Returns how many were.
 async fn publish_with_failover(nodes: Vec<SocketAddr>, is_done: Arc<AtomicBool>) -> u32 {
     let mut number: u32 = 0;
     let mut nodes = nodes.into_iter().cycle();
@@ -50,22 +50,28 @@ async fn offline_session_gets_all_messages_after_rolling_restart() {
     let nodes = cluster.nodes.iter().map(|node| node.mqtt()).collect();
     let publishing = tokio::spawn(publish_with_failover(nodes, is_done.clone()));
     for node in 0..3 {
-        let mut there = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(format!("there-{node}"))).await;
+        let mut there =
+            RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(format!("there-{node}"))).await;
         cluster.nodes[node].terminate();
-        let told = there.wait_for_close(2 * HANG_TIMEOUT).await.expect("a DISCONNECT");
-        assert!([ReasonCode::UseAnotherServer, ReasonCode::ServerShuttingDown].contains(&told.reason), "{told:?}");
+        let disconnect = there.wait_for_close(2 * HANG_TIMEOUT).await.expect("closed without DISCONNECT");
+        assert!(
+            [ReasonCode::UseAnotherServer, ReasonCode::ServerShuttingDown].contains(&disconnect.reason),
+            "{disconnect:?}"
+        );
         assert!(cluster.nodes[node].wait_for_exit(2 * HANG_TIMEOUT).await.success(), "node-{node} drains cleanly");
         cluster.nodes[node].spawn();
         cluster.wait_until_all_ready().await;
     }
     is_done.store(true, Ordering::Relaxed);
-    let acknowledged = publishing.await.expect("the publisher ends");
-    let (mut client, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &away).await.expect("a CONNACK");
+    let acknowledged = publishing.await.expect("publisher task failed");
+    let (mut client, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &away).await.expect("no CONNACK received");
     assert!(ack.session_present);
     let mut expected = 0;
     while expected < acknowledged {
-        let number = u32::from_be_bytes(client.next_message(HANG_TIMEOUT).await.payload[..].try_into().expect("a number"));
-        // What was published again because its PUBACK was lost comes twice.
+        let number = u32::from_be_bytes(
+            client.next_message(HANG_TIMEOUT).await.payload[..].try_into().expect("expected a number"),
+        );
+        // A message that was republished because its PUBACK was lost arrives twice.
         assert!(number <= expected, "{expected} is missing: {number} came");
         expected = expected.max(number + 1);
     }

@@ -1,11 +1,11 @@
-//! Shared subscriptions: of all members, wherever they are connected, each message reaches one [MQTT 5.0 §4.8.2].
+//! Shared subscriptions: each message reaches one member, whichever nodes the members use [MQTT 5.0 §4.8.2].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::profile::SHORT_LEASES;
@@ -14,7 +14,7 @@ use crate::PROFILE;
 
 const JOBS_FILTER: &str = "$share/workers/jobs/+";
 
-/// A member that also hears when everything was published.
+/// Connects a member that also subscribes to `done/+`, where publishers announce that they have finished.
 async fn connect_member(cluster: &TestCluster, node: usize, options: &ClientOptions) -> RawClient {
     let mut client = RawClient::connect(cluster.nodes[node].mqtt(), options).await;
     assert_eq!(client.subscribe(JOBS_FILTER, QoS::ExactlyOnce).await, ReasonCode::GrantedQoS2);
@@ -22,7 +22,7 @@ async fn connect_member(cluster: &TestCluster, node: usize, options: &ClientOpti
     client
 }
 
-/// The jobs that come, acknowledged, until so many publishers are done.
+/// Receives and acknowledges jobs until this many publishers have finished.
 async fn receive_jobs_until_done(member: &mut RawClient, publishers: usize) -> Vec<String> {
     let mut jobs = Vec::new();
     let mut done = 0;
@@ -64,10 +64,15 @@ async fn messages_are_spread_evenly_and_reach_one_member_each() {
     let mut all = Vec::new();
     for (index, member) in members.iter_mut().enumerate() {
         let jobs = receive_jobs_until_done(member, 3).await;
-        assert!((20..=40).contains(&jobs.len()), "member {index} of 6 got {} of {}", jobs.len(), 3 * MESSAGES_PER_PUBLISHER);
+        assert!(
+            (20..=40).contains(&jobs.len()),
+            "member {index} of 6 got {} of {}",
+            jobs.len(),
+            3 * MESSAGES_PER_PUBLISHER
+        );
         all.extend(jobs);
     }
-    all.sort_by_key(|job| job.parse::<usize>().expect("a number"));
+    all.sort_by_key(|job| job.parse::<usize>().expect("expected a number"));
     assert_eq!(all, number_strings(0..3 * MESSAGES_PER_PUBLISHER));
 }
 
@@ -81,7 +86,7 @@ async fn unacknowledged_and_unsent_messages_of_leaving_member_are_redistributed(
     publisher
         .publish_all((0..MESSAGES).map(|number| new_publish("jobs/left", number.to_string(), QoS::AtLeastOnce)))
         .await;
-    // It acknowledges three, and then no more.
+    // The leaving member acknowledges only three messages.
     let mut kept = Vec::new();
     for _ in 0..3 {
         kept.push(String::from_utf8_lossy(&leaving.next_message(HANG_TIMEOUT).await.payload).into_owned());
@@ -92,14 +97,14 @@ async fn unacknowledged_and_unsent_messages_of_leaving_member_are_redistributed(
     while all.len() < MESSAGES {
         all.push(String::from_utf8_lossy(&staying.next_message(HANG_TIMEOUT).await.payload).into_owned());
     }
-    all.sort_by_key(|job| job.parse::<usize>().expect("a number"));
+    all.sort_by_key(|job| job.parse::<usize>().expect("expected a number"));
     assert_eq!(all, number_strings(0..MESSAGES));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_bypass_stalled_member() {
     const MESSAGES: usize = PROFILE.size(1_500, 4_000);
-    /// What the stuck one was sent before it was seen to be stuck.
+    /// How many messages a member may be sent before it is detected as stalled.
     const MAX_SENT_TO_STALLED: usize = 300;
     let cluster = PROFILE.start_with(3, &["inbox.max_messages=1000"]).await;
     let live = connect_member(&cluster, 0, &ClientOptions::v5("stuck")).await;
@@ -113,7 +118,7 @@ async fn messages_bypass_stalled_member() {
         publisher.publish("done/1", b"", QoS::AtLeastOnce).await;
     });
     let jobs = receive_jobs_until_done(&mut working, 1).await;
-    publishing.await.expect("all is published");
+    publishing.await.expect("publisher task failed");
     assert!(jobs.len() >= MESSAGES - 2 * MAX_SENT_TO_STALLED, "{} of {MESSAGES} came", jobs.len());
     drop((live, durable));
 }
@@ -156,8 +161,8 @@ async fn offline_member_gets_messages_only_if_no_member_is_online() {
         publisher.publish("jobs/a", number.to_string().as_bytes(), QoS::AtLeastOnce).await;
     }
     publisher.publish("done/1", b"", QoS::AtLeastOnce).await;
-    assert!(receive_jobs_until_done(&mut there, 1).await.is_empty(), "it is a member no more");
-    let (mut back, ack) = RawClient::try_connect(cluster.nodes[1].mqtt(), &away).await.expect("a CONNACK");
+    assert!(receive_jobs_until_done(&mut there, 1).await.is_empty(), "the client has left the group");
+    let (mut back, ack) = RawClient::try_connect(cluster.nodes[1].mqtt(), &away).await.expect("no CONNACK received");
     assert!(ack.session_present);
     assert_eq!(receive_jobs_until_done(&mut back, 1).await, number_strings(10..20));
 }
@@ -199,7 +204,7 @@ async fn no_local_on_shared_subscription_is_protocol_error() {
     // No Local is the third bit of the options.
     let filter = [&[0, 1, 0, 0, JOBS_FILTER.len() as u8], JOBS_FILTER.as_bytes(), &[0b101]].concat();
     let packet = [&[0x82, filter.len() as u8], &filter[..]].concat();
-    client.send_raw(&packet).await.expect("SUBSCRIBE is sent");
+    client.send_raw(&packet).await.expect("failed to send SUBSCRIBE");
     let last = client.wait_for_close(HANG_TIMEOUT).await;
     assert_eq!(last.map(|last| last.reason), Some(ReasonCode::ProtocolError));
 }
@@ -209,37 +214,39 @@ async fn will_reaches_one_member() {
     const WILLS: usize = 12;
     let cluster = PROFILE.start(3).await;
     let mut members = Vec::new();
-    for (index, options) in [ClientOptions::v5("a"), ClientOptions::v311("b"), ClientOptions::v5("c").persistent()].iter().enumerate() {
+    for (index, options) in
+        [ClientOptions::v5("a"), ClientOptions::v311("b"), ClientOptions::v5("c").persistent()].iter().enumerate()
+    {
         members.push(connect_member(&cluster, index, options).await);
     }
     for number in 0..WILLS {
         let options = ClientOptions::v5(format!("dying-{number}")).will("jobs/will", number.to_string().as_bytes());
         drop(RawClient::connect(cluster.nodes[number % 3].mqtt(), &options).await);
     }
-    let mut came = Vec::new();
-    while came.len() < WILLS {
+    let mut received = Vec::new();
+    while received.len() < WILLS {
         for member in &mut members {
             while let Some(message) = member.try_next_message(Duration::from_millis(50)).await {
-                came.push(String::from_utf8_lossy(&message.payload).into_owned());
+                received.push(String::from_utf8_lossy(&message.payload).into_owned());
             }
         }
     }
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     publisher.publish("done/1", b"", QoS::AtLeastOnce).await;
     for member in &mut members {
-        came.extend(receive_jobs_until_done(member, 1).await);
+        received.extend(receive_jobs_until_done(member, 1).await);
     }
-    came.sort_by_key(|job| job.parse::<usize>().expect("a number"));
-    assert_eq!(came, number_strings(0..WILLS));
+    received.sort_by_key(|job| job.parse::<usize>().expect("expected a number"));
+    assert_eq!(received, number_strings(0..WILLS));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_on_killed_node_are_skipped() {
     let mut cluster = PROFILE.start_with(3, &SHORT_LEASES).await;
     let mut staying = connect_member(&cluster, 0, &ClientOptions::v5("staying")).await;
-    let mut dying = connect_member(&cluster, 1, &ClientOptions::v5("dying")).await;
+    let mut victim = connect_member(&cluster, 1, &ClientOptions::v5("dying")).await;
     cluster.nodes[1].kill();
-    assert!(matches!(dying.receive(HANG_TIMEOUT).await, Received::Closed));
+    assert!(matches!(victim.receive(HANG_TIMEOUT).await, Received::Closed));
     let api = cluster.nodes[2].api();
     let mut publisher = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("publisher")).await;
     until("the dead node's members are gone", HANG_TIMEOUT, || async {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use rand::Rng;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
-use rollcall_tests::events::{assert_alternating, events_of_client, event_summary};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_tests::events::{assert_alternating, event_summary, events_of_client};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
@@ -13,7 +13,6 @@ use crate::PROFILE;
 
 const CLIENT_ID_COUNT: usize = PROFILE.size(30, 200);
 const RECONNECTS_PER_ID: usize = PROFILE.size(8, 20);
-/// Connects under way at one moment.
 const MAX_CONCURRENT_CONNECTS: usize = 60;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -29,7 +28,7 @@ async fn reconnecting_client_id_has_one_connection_and_alternating_events() {
             let options = ClientOptions::v5(format!("owner-{id}"));
             let mut connections = Vec::new();
             for _ in 0..=RECONNECTS_PER_ID {
-                let _permit = permits.acquire().await.expect("the semaphore stays open");
+                let _permit = permits.acquire().await.expect("semaphore is never closed");
                 let node = addresses[rand::rng().random_range(0..addresses.len())];
                 connections.push(RawClient::connect(node, &options).await);
             }
@@ -39,11 +38,11 @@ async fn reconnecting_client_id_has_one_connection_and_alternating_events() {
     // They stay open until the sessions have been counted.
     let mut newest = Vec::new();
     for mut connections in tasks.join_all().await {
-        let mut last = connections.pop().expect("it connected");
+        let mut last = connections.pop().expect("there is a connection");
         last.ping().await;
         for mut older in connections {
-            let goodbye = older.wait_for_close(HANG_TIMEOUT).await.expect("5.0 clients are told why");
-            assert_eq!(goodbye.reason, ReasonCode::SessionTakenOver);
+            let disconnect = older.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT");
+            assert_eq!(disconnect.reason, ReasonCode::SessionTakenOver);
         }
         newest.push(last);
     }
@@ -54,7 +53,8 @@ async fn reconnecting_client_id_has_one_connection_and_alternating_events() {
     assert_eq!(newest.len(), CLIENT_ID_COUNT);
     assert_alternating(&events);
     for id in 0..CLIENT_ID_COUNT {
-        let history: Vec<String> = events_of_client(&events, &format!("owner-{id}")).iter().map(event_summary).collect();
+        let history: Vec<String> =
+            events_of_client(&events, &format!("owner-{id}")).iter().map(event_summary).collect();
         let mut expected = ["client.connected", "client.disconnected(takeovered)"].repeat(RECONNECTS_PER_ID);
         expected.push("client.connected");
         assert_eq!(history, expected, "owner-{id}");

@@ -1,4 +1,4 @@
-//! Sinks are spread over the nodes, and move when a node drains or dies.
+//! Sinks are spread over the nodes, and move when a node drains or fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,8 @@ use serde_json::json;
 
 const SINK_NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
-/// Waits until the API shows these loads. Then publishes a message, and checks which nodes write it to their files.
+/// Waits until the API shows these `(node, sink count)` pairs. Then publishes a message, and checks which nodes write
+/// it to their files.
 async fn expect_sinks_per_node(cluster: &TestCluster, round: &str, expected: &[(usize, usize)]) {
     let expected: BTreeMap<_, _> =
         expected.iter().map(|(node, load)| (cluster.nodes[*node].spec.name.clone(), *load)).collect();

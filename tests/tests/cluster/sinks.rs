@@ -1,4 +1,4 @@
-//! Lifecycle events that are given to others: each arrives, those of a client in order, whatever fails.
+//! Sinks deliver every lifecycle event, in order per client, despite failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,7 +12,7 @@ use rollcall_proto::packet::QoS;
 use rollcall_tests::access::{delete, put};
 use rollcall_tests::authority::TestCa;
 use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::u64_field;
 use rollcall_tests::external::command;
@@ -26,11 +26,15 @@ use crate::PROFILE;
 const CONNECTED_EVENT_TYPE: &str = "Microsoft.EventGrid.MQTTClientSessionConnected";
 const DISCONNECTED_EVENT_TYPE: &str = "Microsoft.EventGrid.MQTTClientSessionDisconnected";
 
-/// What its data says of whom, and how often it was connected.
+/// Returns the kind (`Connected` or `Disconnected`), client id and sequence number of an event.
 fn summarize_event(event: &Value) -> (String, String, u64) {
-    let kind = event["type"].as_str().expect("a type").rsplit("Session").next().unwrap_or_default();
+    let kind = event["type"].as_str().expect("missing type").rsplit("Session").next().unwrap_or_default();
     let data = &event["data"];
-    (kind.to_owned(), data["clientSessionName"].as_str().unwrap_or_default().to_owned(), u64_field(data, "sequenceNumber"))
+    (
+        kind.to_owned(),
+        data["clientSessionName"].as_str().unwrap_or_default().to_owned(),
+        u64_field(data, "sequenceNumber"),
+    )
 }
 
 async fn connect_and_disconnect(cluster: &TestCluster, node: usize, client_id: &str, times: usize) {
@@ -39,7 +43,7 @@ async fn connect_and_disconnect(cluster: &TestCluster, node: usize, client_id: &
     }
 }
 
-/// Waits until so many events were taken.
+/// Waits until the webhook has accepted `count` events, and returns them.
 async fn wait_for_events(receiver: &WebhookReceiver, count: usize) -> Vec<Value> {
     until("all events arrive", 6 * HANG_TIMEOUT, || async {
         let taken = receiver.accepted_events();
@@ -49,16 +53,18 @@ async fn wait_for_events(receiver: &WebhookReceiver, count: usize) -> Vec<Value>
 }
 
 async fn get_sink(cluster: &TestCluster, name: &str) -> Value {
-    cluster.nodes[0].api().get(&format!("sinks/{name}")).await.expect("the sink")
+    cluster.nodes[0].api().get(&format!("sinks/{name}")).await.expect("failed to get sink")
 }
 
-/// Whether a file, or one in that folder, has these words.
+/// Returns whether the file at `path`, or any file below it, contains `text`.
 fn contains_text(path: &Path, text: &str) -> bool {
     if path.is_dir() {
-        let entries = std::fs::read_dir(path).expect("a folder").map(|entry| entry.expect("an entry").path());
+        let entries = std::fs::read_dir(path)
+            .expect("failed to create temp dir")
+            .map(|entry| entry.expect("failed to read directory entry").path());
         return entries.into_iter().any(|path| contains_text(&path, text));
     }
-    // One may be gone by now.
+    // The node may have deleted the file in the meantime.
     let bytes = std::fs::read(path).unwrap_or_default();
     bytes.windows(text.len()).any(|part| part == text.as_bytes())
 }
@@ -69,7 +75,10 @@ async fn sink_secrets_are_encrypted_once_key_is_configured() {
     let receiver = WebhookReceiver::start().await;
     let sink = |bearer: &str| json!({ "type": "webhook", "url": receiver.url, "headers": { "authorization": bearer } });
     assert_eq!(put(&cluster, "sinks/before", sink("Bearer bef0re-hush")).await, StatusCode::CREATED);
-    assert!(contains_text(&cluster.nodes[0].spec.data_dir, "bef0re-hush"), "without a key it is kept as it was entered");
+    assert!(
+        contains_text(&cluster.nodes[0].spec.data_dir, "bef0re-hush"),
+        "without a key, the secret is stored in plain text"
+    );
 
     cluster.nodes[0].terminate();
     cluster.nodes[0].wait_for_exit(6 * HANG_TIMEOUT).await;
@@ -80,18 +89,22 @@ async fn sink_secrets_are_encrypted_once_key_is_configured() {
     assert_eq!(put(&cluster, "sinks/after", sink("Bearer aft3r-hush")).await, StatusCode::CREATED);
     connect_and_disconnect(&cluster, 0, "device", 1).await;
     wait_for_events(&receiver, 4).await;
-    let shown = receiver.calls().iter().map(|call| call.header("authorization").to_owned()).collect::<BTreeSet<_>>();
-    assert_eq!(shown, ["Bearer aft3r-hush", "Bearer bef0re-hush"].map(str::to_owned).into(), "both are used as before");
+    let details = receiver.calls().iter().map(|call| call.header("authorization").to_owned()).collect::<BTreeSet<_>>();
+    assert_eq!(
+        details,
+        ["Bearer aft3r-hush", "Bearer bef0re-hush"].map(str::to_owned).into(),
+        "both secrets are still sent"
+    );
     assert!(!contains_text(&cluster.nodes[0].spec.data_dir, "aft3r-hush"));
     let backup = cluster.scratch_path("backup");
-    let told = backup_into(&cluster, &backup).await;
-    assert!(told.status.success() && !contains_text(&backup, "hush"), "{told:?}");
+    let output = backup_into(&cluster, &backup).await;
+    assert!(output.status.success() && !contains_text(&backup, "hush"), "{output:?}");
 }
 
 async fn backup_into(cluster: &TestCluster, file: &Path) -> Output {
     let api = cluster.nodes[0].api();
     let arguments = ["backup", "--url", api.base(), "--out", &file.display().to_string()];
-    command(&rollcall_binary().display().to_string(), &arguments).output().await.expect("it runs")
+    command(&rollcall_binary().display().to_string(), &arguments).output().await.expect("failed to run process")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -111,21 +124,21 @@ async fn webhook_gets_events_in_azure_format_and_order() {
         .flat_map(|epoch| ["Connected", "Disconnected"].map(|kind| (kind.to_owned(), "device".to_owned(), epoch)))
         .collect();
     assert_eq!(events.iter().map(summarize_event).collect::<Vec<_>>(), expected);
-    assert_eq!(wait_for_events(&batch, 40).await, events, "in whatever form they come");
+    assert_eq!(wait_for_events(&batch, 40).await, events, "batch mode delivers the same events");
     let call = &structured.calls()[0];
     assert_eq!(call.header("content-type"), "application/cloudevents+json; charset=utf-8");
     assert_eq!(
         (call.header("webhook-id"), call.header("authorization")),
-        (events[0]["id"].as_str().expect("an id"), "Bearer of-news")
+        (events[0]["id"].as_str().expect("missing id"), "Bearer of-news")
     );
     assert!(call.header("webhook-signature").starts_with("v1,") && !call.header("webhook-timestamp").is_empty());
-    let shown = get_sink(&cluster, "presence").await;
-    assert!(!shown.to_string().contains("MfKQ") && !shown.to_string().contains("of-news"), "{shown}");
+    let details = get_sink(&cluster, "presence").await;
+    assert!(!details.to_string().contains("MfKQ") && !details.to_string().contains("of-news"), "{details}");
     let caught_up = || async {
-        let shown = get_sink(&cluster, "presence").await;
-        if shown["lag"] == 0 { Ok(()) } else { Err(shown.to_string()) }
+        let details = get_sink(&cluster, "presence").await;
+        if details["lag"] == 0 { Ok(()) } else { Err(details.to_string()) }
     };
-    until("the position follows", HANG_TIMEOUT, caught_up).await;
+    until("the sink has no lag", HANG_TIMEOUT, caught_up).await;
     assert_eq!(delete(&cluster, "sinks/presence").await, StatusCode::NO_CONTENT);
     assert_eq!(
         put(&cluster, "sinks/bad", json!({ "type": "webhook", "url": "nowhere" })).await,
@@ -136,10 +149,10 @@ async fn webhook_gets_events_in_azure_format_and_order() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_delivery_is_retried_on_schedule_then_dead_lettered() {
     let cluster = PROFILE.start_with(1, &["sinks.retry=100ms,300ms", "sinks.attempts=4"]).await;
-    let mended = Arc::new(AtomicBool::new(false));
-    let is_mended = Arc::clone(&mended);
+    let recovered = Arc::new(AtomicBool::new(false));
+    let has_recovered = Arc::clone(&recovered);
     let receiver = WebhookReceiver::start_responding(move |call| match call.header("ce-subject") {
-        _ if is_mended.load(Ordering::Relaxed) => StatusCode::OK,
+        _ if has_recovered.load(Ordering::Relaxed) => StatusCode::OK,
         subject if subject.contains("poison") => StatusCode::INTERNAL_SERVER_ERROR,
         subject if subject.contains("nonsense") => StatusCode::BAD_REQUEST,
         _ => StatusCode::NO_CONTENT,
@@ -150,16 +163,16 @@ async fn failed_delivery_is_retried_on_schedule_then_dead_lettered() {
     for client_id in ["poison", "nonsense", "good"] {
         connect_and_disconnect(&cluster, 0, client_id, 2).await;
     }
-    let dead = until("three are given up", 2 * HANG_TIMEOUT, || async {
+    let dead = until("four events are dead letters", 2 * HANG_TIMEOUT, || async {
         let dead = cluster.nodes[0].api().get("sinks/hook/dead-letters").await?;
         let count = dead["items"].as_array().map_or(0, Vec::len);
         if count == 4 { Ok(dead) } else { Err(dead.to_string()) }
     })
     .await;
     let attempts = |client_id: &str| {
-        let items = dead["items"].as_array().expect("a list").iter();
+        let items = dead["items"].as_array().expect("expected a list").iter();
         let of = items.filter(|item| item["event"]["clientid"] == client_id);
-        of.map(|item| item["attempts"].as_u64().expect("a number")).collect::<Vec<_>>()
+        of.map(|item| item["attempts"].as_u64().expect("expected a number")).collect::<Vec<_>>()
     };
     assert_eq!((attempts("poison"), attempts("nonsense")), (vec![4, 4], vec![1, 1]));
     let calls = receiver.calls();
@@ -168,22 +181,26 @@ async fn failed_delivery_is_retried_on_schedule_then_dead_lettered() {
     let slack = PROFILE.deadline(Duration::from_secs(1)).as_millis();
     let as_documented = gaps.iter().zip([100, 300, 300]).all(|(gap, wait)| (wait..wait + slack).contains(gap));
     assert!(as_documented, "{gaps:?}");
-    assert_eq!(calls.iter().filter(|call| call.header("ce-subject").contains("good")).count(), 2, "none is held up");
-    mended.store(true, Ordering::Relaxed);
+    assert_eq!(
+        calls.iter().filter(|call| call.header("ce-subject").contains("good")).count(),
+        2,
+        "other events are not blocked"
+    );
+    recovered.store(true, Ordering::Relaxed);
     let before = calls.len();
-    let told = cluster.ctl(0, &["sinks", "retry", "hook"], "").await;
-    assert_eq!(String::from_utf8_lossy(&told.stdout), "4 events will be sent again\n", "{told:?}");
-    until("they arrive", HANG_TIMEOUT, || async {
+    let output = cluster.ctl(0, &["sinks", "retry", "hook"], "").await;
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "4 events will be sent again\n", "{output:?}");
+    until("the retried events arrive", HANG_TIMEOUT, || async {
         let calls = receiver.calls();
         if calls.len() == before + 4 { Ok(()) } else { Err(format!("{} calls", calls.len())) }
     })
     .await;
-    let shown = until("nothing waits", HANG_TIMEOUT, || async {
-        let shown = get_sink(&cluster, "hook").await;
-        if shown["waiting"] == 0 && shown["dead_letters"] == 0 { Ok(shown) } else { Err(shown.to_string()) }
+    let details = until("no event is pending", HANG_TIMEOUT, || async {
+        let details = get_sink(&cluster, "hook").await;
+        if details["waiting"] == 0 && details["dead_letters"] == 0 { Ok(details) } else { Err(details.to_string()) }
     })
     .await;
-    assert_eq!(shown["position"]["missed"], 0);
+    assert_eq!(details["position"]["missed"], 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -205,23 +222,28 @@ async fn sink_misses_no_event_across_leader_failure() {
         }
         let survivor = cluster.nodes[others[round % 2]].mqtt();
         let options = ClientOptions::v5(format!("device-{}", round % 5));
-        until("it comes back", 6 * HANG_TIMEOUT, || async {
-            let came = RawClient::try_connect(survivor, &options).await.map_err(|error| error.to_string())?;
-            if came.1.reason.is_error() {
-                return Err(format!("{:?}", came.1.reason));
+        until("the client reconnects", 6 * HANG_TIMEOUT, || async {
+            let received = RawClient::try_connect(survivor, &options).await.map_err(|error| error.to_string())?;
+            if received.1.reason.is_error() {
+                return Err(format!("{:?}", received.1.reason));
             }
-            came.0.disconnect().await;
+            received.0.disconnect().await;
             Ok(())
         })
         .await;
     }
     let log = cluster.nodes[others[0]].api().events_after(0).await;
-    let wanted = log.iter().filter(|event| event["clientid"].as_str().is_some_and(|id| id.starts_with("device-")));
-    let wanted: Vec<u64> = wanted.map(|event| u64_field(event, "seq")).collect();
-    let seq = |event: &Value| event["sequence"].as_str().and_then(|seq| seq.parse::<u64>().ok()).expect("a sequence");
+    let expected_seqs =
+        log.iter().filter(|event| event["clientid"].as_str().is_some_and(|id| id.starts_with("device-")));
+    let expected_seqs: Vec<u64> = expected_seqs.map(|event| u64_field(event, "seq")).collect();
+    let seq =
+        |event: &Value| event["sequence"].as_str().and_then(|seq| seq.parse::<u64>().ok()).expect("missing sequence");
     let events = until("every event has arrived", 6 * HANG_TIMEOUT, || async {
         let events = receiver.accepted_events();
-        let missing = wanted.iter().filter(|wanted| !events.iter().any(|event| seq(event) == **wanted)).count();
+        let missing = expected_seqs
+            .iter()
+            .filter(|expected_seqs| !events.iter().any(|event| seq(event) == **expected_seqs))
+            .count();
         if missing == 0 { Ok(events) } else { Err(format!("{missing} are missing")) }
     })
     .await;
@@ -244,11 +266,11 @@ async fn topic_and_file_sinks_are_loaded_from_sinks_file() {
         let file = spec.data_dir.with_extension("sinks.toml");
         let sinks = "[presence]\ntype = \"topic\"\ntopic = \"presence/${ClientId}\"\nretain = true\nmode = \"native\"\n\
                      types = [\"Microsoft.EventGrid.MQTTClientSessionConnected\"]\n\n[audit]\ntype = \"file\"\n";
-        std::fs::write(&file, sinks).expect("the file is written");
+        std::fs::write(&file, sinks).expect("failed to write file");
         spec.settings.push(format!("sinks.file={}", file.display()));
     })
     .await;
-    until("the sinks are entered", 2 * HANG_TIMEOUT, || async {
+    until("the sinks are created", 2 * HANG_TIMEOUT, || async {
         let sinks = cluster.nodes[0].api().get("sinks").await?;
         if sinks["items"].as_array().map_or(0, Vec::len) == 2 { Ok(()) } else { Err(sinks.to_string()) }
     })
@@ -257,15 +279,16 @@ async fn topic_and_file_sinks_are_loaded_from_sinks_file() {
     let mut watcher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("watcher")).await;
     watcher.subscribe("presence/pump%2F7", QoS::AtLeastOnce).await;
     let message = watcher.next_message(HANG_TIMEOUT).await;
-    let event: Value = serde_json::from_slice(&message.payload).expect("JSON");
+    let event: Value = serde_json::from_slice(&message.payload).expect("invalid JSON");
     assert_eq!((&event["event"], &event["clientid"]), (&json!("client.connected"), &json!("pump/7")));
     let file = cluster.nodes[0].spec.data_dir.join("sinks/audit.ndjson");
-    let lines = until("the file has it", HANG_TIMEOUT, || async {
+    let lines = until("the file has the event", HANG_TIMEOUT, || async {
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         if text.contains("Disconnected") { Ok(text) } else { Err(text) }
     })
     .await;
-    let first: Value = serde_json::from_str(lines.lines().next().expect("a line")).expect("JSON");
+    let first: Value =
+        serde_json::from_str(lines.lines().next().expect("failed to read or write line")).expect("invalid JSON");
     assert_eq!(first["specversion"], "1.0");
 }
 
@@ -273,15 +296,15 @@ async fn topic_and_file_sinks_are_loaded_from_sinks_file() {
 async fn messages_reach_webhook_after_it_recovers() {
     let cluster = PROFILE.start_with(2, &["sinks.retry=100ms"]).await;
     let listens = Arc::new(AtomicBool::new(false));
-    let is_there = Arc::clone(&listens);
-    let receiver = WebhookReceiver::start_responding(move |_| match is_there.load(Ordering::Relaxed) {
+    let is_available = Arc::clone(&listens);
+    let receiver = WebhookReceiver::start_responding(move |_| match is_available.load(Ordering::Relaxed) {
         true => StatusCode::OK,
         false => StatusCode::SERVICE_UNAVAILABLE,
     })
     .await;
     let sink = json!({ "type": "webhook", "url": receiver.url, "messages": ["plant/#"], "enrichments": { "by": "${client.sessionName}" } });
     assert_eq!(put(&cluster, "sinks/messages", sink).await, StatusCode::CREATED);
-    until("it is subscribed", HANG_TIMEOUT, || async {
+    until("the subscription exists", HANG_TIMEOUT, || async {
         let session = cluster.nodes[1].api().session("$sink/messages").await;
         let is_subscribed = session.as_ref().is_some_and(|session| session["subscriptions"][0]["filter"] == "plant/#");
         if is_subscribed { Ok(()) } else { Err(format!("{session:?}")) }
@@ -290,20 +313,22 @@ async fn messages_reach_webhook_after_it_recovers() {
     let mut pump = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("pump")).await;
     pump.publish("plant/1", br#"{"on":true}"#, QoS::AtLeastOnce).await;
     pump.publish("plant/2", &[0, 255], QoS::AtLeastOnce).await;
-    until("it was tried", HANG_TIMEOUT, || async { if receiver.calls().is_empty() { Err(String::new()) } else { Ok(()) } })
-        .await;
-    // QoS 0 only waits while a node serves the sink.
+    until("a delivery was attempted", HANG_TIMEOUT, || async {
+        if receiver.calls().is_empty() { Err(String::new()) } else { Ok(()) }
+    })
+    .await;
+    // QoS 0 messages are only queued while a node runs the sink.
     pump.publish("plant/3", b"3", QoS::AtMostOnce).await;
     pump.publish("elsewhere", b"no", QoS::AtLeastOnce).await;
     listens.store(true, Ordering::Relaxed);
     let mut events = wait_for_events(&receiver, 3).await;
     events.sort_by_key(|event| event["subject"].to_string());
-    let told = |event: &Value| (event["type"].clone(), event["subject"].clone(), event["by"].clone());
+    let summarize = |event: &Value| (event["type"].clone(), event["subject"].clone(), event["by"].clone());
     let expected = |topic: &str| (json!("MQTT.EventPublished"), json!(topic), json!("pump"));
-    assert_eq!(events.iter().map(told).collect::<Vec<_>>(), ["plant/1", "plant/2", "plant/3"].map(expected));
+    assert_eq!(events.iter().map(summarize).collect::<Vec<_>>(), ["plant/1", "plant/2", "plant/3"].map(expected));
     assert_eq!((&events[0]["data"], &events[1]["data_base64"]), (&json!({ "on": true }), &json!("AP8=")));
     assert_eq!(delete(&cluster, "sinks/messages").await, StatusCode::NO_CONTENT);
-    until("its session is gone", HANG_TIMEOUT, || async {
+    until("the sink's session is gone", HANG_TIMEOUT, || async {
         match cluster.nodes[1].api().session("$sink/messages").await {
             None => Ok(()),
             Some(session) => Err(session.to_string()),
@@ -315,15 +340,15 @@ async fn messages_reach_webhook_after_it_recovers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn webhook_respects_allowed_rate_and_verifies_tls_ca() {
     let cluster = PROFILE.start(1).await;
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = TestCa::new(folder.path(), "backend");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let authority = TestCa::new(dir.path(), "backend");
     let receiver = WebhookReceiver::start_with_rate(300).await;
     let stranger = WebhookReceiver::start().await;
     let plain = |receiver: &WebhookReceiver| receiver.url.split('/').nth(2).and_then(|address| address.parse().ok());
     let server = authority.issue("server");
-    let encrypted = tunnel::terminate_tls(plain(&receiver).expect("an address"), &server).await;
-    let unknown = tunnel::terminate_tls(plain(&stranger).expect("an address"), &server).await;
-    let ca = std::fs::read_to_string(authority.certificate_path("backend")).expect("its certificate");
+    let encrypted = tunnel::terminate_tls(plain(&receiver).expect("failed to get address"), &server).await;
+    let unknown = tunnel::terminate_tls(plain(&stranger).expect("failed to get address"), &server).await;
+    let ca = std::fs::read_to_string(authority.certificate_path("backend")).expect("failed to read CA certificate");
     let sink = |address, ca: Option<&str>| json!({ "type": "webhook", "url": format!("https://{address}/"), "ca": ca, "types": [CONNECTED_EVENT_TYPE] });
     assert_eq!(put(&cluster, "sinks/known", sink(encrypted, Some(&ca))).await, StatusCode::CREATED);
     assert_eq!(put(&cluster, "sinks/unknown", sink(unknown, None)).await, StatusCode::CREATED);
@@ -334,11 +359,11 @@ async fn webhook_respects_allowed_rate_and_verifies_tls_ca() {
     wait_for_events(&receiver, 6).await;
     let calls = receiver.calls();
     let took = calls[5].at - started;
-    assert!(took >= Duration::from_millis(900), "{took:?} for six of 300 in a minute");
-    let told = until("nobody vouches for the other", HANG_TIMEOUT, || async {
-        let shown = get_sink(&cluster, "unknown").await;
-        shown["position"]["error"].as_str().map(str::to_owned).ok_or_else(|| shown.to_string())
+    assert!(took >= Duration::from_millis(900), "six calls at 300 per minute took only {took:?}");
+    let error = until("the sink without a CA reports an error", HANG_TIMEOUT, || async {
+        let details = get_sink(&cluster, "unknown").await;
+        details["position"]["error"].as_str().map(str::to_owned).ok_or_else(|| details.to_string())
     })
     .await;
-    assert!(told.to_lowercase().contains("issuer") && stranger.calls().is_empty(), "{told}");
+    assert!(error.to_lowercase().contains("issuer") && stranger.calls().is_empty(), "{error}");
 }

@@ -1,9 +1,9 @@
-//! A node that was away so long that the others have freed their logs: it takes over a snapshot, and the events before
-//! it (P5, P8).
+//! A node that was down until its peers purged their logs installs a snapshot and fetches the events before it (P5,
+//! P8).
 
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use serde_json::json;
@@ -18,16 +18,16 @@ const LOG_ENTRY_COUNT: usize = 520;
 /// Long filters fill the log several times over with few subscriptions.
 const FILTER_BYTES: usize = 8 << 10;
 
-/// On the two nodes that are there; each worker leaves one session behind.
+/// Connects, subscribes and disconnects clients on the two running nodes. Each worker leaves one persistent session.
 async fn generate_session_churn(cluster: &TestCluster) {
     let mut tasks = JoinSet::new();
     for worker in 0..WORKER_COUNT {
         let node = cluster.nodes[worker % 2].mqtt();
         tasks.spawn(async move {
-            for turn in 0..ROUNDS_PER_WORKER {
-                let options = ClientOptions::v5(format!("away-{worker}-{turn}"));
+            for round in 0..ROUNDS_PER_WORKER {
+                let options = ClientOptions::v5(format!("away-{worker}-{round}"));
                 let mut client = RawClient::connect(node, &options).await;
-                client.subscribe(&format!("away/{worker}/{turn:0FILTER_BYTES$}"), QoS::AtLeastOnce).await;
+                client.subscribe(&format!("away/{worker}/{round:0FILTER_BYTES$}"), QoS::AtLeastOnce).await;
                 client.disconnect().await;
             }
             let mut left = RawClient::connect(node, &ClientOptions::v5(format!("left-{worker}")).persistent()).await;
@@ -38,7 +38,7 @@ async fn generate_session_churn(cluster: &TestCluster) {
     tasks.join_all().await;
 }
 
-/// The hash of the applied state, the same on all nodes.
+/// Waits until all nodes report the same hash of the roster, and returns it.
 async fn wait_for_same_state_hash(cluster: &TestCluster) -> String {
     let apis: Vec<_> = cluster.nodes.iter().map(|node| node.api()).collect();
     until("all nodes hold the same state", HANG_TIMEOUT, || {
@@ -46,8 +46,8 @@ async fn wait_for_same_state_hash(cluster: &TestCluster) -> String {
         async move {
             let mut hashes = Vec::new();
             for api in &apis {
-                let told = api.get("cluster").await?;
-                hashes.push(told["groups"][0]["state_hash"].as_str().unwrap_or_default().to_owned());
+                let view = api.get("cluster").await?;
+                hashes.push(view["groups"][0]["state_hash"].as_str().unwrap_or_default().to_owned());
             }
             hashes.dedup();
             if hashes.len() == 1 { Ok(hashes.remove(0)) } else { Err(format!("{hashes:?}")) }
@@ -62,13 +62,17 @@ async fn node_behind_purged_log_installs_snapshot_and_earlier_events() {
     cluster.nodes[2].kill();
     let leader = until("one of the two nodes leads", HANG_TIMEOUT, || async {
         let leader = cluster.leader().await;
-        if leader == 2 { Err("the dead node still does".to_owned()) } else { Ok(cluster.nodes[leader].api()) }
+        if leader == 2 {
+            Err("the killed node is still the leader".to_owned())
+        } else {
+            Ok(cluster.nodes[leader].api())
+        }
     })
     .await;
     for number in 0..LOG_ENTRY_COUNT {
         let limits = json!({ "max_connections": 1_000 + number });
-        let answer = leader.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("an answer");
-        assert_eq!(answer.status(), 200);
+        let response = leader.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("HTTP request failed");
+        assert_eq!(response.status(), 200);
     }
     generate_session_churn(&cluster).await;
     cluster.nodes[2].spawn();
@@ -77,15 +81,19 @@ async fn node_behind_purged_log_installs_snapshot_and_earlier_events() {
     assert!(events.len() >= WORKER_COUNT * ROUNDS_PER_WORKER * 3, "{} events", events.len());
     wait_for_same_state_hash(&cluster).await;
     let log = cluster.nodes[2].log_tail(usize::MAX);
-    assert!(log.contains("took over a snapshot"), "its own log was not enough:\n{}", cluster.nodes[2].log_tail(30));
+    assert!(
+        log.contains("took over a snapshot"),
+        "the node did not install a snapshot:\n{}",
+        cluster.nodes[2].log_tail(30)
+    );
 
     cluster.kill_all();
     cluster.nodes.iter_mut().for_each(|node| node.spawn());
     cluster.wait_until_all_ready().await;
-    assert_eq!(cluster.agreed_events().await[..events.len()], events, "from snapshots and what follows them");
+    assert_eq!(cluster.agreed_events().await[..events.len()], events, "the events survive a restart from snapshots");
     wait_for_same_state_hash(&cluster).await;
     for worker in 0..WORKER_COUNT {
-        let session = cluster.nodes[2].api().session(&format!("left-{worker}")).await.expect("it is kept");
+        let session = cluster.nodes[2].api().session(&format!("left-{worker}")).await.expect("session not found");
         assert_eq!(session["subscriptions"][0]["filter"], "left/#", "{session}");
     }
 }

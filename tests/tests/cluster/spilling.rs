@@ -1,8 +1,8 @@
-//! Messages that do not fit in memory wait on disk, and the disk's copy is never the only one.
+//! Messages that do not fit in memory are spilled to disk, and the spilled copy is never the only one.
 
 use bytes::Bytes;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::patience::until;
 
 use crate::PROFILE;
@@ -40,12 +40,12 @@ async fn spilled_messages_survive_loss_or_truncation_of_spill_files() {
         })
         .await;
     }
-    // One loses its spilled messages altogether, another finds them cut short.
+    // One node loses its spill files, and another finds them truncated.
     for node in [1, 2] {
         cluster.nodes[node].kill();
         let bodies = cluster.nodes[node].spec.data_dir.join("bodies");
         if node == 1 {
-            std::fs::remove_dir_all(&bodies).expect("the folder goes");
+            std::fs::remove_dir_all(&bodies).expect("failed to remove directory");
         } else {
             truncate_files(&bodies);
         }
@@ -54,7 +54,8 @@ async fn spilled_messages_survive_loss_or_truncation_of_spill_files() {
     }
     for index in 0..SESSIONS {
         let node = cluster.nodes[1 + index % 2].mqtt();
-        let (mut client, ack) = RawClient::try_connect(node, &offline_session(index)).await.expect("a CONNACK");
+        let (mut client, ack) =
+            RawClient::try_connect(node, &offline_session(index)).await.expect("no CONNACK received");
         assert!(ack.session_present);
         for number in (0..MESSAGES).filter(|number| *number as usize % SESSIONS == index) {
             assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, payload(number), "{number} to {index}");
@@ -63,15 +64,16 @@ async fn spilled_messages_survive_loss_or_truncation_of_spill_files() {
     }
 }
 
-/// Every file below it to half its length.
+/// Truncates every file below `dir` to half its length.
 fn truncate_files(dir: &std::path::Path) {
-    for item in std::fs::read_dir(dir).expect("a folder") {
-        let path = item.expect("an entry").path();
+    for item in std::fs::read_dir(dir).expect("failed to create temp dir") {
+        let path = item.expect("failed to read directory entry").path();
         if path.is_dir() {
             truncate_files(&path);
         } else {
-            let file = std::fs::File::options().write(true).open(&path).expect("a file");
-            file.set_len(file.metadata().expect("its size").len() / 2).expect("it is cut");
+            let file = std::fs::File::options().write(true).open(&path).expect("failed to access file");
+            file.set_len(file.metadata().expect("failed to read file metadata").len() / 2)
+                .expect("failed to truncate file");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a node refuses to start with: it says what is wrong and changes nothing.
+//! A node that refuses to start explains why and changes nothing on disk.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -8,28 +8,28 @@ use std::process::{Command, Output};
 use rollcall_tests::binary::rollcall_binary;
 use rollcall_tests::client::HANG_TIMEOUT;
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::node::{TestNode, NodeSpec};
+use rollcall_tests::node::{NodeSpec, TestNode};
 use rollcall_tests::{external, ports};
 
 use crate::PROFILE;
 
-/// Runs it until it ends, which a refused start does by itself and not with success; answers with all it printed.
+/// Runs a node that must exit with an error and without a panic, and returns its output.
 async fn failed_start_output(command: Command) -> String {
     let mut command = tokio::process::Command::from(command);
     command.kill_on_drop(true);
     let ended = tokio::time::timeout(external::PROGRAM_TIMEOUT, command.output()).await;
-    let Output { status, stdout, stderr } = ended.expect("a refused start ends by itself").expect("rollcall starts");
-    let said = format!("{}{}", String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-    assert!(!status.success(), "it started: {said}");
-    assert!(!said.contains("panicked"), "a refusal is no panic: {said}");
-    said
+    let Output { status, stdout, stderr } = ended.expect("node did not exit").expect("failed to run rollcall");
+    let output = format!("{}{}", String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
+    assert!(!status.success(), "the node started: {output}");
+    assert!(!output.contains("panicked"), "the node panicked: {output}");
+    output
 }
 
-/// `rollcall serve` on free ports with these settings besides.
-fn serve_command(folder: &Path, settings: &[&str]) -> Command {
+/// Builds a `rollcall serve` command with free ports and these extra settings.
+fn serve_command(dir: &Path, settings: &[&str]) -> Command {
     let port = ports::reserve_consecutive(3);
     let mut command = Command::new(rollcall_binary());
-    command.arg("serve").arg("--set").arg(format!("node.data_dir={}", folder.display()));
+    command.arg("serve").arg("--set").arg(format!("node.data_dir={}", dir.display()));
     command.arg("--set").arg(format!("listeners.tcp.bind=127.0.0.1:{port}"));
     command.arg("--set").arg(format!("http.bind=127.0.0.1:{}", port + 1));
     command.arg("--set").arg(format!("cluster.rpc_bind=127.0.0.1:{}", port + 2));
@@ -39,15 +39,18 @@ fn serve_command(folder: &Path, settings: &[&str]) -> Command {
     command
 }
 
-/// Every file under `folder` with what is in it, but the lock, which names the process that tried.
-fn read_all_files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
+/// Reads every file below `dir` except the lock file, which names the last process that tried to start.
+fn read_all_files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut all = BTreeMap::new();
-    for entry in std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry")) {
+    for entry in std::fs::read_dir(dir)
+        .expect("failed to create temp dir")
+        .map(|entry| entry.expect("failed to read directory entry"))
+    {
         let path = entry.path();
         if path.is_dir() {
             all.extend(read_all_files(&path));
         } else if entry.file_name() != "lock" {
-            all.insert(path.display().to_string(), std::fs::read(&path).expect("a file"));
+            all.insert(path.display().to_string(), std::fs::read(&path).expect("failed to access file"));
         }
     }
     all
@@ -55,16 +58,16 @@ fn read_all_files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 
 #[tokio::test]
 async fn unknown_key_is_reported_with_nearest_valid_key() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let said = failed_start_output(serve_command(folder.path(), &["limits.max_conections=100"])).await;
-    assert!(said.contains("limits.max_conections"), "names the wrong key: {said}");
-    assert!(said.contains("limits.max_connections"), "names the nearest right key: {said}");
-    assert!(read_all_files(folder.path()).is_empty(), "nothing was written");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let output = failed_start_output(serve_command(dir.path(), &["limits.max_conections=100"])).await;
+    assert!(output.contains("limits.max_conections"), "names the wrong key: {output}");
+    assert!(output.contains("limits.max_connections"), "names the nearest right key: {output}");
+    assert!(read_all_files(dir.path()).is_empty(), "nothing was written");
 }
 
 #[tokio::test]
 async fn invalid_value_is_reported_with_its_key() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
     for (setting, key) in [
         ("cluster.lease=soon", "cluster.lease"),
         ("listeners.tcp.max_qos=3", "listeners.tcp.max_qos"),
@@ -72,59 +75,59 @@ async fn invalid_value_is_reported_with_its_key() {
         ("access.anonymous=perhaps", "access.anonymous"),
         ("limits.max_connections=-1", "limits.max_connections"),
     ] {
-        let said = failed_start_output(serve_command(folder.path(), &[setting])).await;
-        assert!(said.contains(key), "{setting} is refused by name: {said}");
+        let output = failed_start_output(serve_command(dir.path(), &[setting])).await;
+        assert!(output.contains(key), "{setting} is refused by name: {output}");
     }
 }
 
 #[tokio::test]
 async fn unknown_key_in_file_or_environment_is_reported() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("rollcall.toml");
-    std::fs::write(&file, "[cluster]\nnode_timeuot = \"10s\"\n").expect("the file is written");
-    let mut command = serve_command(&folder.path().join("data"), &[]);
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let file = dir.path().join("rollcall.toml");
+    std::fs::write(&file, "[cluster]\nnode_timeuot = \"10s\"\n").expect("failed to write file");
+    let mut command = serve_command(&dir.path().join("data"), &[]);
     command.arg("--config").arg(&file);
-    let said = failed_start_output(command).await;
-    assert!(said.contains("cluster.node_timeuot"), "{said}");
-    assert!(said.contains("rollcall.toml"), "says where it stands: {said}");
+    let output = failed_start_output(command).await;
+    assert!(output.contains("cluster.node_timeuot"), "{output}");
+    assert!(output.contains("rollcall.toml"), "names the file: {output}");
 
-    let mut command = serve_command(&folder.path().join("data"), &[]);
+    let mut command = serve_command(&dir.path().join("data"), &[]);
     command.env("ROLLCALL__HTTP__BNID", "127.0.0.1:1");
-    let said = failed_start_output(command).await;
-    assert!(said.contains("ROLLCALL__HTTP__BNID") || said.contains("http.bnid"), "{said}");
+    let output = failed_start_output(command).await;
+    assert!(output.contains("ROLLCALL__HTTP__BNID") || output.contains("http.bnid"), "{output}");
 }
 
 #[tokio::test]
 async fn unusable_keys_and_urls_are_reported_with_expected_form() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let private = folder.path().join("signer.key");
-    let short = folder.path().join("short");
-    let key = rcgen::KeyPair::generate().expect("a key");
-    std::fs::write(&private, key.serialize_pem()).expect("a file");
-    std::fs::write(&short, "hush\n").expect("a file");
-    for (setting, told) in [
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let private = dir.path().join("signer.key");
+    let short = dir.path().join("short");
+    let key = rcgen::KeyPair::generate().expect("failed to read key");
+    std::fs::write(&private, key.serialize_pem()).expect("failed to access file");
+    std::fs::write(&short, "hush\n").expect("failed to access file");
+    for (setting, expected_error) in [
         (format!("access.jwt.public_key={}", private.display()), "holds a private key"),
         (format!("node.secrets_key_file={}", short.display()), "at least 32 characters"),
         ("node.secrets_key_file=/no/such/file".to_owned(), "/no/such/file"),
         ("access.http.url=example.org/who".to_owned(), "access.http.url"),
     ] {
-        let said = failed_start_output(serve_command(&folder.path().join("data"), &[&setting])).await;
-        assert!(said.contains(told), "{setting}: {said}");
+        let output = failed_start_output(serve_command(&dir.path().join("data"), &[&setting])).await;
+        assert!(output.contains(expected_error), "{setting}: {output}");
     }
 }
 
 #[tokio::test]
 async fn port_in_use_is_reported() {
-    let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = taken.local_addr().expect("its address").to_string();
+    let taken = TcpListener::bind("127.0.0.1:0").expect("failed to get a port");
+    let address = taken.local_addr().expect("failed to get local address").to_string();
     for key in ["listeners.tcp.bind", "http.bind", "cluster.rpc_bind"] {
-        let folder = tempfile::tempdir().expect("a folder");
-        let said = failed_start_output(serve_command(folder.path(), &[&format!("{key}={address}")])).await;
-        assert!(said.contains(&address), "{key} in use is named: {said}");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
+        let output = failed_start_output(serve_command(dir.path(), &[&format!("{key}={address}")])).await;
+        assert!(output.contains(&address), "{key} in use is named: {output}");
     }
 }
 
-/// A data directory that a node has used and left cleanly, and what that node was started with.
+/// Runs a node and stops it cleanly. Returns the cluster, which owns the data directory, and the node's spec.
 async fn create_used_data_dir() -> (TestCluster, NodeSpec) {
     let mut cluster = PROFILE.start(1).await;
     cluster.nodes[0].terminate();
@@ -133,15 +136,15 @@ async fn create_used_data_dir() -> (TestCluster, NodeSpec) {
     (cluster, spec)
 }
 
-async fn assert_refused_untouched(spec: &NodeSpec, settings: &[&str], told: &str) {
+async fn assert_refused_untouched(spec: &NodeSpec, settings: &[&str], expected_error: &str) {
     let before = read_all_files(&spec.data_dir);
     let mut command = spec.command();
     for setting in settings {
         command.arg("--set").arg(setting);
     }
-    let said = failed_start_output(command).await;
-    assert!(said.contains(told), "it says {told:?}: {said}");
-    assert!(said.contains(&spec.data_dir.display().to_string()), "it names the directory: {said}");
+    let output = failed_start_output(command).await;
+    assert!(output.contains(expected_error), "expected {expected_error:?} in: {output}");
+    assert!(output.contains(&spec.data_dir.display().to_string()), "names the directory: {output}");
     assert_eq!(before, read_all_files(&spec.data_dir), "nothing was changed");
 }
 
@@ -150,7 +153,7 @@ async fn data_directory_of_another_cluster_or_node_is_refused_untouched() {
     let (cluster, spec) = create_used_data_dir().await;
     assert_refused_untouched(&spec, &["cluster.name=elsewhere"], "elsewhere").await;
     assert_refused_untouched(&spec, &["node.name=somebody-else"], "somebody-else").await;
-    // The right node still starts on it.
+    // The original node can still start on it.
     let mut node = TestNode::start(spec);
     let api = node.api();
     rollcall_tests::patience::until("the node is ready", HANG_TIMEOUT, || async { api.check_ready().await }).await;
@@ -162,26 +165,26 @@ async fn data_directory_of_another_cluster_or_node_is_refused_untouched() {
 async fn data_directory_of_newer_format_is_refused_untouched() {
     let (cluster, spec) = create_used_data_dir().await;
     let meta = spec.data_dir.join("meta");
-    std::fs::write(&meta, "rollcall data format 2\nwhatever that will be\n").expect("the meta file is written");
+    std::fs::write(&meta, "rollcall data format 2\nwhatever that will be\n").expect("failed to write meta file");
     assert_refused_untouched(&spec, &[], "format 2").await;
     drop(cluster);
 }
 
 #[tokio::test]
 async fn directory_with_foreign_files_is_refused_untouched() {
-    let folder = tempfile::tempdir().expect("a folder");
-    std::fs::write(folder.path().join("thesis.tex"), "years of work").expect("a file");
-    let before = read_all_files(folder.path());
-    let said = failed_start_output(serve_command(folder.path(), &[])).await;
-    assert!(said.contains("thesis.tex"), "{said}");
-    assert_eq!(before, read_all_files(folder.path()));
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    std::fs::write(dir.path().join("thesis.tex"), "years of work").expect("failed to access file");
+    let before = read_all_files(dir.path());
+    let output = failed_start_output(serve_command(dir.path(), &[])).await;
+    assert!(output.contains("thesis.tex"), "{output}");
+    assert_eq!(before, read_all_files(dir.path()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directory_in_use_is_refused() {
     let cluster = PROFILE.start(1).await;
-    let folder = cluster.nodes[0].spec.data_dir.clone();
-    let said = failed_start_output(serve_command(&folder, &[])).await;
-    assert!(said.contains(&folder.display().to_string()), "{said}");
-    assert!(said.contains(&cluster.nodes[0].pid().to_string()), "it names the process: {said}");
+    let dir = cluster.nodes[0].spec.data_dir.clone();
+    let output = failed_start_output(serve_command(&dir, &[])).await;
+    assert!(output.contains(&dir.display().to_string()), "{output}");
+    assert!(output.contains(&cluster.nodes[0].pid().to_string()), "names the process: {output}");
 }

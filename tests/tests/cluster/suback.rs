@@ -1,4 +1,4 @@
-//! What is published on any node after a SUBACK was sent reaches that subscriber (P3), with every node running.
+//! A message that is published on any node after the SUBACK reaches the subscriber (P3), with all nodes running.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::latency::Latencies;
 use tokio::task::{JoinHandle, JoinSet};
@@ -14,9 +14,9 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::PROFILE;
 
 const ROUNDS: usize = PROFILE.size(72, 2_000);
-/// The round's p99 with the cluster idle, with room for a machine that does other things besides.
+/// Limit for the p99 of a round on an idle cluster, with headroom for a busy machine.
 const IDLE_P99_DEADLINE: Duration = PROFILE.deadline(Duration::from_millis(250));
-/// Rounds that run at the same time in the test under load.
+/// Client pairs that run concurrently in the test under load.
 const CONCURRENT_PAIRS: usize = 8;
 
 /// A subscriber and a publisher on two different nodes.
@@ -35,7 +35,9 @@ impl ClientPair {
         Self { subscriber, publisher, name }
     }
 
-    /// Subscribes, publishes at the SUBACK, receives, unsubscribes; from the SUBSCRIBE to the message.
+    /// Subscribes, publishes right after the SUBACK, receives and unsubscribes.
+    ///
+    /// Returns the time from the SUBSCRIBE to the message.
     async fn measure_round(&mut self, measure_round: usize) -> Duration {
         let topic = format!("barrier/{}/{measure_round}", self.name);
         let started = Instant::now();
@@ -68,11 +70,11 @@ async fn publish_on_other_node_after_suback_arrives_when_idle() {
     assert!(rounds.quantile(0.99) <= IDLE_P99_DEADLINE, "p99 of the round: {rounds}");
 }
 
-/// Keeps connecting, subscribing and publishing on one node until told to stop; how often it went round.
+/// Connects, subscribes and publishes on one node until `stop` is set. The task returns its number of iterations.
 fn spawn_load(cluster: &TestCluster, node: usize, worker: usize, stop: Arc<AtomicBool>) -> JoinHandle<usize> {
     let address = cluster.nodes[node].mqtt();
     tokio::spawn(async move {
-        let mut turns = 0;
+        let mut rounds = 0;
         while !stop.load(Ordering::Relaxed) {
             let mut client = RawClient::connect(address, &ClientOptions::v5(format!("load-{node}-{worker}"))).await;
             client.subscribe("load/#", QoS::AtMostOnce).await;
@@ -80,9 +82,9 @@ fn spawn_load(cluster: &TestCluster, node: usize, worker: usize, stop: Arc<Atomi
                 client.publish(&format!("load/{worker}"), &[0; 64], QoS::AtLeastOnce).await;
             }
             client.disconnect().await;
-            turns += 1;
+            rounds += 1;
         }
-        turns
+        rounds
     })
 }
 
@@ -108,7 +110,7 @@ async fn publish_on_other_node_after_suback_arrives_under_load() {
     stop.store(true, Ordering::Relaxed);
     let mut turns = 0;
     for load in loads {
-        turns += load.await.expect("the load ran without a fault");
+        turns += load.await.expect("load task failed");
     }
     println!("SUBSCRIBE to message over two nodes, under load ({turns} turns of 20 QoS 1 publishes): {rounds}");
     assert_eq!(rounds.len(), ROUNDS);
@@ -126,7 +128,7 @@ async fn publish_on_other_node_after_unsuback_does_not_arrive() {
             pair.subscriber.unsubscribe(&topic).await;
             pair.publisher.publish(&topic, b"too late", QoS::AtMostOnce).await;
         }
-        // What follows on the same two connections arrives behind whatever should not have come.
+        // The marker uses the same two connections, so any unwanted message would arrive before it.
         pair.subscriber.subscribe("gone/end", QoS::AtMostOnce).await;
         pair.publisher.publish("gone/end", b"end", QoS::AtMostOnce).await;
         let first = pair.subscriber.next_message(HANG_TIMEOUT).await;

@@ -1,10 +1,10 @@
-//! What clients of Tencent Cloud's TDMQ for MQTT do beside MQTT: point-to-point topics, and messages over HTTP.
+//! The extensions of Tencent Cloud's TDMQ for MQTT: point-to-point topics and publishing over HTTP.
 
 use std::net::SocketAddr;
 
 use rollcall_proto::packet::QoS;
 use rollcall_tests::access::put;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::ports;
 use serde_json::json;
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use crate::PROFILE;
 use crate::transports::connect_websocket;
 
-/// Three nodes, each with a WebSocket listener more.
+/// Starts three nodes, each with an extra WebSocket listener, and returns the addresses of those listeners.
 async fn start_tencent_cluster() -> (TestCluster, [SocketAddr; 3]) {
     let first = ports::reserve_consecutive(3);
     let addresses = [0, 1, 2].map(|index| SocketAddr::from(([127, 0, 0, 1], first + index)));
@@ -27,7 +27,7 @@ async fn start_tencent_cluster() -> (TestCluster, [SocketAddr; 3]) {
     ];
     let cluster = PROFILE
         .start_customized(3, &settings, |spec| {
-            let index: usize = spec.name.trim_start_matches("node-").parse().expect("a number");
+            let index: usize = spec.name.trim_start_matches("node-").parse().expect("expected a number");
             spec.settings.push(format!("listeners.other.bind={}", addresses[index]));
         })
         .await;
@@ -47,17 +47,17 @@ async fn assert_no_message(client: &mut RawClient) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn point_to_point_message_reaches_only_its_client_on_any_node() {
     let (cluster, _) = start_tencent_cluster().await;
-    let mut nosy = RawClient::connect(cluster.nodes[0].mqtt(), &client_options("nosy")).await;
-    nosy.subscribe("home/#", QoS::ExactlyOnce).await;
+    let mut eavesdropper = RawClient::connect(cluster.nodes[0].mqtt(), &client_options("nosy")).await;
+    eavesdropper.subscribe("home/#", QoS::ExactlyOnce).await;
     let mut here = RawClient::connect(cluster.nodes[0].mqtt(), &client_options("here")).await;
     let mut there = RawClient::connect(cluster.nodes[1].mqtt(), &client_options("there")).await;
-    // It would match, too: the message still comes once.
+    // This subscription matches too, but the message must still arrive only once.
     there.subscribe("home/p2p/there", QoS::ExactlyOnce).await;
     let away = client_options("away").persistent();
     RawClient::connect(cluster.nodes[2].mqtt(), &away).await.disconnect().await;
     cluster.wait_for_same_seq().await;
 
-    // The QoS 2 messages of a persistent session take a way of their own.
+    // QoS 2 messages from a persistent session take a different path.
     for publisher in [client_options("clean"), client_options("kept").persistent()] {
         let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &publisher).await;
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
@@ -75,7 +75,7 @@ async fn point_to_point_message_reaches_only_its_client_on_any_node() {
     }
     here.subscribe("home/p2p/here", QoS::AtLeastOnce).await;
     assert_no_message(&mut here).await;
-    assert_no_message(&mut nosy).await;
+    assert_no_message(&mut eavesdropper).await;
     let mut back = RawClient::connect(cluster.nodes[1].mqtt(), &away).await;
     for _ in 0..2 {
         assert_eq!(back.next_message(HANG_TIMEOUT).await.payload, "later");
@@ -83,7 +83,9 @@ async fn point_to_point_message_reaches_only_its_client_on_any_node() {
     assert_no_message(&mut back).await;
 }
 
-/// What `curl --request POST -H "Authorization: …" --data "…" URL` sends, the example of the platform's documentation.
+/// Sends the request of Tencent's documented example, `curl --request POST -H "Authorization: …" --data "…" URL`.
+///
+/// Returns the raw response.
 async fn post_like_curl(address: SocketAddr, version: &str, path: &str, credentials: &str) -> String {
     let body = r#"{ "message": "Hello, world" }"#;
     let request = format!(
@@ -92,11 +94,14 @@ async fn post_like_curl(address: SocketAddr, version: &str, path: &str, credenti
          Content-Type: application/x-www-form-urlencoded\r\n\r\n{body}",
         body.len()
     );
-    let mut stream = TcpStream::connect(address).await.expect("a connection");
-    stream.write_all(request.as_bytes()).await.expect("it is sent");
-    let mut answer = String::new();
-    tokio::time::timeout(HANG_TIMEOUT, stream.read_to_string(&mut answer)).await.expect("in time").expect("text");
-    answer
+    let mut stream = TcpStream::connect(address).await.expect("failed to connect");
+    stream.write_all(request.as_bytes()).await.expect("failed to send");
+    let mut response = String::new();
+    tokio::time::timeout(HANG_TIMEOUT, stream.read_to_string(&mut response))
+        .await
+        .expect("timed out reading response")
+        .expect("invalid UTF-8");
+    response
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -107,21 +112,21 @@ async fn http_publish_is_authorized_and_delivered_like_mqtt_publish() {
     put(&cluster, "policies/secret", deny).await;
     let mut device = RawClient::connect(cluster.nodes[1].mqtt(), &client_options("curl-x")).await;
     device.subscribe("home/#", QoS::ExactlyOnce).await;
-    let status = |answer: &str| answer.split(' ').nth(1).map(str::to_owned).unwrap_or_default();
+    let status = |response: &str| response.split(' ').nth(1).map(str::to_owned).unwrap_or_default();
 
     let first = "/topics/home%2Froom?qos=1&client_id=curl-x&retained=true&ContentType=application/json\
                  &MessageExpiryInterval=3600&UserProp.1.Key=sampleKey&UserProp.1.Value=sampleValue";
     for version in ["1.0", "1.1"] {
-        let answer = post_like_curl(addresses[0], version, first, USER0).await;
-        assert!(status(&answer) == "200" && answer.contains("x-message-id: "), "{answer}");
+        let response = post_like_curl(addresses[0], version, first, USER0).await;
+        assert!(status(&response) == "200" && response.contains("x-message-id: "), "{response}");
         let message = device.next_message(HANG_TIMEOUT).await;
-        let properties = message.properties.expect("some");
+        let properties = message.properties.expect("missing properties");
         assert_eq!((&*message.topic, &*message.payload), ("home/room", &br#"{ "message": "Hello, world" }"#[..]));
         assert_eq!(properties.user, [("sampleKey", "sampleValue")].into());
         assert!(properties.content_type.as_deref() == Some("application/json") && properties.message_expiry.is_some());
     }
     device.subscribe("home/room", QoS::AtLeastOnce).await;
-    assert!(device.next_message(HANG_TIMEOUT).await.retain, "it was kept");
+    assert!(device.next_message(HANG_TIMEOUT).await.retain, "the message was retained");
     let alone = post_like_curl(addresses[2], "1.1", "/topics/any/p2p/curl-x", USER0).await;
     assert_eq!((status(&alone), &*device.next_message(HANG_TIMEOUT).await.topic), ("200".to_owned(), "any/p2p/curl-x"));
 
@@ -137,5 +142,5 @@ async fn http_publish_is_authorized_and_delivered_like_mqtt_publish() {
         assert_eq!(status(&post_like_curl(addresses[1], "1.1", path, credentials).await), expected, "{path}");
     }
     assert_no_message(&mut device).await;
-    connect_websocket(addresses[1], "/mqtt", Some("mqtt")).await.expect("MQTT is at the same port");
+    connect_websocket(addresses[1], "/mqtt", Some("mqtt")).await.expect("WebSocket handshake failed on the same port");
 }

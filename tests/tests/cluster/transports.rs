@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use futures_util::{SinkExt as _, StreamExt as _};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::authority::{TestCa, IssuedCertificate};
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::authority::{IssuedCertificate, TestCa};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{events_of_client, string_field};
 use rollcall_tests::patience::until;
@@ -25,13 +25,13 @@ use crate::PROFILE;
 
 type WebSocket = WebSocketStream<TcpStream>;
 
-/// A 3.1.1 CONNECT of the client `ws`, and what it is answered.
+/// A 3.1.1 CONNECT with the client id `ws`.
 const CONNECT: &[u8] = &[0x10, 14, 0, 4, b'M', b'Q', b'T', b'T', 4, 2, 0, 0, 0, 2, b'w', b's'];
 const CONNACK: &[u8] = &[0x20, 2, 0, 0];
 const PINGREQ: &[u8] = &[0xC0, 0];
 const PINGRESP: &[u8] = &[0xD0, 0];
 
-/// One node with one listener more, named `other`, and where it is.
+/// Starts one node with an extra listener named `other`, and returns that listener's address.
 pub async fn start_with_listener(settings: &[&str]) -> (TestCluster, SocketAddr) {
     let address = SocketAddr::from(([127, 0, 0, 1], ports::reserve_consecutive(1)));
     let bind = format!("listeners.other.bind={address}");
@@ -46,7 +46,7 @@ async fn start_with_tls_listener(identity: &IssuedCertificate, settings: &[&str]
 
 async fn wait_for_disconnected_event(cluster: &TestCluster, client_id: &str) -> Value {
     let api = cluster.nodes[0].api();
-    until("the client's end is in the log", HANG_TIMEOUT, || async {
+    until("the disconnected event is in the log", HANG_TIMEOUT, || async {
         let events = events_of_client(&api.events_after(0).await, client_id);
         let end = events.iter().find(|event| string_field(event, "event") == "client.disconnected");
         end.cloned().ok_or_else(|| format!("{events:?}"))
@@ -56,8 +56,8 @@ async fn wait_for_disconnected_event(cluster: &TestCluster, client_id: &str) -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_1_2_and_1_3_clients_exchange_messages_with_plain_client() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = TestCa::new(folder.path(), "ca");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let authority = TestCa::new(dir.path(), "ca");
     let (cluster, tls) = start_with_tls_listener(&authority.issue("node"), &["inbox.max_bytes=64MiB"]).await;
     let mut plain = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v311("plain")).await;
     plain.subscribe("from/tls", QoS::AtLeastOnce).await;
@@ -77,27 +77,27 @@ async fn tls_1_2_and_1_3_clients_exchange_messages_with_plain_client() {
         client.disconnect().await;
         assert_eq!(string_field(&wait_for_disconnected_event(&cluster, "encrypted").await, "reason"), "normal");
     }
-    let stranger = TestCa::new(folder.path(), "stranger");
+    let stranger = TestCa::new(dir.path(), "stranger");
     let refused = tunnel::connect_tls(tls, stranger.client_config(&TLS13, None)).await;
     assert!(refused.is_err(), "the client does not know who issued the certificate");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_auth_accepts_only_trusted_certificates() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = TestCa::new(folder.path(), "ca");
-    let stranger = TestCa::new(folder.path(), "stranger");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let authority = TestCa::new(dir.path(), "ca");
+    let stranger = TestCa::new(dir.path(), "stranger");
     let ca = format!("listeners.other.tls.client_ca={}", authority.certificate_path("ca").display());
     let good = authority.issue("device");
     let bad = stranger.issue("impostor");
     for (auth, without) in [("required", false), ("optional", true)] {
         let auth = format!("listeners.other.tls.client_auth={auth}");
         let (_cluster, tls) = start_with_tls_listener(&authority.issue("node"), &[&auth, &ca]).await;
-        for (identity, gets_in) in [(Some(&good), true), (None, without), (Some(&bad), false)] {
+        for (identity, is_accepted) in [(Some(&good), true), (None, without), (Some(&bad), false)] {
             for version in [&TLS12, &TLS13] {
                 let through = tunnel::tls(tls, authority.client_config(version, identity)).await;
                 let connected = RawClient::try_connect(through, &ClientOptions::v5("device")).await;
-                assert_eq!(connected.is_ok(), gets_in, "{auth} {identity:?} {version:?}");
+                assert_eq!(connected.is_ok(), is_accepted, "{auth} {identity:?} {version:?}");
             }
         }
     }
@@ -105,32 +105,32 @@ async fn client_auth_accepts_only_trusted_certificates() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reloaded_certificate_is_served_without_dropping_connections() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let old = TestCa::new(folder.path(), "old");
-    let new = TestCa::new(folder.path(), "new");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let old = TestCa::new(dir.path(), "old");
+    let new = TestCa::new(dir.path(), "new");
     let identity = old.issue("node");
     let (_cluster, tls) = start_with_tls_listener(&identity, &["listeners.other.tls.reload=1s"]).await;
     let through = tunnel::tls(tls, old.client_config(&TLS13, None)).await;
     let mut staying = RawClient::connect(through, &ClientOptions::v5("staying")).await;
-    // A broken file is passed over.
-    std::fs::write(&identity.cert, "no certificate").expect("the file is written");
+    // An invalid certificate file is ignored.
+    std::fs::write(&identity.cert, "no certificate").expect("failed to write file");
     let renewed = new.issue("renewed");
     let accepted =
         || async { tunnel::connect_tls(tls, new.client_config(&TLS13, None)).await.map_err(|error| error.to_string()) };
     assert!(accepted().await.is_err() && tunnel::connect_tls(tls, old.client_config(&TLS13, None)).await.is_ok());
     replace_file(&renewed.key, &identity.key);
     replace_file(&renewed.cert, &identity.cert);
-    until("the new certificate is shown", HANG_TIMEOUT, accepted).await;
+    until("the new certificate is served", HANG_TIMEOUT, accepted).await;
     staying.ping().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reloaded_client_ca_applies_to_new_connections() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let old = TestCa::new(folder.path(), "old");
-    let new = TestCa::new(folder.path(), "new");
-    let ca = folder.path().join("clients.pem");
-    std::fs::copy(old.certificate_path("old"), &ca).expect("the file is written");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let old = TestCa::new(dir.path(), "old");
+    let new = TestCa::new(dir.path(), "new");
+    let ca = dir.path().join("clients.pem");
+    std::fs::copy(old.certificate_path("old"), &ca).expect("failed to write file");
     let settings = [
         "listeners.other.tls.reload=1s".to_owned(),
         "listeners.other.tls.client_auth=required".to_owned(),
@@ -139,68 +139,76 @@ async fn reloaded_client_ca_applies_to_new_connections() {
     let (_cluster, tls) = start_with_tls_listener(&old.issue("node"), &settings.each_ref().map(String::as_str)).await;
     let of_old = old.client_config(&TLS13, Some(&old.issue("earlier")));
     let of_new = old.client_config(&TLS13, Some(&new.issue("later")));
-    let gets_in = |name, identity| async move {
-        RawClient::try_connect(tunnel::tls(tls, identity).await, &ClientOptions::v5(name)).await.map(|(client, _)| client)
+    let try_connect = |name, identity| async move {
+        RawClient::try_connect(tunnel::tls(tls, identity).await, &ClientOptions::v5(name))
+            .await
+            .map(|(client, _)| client)
     };
-    let mut staying = gets_in("staying", of_old.clone()).await.expect("its authority is known");
-    assert!(gets_in("new", of_new.clone()).await.is_err());
+    let mut staying = try_connect("staying", of_old.clone()).await.expect("certificate of trusted CA was refused");
+    assert!(try_connect("new", of_new.clone()).await.is_err());
     replace_file(&new.certificate_path("new"), &ca);
-    until("the new authority is in force", HANG_TIMEOUT, || {
-        let trying = gets_in("new", of_new.clone());
+    until("the new CA is trusted", HANG_TIMEOUT, || {
+        let trying = try_connect("new", of_new.clone());
         async { trying.await.map_err(|error| error.to_string()) }
     })
     .await;
-    assert!(gets_in("old", of_old).await.is_err());
+    assert!(try_connect("old", of_old).await.is_err());
     staying.ping().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_and_wss_connections_end_with_close_notify() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = TestCa::new(folder.path(), "ca");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let authority = TestCa::new(dir.path(), "ca");
     for kind in ["tls", "wss"] {
         let kind_of = format!("listeners.other.type={kind}");
         let (_cluster, address) = start_with_tls_listener(&authority.issue("node"), &[&kind_of]).await;
-        let mut stream = tunnel::connect_tls(address, authority.client_config(&TLS13, None)).await.expect("a handshake");
-        let goodbye = [CONNECT, &[0xE0, 0]].concat();
+        let mut stream =
+            tunnel::connect_tls(address, authority.client_config(&TLS13, None)).await.expect("handshake failed");
+        let packets = [CONNECT, &[0xE0, 0]].concat();
         // Without a close_notify the end of the stream would be an error.
         let mut rest = Vec::new();
         if kind == "tls" {
-            stream.write_all(&goodbye).await.expect("it is sent");
-            stream.read_to_end(&mut rest).await.expect("a close_notify");
+            stream.write_all(&packets).await.expect("failed to send");
+            stream.read_to_end(&mut rest).await.expect("connection ended without close_notify");
         } else {
-            let mut request = format!("wss://{address}/mqtt").into_client_request().expect("a request");
-            request.headers_mut().insert("sec-websocket-protocol", "mqtt".parse().expect("a header"));
-            let (mut socket, _) = tokio_tungstenite::client_async(request, stream).await.expect("a handshake");
-            socket.send(Message::Binary(goodbye.into())).await.expect("it is sent");
+            let mut request =
+                format!("wss://{address}/mqtt").into_client_request().expect("failed to build or accept request");
+            request.headers_mut().insert("sec-websocket-protocol", "mqtt".parse().expect("invalid header value"));
+            let (mut socket, _) = tokio_tungstenite::client_async(request, stream).await.expect("handshake failed");
+            socket.send(Message::Binary(packets.into())).await.expect("failed to send");
             while let Some(Ok(_)) = socket.next().await {}
-            socket.get_mut().read_to_end(&mut rest).await.expect("a close_notify");
+            socket.get_mut().read_to_end(&mut rest).await.expect("connection ended without close_notify");
         }
     }
 }
 
 fn replace_file(new: &Path, old: &Path) {
-    std::fs::rename(new, old).expect("the file takes the other's place");
+    std::fs::rename(new, old).expect("failed to replace file");
 }
 
-pub async fn connect_websocket(address: SocketAddr, path: &str, subprotocol: Option<&str>) -> Result<WebSocket, String> {
-    let mut request = format!("ws://{address}{path}").into_client_request().expect("a request");
+pub async fn connect_websocket(
+    address: SocketAddr,
+    path: &str,
+    subprotocol: Option<&str>,
+) -> Result<WebSocket, String> {
+    let mut request = format!("ws://{address}{path}").into_client_request().expect("failed to build or accept request");
     if let Some(subprotocol) = subprotocol {
-        let value = subprotocol.parse().expect("a header");
+        let value = subprotocol.parse().expect("invalid header value");
         request.headers_mut().insert("sec-websocket-protocol", value);
     }
-    let stream = TcpStream::connect(address).await.expect("a connection");
+    let stream = TcpStream::connect(address).await.expect("failed to connect");
     let shaken = tokio_tungstenite::client_async(request, stream).await;
     let (socket, response) = shaken.map_err(|error| error.to_string())?;
     assert_eq!(response.headers()["sec-websocket-protocol"], "mqtt", "[MQTT-6.0.0-4]");
     Ok(socket)
 }
 
-/// Bytes of binary frames, as many as that.
+/// Reads binary frames until they add up to at least `count` bytes.
 async fn read_frame_bytes(socket: &mut WebSocket, count: usize) -> Vec<u8> {
     let mut all = Vec::new();
     while all.len() < count {
-        match tokio::time::timeout(HANG_TIMEOUT, socket.next()).await.expect("a frame comes in time") {
+        match tokio::time::timeout(HANG_TIMEOUT, socket.next()).await.expect("timed out waiting for frame") {
             Some(Ok(Message::Binary(frame))) => all.extend_from_slice(&frame),
             other => panic!("{other:?} instead of a binary frame [MQTT-6.0.0-1]"),
         }
@@ -209,19 +217,19 @@ async fn read_frame_bytes(socket: &mut WebSocket, count: usize) -> Vec<u8> {
 }
 
 async fn send_frame(socket: &mut WebSocket, frame: &[u8]) {
-    socket.send(Message::Binary(Bytes::copy_from_slice(frame))).await.expect("a frame is sent");
+    socket.send(Message::Binary(Bytes::copy_from_slice(frame))).await.expect("failed to send frame");
 }
 
 async fn wait_for_close(mut socket: WebSocket) {
     let closed = async { while let Some(Ok(_)) = socket.next().await {} };
-    tokio::time::timeout(HANG_TIMEOUT, closed).await.expect("the broker closes the connection");
+    tokio::time::timeout(HANG_TIMEOUT, closed).await.expect("timed out waiting for the broker to close the connection");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn packets_may_span_and_share_websocket_frames() {
     // [MQTT-6.0.0-2], [MQTT-6.0.0-2/3.1.1]
     let (cluster, address) = start_with_listener(&["listeners.other.type=ws"]).await;
-    let mut socket = connect_websocket(address, "/mqtt", Some("mqtt")).await.expect("it is let in");
+    let mut socket = connect_websocket(address, "/mqtt", Some("mqtt")).await.expect("connection was refused");
     for byte in CONNECT {
         send_frame(&mut socket, &[*byte]).await;
     }
@@ -230,60 +238,70 @@ async fn packets_may_span_and_share_websocket_frames() {
     assert_eq!(read_frame_bytes(&mut socket, 4).await, [PINGRESP, PINGRESP].concat());
     send_frame(&mut socket, &PINGREQ[1..]).await;
     assert_eq!(read_frame_bytes(&mut socket, 2).await, PINGRESP);
-    socket.close(None).await.expect("a close frame is sent");
+    socket.close(None).await.expect("failed to send close frame");
     wait_for_close(socket).await;
-    assert_eq!(string_field(&wait_for_disconnected_event(&cluster, "ws").await, "reason"), "normal", "a close frame is a way to leave");
+    assert_eq!(
+        string_field(&wait_for_disconnected_event(&cluster, "ws").await, "reason"),
+        "normal",
+        "a close frame is a normal disconnect"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn text_frame_closes_connection() {
     // [MQTT-6.0.0-1], [MQTT-6.0.0-1/3.1.1], [MQTT-6.0.0-4], [MQTT-6.0.0-4/3.1.1]
     let (cluster, address) = start_with_listener(&["listeners.other.type=ws", "listeners.other.path=/here"]).await;
-    let mut socket = connect_websocket(address, "/here", Some("mqttv3.1, mqtt")).await.expect("it is let in");
+    let mut socket = connect_websocket(address, "/here", Some("mqttv3.1, mqtt")).await.expect("connection was refused");
     send_frame(&mut socket, CONNECT).await;
     read_frame_bytes(&mut socket, 4).await;
-    socket.send(Message::text("hello")).await.expect("a text frame is sent");
+    socket.send(Message::text("hello")).await.expect("failed to send text frame");
     wait_for_close(socket).await;
     assert_eq!(string_field(&wait_for_disconnected_event(&cluster, "ws").await, "reason"), "tcp_closed");
     assert!(connect_websocket(address, "/mqtt", Some("mqtt")).await.is_err_and(|error| error.contains("404")));
     for other in [None, Some("soap")] {
-        assert!(connect_websocket(address, "/here", other).await.is_err_and(|error| error.contains("400")), "{other:?}");
+        assert!(
+            connect_websocket(address, "/here", other).await.is_err_and(|error| error.contains("400")),
+            "{other:?}"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn text_frame_between_binary_frames_closes_connection() {
     let (_cluster, address) = start_with_listener(&["listeners.other.type=ws"]).await;
-    let mut socket = connect_websocket(address, "/mqtt", Some("mqtt")).await.expect("it is let in");
+    let mut socket = connect_websocket(address, "/mqtt", Some("mqtt")).await.expect("connection was refused");
     send_frame(&mut socket, CONNECT).await;
     read_frame_bytes(&mut socket, 4).await;
     for frame in [Message::binary(PINGREQ), Message::text("hello"), Message::binary(PINGREQ)] {
-        socket.feed(frame).await.expect("it is buffered");
+        socket.feed(frame).await.expect("failed to buffer frame");
     }
-    socket.flush().await.expect("they are sent together");
+    socket.flush().await.expect("failed to flush frames");
     assert_eq!(read_frame_bytes(&mut socket, 2).await, PINGRESP);
-    let next = tokio::time::timeout(HANG_TIMEOUT, socket.next()).await.expect("the broker closes the connection");
+    let next = tokio::time::timeout(HANG_TIMEOUT, socket.next())
+        .await
+        .expect("timed out waiting for the broker to close the connection");
     assert!(!matches!(next, Some(Ok(Message::Binary(_)))), "{next:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frame_larger_than_max_packet_closes_connection() {
-    let (_cluster, address) = start_with_listener(&["listeners.other.type=ws", "listeners.other.max_packet=4KiB"]).await;
-    let mut socket = connect_websocket(address, "/mqtt", Some("mqtt")).await.expect("it is let in");
+    let (_cluster, address) =
+        start_with_listener(&["listeners.other.type=ws", "listeners.other.max_packet=4KiB"]).await;
+    let mut socket = connect_websocket(address, "/mqtt", Some("mqtt")).await.expect("connection was refused");
     send_frame(&mut socket, CONNECT).await;
     read_frame_bytes(&mut socket, 4).await;
-    // What is sent after the broker has hung up fails, or goes nowhere.
+    // The send may fail, because the broker closes the connection before it has read everything.
     let _ = socket.send(Message::Binary(vec![0; 1 << 20].into())).await;
     wait_for_close(socket).await;
 }
 
-/// Connects as a load balancer does for a client; the `peername` of its event.
+/// Connects with a PROXY protocol header, and returns the `peername` of the client's event.
 async fn peername_via_proxy(cluster: &TestCluster, listener: SocketAddr, header: &[u8]) -> String {
-    let mut stream = TcpStream::connect(listener).await.expect("a connection");
-    stream.write_all(&[header, CONNECT].concat()).await.expect("header and CONNECT are sent");
-    let mut answer = [0; 4];
-    stream.read_exact(&mut answer).await.expect("a CONNACK");
-    assert_eq!(answer, CONNACK);
+    let mut stream = TcpStream::connect(listener).await.expect("failed to connect");
+    stream.write_all(&[header, CONNECT].concat()).await.expect("failed to send PROXY header and CONNECT");
+    let mut response = [0; 4];
+    stream.read_exact(&mut response).await.expect("no CONNACK received");
+    assert_eq!(response, CONNACK);
     drop(stream);
     let event = wait_for_disconnected_event(cluster, "ws").await;
     string_field(&event, "peername").to_owned()
@@ -299,30 +317,30 @@ async fn proxy_protocol_sets_client_address_in_events() {
         let setting = format!("listeners.other.proxy_protocol={version}");
         let (cluster, address) = start_with_listener(&[&setting, TRUSTED, NO_TIMEOUT]).await;
         assert_eq!(peername_via_proxy(&cluster, address, header).await, "192.0.2.7:4711", "{version}");
-        let mut without = TcpStream::connect(address).await.expect("a connection");
-        without.write_all(CONNECT).await.expect("a CONNECT is sent");
-        assert!(is_closed_by_peer(&mut without).await, "without a header nobody gets in");
+        let mut without = TcpStream::connect(address).await.expect("failed to connect");
+        without.write_all(CONNECT).await.expect("failed to send CONNECT");
+        assert!(is_closed_by_peer(&mut without).await, "a connection without a PROXY header is closed");
     }
     let setting = "listeners.other.proxy_protocol=any";
     let (_cluster, address) =
         start_with_listener(&[setting, "listeners.other.trusted_proxies=192.0.2.0/24", NO_TIMEOUT]).await;
-    let mut stranger = TcpStream::connect(address).await.expect("a connection");
-    // It may have been closed before all of it is sent.
+    let mut stranger = TcpStream::connect(address).await.expect("failed to connect");
+    // The node may close the connection before everything is sent.
     let _ = stranger.write_all(&[&v1[..], CONNECT].concat()).await;
-    assert!(is_closed_by_peer(&mut stranger).await, "anybody could claim to be anybody");
+    assert!(is_closed_by_peer(&mut stranger).await, "a PROXY header from an untrusted address is refused");
 }
 
-/// The other side has closed; TLS says why before that.
+/// Returns whether the peer closes the connection after sending at most a few bytes, such as a TLS alert.
 pub async fn is_closed_by_peer(stream: &mut TcpStream) -> bool {
-    let mut said = Vec::new();
-    let read = tokio::time::timeout(HANG_TIMEOUT, stream.read_to_end(&mut said)).await;
-    read.is_ok() && said.len() < 100
+    let mut received = Vec::new();
+    let read = tokio::time::timeout(HANG_TIMEOUT, stream.read_to_end(&mut received)).await;
+    read.is_ok() && received.len() < 100
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connect_timeout_applies_on_every_transport() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let identity = TestCa::new(folder.path(), "ca").issue("node");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let identity = TestCa::new(dir.path(), "ca").issue("node");
     let tls = [
         format!("listeners.other.tls.cert={}", identity.cert.display()),
         format!("listeners.other.tls.key={}", identity.key.display()),
@@ -334,9 +352,9 @@ async fn connect_timeout_applies_on_every_transport() {
         let settings = [&[&kind, "session.connect_timeout=1s"], more].concat();
         let (_cluster, address) = start_with_listener(&settings).await;
         let started = Instant::now();
-        let mut silent = TcpStream::connect(address).await.expect("a connection");
-        let mut slow = TcpStream::connect(address).await.expect("a connection");
-        slow.write_all(b"\r").await.expect("a byte is sent");
+        let mut silent = TcpStream::connect(address).await.expect("failed to connect");
+        let mut slow = TcpStream::connect(address).await.expect("failed to connect");
+        slow.write_all(b"\r").await.expect("failed to send byte");
         for stream in [&mut silent, &mut slow] {
             assert!(is_closed_by_peer(stream).await, "{kind}");
         }
@@ -348,21 +366,21 @@ async fn connect_timeout_applies_on_every_transport() {
 async fn websocket_without_connect_is_closed_after_connect_timeout() {
     let (_cluster, address) = start_with_listener(&["listeners.other.type=ws", "session.connect_timeout=4s"]).await;
     let started = Instant::now();
-    wait_for_close(connect_websocket(address, "/mqtt", Some("mqtt")).await.expect("a handshake")).await;
+    wait_for_close(connect_websocket(address, "/mqtt", Some("mqtt")).await.expect("handshake failed")).await;
     assert!(started.elapsed() >= Duration::from_secs(4), "closed after {:?}", started.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_tls_reader_blocks_nobody_and_gets_all_messages() {
     const MESSAGES: usize = 100;
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = TestCa::new(folder.path(), "ca");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let authority = TestCa::new(dir.path(), "ca");
     let (cluster, tls) = start_with_tls_listener(&authority.issue("node"), &["inbox.max_bytes=64MiB"]).await;
     let through = tunnel::tls(tls, authority.client_config(&TLS13, None)).await;
     let mut slow = RawClient::connect(through, &ClientOptions::v5("slow")).await;
     slow.subscribe("much", QoS::AtLeastOnce).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
-    // Far more than all buffers on the way hold.
+    // In total, far more than the buffers along the way can hold.
     let large = vec![b'x'; 200 << 10];
     for _ in 0..MESSAGES {
         publisher.publish("much", &large, QoS::AtLeastOnce).await;

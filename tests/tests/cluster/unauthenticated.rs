@@ -1,4 +1,4 @@
-//! Somebody without credentials cannot use up what others need.
+//! Unauthenticated clients cannot exhaust resources that others need.
 
 use reqwest::{Method, StatusCode};
 use rollcall_proto::reason::ReasonCode;
@@ -33,7 +33,11 @@ async fn logins_that_fail_in_http_backend_do_not_lock_out_other_clients() {
             let stranger = user_options("stranger").credentials(&format!("stranger-{attempt}"), password);
             assert!(connack_reason(&cluster, 0, &stranger).await.is_error(), "round {round}");
         }
-        assert_eq!(connack_reason(&cluster, 0, &user_options(&format!("pump-{round}"))).await, ReasonCode::Success, "round {round}");
+        assert_eq!(
+            connack_reason(&cluster, 0, &user_options(&format!("pump-{round}"))).await,
+            ReasonCode::Success,
+            "round {round}"
+        );
     }
 }
 
@@ -46,9 +50,12 @@ async fn idle_http_connections_are_evicted_for_new_requests() {
     let mut held = Vec::new();
     for request in [[NO_BODY; 12], [KEEP_ALIVE; 12]].concat() {
         let mut stream =
-            TcpStream::connect(("127.0.0.1", cluster.nodes[0].spec.http_port)).await.expect("a connection");
-        stream.write_all(request.as_bytes()).await.expect("it is sent");
-        timeout(HANG_TIMEOUT, stream.read_exact(&mut [0; 12])).await.expect("it is served").expect("a status line");
+            TcpStream::connect(("127.0.0.1", cluster.nodes[0].spec.http_port)).await.expect("failed to connect");
+        stream.write_all(request.as_bytes()).await.expect("failed to send");
+        timeout(HANG_TIMEOUT, stream.read_exact(&mut [0; 12]))
+            .await
+            .expect("timed out waiting for response")
+            .expect("failed to read status line");
         held.push(stream);
     }
     assert_eq!(cluster.nodes[0].api().check_ready().await, Ok(()));
@@ -58,6 +65,7 @@ async fn idle_http_connections_are_evicted_for_new_requests() {
 async fn oversized_login_is_refused_before_parsing() {
     let cluster = PROFILE.start_with(1, &["http.token=adm1n"]).await;
     let body = json!({ "username": "a", "password": "b", "more": vec![[0]; 10_000] });
-    let answer = cluster.nodes[0].api().request(Method::POST, "/api/v5/login", Some(&body)).await.expect("an answer");
-    assert_eq!(answer.status(), StatusCode::PAYLOAD_TOO_LARGE);
+    let response =
+        cluster.nodes[0].api().request(Method::POST, "/api/v5/login", Some(&body)).await.expect("HTTP request failed");
+    assert_eq!(response.status(), StatusCode::PAYLOAD_TOO_LARGE);
 }

@@ -1,4 +1,4 @@
-//! Webhooks that were written for Azure Event Grid, and webhooks that do not accept everything.
+//! Webhooks that were written for Azure Event Grid, and webhooks that reject requests.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -11,17 +11,17 @@ use reqwest::StatusCode;
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_tests::access::put;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::profile::SHORT_LEASES;
-use rollcall_tests::receiver::{WebhookCall, ValidationPolicy, WebhookReceiver};
+use rollcall_tests::receiver::{ValidationPolicy, WebhookCall, WebhookReceiver};
 use serde_json::{Value, json};
 
 use crate::PROFILE;
 
 const CONNECTED_EVENT_TYPE: &str = "Microsoft.EventGrid.MQTTClientSessionConnected";
-/// What Azure calls itself. Functions with its trigger allow nobody else.
+/// The origin that Azure sends. Functions with an Event Grid trigger allow no other.
 const AZURE_ORIGIN: &str = "eventgrid.azure.net";
 
 async fn wait_for_sink_subscription(cluster: &TestCluster, sink: &str) {
@@ -33,18 +33,22 @@ async fn wait_for_sink_subscription(cluster: &TestCluster, sink: &str) {
     .await;
 }
 
-/// The numbers of the messages that a webhook has accepted, in the order in which they came.
+/// The numbers of the messages that a webhook has accepted, in order of arrival.
 type AcceptedNumbers = Arc<Mutex<Vec<usize>>>;
 
-/// Each once, in the order in which they came first.
+/// Returns the accepted numbers without duplicates, in order of first arrival.
 fn distinct_numbers(accepted: &AcceptedNumbers) -> Vec<usize> {
     let mut seen = BTreeSet::new();
     let accepted = accepted.lock().unwrap_or_else(PoisonError::into_inner);
     accepted.iter().copied().filter(|number| seen.insert(*number)).collect()
 }
 
-/// A webhook that answers `refusal` while `poison` is among the messages.
-async fn start_rejecting_webhook(rate: usize, refusal: StatusCode, poison: &Arc<AtomicUsize>) -> (WebhookReceiver, AcceptedNumbers) {
+/// Starts a webhook that responds with `refusal` to every request that contains the message numbered `poison`.
+async fn start_rejecting_webhook(
+    rate: usize,
+    refusal: StatusCode,
+    poison: &Arc<AtomicUsize>,
+) -> (WebhookReceiver, AcceptedNumbers) {
     let accepted = AcceptedNumbers::default();
     let poison = Arc::clone(poison);
     let recorded = Arc::clone(&accepted);
@@ -60,18 +64,18 @@ async fn start_rejecting_webhook(rate: usize, refusal: StatusCode, poison: &Arc<
 }
 
 fn message_number(event: &Value) -> usize {
-    event["subject"].as_str().and_then(|topic| topic.rsplit('/').next()?.parse().ok()).expect("a number")
+    event["subject"].as_str().and_then(|topic| topic.rsplit('/').next()?.parse().ok()).expect("expected a number")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn poison_message_loses_no_other_message_across_leader_failure() {
     // `ROLLCALL_MESSAGES=10000` takes a minute.
-    let messages =
-        std::env::var("ROLLCALL_MESSAGES").map_or(PROFILE.size(300, 600), |count| count.parse().expect("a number"));
+    let messages = std::env::var("ROLLCALL_MESSAGES")
+        .map_or(PROFILE.size(300, 600), |count| count.parse().expect("expected a number"));
     let poison = messages * 2 / 3;
     let settings = ["sinks.retry=50ms", "sinks.attempts=3", "sinks.batch=25"];
     let mut cluster = PROFILE.start_with(3, &[&settings[..], &SHORT_LEASES].concat()).await;
-    // So slow that the node dies half-way.
+    // Slow enough for the leader to be killed halfway through.
     let rate = messages * 60 / (2 + messages / 400);
     let refused = Arc::new(AtomicUsize::new(poison));
     let (single, of_single) = start_rejecting_webhook(rate, StatusCode::INTERNAL_SERVER_ERROR, &refused).await;
@@ -85,36 +89,42 @@ async fn poison_message_loses_no_other_message_across_leader_failure() {
     let survivor = cluster.others(leader)[0];
     let mut pump = RawClient::connect(cluster.nodes[survivor].mqtt(), &ClientOptions::v5("pump")).await;
     let message = |number| new_publish(format!("plant/{number}"), "on", QoS::AtLeastOnce);
-    // The rest is published after the kill, so the node dies before the poison message however slow this test runs.
+    // The rest is published after the kill, so the leader fails before the poison message however slowly this test
+    // runs.
     pump.publish_all((0..poison).map(message)).await;
     until("some have arrived", 2 * HANG_TIMEOUT, || async {
-        let came = [&of_single, &of_batch].map(|accepted| distinct_numbers(accepted).len());
-        if came.iter().all(|came| *came >= messages / 6) { Ok(()) } else { Err(format!("{came:?}")) }
+        let received = [&of_single, &of_batch].map(|accepted| distinct_numbers(accepted).len());
+        if received.iter().all(|received| *received >= messages / 6) { Ok(()) } else { Err(format!("{received:?}")) }
     })
     .await;
     cluster.nodes[leader].kill();
     pump.publish_all((poison..messages).map(message)).await;
     for (name, accepted, outcome) in [("single", &of_single, "500"), ("batch", &of_batch, "413")] {
         until("all others arrive", 6 * HANG_TIMEOUT + Duration::from_millis(5 * messages as u64), || async {
-            let came = distinct_numbers(accepted).len();
-            if came == messages - 1 { Ok(()) } else { Err(format!("{name}: {came}")) }
+            let received = distinct_numbers(accepted).len();
+            if received == messages - 1 { Ok(()) } else { Err(format!("{name}: {received}")) }
         })
         .await;
-        assert!(distinct_numbers(accepted).into_iter().eq((0..messages).filter(|number| *number != poison)), "{name}: in order");
-        let dead = cluster.nodes[survivor].api().get(&format!("sinks/{name}/dead-letters")).await.expect("a list");
-        let dead = dead["items"].as_array().expect("a list");
+        assert!(
+            distinct_numbers(accepted).into_iter().eq((0..messages).filter(|number| *number != poison)),
+            "{name}: in order"
+        );
+        let dead =
+            cluster.nodes[survivor].api().get(&format!("sinks/{name}/dead-letters")).await.expect("expected a list");
+        let dead = dead["items"].as_array().expect("expected a list");
         assert_eq!(dead.len(), 1, "{dead:?}");
         assert_eq!(dead[0]["event"]["subject"], format!("plant/{poison}"));
-        assert!(dead[0]["outcome"].as_str().is_some_and(|told| told.contains(outcome)), "{dead:?}");
+        assert!(dead[0]["outcome"].as_str().is_some_and(|output| output.contains(outcome)), "{dead:?}");
         assert!(dead[0]["attempts"].as_u64().is_some_and(|attempts| attempts >= 3), "{dead:?}");
     }
     refused.store(usize::MAX, Ordering::Relaxed);
-    let told = cluster.ctl(survivor, &["sinks", "retry", "single"], "").await;
-    assert!(told.status.success(), "{told:?}");
-    until("it arrives when it is sent again", 2 * HANG_TIMEOUT, || async {
+    let output = cluster.ctl(survivor, &["sinks", "retry", "single"], "").await;
+    assert!(output.status.success(), "{output:?}");
+    until("the retried message arrives", 2 * HANG_TIMEOUT, || async {
         let sink = cluster.nodes[survivor].api().get("sinks/single").await?;
-        let is_there = distinct_numbers(&of_single).last() == Some(&poison) && sink["dead_letters"] == 0 && sink["waiting"] == 0;
-        if is_there { Ok(()) } else { Err(sink.to_string()) }
+        let is_present =
+            distinct_numbers(&of_single).last() == Some(&poison) && sink["dead_letters"] == 0 && sink["waiting"] == 0;
+        if is_present { Ok(()) } else { Err(sink.to_string()) }
     })
     .await;
 }
@@ -146,7 +156,7 @@ async fn webhook_retry_after_pauses_all_deliveries() {
     assert!(pause >= Duration::from_millis(2_950), "{pause:?}");
 }
 
-/// As Azure Functions answer that have a trigger for Event Grid: see `HttpRequestProcessor` in Azure's SDK for .NET.
+/// Responds like an Azure Function with an Event Grid trigger. See `HttpRequestProcessor` in Azure's SDK for .NET.
 fn azure_function_response(call: &WebhookCall) -> Response {
     let code = || call.events()[0]["data"]["validationCode"].clone();
     match call.header("aeg-event-type") {
@@ -156,7 +166,7 @@ fn azure_function_response(call: &WebhookCall) -> Response {
     }
 }
 
-/// The first request that brings an event.
+/// Waits for the first request that carries an event.
 async fn wait_for_notification(receiver: &WebhookReceiver) -> WebhookCall {
     until("an event arrives", 2 * HANG_TIMEOUT, || async {
         let calls = receiver.calls();
@@ -169,13 +179,16 @@ async fn wait_for_notification(receiver: &WebhookReceiver) -> WebhookCall {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn azure_function_passes_validation_and_gets_event_grid_headers() {
     let cluster = PROFILE.start(1).await;
-    let start = async || WebhookReceiver::start_with(ValidationPolicy::AllowOnly(AZURE_ORIGIN), azure_function_response).await;
+    let start =
+        async || WebhookReceiver::start_with(ValidationPolicy::AllowOnly(AZURE_ORIGIN), azure_function_response).await;
     let grid = start().await;
     let cloud = start().await;
     let messages = start().await;
     let sink = |receiver: &WebhookReceiver, more: Value| {
         let mut sink = json!({ "type": "webhook", "url": receiver.url, "validation": "required" });
-        sink.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
+        sink.as_object_mut()
+            .expect("expected a JSON object")
+            .extend(more.as_object().expect("expected a JSON object").clone());
         sink
     };
     let entered = [
@@ -197,9 +210,14 @@ async fn azure_function_passes_validation_and_gets_event_grid_headers() {
     };
     assert_eq!(headers(&call), ["grid", "0", "1", "1"]);
     assert_eq!(call.header("content-type"), "application/json; charset=utf-8");
-    assert_eq!((&call.events()[0]["eventType"], &call.events()[0]["dataVersion"]), (&json!(CONNECTED_EVENT_TYPE), &json!("1")));
+    assert_eq!(
+        (&call.events()[0]["eventType"], &call.events()[0]["dataVersion"]),
+        (&json!(CONNECTED_EVENT_TYPE), &json!("1"))
+    );
     assert_eq!(grid.calls()[0].events()[0]["eventType"], "Microsoft.EventGrid.SubscriptionValidationEvent");
-    for (name, receiver, kind) in [("cloud", &cloud, CONNECTED_EVENT_TYPE), ("messages", &messages, "MQTT.EventPublished")] {
+    for (name, receiver, kind) in
+        [("cloud", &cloud, CONNECTED_EVENT_TYPE), ("messages", &messages, "MQTT.EventPublished")]
+    {
         let call = wait_for_notification(receiver).await;
         assert_eq!(headers(&call), [name, "0", "", "1"]);
         assert_eq!((call.header("webhook-request-origin"), &call.events()[0]["type"]), (AZURE_ORIGIN, &json!(kind)));
@@ -213,10 +231,11 @@ async fn webhook_is_called_only_after_validation_link_is_opened() {
     let messages = WebhookReceiver::start_with(ValidationPolicy::NoHeaders, |_| StatusCode::OK).await;
     let api = cluster.nodes[0].api().with_token("hush");
     let enter = async |path: &str, sink: Value| {
-        let answer = api.request(reqwest::Method::PUT, &format!("/api/v1/{path}"), Some(&sink)).await;
-        assert_eq!(answer.expect("an answer").status(), StatusCode::CREATED);
+        let response = api.request(reqwest::Method::PUT, &format!("/api/v1/{path}"), Some(&sink)).await;
+        assert_eq!(response.expect("HTTP request failed").status(), StatusCode::CREATED);
     };
-    let required = |receiver: &WebhookReceiver| json!({ "type": "webhook", "url": receiver.url, "validation": "required" });
+    let required =
+        |receiver: &WebhookReceiver| json!({ "type": "webhook", "url": receiver.url, "validation": "required" });
     let mut sink = required(&grid);
     sink["mode"] = json!("eventgrid");
     sink["types"] = json!([CONNECTED_EVENT_TYPE]);
@@ -224,20 +243,21 @@ async fn webhook_is_called_only_after_validation_link_is_opened() {
     let mut sink = required(&messages);
     sink["messages"] = json!(["plant/#"]);
     enter("sinks/messages", sink).await;
-    let links = until("both are asked", HANG_TIMEOUT, || async {
-        let asked = grid.calls().first().map(|call| call.events()[0]["data"]["validationUrl"].clone());
-        let header = messages.validation_requests().first().and_then(|asked| asked.get("webhook-request-callback").cloned());
-        let links = asked.as_ref().and_then(Value::as_str).zip(header.as_ref().and_then(|link| link.to_str().ok()));
-        links.map(|(grid, messages)| [grid.to_owned(), messages.to_owned()]).ok_or_else(|| format!("{asked:?}"))
+    let links = until("both webhooks have got a validation request", HANG_TIMEOUT, || async {
+        let request = grid.calls().first().map(|call| call.events()[0]["data"]["validationUrl"].clone());
+        let header =
+            messages.validation_requests().first().and_then(|request| request.get("webhook-request-callback").cloned());
+        let links = request.as_ref().and_then(Value::as_str).zip(header.as_ref().and_then(|link| link.to_str().ok()));
+        links.map(|(grid, messages)| [grid.to_owned(), messages.to_owned()]).ok_or_else(|| format!("{request:?}"))
     })
     .await;
     let mut pump = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump")).await;
     pump.publish("plant/1", b"on", QoS::AtLeastOnce).await;
-    let wrong = reqwest::get(format!("{}0", links[0])).await.expect("an answer");
-    assert_eq!(wrong.status(), StatusCode::NOT_FOUND);
-    assert!(grid.calls().len() == 1 && messages.calls().is_empty(), "nobody has permitted it");
+    let invalid = reqwest::get(format!("{}0", links[0])).await.expect("HTTP request failed");
+    assert_eq!(invalid.status(), StatusCode::NOT_FOUND);
+    assert!(grid.calls().len() == 1 && messages.calls().is_empty(), "no event is sent before validation");
     for link in links {
-        assert_eq!(reqwest::get(link).await.expect("an answer").status(), StatusCode::OK);
+        assert_eq!(reqwest::get(link).await.expect("HTTP request failed").status(), StatusCode::OK);
     }
     wait_for_notification(&grid).await;
     wait_for_notification(&messages).await;
@@ -261,6 +281,6 @@ async fn invalid_content_type_does_not_block_sink() {
         if calls.len() == 2 { Ok(calls) } else { Err(format!("{calls:?}")) }
     })
     .await;
-    let told = calls.iter().map(|call| (call.header("content-type"), &*call.body));
-    assert!(told.eq([("application/octet-stream", &b"42"[..]), ("text/plain", b"42")]), "{calls:?}");
+    let received = calls.iter().map(|call| (call.header("content-type"), &*call.body));
+    assert!(received.eq([("application/octet-stream", &b"42"[..]), ("text/plain", b"42")]), "{calls:?}");
 }

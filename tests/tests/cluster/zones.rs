@@ -1,19 +1,19 @@
-//! Voters and replicas are spread over zones, and health tells when they cannot be.
+//! Voters and replicas are spread over zones, and the health check warns when they cannot be.
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 
 use crate::PROFILE;
 use crate::disk_faults::{QUEUED_TOPIC, assert_queued, create_offline_session};
 
-/// `node-N` is in the zone that the Nth letter names.
+/// Starts one node per letter of `zones`, in the zone of that name.
 async fn start_in_zones(zones: &str) -> TestCluster {
     let zone_of = |name: &str| name.strip_prefix("node-")?.parse().ok().and_then(|index| zones.chars().nth(index));
     PROFILE
         .start_customized(zones.len() as u16, &[], |spec| {
-            spec.settings.push(format!("node.zone={}", zone_of(&spec.name).expect("a zone")));
+            spec.settings.push(format!("node.zone={}", zone_of(&spec.name).expect("no zone for node")));
         })
         .await
 }
@@ -21,7 +21,7 @@ async fn start_in_zones(zones: &str) -> TestCluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn six_nodes_in_three_zones_survive_loss_of_one_zone() {
     let mut cluster = start_in_zones("aabbcc").await;
-    let view = cluster.nodes[0].api().get("cluster").await.expect("the cluster");
+    let view = cluster.nodes[0].api().get("cluster").await.expect("failed to get cluster status");
     assert_eq!(view["health"]["state"], "serving", "{view}");
     create_offline_session(&cluster).await;
     let mut publisher = RawClient::connect(cluster.nodes[5].mqtt(), &ClientOptions::v5("publisher")).await;

@@ -1,9 +1,9 @@
-//! Enhanced authentication.
+//! Enhanced authentication with AUTH packets.
 
 use rollcall_proto::packet::{Auth, Packet, Version};
 use rollcall_proto::properties::AuthProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{RawClient, Received, HANG_TIMEOUT};
+use rollcall_tests::client::{HANG_TIMEOUT, RawClient, Received};
 use rollcall_tests::scram::{self, ScramClient};
 
 use crate::broker::{Broker, SCRAM_PASSWORD, SCRAM_USER};
@@ -24,8 +24,8 @@ async fn unknown_auth_method_is_refused(broker: Broker) {
         connect.properties.authentication_method = Some("PLAIN".into());
         connect.properties.authentication_data = data;
         let bytes = encode_packets(&[Packet::Connect(Box::new(connect))], Version::V5);
-        let told = broker.expect_refusal(Version::V5, &bytes).await.map(|connack| connack.reason);
-        assert!(matches!(told, Some(ReasonCode::BadAuthenticationMethod | ReasonCode::NotAuthorized)), "{told:?}");
+        let reason = broker.expect_refusal(Version::V5, &bytes).await.map(|connack| connack.reason);
+        assert!(matches!(reason, Some(ReasonCode::BadAuthenticationMethod | ReasonCode::NotAuthorized)), "{reason:?}");
     }
 }
 
@@ -38,8 +38,8 @@ async fn no_auth_is_sent_without_auth_method(broker: Broker) {
     assert_eq!(connack.properties.authentication_method, None);
     assert_eq!(connack.properties.authentication_data, None);
     client.ping().await;
-    let told = client.receive(std::time::Duration::ZERO).await;
-    assert!(matches!(told, rollcall_tests::client::Received::TimedOut), "{told:?}");
+    let response = client.receive(std::time::Duration::ZERO).await;
+    assert!(matches!(response, rollcall_tests::client::Received::TimedOut), "{response:?}");
 }
 
 /// [MQTT-4.12.0-7], [MQTT-4.13.1-1]
@@ -52,9 +52,9 @@ async fn auth_without_method_in_connect_disconnects(broker: Broker) {
     ] {
         let properties = AuthProperties { authentication_method, ..AuthProperties::default() };
         let mut client = broker.connect(broker.clean_v5("asks")).await;
-        client.send(&Packet::Auth(Box::new(Auth { reason, properties }))).await.expect("AUTH is sent");
-        let told = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
-        assert_eq!(told, Some(ReasonCode::ProtocolError), "{reason:?}");
+        client.send(&Packet::Auth(Box::new(Auth { reason, properties }))).await.expect("failed to send AUTH");
+        let actual = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
+        assert_eq!(actual, Some(ReasonCode::ProtocolError), "{reason:?}");
     }
 }
 
@@ -74,20 +74,22 @@ async fn receive_auth(client: &mut RawClient) -> Auth {
     }
 }
 
-/// Up to the client's last word; the client, and what it must be told if the password is right.
+/// Runs a SCRAM exchange up to the client's proof.
+///
+/// Returns the client, and the authentication data that the server must send if the password is correct.
 async fn send_scram_proof(broker: &Broker, name: &str, password: &str) -> (RawClient, bytes::Bytes) {
     let exchange = ScramClient::new(SCRAM_USER, password);
     let mut connect = broker.clean_v5(name);
     connect.properties.authentication_method = Some(scram::AUTH_METHOD.into());
     connect.properties.authentication_data = Some(exchange.client_first());
     let mut client = broker.open_tcp(Version::V5).await;
-    client.send(&Packet::Connect(Box::new(connect))).await.expect("CONNECT is sent");
+    client.send(&Packet::Connect(Box::new(connect))).await.expect("failed to send CONNECT");
     let challenge = receive_auth(&mut client).await;
     // [MQTT-4.12.0-2], [MQTT-4.12.0-5]
     assert_eq!(challenge.reason, ReasonCode::ContinueAuthentication);
     assert_eq!(challenge.properties.authentication_method.as_deref(), Some(scram::AUTH_METHOD));
-    let last = exchange.client_final(&challenge.properties.authentication_data.expect("a challenge"));
-    client.send(&auth_packet(ReasonCode::ContinueAuthentication, last.proof)).await.expect("AUTH is sent");
+    let last = exchange.client_final(&challenge.properties.authentication_data.expect("missing SCRAM challenge"));
+    client.send(&auth_packet(ReasonCode::ContinueAuthentication, last.proof)).await.expect("failed to send AUTH");
     (client, last.expected_server_final)
 }
 
@@ -102,10 +104,10 @@ async fn every_auth_step_names_the_method(broker: Broker) {
     assert_eq!(connack.properties.authentication_method.as_deref(), Some(scram::AUTH_METHOD));
     assert_eq!(connack.properties.authentication_data, Some(expected));
     let exchange = ScramClient::new(SCRAM_USER, SCRAM_PASSWORD);
-    client.send(&auth_packet(ReasonCode::ReAuthenticate, exchange.client_first())).await.expect("AUTH is sent");
+    client.send(&auth_packet(ReasonCode::ReAuthenticate, exchange.client_first())).await.expect("failed to send AUTH");
     let challenge = receive_auth(&mut client).await;
-    let last = exchange.client_final(&challenge.properties.authentication_data.expect("a challenge"));
-    client.send(&auth_packet(ReasonCode::ContinueAuthentication, last.proof)).await.expect("AUTH is sent");
+    let last = exchange.client_final(&challenge.properties.authentication_data.expect("missing SCRAM challenge"));
+    client.send(&auth_packet(ReasonCode::ContinueAuthentication, last.proof)).await.expect("failed to send AUTH");
     let done = receive_auth(&mut client).await;
     assert_eq!(
         (done.reason, done.properties.authentication_method.as_deref()),
@@ -117,17 +119,23 @@ async fn every_auth_step_names_the_method(broker: Broker) {
 /// [MQTT-4.12.0-4], [MQTT-4.12.1-2]
 async fn wrong_password_fails_auth_and_reauth(broker: Broker) {
     let (mut client, _) = send_scram_proof(&broker, "guesses", "wrong").await;
-    let told = client.receive(HANG_TIMEOUT).await;
-    assert!(matches!(&told, Received::Packet(Packet::ConnAck(ack)) if ack.reason.is_error()), "{told:?}");
+    let response = client.receive(HANG_TIMEOUT).await;
+    assert!(matches!(&response, Received::Packet(Packet::ConnAck(ack)) if ack.reason.is_error()), "{response:?}");
     assert!(matches!(client.receive(HANG_TIMEOUT).await, Received::Closed));
 
     let (mut client, _) = send_scram_proof(&broker, "forgets", SCRAM_PASSWORD).await;
-    let told = client.receive(HANG_TIMEOUT).await;
-    assert!(matches!(&told, Received::Packet(Packet::ConnAck(ack)) if ack.reason == ReasonCode::Success), "{told:?}");
+    let response = client.receive(HANG_TIMEOUT).await;
+    assert!(
+        matches!(&response, Received::Packet(Packet::ConnAck(ack)) if ack.reason == ReasonCode::Success),
+        "{response:?}"
+    );
     let exchange = ScramClient::new(SCRAM_USER, "wrong");
-    client.send(&auth_packet(ReasonCode::ReAuthenticate, exchange.client_first())).await.expect("AUTH is sent");
+    client.send(&auth_packet(ReasonCode::ReAuthenticate, exchange.client_first())).await.expect("failed to send AUTH");
     let challenge = receive_auth(&mut client).await;
-    let last = exchange.client_final(&challenge.properties.authentication_data.expect("a challenge"));
-    client.send(&auth_packet(ReasonCode::ContinueAuthentication, last.proof)).await.expect("AUTH is sent");
-    assert_eq!(client.wait_for_close(HANG_TIMEOUT).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    let last = exchange.client_final(&challenge.properties.authentication_data.expect("missing SCRAM challenge"));
+    client.send(&auth_packet(ReasonCode::ContinueAuthentication, last.proof)).await.expect("failed to send AUTH");
+    assert_eq!(
+        client.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT").reason,
+        ReasonCode::NotAuthorized
+    );
 }

@@ -1,4 +1,4 @@
-//! The cluster under test, as one case sees it.
+//! The shared in-process cluster, and the [`Broker`] handle through which each case connects to it.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use bytestring::ByteString;
 use reqwest::Method;
 use rollcall::{Builder, ClusterHandle, NodeHandle};
 use rollcall_proto::packet::{ConnAck, Connect, Packet, Version};
-use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
 use rollcall_tests::http::ApiClient;
 use rollcall_tests::ports;
 use rollcall_tests::profile::TestProfile;
@@ -19,21 +19,21 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 pub const ALL_VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
-/// Those that are told apart from 3.1 by being strict.
+/// The versions whose packets are validated strictly, unlike those of 3.1.
 pub const STRICT_VERSIONS: [Version; 2] = [Version::V311, Version::V5];
 
-/// One that may authenticate by SCRAM-SHA-256.
+/// A user that can authenticate with SCRAM-SHA-256.
 pub const SCRAM_USER: &str = "conformance";
 pub const SCRAM_PASSWORD: &str = "pencil";
 
-/// What one case is, and what it is called.
+/// A named conformance test.
 #[derive(Clone)]
 pub struct ConformanceCase {
     pub name: &'static str,
     pub run: fn(Broker) -> Pin<Box<dyn Future<Output = ()>>>,
 }
 
-/// The cases of a module, in the order they are to be listed.
+/// Defines `cases()`, which returns the listed test functions of a module in order.
 #[macro_export]
 macro_rules! cases {
     ($($name:ident),+ $(,)?) => {
@@ -43,18 +43,19 @@ macro_rules! cases {
     };
 }
 
-/// What listeners there are on each node.
+/// One of the listeners that each node has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ListenerPreset {
-    /// Everything at its default.
+    /// Default settings.
     Default,
-    /// QoS 1 at most, nothing retained, keep alives of a minute at most.
+    /// Maximum QoS 1, no retained messages, and a keep alive of at most one minute.
     Restricted,
-    /// Packets of 1 KiB, client ids of 23 digits and letters.
+    /// Packets of at most 1 KiB, and client ids of at most 23 digits and letters.
     SmallLimits,
 }
 
-const LISTENERS: [ListenerPreset; 3] = [ListenerPreset::Default, ListenerPreset::Restricted, ListenerPreset::SmallLimits];
+const LISTENERS: [ListenerPreset; 3] =
+    [ListenerPreset::Default, ListenerPreset::Restricted, ListenerPreset::SmallLimits];
 
 const RESTRICTED_SETTINGS: [(&str, &str); 3] = [("max_qos", "1"), ("retain", "false"), ("keep_alive_max", "60s")];
 const SMALL_LIMITS_SETTINGS: [(&str, &str); 3] =
@@ -74,19 +75,22 @@ pub struct SharedCluster {
 
 impl SharedCluster {
     pub async fn start(count: u16) -> Self {
-        let data_dir = tempfile::tempdir().expect("a temporary directory");
-        let starting = node_builder().start_cluster_with(count.into(), data_dir.path(), |_, node| with_reserved_ports(node));
-        let cluster = timeout(START_TIMEOUT, starting).await.expect("the nodes get ready").expect("the nodes start");
+        let data_dir = tempfile::tempdir().expect("failed to create temp dir");
+        let starting =
+            node_builder().start_cluster_with(count.into(), data_dir.path(), |_, node| with_reserved_ports(node));
+        let cluster =
+            timeout(START_TIMEOUT, starting).await.expect("timed out starting nodes").expect("failed to start nodes");
         let api = ApiClient::new(cluster.nodes[0].http_address().port());
         let user = json!({ "password": SCRAM_PASSWORD, "scram": true });
         let entered = api.request(Method::PUT, &format!("/api/v1/users/{SCRAM_USER}"), Some(&user)).await;
-        assert!(entered.expect("an answer").status().is_success());
-        let of_node = |node: &NodeHandle| LISTENER_NAMES.map(|name| node.listener_address(name).expect("a listener"));
+        assert!(entered.expect("HTTP request failed").status().is_success());
+        let of_node =
+            |node: &NodeHandle| LISTENER_NAMES.map(|name| node.listener_address(name).expect("listener not found"));
         let addresses = Arc::new(cluster.nodes.iter().map(of_node).collect());
         Self { _cluster: cluster, _data_dir: data_dir, addresses }
     }
 
-    /// For the case with this number.
+    /// Returns the handle for the case with this number.
     pub fn broker(&self, case: usize) -> Broker {
         let next_node = Arc::new(AtomicUsize::new(case));
         Broker { addresses: self.addresses.clone(), listener: ListenerPreset::Default, case, next_node }
@@ -97,7 +101,7 @@ fn node_builder() -> Builder {
     let mut builder = rollcall::builder();
     // The connect timeout must not close a connection that the broker should have closed for its bytes.
     for setting in TestProfile::Functional.prepare(&["session.connect_timeout=10m"]) {
-        let (key, value) = setting.split_once('=').expect("key=value");
+        let (key, value) = setting.split_once('=').expect("expected key=value");
         builder = builder.set(key, value);
     }
     for (name, settings) in [("narrow", RESTRICTED_SETTINGS), ("small", SMALL_LIMITS_SETTINGS)] {
@@ -115,7 +119,8 @@ fn with_reserved_ports(node: Builder) -> Builder {
     keys.fold(node, |node, key| node.set(key, format!("127.0.0.1:{}", ports::reserve_consecutive(1))))
 }
 
-/// The way of one case into the cluster. Its client ids and topics are its own.
+/// One case's handle to the cluster. Its client ids and topics contain the case's number, so that cases do not
+/// interfere.
 #[derive(Clone)]
 pub struct Broker {
     addresses: Arc<Vec<[SocketAddr; LISTENERS.len()]>>,
@@ -125,70 +130,72 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// The same nodes by another listener.
+    /// Returns a handle to the same nodes that connects through another listener.
     pub fn with_listener(&self, listener: ListenerPreset) -> Self {
         Self { listener, ..self.clone() }
     }
 
-    /// The next connection's address: that of the node behind the last one's.
+    /// Returns the address for the next connection, cycling through the nodes.
     pub fn next_address(&self) -> SocketAddr {
         let node = self.next_node.fetch_add(1, Ordering::Relaxed) % self.addresses.len();
         self.addresses[node][self.listener as usize]
     }
 
-    /// A client id of this case, of digits and letters.
+    /// Returns an alphanumeric client id that is unique to this case.
     pub fn client_id(&self, name: &str) -> String {
         format!("c{}{name}", self.case)
     }
 
-    /// A topic of this case.
+    /// Returns a topic that is unique to this case.
     pub fn topic(&self, rest: &str) -> ByteString {
         format!("t{}/{rest}", self.case).into()
     }
 
-    /// The CONNECT of a clean session of this case.
+    /// Builds the CONNECT of a clean session.
     pub fn clean_session(&self, version: Version, name: &str) -> Connect {
         ClientOptions::new(version, self.client_id(name)).to_packet()
     }
 
-    /// The CONNECT of a session of this case that is resumed if there is one, and outlives its connections.
+    /// Builds the CONNECT of a persistent session, which resumes an existing one.
     pub fn persistent_session(&self, version: Version, name: &str) -> Connect {
         ClientOptions::new(version, self.client_id(name)).persistent().to_packet()
     }
 
+    /// Builds the CONNECT of a clean MQTT 5.0 session.
     pub fn clean_v5(&self, name: &str) -> Connect {
         self.clean_session(Version::V5, name)
     }
 
-    /// A TCP connection on which nothing has been sent.
+    /// Opens a TCP connection without sending anything.
     pub async fn open_tcp(&self, version: Version) -> RawClient {
-        RawClient::open_tcp(self.next_address(), version).await.expect("a TCP connection")
+        RawClient::open_tcp(self.next_address(), version).await.expect("failed to connect")
     }
 
-    /// Connects, and panics unless that is granted.
+    /// Connects, and panics unless the connection is accepted.
     pub async fn connect(&self, connect: impl Into<Connect>) -> RawClient {
         RawClient::connect(self.next_address(), connect).await
     }
 
-    /// Connects, whatever the answer.
+    /// Connects and returns the CONNACK, whether or not it accepts the connection.
     pub async fn try_connect(&self, connect: impl Into<Connect>) -> (RawClient, ConnAck) {
-        RawClient::try_connect(self.next_address(), connect).await.expect("a CONNACK")
+        RawClient::try_connect(self.next_address(), connect).await.expect("no CONNACK received")
     }
 
-    /// Sends the bytes as the first of a connection, and waits for its end; the CONNACK that came before, if one did.
-    /// Panics if any other packet came, or a CONNACK that accepts.
+    /// Sends `bytes` on a new connection, waits for it to close, and returns the CONNACK if there was one.
+    ///
+    /// Panics if the CONNACK accepts the connection or any other packet arrives.
     pub async fn expect_refusal(&self, version: Version, bytes: &[u8]) -> Option<ConnAck> {
         let mut client = self.open_tcp(version).await;
-        client.send_raw(bytes).await.expect("bytes are sent");
-        let told = match client.receive(HANG_TIMEOUT).await {
+        client.send_raw(bytes).await.expect("failed to send bytes");
+        let connack = match client.receive(HANG_TIMEOUT).await {
             Received::Closed => return None,
-            Received::Packet(Packet::ConnAck(told)) => *told,
+            Received::Packet(Packet::ConnAck(connack)) => *connack,
             other => panic!("{other:?} instead of a refusal of {bytes:02X?}"),
         };
-        assert!(told.reason.is_error(), "accepted: {bytes:02X?}");
+        assert!(connack.reason.is_error(), "accepted: {bytes:02X?}");
         match client.receive(HANG_TIMEOUT).await {
-            Received::Closed => Some(told),
-            other => panic!("{other:?} behind a refusal of {bytes:02X?}"),
+            Received::Closed => Some(connack),
+            other => panic!("{other:?} after a refusal of {bytes:02X?}"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Packets as bytes, put together by hand, and connections read byte by byte: our own codec has no part in either.
+//! Packets built byte by byte and connections read as raw bytes, so that tests do not depend on Rollcall's own codec.
 
 use bytes::BytesMut;
 use rollcall_proto::codec;
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::broker::Broker;
 
-/// A packet from its first byte and its parts; of less than 16 KiB.
+/// Builds a packet of less than 16 KiB from its first byte and the parts of its body.
 pub fn packet(first: u8, parts: &[&[u8]]) -> Vec<u8> {
     let body = parts.concat();
     let mut bytes = vec![first];
@@ -23,24 +23,24 @@ pub fn packet(first: u8, parts: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// A string, or binary data, with its length before it.
+/// Encodes a string or binary data with its two-byte length prefix.
 pub fn length_prefixed(content: impl AsRef<[u8]>) -> Vec<u8> {
     let content = content.as_ref();
     [&(content.len() as u16).to_be_bytes()[..], content].concat()
 }
 
-/// A CONNECT without keep alive and properties, and with these fields in its payload.
+/// Builds a CONNECT without keep alive and properties, with these fields in its payload.
 pub fn connect_bytes(level: u8, flags: u8, fields: &[&[u8]]) -> Vec<u8> {
     let name: &[u8] = if level == 3 { b"MQIsdp" } else { b"MQTT" };
     let properties: &[u8] = if level == 5 { &[0] } else { &[] };
     packet(0x10, &[&length_prefixed(name), &[level, flags, 0, 0], properties, &fields.concat()])
 }
 
-/// These packets, one behind the other.
+/// Encodes packets back to back with Rollcall's codec.
 pub fn encode_packets(packets: &[Packet], version: Version) -> BytesMut {
     let mut bytes = BytesMut::new();
     for packet in packets {
-        codec::encode(packet, version, &mut bytes).expect("a packet that can be encoded");
+        codec::encode(packet, version, &mut bytes).expect("failed to encode packet");
     }
     bytes
 }
@@ -50,40 +50,40 @@ pub struct ByteConnection(TcpStream);
 
 impl ByteConnection {
     pub async fn open(broker: &Broker) -> Self {
-        let stream = TcpStream::connect(broker.next_address()).await.expect("a TCP connection");
-        stream.set_nodelay(true).expect("bytes leave one by one");
+        let stream = TcpStream::connect(broker.next_address()).await.expect("failed to connect");
+        stream.set_nodelay(true).expect("failed to set TCP_NODELAY");
         ByteConnection(stream)
     }
 
     pub async fn send(&mut self, bytes: &[u8]) {
-        self.0.write_all(bytes).await.expect("bytes are sent");
+        self.0.write_all(bytes).await.expect("failed to send bytes");
     }
 
-    /// The next bytes are these.
+    /// Asserts that the next bytes are `expected`.
     pub async fn expect_bytes(&mut self, expected: &[u8]) {
-        let heard = self.read_bytes(expected.len()).await;
-        assert_eq!(heard, expected, "{heard:02X?} instead of {expected:02X?}");
+        let received = self.read_bytes(expected.len()).await;
+        assert_eq!(received, expected, "{received:02X?} instead of {expected:02X?}");
     }
 
-    /// One whole packet of less than 128 bytes behind its header.
+    /// Reads one packet, whose body must be shorter than 128 bytes.
     pub async fn read_packet(&mut self) -> Vec<u8> {
         let mut bytes = self.read_bytes(2).await;
-        assert!(bytes[1] < 128, "a packet longer than this test knows: {bytes:02X?}");
+        assert!(bytes[1] < 128, "packet too long for this reader: {bytes:02X?}");
         let body = self.read_bytes(usize::from(bytes[1])).await;
         bytes.extend(body);
         bytes
     }
 
-    /// So many packets, or those that come before the connection ends.
+    /// Reads `count` packets, or fewer if the connection closes first.
     pub async fn read_packets(&mut self, count: usize) -> Vec<Vec<u8>> {
         let mut packets = Vec::new();
         while packets.len() < count {
             let mut packet = vec![0; 2];
-            let read = timeout(HANG_TIMEOUT, self.0.read_exact(&mut packet)).await.expect("bytes come in time");
+            let read = timeout(HANG_TIMEOUT, self.0.read_exact(&mut packet)).await.expect("timed out reading bytes");
             if read.is_err() {
                 break;
             }
-            assert!(packet[1] < 128, "a packet longer than this test knows: {packet:02X?}");
+            assert!(packet[1] < 128, "packet too long for this reader: {packet:02X?}");
             let body = self.read_bytes(usize::from(packet[1])).await;
             packet.extend(body);
             packets.push(packet);
@@ -91,33 +91,34 @@ impl ByteConnection {
         packets
     }
 
-    /// Everything up to the end of the connection, cut into packets.
+    /// Reads until the connection closes, and splits the bytes into packets.
     pub async fn read_until_closed(mut self) -> Vec<Vec<u8>> {
         let mut bytes = Vec::new();
-        // A connection that is reset behind its last byte has ended, too.
+        // A reset after the last byte also counts as closed.
         let ended =
-            timeout(HANG_TIMEOUT, async { while self.0.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {} }).await;
-        ended.expect("the connection ends");
+            timeout(HANG_TIMEOUT, async { while self.0.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {} })
+                .await;
+        ended.expect("timed out waiting for the connection to close");
         let mut packets = Vec::new();
         while let [_, length, ..] = bytes[..] {
-            assert!(length < 128, "a packet longer than this test knows: {bytes:02X?}");
+            assert!(length < 128, "packet too long for this reader: {bytes:02X?}");
             let rest = bytes.split_off(2 + usize::from(length));
             packets.push(std::mem::replace(&mut bytes, rest));
         }
-        assert!(bytes.is_empty(), "a packet that was cut off: {bytes:02X?}");
+        assert!(bytes.is_empty(), "truncated packet: {bytes:02X?}");
         packets
     }
 
-    /// The connection ends, and nothing comes before that.
+    /// Asserts that the connection closes without any further packet.
     pub async fn expect_close(self) {
-        let heard = self.read_until_closed().await;
-        assert!(heard.is_empty(), "{heard:02X?} instead of the end");
+        let received = self.read_until_closed().await;
+        assert!(received.is_empty(), "{received:02X?} instead of a closed connection");
     }
 
     async fn read_bytes(&mut self, count: usize) -> Vec<u8> {
         let mut bytes = vec![0; count];
         let read = timeout(HANG_TIMEOUT, self.0.read_exact(&mut bytes)).await;
-        read.expect("bytes come in time").expect("the connection stands");
+        read.expect("timed out reading bytes").expect("connection closed unexpectedly");
         bytes
     }
 }

@@ -1,10 +1,10 @@
-//! Who is let in, and what comes first.
+//! Establishing a connection: the order of CONNECT and CONNACK, protocol name and level, and takeover.
 
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Received, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{HANG_TIMEOUT, Received, new_publish};
 
-use crate::broker::{Broker, ListenerPreset, STRICT_VERSIONS, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker, ListenerPreset, STRICT_VERSIONS};
 use crate::bytes::{ByteConnection, connect_bytes, encode_packets, length_prefixed, packet};
 
 crate::cases![
@@ -43,9 +43,9 @@ async fn second_connect_disconnects(broker: Broker) {
     for version in ALL_VERSIONS {
         let connect = broker.clean_session(version, "twice");
         let mut client = broker.connect(connect.clone()).await;
-        client.send(&Packet::Connect(Box::new(connect))).await.expect("CONNECT is sent again");
-        let told = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
-        assert_eq!(told, (version == Version::V5).then_some(ReasonCode::ProtocolError), "{version:?}");
+        client.send(&Packet::Connect(Box::new(connect))).await.expect("failed to resend CONNECT");
+        let reason = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
+        assert_eq!(reason, (version == Version::V5).then_some(ReasonCode::ProtocolError), "{version:?}");
     }
 }
 
@@ -54,8 +54,8 @@ async fn unknown_protocol_name_is_refused(broker: Broker) {
     for (name, level) in [("", 4), ("MQTX", 5), ("mqtt", 5), ("MQTTT", 4), ("MQIsdp", 4), ("MQIsdp", 5), ("MQTT", 3)] {
         let body = [&[level, 2, 0, 0][..], &length_prefixed(broker.client_id("name"))].concat();
         let connect = packet(0x10, &[&length_prefixed(name), &body]);
-        let told = broker.expect_refusal(Version::V311, &connect).await.map(|connack| connack.reason);
-        assert!(matches!(told, None | Some(ReasonCode::UnsupportedProtocolVersion)), "{name} {level}: {told:?}");
+        let reason = broker.expect_refusal(Version::V311, &connect).await.map(|connack| connack.reason);
+        assert!(matches!(reason, None | Some(ReasonCode::UnsupportedProtocolVersion)), "{name} {level}: {reason:?}");
     }
 }
 
@@ -75,25 +75,30 @@ async fn unsupported_protocol_level_is_refused(broker: Broker) {
 async fn connack_is_sent_once_and_first(broker: Broker) {
     for version in STRICT_VERSIONS {
         let topic = broker.topic(version.name());
-        let stays = broker.persistent_session(version, &format!("stays{}", version.level()));
-        let mut client = broker.connect(stays.clone()).await;
+        let persistent = broker.persistent_session(version, &format!("stays{}", version.level()));
+        let mut client = broker.connect(persistent.clone()).await;
         client.subscribe(&topic, QoS::AtLeastOnce).await;
         client.disconnect().await;
         let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
         publisher.publish(&topic, b"waits", QoS::AtLeastOnce).await;
-        // Both at once: a message waits, and a request besides.
+        // Both a queued message and the response to a pipelined PINGREQ compete with the CONNACK.
         let mut client = broker.open_tcp(version).await;
-        let both = encode_packets(&[Packet::Connect(Box::new(stays)), Packet::PingReq], version);
-        client.send_raw(&both).await.expect("both are sent");
-        let mut heard = Vec::new();
-        while !heard.contains(&Packet::PingResp) || !heard.iter().any(|packet| matches!(packet, Packet::Publish(_))) {
+        let both = encode_packets(&[Packet::Connect(Box::new(persistent)), Packet::PingReq], version);
+        client.send_raw(&both).await.expect("failed to send packets");
+        let mut received = Vec::new();
+        while !received.contains(&Packet::PingResp)
+            || !received.iter().any(|packet| matches!(packet, Packet::Publish(_)))
+        {
             match client.receive(HANG_TIMEOUT).await {
-                Received::Packet(packet) => heard.push(packet),
-                other => panic!("{other:?} behind {heard:?}"),
+                Received::Packet(packet) => received.push(packet),
+                other => panic!("{other:?} after {received:?}"),
             }
         }
-        assert!(matches!(&heard[0], Packet::ConnAck(connack) if connack.reason == ReasonCode::Success), "{heard:?}");
-        assert_eq!(heard.iter().filter(|packet| matches!(packet, Packet::ConnAck(_))).count(), 1, "{heard:?}");
+        assert!(
+            matches!(&received[0], Packet::ConnAck(connack) if connack.reason == ReasonCode::Success),
+            "{received:?}"
+        );
+        assert_eq!(received.iter().filter(|packet| matches!(packet, Packet::ConnAck(_))).count(), 1, "{received:?}");
     }
 }
 
@@ -106,8 +111,12 @@ async fn packets_after_refused_connect_are_ignored(broker: Broker) {
         let publish = Packet::Publish(new_publish(topic.clone(), "from nobody", QoS::AtMostOnce));
         let refused = connect_bytes(level, 2, &[&length_prefixed("not-only-letters")]);
         let both = [&refused[..], &encode_packets(&[publish], version)].concat();
-        let told = broker.with_listener(ListenerPreset::SmallLimits).expect_refusal(version, &both).await.expect("a CONNACK");
-        assert_eq!(told.reason, ReasonCode::ClientIdentifierNotValid);
+        let reason = broker
+            .with_listener(ListenerPreset::SmallLimits)
+            .expect_refusal(version, &both)
+            .await
+            .expect("no CONNACK received");
+        assert_eq!(reason.reason, ReasonCode::ClientIdentifierNotValid);
     }
     broker.connect(broker.clean_v5("publisher")).await.publish(&topic, b"end", QoS::AtMostOnce).await;
     assert_eq!(subscriber.messages_before(b"end").await, []);
@@ -120,9 +129,9 @@ async fn takeover_closes_old_connection(broker: Broker) {
             let mut first = broker.connect(broker.clean_session(old, "same")).await;
             let mut bystander = broker.connect(broker.clean_session(old, "other")).await;
             let mut second = broker.connect(broker.clean_session(new, "same")).await;
-            let told = first.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
+            let reason = first.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
             let expected = (old == Version::V5).then_some(ReasonCode::SessionTakenOver);
-            assert_eq!(told, expected, "{old:?}, then {new:?}");
+            assert_eq!(reason, expected, "{old:?}, then {new:?}");
             second.ping().await;
             bystander.ping().await;
         }

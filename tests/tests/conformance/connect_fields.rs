@@ -1,4 +1,4 @@
-//! What a CONNECT says, and what it must not.
+//! Validation of the flags and fields of a CONNECT.
 
 use rollcall_proto::packet::{ConnAck, Connect, Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
@@ -17,18 +17,18 @@ crate::cases![
     truncated_or_padded_connect_is_refused,
 ];
 
-/// The two versions that are strict, as numbers.
+/// The protocol levels of 3.1.1 and 5.0.
 const PROTOCOL_LEVELS: [u8; 2] = [4, 5];
 
-/// Each version's refusal of a CONNECT that is malformed: 5.0 says so, 3.1.1 has no word for it.
+/// Asserts that a CONNECT is refused as malformed: with a reason code in 5.0, and without a CONNACK in 3.1.1.
 async fn assert_malformed(broker: &Broker, level: u8, bytes: &[u8]) {
-    let version = Version::from_level(level).expect("a version");
+    let version = Version::from_level(level).expect("unsupported protocol version");
     let told = broker.expect_refusal(version, bytes).await.map(|ConnAck { reason, .. }| reason);
     let expected = (level == 5).then_some(ReasonCode::MalformedPacket);
     assert_eq!(told, expected, "{bytes:02X?}");
 }
 
-/// The fields of a will.
+/// Encodes the will fields of a CONNECT payload.
 fn will_fields(level: u8, topic: &[u8], payload: &[u8]) -> Vec<u8> {
     let properties: &[u8] = if level == 5 { &[0] } else { &[] };
     [properties, &length_prefixed(topic), &length_prefixed(payload)].concat()
@@ -37,7 +37,8 @@ fn will_fields(level: u8, topic: &[u8], payload: &[u8]) -> Vec<u8> {
 /// [MQTT-3.1.2-3], [MQTT-3.1.2-3/3.1.1]
 async fn reserved_connect_flag_is_refused(broker: Broker) {
     for level in PROTOCOL_LEVELS {
-        assert_malformed(&broker, level, &connect_bytes(level, 0x03, &[&length_prefixed(broker.client_id("flag"))])).await;
+        assert_malformed(&broker, level, &connect_bytes(level, 0x03, &[&length_prefixed(broker.client_id("flag"))]))
+            .await;
     }
 }
 
@@ -67,7 +68,7 @@ async fn connect_fields_must_match_flags(broker: Broker) {
     for level in PROTOCOL_LEVELS {
         let will = will_fields(level, broker.topic("will").as_bytes(), b"x");
         let topic_only = &will[..will.len() - 3];
-        let wrong: [(u8, &[&[u8]]); 8] = [
+        let invalid: [(u8, &[&[u8]]); 8] = [
             (0x02, &[&id, &will]),
             (0x02, &[&id, &user]),
             (0x06, &[&id]),
@@ -77,20 +78,20 @@ async fn connect_fields_must_match_flags(broker: Broker) {
             (0xC2, &[&id, &user]),
             (0xC6, &[&id, &user, &password]),
         ];
-        for (flags, fields) in wrong {
+        for (flags, fields) in invalid {
             assert_malformed(&broker, level, &connect_bytes(level, flags, fields)).await;
         }
-        let right: [(u8, &[&[u8]]); 4] =
+        let valid: [(u8, &[&[u8]]); 4] =
             [(0x02, &[&id]), (0x06, &[&id, &will]), (0x82, &[&id, &user]), (0xC6, &[&id, &will, &user, &password])];
-        for (flags, fields) in right {
+        for (flags, fields) in valid {
             assert_accepted(&broker, level, &connect_bytes(level, flags, fields)).await;
         }
     }
 }
 
 async fn assert_accepted(broker: &Broker, level: u8, bytes: &[u8]) {
-    let mut client = broker.open_tcp(Version::from_level(level).expect("a version")).await;
-    client.send_raw(bytes).await.expect("CONNECT is sent");
+    let mut client = broker.open_tcp(Version::from_level(level).expect("unsupported protocol version")).await;
+    client.send_raw(bytes).await.expect("failed to send CONNECT");
     let connack = |packet: &Packet| if let Packet::ConnAck(connack) = packet { Some(connack.reason) } else { None };
     let reason = client.wait_for("CONNACK", HANG_TIMEOUT, connack).await;
     assert_eq!(reason, ReasonCode::Success, "{bytes:02X?}");
@@ -108,19 +109,23 @@ async fn v3_password_requires_username(broker: Broker) {
 async fn connect_fields_are_read_in_order(broker: Broker) {
     for level in PROTOCOL_LEVELS {
         let topic = broker.topic(&format!("will/{level}"));
-        let mut heir = broker.connect(broker.clean_v5("heir")).await;
-        heir.subscribe(&topic, QoS::AtMostOnce).await;
+        let mut subscriber = broker.connect(broker.clean_v5("heir")).await;
+        subscriber.subscribe(&topic, QoS::AtMostOnce).await;
         let id = broker.client_id("order");
-        let fields =
-            [&length_prefixed(&id)[..], &will_fields(level, topic.as_bytes(), b"the payload"), &length_prefixed("user"), &length_prefixed("password")];
-        let mut client = broker.open_tcp(Version::from_level(level).expect("a version")).await;
-        client.send_raw(&connect_bytes(level, 0xC6, &fields)).await.expect("CONNECT is sent");
+        let fields = [
+            &length_prefixed(&id)[..],
+            &will_fields(level, topic.as_bytes(), b"the payload"),
+            &length_prefixed("user"),
+            &length_prefixed("password"),
+        ];
+        let mut client = broker.open_tcp(Version::from_level(level).expect("unsupported protocol version")).await;
+        client.send_raw(&connect_bytes(level, 0xC6, &fields)).await.expect("failed to send CONNECT");
         client.ping().await;
-        // Whoever comes with the same id takes over, so the first field is the id.
+        // A client with the same id takes the session over, which shows that the first field was read as the id.
         let same = Connect { client_id: id.into(), ..broker.clean_v5("") };
         let second = broker.connect(same).await;
         client.is_closed_within(HANG_TIMEOUT).await;
-        assert_eq!(heir.next_message(HANG_TIMEOUT).await.payload, "the payload");
+        assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload, "the payload");
         second.disconnect().await;
     }
 }
@@ -130,10 +135,11 @@ async fn connect_fields_are_read_in_order(broker: Broker) {
 async fn invalid_string_in_connect_is_refused(broker: Broker) {
     let id = length_prefixed(broker.client_id("strings"));
     for level in PROTOCOL_LEVELS {
-        for wrong in crate::strings::INVALID_STRINGS {
-            assert_malformed(&broker, level, &connect_bytes(level, 0x02, &[&length_prefixed(wrong)])).await;
-            assert_malformed(&broker, level, &connect_bytes(level, 0x06, &[&id, &will_fields(level, wrong, b"x")])).await;
-            assert_malformed(&broker, level, &connect_bytes(level, 0x82, &[&id, &length_prefixed(wrong)])).await;
+        for invalid in crate::strings::INVALID_STRINGS {
+            assert_malformed(&broker, level, &connect_bytes(level, 0x02, &[&length_prefixed(invalid)])).await;
+            assert_malformed(&broker, level, &connect_bytes(level, 0x06, &[&id, &will_fields(level, invalid, b"x")]))
+                .await;
+            assert_malformed(&broker, level, &connect_bytes(level, 0x82, &[&id, &length_prefixed(invalid)])).await;
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Who is sent a message, how often and in which order.
+//! Message delivery: order, overlapping subscriptions, subscription identifiers and No Local.
 
 use rollcall_proto::packet::{QoS, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
-use rollcall_tests::client::{RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{HANG_TIMEOUT, RawClient};
 
-use crate::broker::{Broker, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker};
 
 crate::cases![
     publisher_order_is_preserved,
@@ -23,9 +23,11 @@ async fn publisher_order_is_preserved(broker: Broker) {
         let topic = broker.topic(&format!("{qos:?}"));
         let mut subscribers = Vec::new();
         for version in ALL_VERSIONS {
-            for (name, who) in [("clean", broker.clean_session(version, "")), ("stays", broker.persistent_session(version, ""))] {
+            for (name, connect) in
+                [("clean", broker.clean_session(version, "")), ("stays", broker.persistent_session(version, ""))]
+            {
                 let client_id = broker.client_id(&format!("{name}{}{qos:?}", version.level())).into();
-                let mut client = broker.connect(rollcall_proto::packet::Connect { client_id, ..who }).await;
+                let mut client = broker.connect(rollcall_proto::packet::Connect { client_id, ..connect }).await;
                 client.subscribe(&topic, qos).await;
                 subscribers.push(client);
             }
@@ -38,10 +40,15 @@ async fn publisher_order_is_preserved(broker: Broker) {
         });
         for client in &mut subscribers {
             for number in 0..MESSAGES {
-                assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, number.to_be_bytes()[..], "{:?}", client.version());
+                assert_eq!(
+                    client.next_message(HANG_TIMEOUT).await.payload,
+                    number.to_be_bytes()[..],
+                    "{:?}",
+                    client.version()
+                );
             }
         }
-        publishing.await.expect("all were published");
+        publishing.await.expect("publisher task failed");
     }
 }
 
@@ -49,16 +56,19 @@ async fn publisher_order_is_preserved(broker: Broker) {
 async fn overlapping_filters_deliver_once_at_max_qos(broker: Broker) {
     let filters = ["over/lap", "over/+", "over/#", "+/lap"];
     for version in ALL_VERSIONS {
-        for who in [broker.clean_session(version, "clean"), broker.persistent_session(version, &format!("stays{}", version.level()))] {
-            let mut client = broker.connect(who).await;
+        for connect in [
+            broker.clean_session(version, "clean"),
+            broker.persistent_session(version, &format!("stays{}", version.level())),
+        ] {
+            let mut client = broker.connect(connect).await;
             let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
             for (filter, qos) in filters.into_iter().zip([QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]) {
                 client.subscribe(&broker.topic(filter), qos).await;
                 publisher.publish(&broker.topic("over/lap"), b"x", QoS::ExactlyOnce).await;
                 publisher.publish(&broker.topic("over/lap"), b"end", QoS::ExactlyOnce).await;
-                let mut came = client.messages_before(b"end").await;
-                assert_eq!(came.len(), 1, "one copy");
-                assert_eq!(came.remove(0).qos, qos, "{version:?}");
+                let mut received = client.messages_before(b"end").await;
+                assert_eq!(received.len(), 1, "one copy");
+                assert_eq!(received.remove(0).qos, qos, "{version:?}");
             }
         }
     }
@@ -73,14 +83,16 @@ async fn subscribe(client: &mut RawClient, filter: &str, qos: QoS, subscription_
 /// [MQTT-3.3.4-3], [MQTT-3.3.4-4]
 async fn message_has_all_subscription_ids(broker: Broker) {
     const MAX_SUBSCRIPTION_ID: u32 = 268_435_455;
-    for who in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
-        let mut client = broker.connect(who).await;
+    for connect in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
+        let mut client = broker.connect(connect).await;
         subscribe(&mut client, &broker.topic("a/b"), QoS::AtMostOnce, Some(1)).await;
         subscribe(&mut client, &broker.topic("a/+"), QoS::ExactlyOnce, Some(MAX_SUBSCRIPTION_ID)).await;
         subscribe(&mut client, &broker.topic("a/#"), QoS::AtLeastOnce, None).await;
         let mut publisher = broker.connect(broker.clean_session(Version::V311, "publisher")).await;
         for qos in QOS_LEVELS {
-            for (topic, expected) in [("a/b", &[1, MAX_SUBSCRIPTION_ID][..]), ("a/c", &[MAX_SUBSCRIPTION_ID]), ("a/b/c", &[])] {
+            for (topic, expected) in
+                [("a/b", &[1, MAX_SUBSCRIPTION_ID][..]), ("a/c", &[MAX_SUBSCRIPTION_ID]), ("a/b/c", &[])]
+            {
                 publisher.publish(&broker.topic(topic), b"x", qos).await;
                 let message = client.next_message(HANG_TIMEOUT).await;
                 let mut ids = message.properties.unwrap_or_default().subscription_ids;
@@ -95,8 +107,8 @@ async fn message_has_all_subscription_ids(broker: Broker) {
 async fn no_local_suppresses_own_messages(broker: Broker) {
     let topic = broker.topic("own");
     let options = SubscribeOptions { qos: QoS::ExactlyOnce, no_local: true, ..SubscribeOptions::default() };
-    for who in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
-        let mut client = broker.connect(who.clone()).await;
+    for connect in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
+        let mut client = broker.connect(connect.clone()).await;
         client.subscribe_with(&[(&topic, options)], SubscribeProperties::default()).await;
         for qos in QOS_LEVELS {
             client.publish(&topic, b"own", qos).await;

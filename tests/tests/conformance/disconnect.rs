@@ -1,11 +1,11 @@
-//! The end of a connection, told and untold.
+//! DISCONNECT from the client and from the server.
 
 use rollcall_proto::packet::{Disconnect, Packet, QoS, Version};
 use rollcall_proto::properties::DisconnectProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Received, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{HANG_TIMEOUT, Received, new_publish};
 
-use crate::broker::{Broker, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker};
 use crate::bytes::{ByteConnection, connect_bytes, encode_packets, length_prefixed};
 
 crate::cases![
@@ -18,10 +18,10 @@ crate::cases![
 
 /// [MQTT-3.14.4-1], [MQTT-3.14.4-2], [MQTT-3.14.2-1], [MQTT-4.13.2-1]
 async fn server_sends_nothing_after_disconnect(broker: Broker) {
-    // A malformed packet with good ones before and behind it.
+    // A malformed packet with valid ones before and after it.
     let mut client = ByteConnection::open(&broker).await;
     let topic = length_prefixed(broker.topic("behind"));
-    let said = [
+    let sent = [
         connect_bytes(5, 2, &[&length_prefixed(broker.client_id("clumsy"))]),
         vec![0xC0, 0],
         vec![0xC1, 0],
@@ -29,31 +29,31 @@ async fn server_sends_nothing_after_disconnect(broker: Broker) {
         crate::bytes::packet(0x82, &[&[0, 1, 0], &topic, &[0]]),
     ]
     .concat();
-    client.send(&said).await;
-    let heard = client.read_until_closed().await;
-    let kinds: Vec<u8> = heard.iter().map(|packet| packet[0]).collect();
-    assert_eq!(kinds, [0x20, 0xD0, 0xE0], "{heard:02X?}");
-    assert_eq!(heard[2][2], 0x81);
+    client.send(&sent).await;
+    let received = client.read_until_closed().await;
+    let kinds: Vec<u8> = received.iter().map(|packet| packet[0]).collect();
+    assert_eq!(kinds, [0x20, 0xD0, 0xE0], "{received:02X?}");
+    assert_eq!(received[2][2], 0x81);
 }
 
 /// [MQTT-3.14.2-1], [MQTT-3.14.2-2]
 async fn server_disconnect_has_no_session_expiry(broker: Broker) {
-    let stays = broker.persistent_session(Version::V5, "stays");
-    let mut first = broker.connect(stays.clone()).await;
-    let mut second = broker.connect(stays.clone()).await;
-    let told = first.wait_for_close(HANG_TIMEOUT).await.expect("a DISCONNECT");
-    assert_eq!((told.reason, told.properties.session_expiry), (ReasonCode::SessionTakenOver, None));
-    second.send_raw(&[0, 0]).await.expect("bytes are sent");
-    let told = second.wait_for_close(HANG_TIMEOUT).await.expect("a DISCONNECT");
-    assert_eq!((told.reason, told.properties.session_expiry), (ReasonCode::MalformedPacket, None));
+    let persistent = broker.persistent_session(Version::V5, "stays");
+    let mut first = broker.connect(persistent.clone()).await;
+    let mut second = broker.connect(persistent.clone()).await;
+    let disconnect = first.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT");
+    assert_eq!((disconnect.reason, disconnect.properties.session_expiry), (ReasonCode::SessionTakenOver, None));
+    second.send_raw(&[0, 0]).await.expect("failed to send bytes");
+    let disconnect = second.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT");
+    assert_eq!((disconnect.reason, disconnect.properties.session_expiry), (ReasonCode::MalformedPacket, None));
 }
 
 /// [MQTT-3.14.4-1], [MQTT-3.14.4-2]
 async fn client_disconnect_gets_no_response(broker: Broker) {
     for version in ALL_VERSIONS {
         let mut client = broker.connect(broker.clean_session(version, "leaves")).await;
-        let goodbye = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
-        client.send(&Packet::Disconnect(Box::new(goodbye))).await.expect("DISCONNECT is sent");
+        let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
+        client.send(&Packet::Disconnect(Box::new(disconnect))).await.expect("failed to send DISCONNECT");
         match client.receive(HANG_TIMEOUT).await {
             Received::Closed => {}
             other => panic!("{other:?} after the DISCONNECT of {version:?}"),
@@ -67,11 +67,11 @@ async fn packets_after_disconnect_are_ignored(broker: Broker) {
     let mut subscriber = broker.connect(broker.clean_v5("subscriber")).await;
     subscriber.subscribe(&topic, QoS::AtMostOnce).await;
     for version in ALL_VERSIONS {
-        let goodbye = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
+        let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
         let publish = Packet::Publish(new_publish(topic.clone(), "late", QoS::AtMostOnce));
-        let both = encode_packets(&[Packet::Disconnect(Box::new(goodbye)), publish], version);
+        let both = encode_packets(&[Packet::Disconnect(Box::new(disconnect)), publish], version);
         let mut client = broker.connect(broker.clean_session(version, "leaves")).await;
-        client.send_raw(&both).await.expect("both are sent");
+        client.send_raw(&both).await.expect("failed to send packets");
         client.wait_for_close(HANG_TIMEOUT).await;
     }
     broker.connect(broker.clean_v5("publisher")).await.publish(&topic, b"end", QoS::AtMostOnce).await;
@@ -83,13 +83,13 @@ async fn invalid_disconnect_code_still_closes(broker: Broker) {
     for (bytes, expected) in [
         (&[0xE0, 1, 0x01][..], Some(true)),
         (&[0xE0, 1, 0x85], Some(true)),
-        // This one is a client's to say, and no answer is due.
+        // A client may send this code, so there is no response.
         (&[0xE0, 1, 0x81], None),
         (&[0xE0, 2, 0x04, 0], None),
     ] {
         let mut client = broker.connect(broker.clean_v5("leaves")).await;
-        client.send_raw(bytes).await.expect("bytes are sent");
-        let told = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason.is_error());
-        assert_eq!(told, expected, "{bytes:02X?}");
+        client.send_raw(bytes).await.expect("failed to send bytes");
+        let is_error = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason.is_error());
+        assert_eq!(is_error, expected, "{bytes:02X?}");
     }
 }

@@ -1,4 +1,4 @@
-//! What a client allows to be sent to it.
+//! Flow control towards the client: its Receive Maximum and Maximum Packet Size.
 
 use bytes::Bytes;
 use rollcall_proto::packet::{Connect, Packet, Publish, QoS, Version};
@@ -22,34 +22,34 @@ fn with_receive_maximum(connect: Connect, receive_maximum: u16) -> Connect {
     connect
 }
 
-/// The next messages, unacknowledged, up to what the client allows; then nothing that takes a place comes any more.
+/// Receives `count` messages without acknowledging them, and asserts that no further message arrives.
 async fn fill_window(client: &mut RawClient, count: u16) -> Vec<Publish> {
-    let mut came = Vec::new();
+    let mut received = Vec::new();
     for _ in 0..count {
-        came.push(client.next_message_without_ack().await);
+        received.push(client.next_message_without_ack().await);
     }
     client.ping().await;
     assert_eq!(client.buffered_messages().count(), 0, "more than {count} in flight");
-    came
+    received
 }
 
 async fn acknowledge(client: &mut RawClient, message: &Publish) {
-    let id = message.packet_id.expect("a packet identifier");
+    let id = message.packet_id.expect("missing packet id");
     if message.qos == QoS::AtLeastOnce {
-        return client.send(&Packet::PubAck(ack(id))).await.expect("PUBACK is sent");
+        return client.send(&Packet::PubAck(ack(id))).await.expect("failed to send PUBACK");
     }
-    client.send(&Packet::PubRec(ack(id))).await.expect("PUBREC is sent");
+    client.send(&Packet::PubRec(ack(id))).await.expect("failed to send PUBREC");
     client.pubrel(id).await;
-    client.send(&Packet::PubComp(ack(id))).await.expect("PUBCOMP is sent");
+    client.send(&Packet::PubComp(ack(id))).await.expect("failed to send PUBCOMP");
 }
 
 /// [MQTT-3.3.4-9], [MQTT-4.9.0-1], [MQTT-4.9.0-2]
 async fn in_flight_respects_receive_maximum(broker: Broker) {
     const MESSAGES: usize = 6;
-    for who in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
+    for connect in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
         for receive_maximum in [1, 2, 5] {
             let topic = broker.topic("flow");
-            let mut client = broker.connect(with_receive_maximum(who.clone(), receive_maximum)).await;
+            let mut client = broker.connect(with_receive_maximum(connect.clone(), receive_maximum)).await;
             client.subscribe(&topic, QoS::ExactlyOnce).await;
             let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
             for number in 0..MESSAGES {
@@ -57,11 +57,11 @@ async fn in_flight_respects_receive_maximum(broker: Broker) {
                 publisher.publish(&topic, number.to_string().as_bytes(), qos).await;
             }
             let mut open = fill_window(&mut client, receive_maximum).await;
-            let mut came = open.len();
-            while came < MESSAGES {
+            let mut received = open.len();
+            while received < MESSAGES {
                 acknowledge(&mut client, &open.remove(0)).await;
                 open.extend(fill_window(&mut client, 1).await);
-                came += 1;
+                received += 1;
             }
             for message in open {
                 acknowledge(&mut client, &message).await;
@@ -75,44 +75,48 @@ async fn in_flight_respects_receive_maximum(broker: Broker) {
 async fn full_window_does_not_block_other_packets(broker: Broker) {
     let flow = broker.topic("flow");
     let free = broker.topic("free");
-    for who in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
-        let mut client = broker.connect(with_receive_maximum(who, 1)).await;
+    for connect in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
+        let mut client = broker.connect(with_receive_maximum(connect, 1)).await;
         client.subscribe(&flow, QoS::AtLeastOnce).await;
         let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
         for _ in 0..3 {
             publisher.publish(&flow, b"waits", QoS::AtLeastOnce).await;
         }
         fill_window(&mut client, 1).await;
-        // All of these are asked for, and answered, with no place left.
+        // All of these requests get responses although the window is full.
         client.ping().await;
         client.subscribe(&free, QoS::AtMostOnce).await;
         publisher.publish(&free, b"free", QoS::AtMostOnce).await;
-        assert_eq!(client.next_message_without_ack().await.payload, "free", "QoS 0 takes no place");
+        assert_eq!(
+            client.next_message_without_ack().await.payload,
+            "free",
+            "QoS 0 does not count toward the receive maximum"
+        );
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             client.publish_with(new_publish(broker.topic("elsewhere"), "x", qos)).await;
         }
         client.unsubscribe(&free).await;
-        assert_eq!(client.buffered_messages().count(), 0, "none of the others came meanwhile");
+        assert_eq!(client.buffered_messages().count(), 0, "no other message arrived meanwhile");
     }
 }
 
 /// [MQTT-3.3.4-9], [MQTT-4.9.0-2]
 async fn qos_2_uses_window_until_pubcomp(broker: Broker) {
     let topic = broker.topic("flow");
-    for who in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
-        let mut client = broker.connect(with_receive_maximum(who, 1)).await;
+    for connect in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
+        let mut client = broker.connect(with_receive_maximum(connect, 1)).await;
         client.subscribe(&topic, QoS::ExactlyOnce).await;
         let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
         for payload in ["1", "2"] {
             publisher.publish(&topic, payload.as_bytes(), QoS::ExactlyOnce).await;
         }
         let first = fill_window(&mut client, 1).await.remove(0);
-        let id = first.packet_id.expect("a packet identifier");
-        client.send(&Packet::PubRec(ack(id))).await.expect("PUBREC is sent");
+        let id = first.packet_id.expect("missing packet id");
+        client.send(&Packet::PubRec(ack(id))).await.expect("failed to send PUBREC");
         client.pubrel(id).await;
         client.ping().await;
-        assert_eq!(client.buffered_messages().count(), 0, "its place is not free");
-        client.send(&Packet::PubComp(ack(id))).await.expect("PUBCOMP is sent");
+        assert_eq!(client.buffered_messages().count(), 0, "the window is full until PUBCOMP");
+        client.send(&Packet::PubComp(ack(id))).await.expect("failed to send PUBCOMP");
         assert_eq!(client.next_message_without_ack().await.payload, "2");
     }
 }
@@ -126,10 +130,11 @@ fn with_maximum_packet_size(connect: Connect, maximum_packet_size: u32) -> Conne
 /// [MQTT-3.1.2-24], [MQTT-3.1.2-25]
 async fn oversized_message_counts_as_delivered(broker: Broker) {
     let topic = broker.topic("large");
-    for who in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
+    for connect in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
-            // A place that the large message kept would be the only one.
-            let mut client = broker.connect(with_receive_maximum(with_maximum_packet_size(who.clone(), 100), 1)).await;
+            // With a window of one, a dropped message that stayed in flight would block all others.
+            let mut client =
+                broker.connect(with_receive_maximum(with_maximum_packet_size(connect.clone(), 100), 1)).await;
             client.subscribe(&topic, QoS::ExactlyOnce).await;
             let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
             // Header and length, topic with its length, packet identifier, and no properties.
@@ -139,15 +144,15 @@ async fn oversized_message_counts_as_delivered(broker: Broker) {
                 publisher.publish_with(Publish { payload, ..new_publish(topic.clone(), "", qos) }).await;
             }
             publisher.publish(&topic, b"end", qos).await;
-            let came: Vec<usize> = client.messages_before(b"end").await.iter().map(|m| m.payload.len()).collect();
-            assert_eq!(came, [fits], "{qos:?}");
+            let received: Vec<usize> = client.messages_before(b"end").await.iter().map(|m| m.payload.len()).collect();
+            assert_eq!(received, [fits], "{qos:?}");
             client.disconnect().await;
-            if who.clean_start {
+            if connect.clean_start {
                 continue;
             }
-            // Nor does it come when the client allows more.
+            // The message is not delivered later either, when the client allows larger packets.
             publisher.publish(&topic, b"end", QoS::AtLeastOnce).await;
-            let mut client = resume_session(&broker, &who).await;
+            let mut client = resume_session(&broker, &connect).await;
             assert_eq!(client.messages_before(b"end").await, [], "{qos:?}");
             client.disconnect().await;
         }
@@ -160,8 +165,13 @@ async fn oversized_message_counts_as_delivered(broker: Broker) {
 async fn packets_respect_client_maximum_size(broker: Broker) {
     let good = length_prefixed(broker.topic("good"));
     let filters: Vec<u8> = (0..30).flat_map(|_| [&good[..], &[0]].concat()).collect();
-    let connect = |max_size| encode_packets(&[Packet::Connect(Box::new(with_maximum_packet_size(broker.clean_v5("small"), max_size)))], Version::V5);
-    let said = [
+    let connect = |max_size| {
+        encode_packets(
+            &[Packet::Connect(Box::new(with_maximum_packet_size(broker.clean_v5("small"), max_size)))],
+            Version::V5,
+        )
+    };
+    let sent = [
         packet(0x82, &[&[0, 1, 0], &filters]),
         packet(0xA2, &[&[0, 2, 0], &good, &good, &good, &length_prefixed("never")]),
         packet(0x32, &[&length_prefixed("$events/forged"), &[0, 3, 0], b"x"]),
@@ -170,19 +180,19 @@ async fn packets_respect_client_maximum_size(broker: Broker) {
         vec![0xC0, 0],
     ]
     .concat();
-    // As many as the requests, and the CONNACK.
+    // One response per request, plus the CONNACK.
     const RESPONSE_COUNT: usize = 7;
     for max_size in 1..=60 {
         let mut client = ByteConnection::open(&broker).await;
-        client.send(&[&connect(max_size)[..], &said].concat()).await;
-        let mut heard = client.read_packets(RESPONSE_COUNT).await;
-        if heard.len() == RESPONSE_COUNT {
+        client.send(&[&connect(max_size)[..], &sent].concat()).await;
+        let mut received = client.read_packets(RESPONSE_COUNT).await;
+        if received.len() == RESPONSE_COUNT {
             client.send(&[0xC1, 0]).await;
-            heard.extend(client.read_until_closed().await);
+            received.extend(client.read_until_closed().await);
         }
-        let largest = heard.iter().map(Vec::len).max().unwrap_or(0);
-        assert!(largest <= max_size as usize, "{largest} bytes for a client that takes {max_size}: {heard:02X?}");
-        // From where everything fits, everything comes.
-        assert!(max_size < 40 || heard.len() == RESPONSE_COUNT + 1, "{max_size}: {heard:02X?}");
+        let largest = received.iter().map(Vec::len).max().unwrap_or(0);
+        assert!(largest <= max_size as usize, "{largest} bytes for a client that takes {max_size}: {received:02X?}");
+        // Once the limit is large enough for every response, all of them must arrive.
+        assert!(max_size < 40 || received.len() == RESPONSE_COUNT + 1, "{max_size}: {received:02X?}");
     }
 }

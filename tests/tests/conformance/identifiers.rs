@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use rollcall_proto::packet::{Connect, Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Received, HANG_TIMEOUT, ack, new_publish};
+use rollcall_tests::client::{HANG_TIMEOUT, Received, ack, new_publish};
 
-use crate::broker::{Broker, ListenerPreset, STRICT_VERSIONS, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker, ListenerPreset, STRICT_VERSIONS};
 use crate::bytes::{connect_bytes, encode_packets, length_prefixed, packet};
 
 crate::cases![
@@ -24,7 +24,9 @@ async fn alphanumeric_ids_up_to_23_are_accepted(broker: Broker) {
     const ALPHANUMERIC: &str = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     for listener in [ListenerPreset::Default, ListenerPreset::SmallLimits] {
         for version in ALL_VERSIONS {
-            for client_id in ["Q", "Q8", &ALPHANUMERIC[..23], &ALPHANUMERIC[23..46], &ALPHANUMERIC[ALPHANUMERIC.len() - 23..]] {
+            for client_id in
+                ["Q", "Q8", &ALPHANUMERIC[..23], &ALPHANUMERIC[23..46], &ALPHANUMERIC[ALPHANUMERIC.len() - 23..]]
+            {
                 let connect = Connect { client_id: client_id.into(), ..broker.clean_session(version, "") };
                 broker.with_listener(listener).connect(connect).await.disconnect().await;
             }
@@ -39,7 +41,7 @@ async fn empty_client_id_gets_unique_id(broker: Broker) {
     let mut ids = BTreeSet::new();
     for _ in 0..6 {
         let (client, connack) = broker.try_connect(nameless(Version::V5)).await;
-        let client_id = connack.properties.assigned_client_id.expect("an assigned client id");
+        let client_id = connack.properties.assigned_client_id.expect("missing assigned client id");
         assert!(!client_id.is_empty() && ids.insert(client_id.clone()), "{client_id:?} is not new");
         clients.push((client, client_id));
     }
@@ -47,41 +49,42 @@ async fn empty_client_id_gets_unique_id(broker: Broker) {
     for _ in 0..3 {
         unnamed.push(broker.connect(nameless(Version::V311)).await);
     }
-    // None took the place of another.
+    // None of the clients was taken over by another.
     for client in clients.iter_mut().map(|(client, _)| client).chain(&mut unnamed) {
         client.ping().await;
     }
-    // The id is as good as one that the client had chosen.
+    // An assigned id works like one that the client chose.
     let (mut first, client_id) = clients.remove(0);
     let mut second = broker.connect(Connect { client_id, ..broker.clean_v5("") }).await;
-    let told = first.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
-    assert_eq!(told, Some(ReasonCode::SessionTakenOver));
+    let reason = first.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
+    assert_eq!(reason, Some(ReasonCode::SessionTakenOver));
     second.ping().await;
 }
 
 /// [MQTT-3.1.3-7/3.1.1], [MQTT-3.1.3-8/3.1.1], [MQTT-3.2.2-4/3.1.1], [MQTT-3.2.2-5/3.1.1]
 async fn v3_persistent_session_needs_client_id(broker: Broker) {
     for (version, flags) in [(Version::V31, 0), (Version::V31, 2), (Version::V311, 0)] {
-        let told = broker.expect_refusal(version, &connect_bytes(version.level(), flags, &[&length_prefixed("")])).await;
-        let told = told.map(|connack| (connack.reason, connack.session_present));
-        assert_eq!(told, Some((ReasonCode::ClientIdentifierNotValid, false)), "{version:?} {flags}");
+        let refusal =
+            broker.expect_refusal(version, &connect_bytes(version.level(), flags, &[&length_prefixed("")])).await;
+        let refusal = refusal.map(|connack| (connack.reason, connack.session_present));
+        assert_eq!(refusal, Some((ReasonCode::ClientIdentifierNotValid, false)), "{version:?} {flags}");
     }
-    let stays = Connect { client_id: "".into(), ..broker.persistent_session(Version::V5, "") };
-    assert_eq!(broker.try_connect(stays).await.1.reason, ReasonCode::Success);
+    let persistent = Connect { client_id: "".into(), ..broker.persistent_session(Version::V5, "") };
+    assert_eq!(broker.try_connect(persistent).await.1.reason, ReasonCode::Success);
 }
 
 /// [MQTT-3.1.3-8], [MQTT-3.1.4-2], [MQTT-3.2.2-6], [MQTT-3.2.2-7], [MQTT-3.2.2-8], [MQTT-4.13.2-1],
 /// [MQTT-3.1.3-9/3.1.1], [MQTT-3.2.2-4/3.1.1], [MQTT-3.2.2-5/3.1.1]
 async fn invalid_client_id_is_refused(broker: Broker) {
     for version in ALL_VERSIONS {
-        for wrong in ["with-dash", "ümlaut", "more123456789012345678901"] {
-            // A session that is there elsewhere is not present in a refusal.
-            let connect = Connect { client_id: wrong.into(), ..broker.persistent_session(version, "") };
+        for invalid in ["with-dash", "ümlaut", "more123456789012345678901"] {
+            // A refusal never reports a session as present, even if one exists.
+            let connect = Connect { client_id: invalid.into(), ..broker.persistent_session(version, "") };
             broker.connect(connect.clone()).await.disconnect().await;
             let bytes = encode_packets(&[Packet::Connect(Box::new(connect))], version);
-            let told = broker.with_listener(ListenerPreset::SmallLimits).expect_refusal(version, &bytes).await;
-            let told = told.map(|connack| (connack.reason, connack.session_present));
-            assert_eq!(told, Some((ReasonCode::ClientIdentifierNotValid, false)), "{version:?} {wrong}");
+            let refusal = broker.with_listener(ListenerPreset::SmallLimits).expect_refusal(version, &bytes).await;
+            let refusal = refusal.map(|connack| (connack.reason, connack.session_present));
+            assert_eq!(refusal, Some((ReasonCode::ClientIdentifierNotValid, false)), "{version:?} {invalid}");
         }
     }
 }
@@ -102,7 +105,7 @@ async fn in_flight_packet_ids_are_unique(broker: Broker) {
             let mut ids = BTreeSet::new();
             for _ in 0..MESSAGES {
                 // A packet with identifier 0 could not even be decoded.
-                let id = subscriber.next_message_without_ack().await.packet_id.expect("a packet identifier");
+                let id = subscriber.next_message_without_ack().await.packet_id.expect("missing packet id");
                 assert!(ids.insert(id), "{id} is used twice");
             }
             subscriber.disconnect().await;
@@ -118,15 +121,15 @@ async fn packet_id_in_use_is_rejected(broker: Broker) {
         Packet::Publish(Publish { packet_id: id, ..publish })
     };
     let mut client = broker.connect(broker.clean_v5("client")).await;
-    client.send(&exactly_once("in/use")).await.expect("PUBLISH is sent");
-    client.pubrec(id.expect("not zero")).await;
-    // SUBSCRIBE with the identifier of a PUBLISH whose PUBREL is still to come.
+    client.send(&exactly_once("in/use")).await.expect("failed to send PUBLISH");
+    client.pubrec(id.expect("value is not zero")).await;
+    // SUBSCRIBE with the identifier of a PUBLISH whose PUBREL is still outstanding.
     let subscribe = packet(0x82, &[&[0, 5, 0], &length_prefixed(broker.topic("in/use")), &[0]]);
-    client.send_raw(&subscribe).await.expect("SUBSCRIBE is sent");
+    client.send_raw(&subscribe).await.expect("failed to send SUBSCRIBE");
     match client.receive(HANG_TIMEOUT).await {
-        Received::Packet(Packet::Disconnect(told)) => assert_eq!(told.reason, ReasonCode::ProtocolError),
-        // 5.0 has a reason for it, too.
-        Received::Packet(Packet::SubAck(told)) => assert_eq!(told.reasons, [ReasonCode::PacketIdentifierInUse]),
+        Received::Packet(Packet::Disconnect(response)) => assert_eq!(response.reason, ReasonCode::ProtocolError),
+        // 5.0 also has a reason code for this.
+        Received::Packet(Packet::SubAck(response)) => assert_eq!(response.reasons, [ReasonCode::PacketIdentifierInUse]),
         other => panic!("{other:?} after an identifier in use"),
     }
 }
@@ -138,25 +141,25 @@ async fn packet_id_is_reusable_after_ack(broker: Broker) {
         let topic = broker.topic("free");
         let mut client = broker.connect(broker.clean_session(version, "client")).await;
         for number in [1, 2, 0xFFFF] {
-            let id = PacketId::new(number).expect("not zero");
+            let id = PacketId::new(number).expect("value is not zero");
             let bytes = number.to_be_bytes();
             for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
                 let publish = new_publish(topic.clone(), "x", qos);
                 let publish = Publish { packet_id: Some(id), ..publish };
-                client.send(&Packet::Publish(publish)).await.expect("PUBLISH is sent");
+                client.send(&Packet::Publish(publish)).await.expect("failed to send PUBLISH");
                 if qos == QoS::AtLeastOnce {
                     client.puback(id).await;
                 } else {
                     client.pubrec(id).await;
-                    client.send(&Packet::PubRel(ack(id))).await.expect("PUBREL is sent");
+                    client.send(&Packet::PubRel(ack(id))).await.expect("failed to send PUBREL");
                     client.pubcomp(id).await;
                 }
             }
             let other = length_prefixed(broker.topic("other"));
-            client.send_raw(&packet(0x82, &[&bytes, none, &other, &[1]])).await.expect("SUBSCRIBE is sent");
+            client.send_raw(&packet(0x82, &[&bytes, none, &other, &[1]])).await.expect("failed to send SUBSCRIBE");
             let suback = |packet: &Packet| if let Packet::SubAck(ack) = packet { Some(ack.packet_id) } else { None };
             assert_eq!(client.wait_for("SUBACK", HANG_TIMEOUT, suback).await, id);
-            client.send_raw(&packet(0xA2, &[&bytes, none, &other])).await.expect("UNSUBSCRIBE is sent");
+            client.send_raw(&packet(0xA2, &[&bytes, none, &other])).await.expect("failed to send UNSUBSCRIBE");
             let unsuback =
                 |packet: &Packet| if let Packet::UnsubAck(ack) = packet { Some(ack.packet_id) } else { None };
             assert_eq!(client.wait_for("UNSUBACK", HANG_TIMEOUT, unsuback).await, id);

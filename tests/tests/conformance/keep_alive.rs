@@ -1,14 +1,14 @@
-//! Clients that fall silent. The exact deadline is checked in simulated time, in `proto/tests/session/timers.rs`.
+//! Keep alive and pings. The exact deadline is checked in simulated time, in `proto/tests/session/timers.rs`.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use rollcall_proto::packet::{Connect, Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{HANG_TIMEOUT, RawClient};
 use tokio::time::Instant;
 
-use crate::broker::{Broker, ListenerPreset, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker, ListenerPreset};
 use crate::wills::{will, with_will};
 
 crate::cases![
@@ -37,8 +37,8 @@ async fn connect_marker(broker: &Broker) -> RawClient {
 async fn silent_client_times_out(broker: Broker) {
     join_all(ALL_VERSIONS.map(async |version| {
         let topic = broker.topic(version.name());
-        let mut heir = broker.connect(broker.clean_v5(&format!("heir{}", version.level()))).await;
-        heir.subscribe(&topic, QoS::AtMostOnce).await;
+        let mut subscriber = broker.connect(broker.clean_v5(&format!("heir{}", version.level()))).await;
+        subscriber.subscribe(&topic, QoS::AtMostOnce).await;
         let silent = with_will(
             with_keep_alive(broker.clean_session(version, &format!("silent{}", version.level()))),
             will(topic.clone(), "x", QoS::AtMostOnce),
@@ -47,12 +47,12 @@ async fn silent_client_times_out(broker: Broker) {
         assert_eq!(connack.properties.server_keep_alive, None);
         let silent_since = Instant::now();
         client.ping().await;
-        let told = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
+        let reason = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
         let took = silent_since.elapsed();
-        assert_eq!(told, (version == Version::V5).then_some(ReasonCode::KeepAliveTimeout));
+        assert_eq!(reason, (version == Version::V5).then_some(ReasonCode::KeepAliveTimeout));
         assert!(took > KEEP_ALIVE_TIMEOUT - Duration::from_millis(100), "{version:?} closed after {took:?}");
-        // As if the network had failed.
-        assert_eq!(heir.next_message(HANG_TIMEOUT).await.topic, topic);
+        // The will is published, as if the network had failed.
+        assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.topic, topic);
     }))
     .await;
 }
@@ -62,14 +62,14 @@ async fn any_packet_resets_keep_alive(broker: Broker) {
     let mut clients = Vec::new();
     for version in ALL_VERSIONS {
         for name in ["pings", "publishes"] {
-            let who = with_keep_alive(broker.clean_session(version, &format!("{name}{}", version.level())));
-            clients.push((name, broker.connect(who).await));
+            let connect = with_keep_alive(broker.clean_session(version, &format!("{name}{}", version.level())));
+            clients.push((name, broker.connect(connect).await));
         }
     }
     let mut marker = connect_marker(&broker).await;
-    let began = Instant::now();
+    let started = Instant::now();
     while !marker.is_closed_within(SEND_INTERVAL).await {
-        assert!(began.elapsed() < HANG_TIMEOUT, "the silent client is not closed");
+        assert!(started.elapsed() < HANG_TIMEOUT, "the silent client is not closed");
         for (name, client) in &mut clients {
             match *name {
                 "pings" => client.ping().await,
@@ -102,9 +102,9 @@ async fn zero_keep_alive_disables_timeout(broker: Broker) {
 /// [MQTT-3.2.2-22]
 async fn server_overrides_disallowed_keep_alive(broker: Broker) {
     let narrow = broker.with_listener(ListenerPreset::Restricted);
-    for (asked, told) in [(0, Some(60)), (61, Some(60)), (60, None), (30, None)] {
-        let (_, connack) = narrow.try_connect(Connect { keep_alive: asked, ..broker.clean_v5("asks") }).await;
-        assert_eq!(connack.properties.server_keep_alive, told, "{asked} was asked for");
+    for (requested, expected) in [(0, Some(60)), (61, Some(60)), (60, None), (30, None)] {
+        let (_, connack) = narrow.try_connect(Connect { keep_alive: requested, ..broker.clean_v5("asks") }).await;
+        assert_eq!(connack.properties.server_keep_alive, expected, "requested {requested}");
     }
 }
 

@@ -1,11 +1,11 @@
-//! What a listener does not offer: it says so, and holds its clients to it.
+//! A listener announces its limits in the CONNACK and enforces them.
 
 use bytes::Bytes;
 use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, Version, Will};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{HANG_TIMEOUT, new_publish};
 
-use crate::broker::{Broker, ListenerPreset, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker, ListenerPreset};
 use crate::bytes::encode_packets;
 use crate::wills::{will, with_will};
 
@@ -21,19 +21,22 @@ crate::cases![
 
 /// [MQTT-3.2.2-9]
 async fn connack_announces_listener_limits(broker: Broker) {
-    let told = broker.try_connect(broker.clean_v5("asks")).await.1.properties;
-    assert_eq!((told.maximum_qos, told.retain_available), (None, None), "everything is there");
-    let told = broker.with_listener(ListenerPreset::Restricted).try_connect(broker.clean_v5("asks")).await.1.properties;
-    assert_eq!((told.maximum_qos, told.retain_available), (Some(QoS::AtLeastOnce), Some(false)));
-    let told = broker.with_listener(ListenerPreset::SmallLimits).try_connect(broker.clean_v5("asks")).await.1.properties;
-    assert_eq!(told.maximum_packet_size, Some(1024));
+    let announced = broker.try_connect(broker.clean_v5("asks")).await.1.properties;
+    assert_eq!((announced.maximum_qos, announced.retain_available), (None, None), "no limits are announced");
+    let announced =
+        broker.with_listener(ListenerPreset::Restricted).try_connect(broker.clean_v5("asks")).await.1.properties;
+    assert_eq!((announced.maximum_qos, announced.retain_available), (Some(QoS::AtLeastOnce), Some(false)));
+    let announced =
+        broker.with_listener(ListenerPreset::SmallLimits).try_connect(broker.clean_v5("asks")).await.1.properties;
+    assert_eq!(announced.maximum_packet_size, Some(1024));
 }
 
 /// [MQTT-3.2.2-10]
 async fn subscription_above_maximum_qos_is_downgraded(broker: Broker) {
     for version in ALL_VERSIONS {
         let topic = broker.topic(version.name());
-        let mut client = broker.with_listener(ListenerPreset::Restricted).connect(broker.clean_session(version, "narrow")).await;
+        let mut client =
+            broker.with_listener(ListenerPreset::Restricted).connect(broker.clean_session(version, "narrow")).await;
         let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let granted = client.subscribe(&topic, qos).await;
@@ -56,17 +59,17 @@ async fn unsupported_will_is_refused(broker: Broker) {
         for version in ALL_VERSIONS {
             let connect = with_will(broker.clean_session(version, "dies"), will.clone());
             let bytes = encode_packets(&[Packet::Connect(Box::new(connect))], version);
-            let told = narrow.expect_refusal(version, &bytes).await.map(|connack| connack.reason);
-            assert_eq!(told, (version == Version::V5).then_some(code), "{version:?}");
+            let reason = narrow.expect_refusal(version, &bytes).await.map(|connack| connack.reason);
+            assert_eq!(reason, (version == Version::V5).then_some(code), "{version:?}");
         }
     }
     narrow.connect(with_will(broker.clean_v5("dies"), will(topic, "x", QoS::AtLeastOnce))).await.disconnect().await;
 }
 
-/// What a publish is answered by, where it ends the connection.
+/// Sends a PUBLISH that must close the connection, and returns the reason code of the DISCONNECT if there was one.
 async fn publish_until_closed(broker: &Broker, version: Version, message: Publish) -> Option<ReasonCode> {
     let mut client = broker.connect(broker.clean_session(version, "publishes")).await;
-    client.send(&Packet::Publish(message)).await.expect("PUBLISH is sent");
+    client.send(&Packet::Publish(message)).await.expect("failed to send PUBLISH");
     client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason)
 }
 
@@ -75,8 +78,8 @@ async fn publish_above_maximum_qos_disconnects(broker: Broker) {
     for version in ALL_VERSIONS {
         let message = new_publish(broker.topic("above"), "x", QoS::ExactlyOnce);
         let message = Publish { packet_id: PacketId::new(1), ..message };
-        let told = publish_until_closed(&broker.with_listener(ListenerPreset::Restricted), version, message).await;
-        assert_eq!(told, (version == Version::V5).then_some(ReasonCode::QoSNotSupported));
+        let reason = publish_until_closed(&broker.with_listener(ListenerPreset::Restricted), version, message).await;
+        assert_eq!(reason, (version == Version::V5).then_some(ReasonCode::QoSNotSupported));
     }
 }
 
@@ -84,8 +87,8 @@ async fn publish_above_maximum_qos_disconnects(broker: Broker) {
 async fn unsupported_retain_disconnects(broker: Broker) {
     for version in ALL_VERSIONS {
         let message = Publish { retain: true, ..new_publish(broker.topic("kept"), "x", QoS::AtMostOnce) };
-        let told = publish_until_closed(&broker.with_listener(ListenerPreset::Restricted), version, message).await;
-        assert_eq!(told, (version == Version::V5).then_some(ReasonCode::RetainNotSupported));
+        let reason = publish_until_closed(&broker.with_listener(ListenerPreset::Restricted), version, message).await;
+        assert_eq!(reason, (version == Version::V5).then_some(ReasonCode::RetainNotSupported));
     }
 }
 
@@ -104,27 +107,27 @@ async fn oversized_packet_disconnects(broker: Broker) {
         };
         small.connect(broker.clean_session(version, "fits")).await.publish_with(message(fits)).await;
         assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload.len(), fits);
-        let told = publish_until_closed(&small, version, message(fits + 1)).await;
-        assert_eq!(told, (version == Version::V5).then_some(ReasonCode::PacketTooLarge));
+        let reason = publish_until_closed(&small, version, message(fits + 1)).await;
+        assert_eq!(reason, (version == Version::V5).then_some(ReasonCode::PacketTooLarge));
     }
 }
 
 /// [MQTT-3.3.4-7]
 async fn exceeding_receive_maximum_disconnects(broker: Broker) {
     let (mut client, connack) = broker.try_connect(broker.clean_v5("eager")).await;
-    let receive_maximum = connack.properties.receive_maximum.expect("a receive maximum");
+    let receive_maximum = connack.properties.receive_maximum.expect("missing receive maximum");
     let exactly_once = |number| {
         let message = new_publish(broker.topic("many"), "x", QoS::ExactlyOnce);
         Packet::Publish(Publish { packet_id: PacketId::new(number), ..message })
     };
     for number in 1..=receive_maximum {
-        client.send(&exactly_once(number)).await.expect("PUBLISH is sent");
+        client.send(&exactly_once(number)).await.expect("failed to send PUBLISH");
     }
     for number in 1..=receive_maximum {
-        client.pubrec(PacketId::new(number).expect("not zero")).await;
+        client.pubrec(PacketId::new(number).expect("value is not zero")).await;
     }
     client.ping().await;
-    client.send(&exactly_once(receive_maximum + 1)).await.expect("PUBLISH is sent");
-    let told = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
-    assert_eq!(told, Some(ReasonCode::ReceiveMaximumExceeded));
+    client.send(&exactly_once(receive_maximum + 1)).await.expect("failed to send PUBLISH");
+    let reason = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
+    assert_eq!(reason, Some(ReasonCode::ReceiveMaximumExceeded));
 }

@@ -1,13 +1,13 @@
 //! MQTT 3.1, 3.1.1 and 5.0, clause by clause, over real sockets.
 //!
-//! Every case runs against a shared cluster of one node (`one_node::`) and of three (`three_nodes::`), and expects the same. Each
-//! connection of a case comes to the node after that of the one before, so with three nodes a publisher, its subscriber
-//! and whoever comes back are never on the same node.
+//! Every case runs against a shared cluster of one node (`one_node::`) and of three (`three_nodes::`), with the same
+//! expectations. Each connection of a case goes to the next node, so with three nodes consecutive connections are never
+//! on the same node.
 //!
 //! The nodes run in this process. Set `RUST_LOG` to see their logs.
 //!
-//! A case carries the clauses that it proves: `[MQTT-3.8.3-3]` is one of 5.0, `[MQTT-3.8.3-4/3.1.1]` one of 3.1.1.
-//! `docs/conformance.md` is made of them.
+//! A case lists the clauses that it verifies: `[MQTT-3.8.3-3]` is one of 5.0, `[MQTT-3.8.3-4/3.1.1]` one of 3.1.1.
+//! `docs/conformance.md` is generated from them.
 
 mod auth;
 mod broker;
@@ -46,7 +46,7 @@ use tokio::runtime::Builder;
 
 use broker::{ConformanceCase, SharedCluster};
 
-/// Cases that run at the same time, unless `--test-threads` says otherwise: most of them wait most of the time.
+/// Cases that run concurrently without `--test-threads`. Most cases spend most of their time waiting.
 const DEFAULT_TEST_THREADS: usize = 16;
 
 /// A cluster under test. Its first case starts it, so that listing or filtering cases costs nothing.
@@ -65,7 +65,8 @@ fn main() -> ExitCode {
     }
     let mut arguments = Arguments::from_args();
     arguments.test_threads.get_or_insert(DEFAULT_TEST_THREADS);
-    let runtime = Arc::new(Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime"));
+    let runtime =
+        Arc::new(Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("failed to build runtime"));
     let targets = [("one_node", 1), ("three_nodes", 3)]
         .map(|(name, nodes)| Arc::new(TargetCluster { name, nodes, cluster: OnceLock::new() }));
     let mut trials = Vec::new();

@@ -1,10 +1,10 @@
-//! Packets that are none, and packets that break the rules: each ends its own connection.
+//! Malformed packets and protocol errors close the connection.
 
 use rollcall_proto::packet::Version;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::HANG_TIMEOUT;
 
-use crate::broker::{Broker, STRICT_VERSIONS, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker, STRICT_VERSIONS};
 use crate::bytes::{length_prefixed, packet};
 
 crate::cases![
@@ -22,19 +22,20 @@ crate::cases![
 pub const MALFORMED_PACKET: &[ReasonCode] = &[ReasonCode::MalformedPacket];
 const MALFORMED_OR_PROTOCOL_ERROR: &[ReasonCode] = &[ReasonCode::ProtocolError, ReasonCode::MalformedPacket];
 
-/// What a connected client sends ends its connection: a 5.0 client is told one of these reasons by a DISCONNECT first, a
-/// 3.x client nothing.
+/// Sends `bytes` from a connected client, and asserts that the connection closes.
+///
+/// A 5.0 client must first get a DISCONNECT with one of `reasons`, and a 3.x client nothing.
 pub async fn assert_disconnects(broker: &Broker, version: Version, bytes: &[u8], reasons: &[ReasonCode]) {
     let mut client = broker.connect(broker.clean_session(version, "clumsy")).await;
-    client.send_raw(bytes).await.expect("bytes are sent");
-    let told = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
+    client.send_raw(bytes).await.expect("failed to send bytes");
+    let reason = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
     match version {
-        Version::V5 => assert!(told.is_some_and(|told| reasons.contains(&told)), "{told:?} after {bytes:02X?}"),
-        Version::V31 | Version::V311 => assert_eq!(told, None, "{bytes:02X?}"),
+        Version::V5 => assert!(reason.is_some_and(|reason| reasons.contains(&reason)), "{reason:?} after {bytes:02X?}"),
+        Version::V31 | Version::V311 => assert_eq!(reason, None, "{bytes:02X?}"),
     }
 }
 
-/// The bytes of no properties.
+/// Returns the encoding of an empty property list, which is no bytes before 5.0.
 pub fn no_properties(version: Version) -> &'static [u8] {
     if version == Version::V5 { &[0] } else { &[] }
 }
@@ -57,9 +58,9 @@ async fn reserved_header_flags_disconnect(broker: Broker) {
             (0xC0, 0, &[]),
             (0xE0, 0, &[]),
         ];
-        for (kind, right, body) in packets {
-            for wrong in [0b0001, 0b0010, 0b0100, 0b1000].map(|bit| right ^ bit) {
-                assert_disconnects(&broker, version, &packet(kind | wrong, &[body]), MALFORMED_PACKET).await;
+        for (kind, valid, body) in packets {
+            for invalid in [0b0001, 0b0010, 0b0100, 0b1000].map(|bit| valid ^ bit) {
+                assert_disconnects(&broker, version, &packet(kind | invalid, &[body]), MALFORMED_PACKET).await;
             }
         }
     }
@@ -79,7 +80,13 @@ async fn qos_3_disconnects(broker: Broker) {
 async fn dup_on_qos_0_disconnects(broker: Broker) {
     let topic = length_prefixed(broker.topic("dup"));
     for version in STRICT_VERSIONS {
-        assert_disconnects(&broker, version, &packet(0x38, &[&topic, no_properties(version), b"x"]), MALFORMED_OR_PROTOCOL_ERROR).await;
+        assert_disconnects(
+            &broker,
+            version,
+            &packet(0x38, &[&topic, no_properties(version), b"x"]),
+            MALFORMED_OR_PROTOCOL_ERROR,
+        )
+        .await;
     }
 }
 
@@ -102,7 +109,13 @@ async fn packet_id_0_disconnects(broker: Broker) {
 async fn empty_filter_list_disconnects(broker: Broker) {
     for version in ALL_VERSIONS {
         for first in [0x82, 0xA2] {
-            assert_disconnects(&broker, version, &packet(first, &[&[0, 1], no_properties(version)]), MALFORMED_OR_PROTOCOL_ERROR).await;
+            assert_disconnects(
+                &broker,
+                version,
+                &packet(first, &[&[0, 1], no_properties(version)]),
+                MALFORMED_OR_PROTOCOL_ERROR,
+            )
+            .await;
         }
     }
 }
@@ -110,12 +123,12 @@ async fn empty_filter_list_disconnects(broker: Broker) {
 /// [MQTT-3.8.3-5], [MQTT-3.8.3-4/3.1.1]
 async fn reserved_subscription_options_disconnect(broker: Broker) {
     let topic = length_prefixed(broker.topic("options"));
-    for (version, wrong) in [
+    for (version, invalid) in [
         (Version::V311, &[0x03, 0x04, 0x08, 0x10, 0x20, 0x40, 0x80][..]),
         // QoS 3, retain handling 3, and the two bits that are reserved.
         (Version::V5, &[0x03, 0x30, 0x40, 0x80]),
     ] {
-        for options in wrong {
+        for options in invalid {
             let bytes = packet(0x82, &[&[0, 1], no_properties(version), &topic, &[*options]]);
             assert_disconnects(&broker, version, &bytes, MALFORMED_OR_PROTOCOL_ERROR).await;
         }
@@ -126,15 +139,15 @@ async fn reserved_subscription_options_disconnect(broker: Broker) {
 /// [MQTT-4.7.3-1/3.1.1]
 async fn wildcard_or_empty_topic_disconnects(broker: Broker) {
     for version in ALL_VERSIONS {
-        for wrong in ["", "#", "+", "a/#", "a/+/b", "a+", "#a"] {
-            let bytes = packet(0x30, &[&length_prefixed(wrong), no_properties(version), b"x"]);
+        for invalid in ["", "#", "+", "a/#", "a/+/b", "a+", "#a"] {
+            let bytes = packet(0x30, &[&length_prefixed(invalid), no_properties(version), b"x"]);
             let reasons = [ReasonCode::TopicNameInvalid, ReasonCode::ProtocolError];
             assert_disconnects(&broker, version, &bytes, &reasons).await;
         }
     }
     let topic = length_prefixed(broker.topic("request"));
-    for wrong in ["reply/+", "#"] {
-        let property = [&[0x08], &length_prefixed(wrong)[..]].concat();
+    for invalid in ["reply/+", "#"] {
+        let property = [&[0x08], &length_prefixed(invalid)[..]].concat();
         let bytes = packet(0x30, &[&topic, &[property.len() as u8], &property, b"x"]);
         let reasons = [ReasonCode::TopicNameInvalid, ReasonCode::ProtocolError];
         assert_disconnects(&broker, Version::V5, &bytes, &reasons).await;
@@ -160,9 +173,9 @@ async fn protocol_error_disconnects_with_code(broker: Broker) {
         ("a topic longer than its packet", vec![0x30, 4, 0, 9, b'a', 0], MALFORMED_PACKET),
     ] {
         let mut client = broker.connect(broker.clean_v5("wrong")).await;
-        client.send_raw(&bytes).await.expect("bytes are sent");
-        let told = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
-        assert!(told.is_some_and(|told| reasons.contains(&told)), "{what}: {told:?}");
+        client.send_raw(&bytes).await.expect("failed to send bytes");
+        let reason = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
+        assert!(reason.is_some_and(|reason| reasons.contains(&reason)), "{what}: {reason:?}");
     }
     for bytes in [vec![0, 0], vec![0xC0, 1, 0], vec![0xF0, 0], vec![0x30, 4, 0, 9, b'a', 0]] {
         assert_disconnects(&broker, Version::V311, &bytes, MALFORMED_PACKET).await;

@@ -1,8 +1,8 @@
-//! What a subscription was made with, and how long that holds.
+//! Subscription options, and how they apply to resumed sessions and queued messages.
 
 use rollcall_proto::packet::{Publish, QoS, RetainHandling, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
-use rollcall_tests::client::{RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{HANG_TIMEOUT, RawClient, new_publish};
 
 use crate::broker::Broker;
 use crate::sessions::resume_session;
@@ -22,7 +22,7 @@ async fn subscribe(client: &mut RawClient, filter: &str, options: SubscribeOptio
     assert_eq!(suback.reasons[0].byte(), options.qos as u8);
 }
 
-/// Own messages are not wanted, RETAIN is, and what is retained only while it is new.
+/// Returns options with No Local, Retain As Published, and retained messages only for a new subscription.
 fn non_default_options(qos: QoS) -> SubscribeOptions {
     SubscribeOptions { qos, no_local: true, retain_as_published: true, retain_handling: RetainHandling::SendIfNew }
 }
@@ -34,11 +34,11 @@ fn subscription_ids(message: &Publish) -> Vec<u32> {
 /// [MQTT-3.1.2-5], [MQTT-3.3.1-13], [MQTT-3.3.4-3], [MQTT-3.8.3-3]
 async fn resumed_session_keeps_subscription_options(broker: Broker) {
     let topic = broker.topic("kept");
-    let stays = broker.persistent_session(Version::V5, "stays");
-    let mut client = broker.connect(stays.clone()).await;
+    let persistent = broker.persistent_session(Version::V5, "stays");
+    let mut client = broker.connect(persistent.clone()).await;
     subscribe(&mut client, &topic, non_default_options(QoS::ExactlyOnce), 7).await;
     client.disconnect().await;
-    let mut client = resume_session(&broker, &stays).await;
+    let mut client = resume_session(&broker, &persistent).await;
     let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
     for qos in QOS_LEVELS {
         client.publish(&topic, b"own", qos).await;
@@ -53,8 +53,8 @@ async fn resumed_session_keeps_subscription_options(broker: Broker) {
 async fn queued_messages_follow_subscription_options(broker: Broker) {
     for (name, as_published) in [("as", true), ("not", false)] {
         let topic = broker.topic(name);
-        let stays = broker.persistent_session(Version::V5, name);
-        let mut client = broker.connect(stays.clone()).await;
+        let persistent = broker.persistent_session(Version::V5, name);
+        let mut client = broker.connect(persistent.clone()).await;
         let options = SubscribeOptions { retain_as_published: as_published, ..non_default_options(QoS::ExactlyOnce) };
         subscribe(&mut client, &topic, options, 9).await;
         client.publish(&topic, b"own", QoS::AtLeastOnce).await;
@@ -64,8 +64,9 @@ async fn queued_messages_follow_subscription_options(broker: Broker) {
             publisher.publish_with(Publish { retain: true, ..new_publish(topic.clone(), "kept", qos) }).await;
         }
         publisher.publish(&topic, b"end", QoS::AtLeastOnce).await;
-        let came = resume_session(&broker, &stays).await.messages_before(b"end").await;
-        let seen: Vec<_> = came.iter().map(|message| (message.qos, message.retain, subscription_ids(message))).collect();
+        let received = resume_session(&broker, &persistent).await.messages_before(b"end").await;
+        let seen: Vec<_> =
+            received.iter().map(|message| (message.qos, message.retain, subscription_ids(message))).collect();
         let expected = [QoS::AtLeastOnce, QoS::ExactlyOnce].map(|qos| (qos, as_published, vec![9]));
         assert_eq!(seen, expected);
     }
@@ -76,8 +77,8 @@ async fn retained_message_has_subscription_id(broker: Broker) {
     let topic = broker.topic("retained");
     let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
     publisher.publish_with(Publish { retain: true, ..new_publish(topic.clone(), "kept", QoS::AtLeastOnce) }).await;
-    for who in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
-        let mut client = broker.connect(who).await;
+    for connect in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
+        let mut client = broker.connect(connect).await;
         for (filter, subscription_id) in [(&topic, 3), (&broker.topic("+"), 4)] {
             subscribe(&mut client, filter, non_default_options(QoS::AtLeastOnce), subscription_id).await;
             let message = client.next_message(HANG_TIMEOUT).await;
@@ -88,8 +89,8 @@ async fn retained_message_has_subscription_id(broker: Broker) {
 
 /// [MQTT-3.3.4-2], [MQTT-3.3.4-4], [MQTT-3.8.3-3]
 async fn no_local_applies_per_subscription(broker: Broker) {
-    for who in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
-        let mut client = broker.connect(who).await;
+    for connect in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
+        let mut client = broker.connect(connect).await;
         subscribe(&mut client, &broker.topic("a/b"), non_default_options(QoS::ExactlyOnce), 1).await;
         let any = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
         subscribe(&mut client, &broker.topic("a/+"), any, 2).await;
@@ -101,6 +102,9 @@ async fn no_local_applies_per_subscription(broker: Broker) {
         assert_eq!((message.qos, both), (QoS::ExactlyOnce, vec![1, 2]));
         client.publish(&broker.topic("a/b"), b"own", QoS::ExactlyOnce).await;
         let message = client.next_message(HANG_TIMEOUT).await;
-        assert_eq!((&message.payload[..], message.qos, subscription_ids(&message)), (&b"own"[..], QoS::AtLeastOnce, vec![2]));
+        assert_eq!(
+            (&message.payload[..], message.qos, subscription_ids(&message)),
+            (&b"own"[..], QoS::AtLeastOnce, vec![2])
+        );
     }
 }

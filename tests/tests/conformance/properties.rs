@@ -1,4 +1,4 @@
-//! What a PUBLISH of 5.0 carries besides its payload, and topic aliases.
+//! The properties of a 5.0 PUBLISH, including topic aliases.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use bytestring::ByteString;
 use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, SubscribeOptions, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{HANG_TIMEOUT, RawClient, new_publish};
 
 use crate::broker::Broker;
 use crate::bytes::{length_prefixed, packet};
@@ -43,8 +43,8 @@ fn all_properties() -> PublishProperties {
 async fn publish_properties_are_forwarded(broker: Broker) {
     let topic = broker.topic("all");
     let mut subscribers = Vec::new();
-    for who in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
-        let mut client = broker.connect(who).await;
+    for connect in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
+        let mut client = broker.connect(connect).await;
         client.subscribe(&topic, QoS::ExactlyOnce).await;
         subscribers.push(client);
     }
@@ -56,13 +56,13 @@ async fn publish_properties_are_forwarded(broker: Broker) {
                 let message = Publish { retain, ..new_publish(topic.clone(), "text", qos) };
                 publisher.publish_with(with_properties(message, properties.clone())).await;
                 for client in &mut subscribers {
-                    let came = client.next_message(HANG_TIMEOUT).await.properties.map(|properties| *properties);
-                    assert_eq!(came, Some(properties.clone()), "{qos:?}");
+                    let received = client.next_message(HANG_TIMEOUT).await.properties.map(|properties| *properties);
+                    assert_eq!(received, Some(properties.clone()), "{qos:?}");
                 }
             }
         }
     }
-    // What is retained is the last of them.
+    // The retained message is the last one that was published.
     let mut late = broker.connect(broker.clean_v5("late")).await;
     late.subscribe(&topic, QoS::AtMostOnce).await;
     assert_eq!(late.next_message(HANG_TIMEOUT).await.properties, Some(Box::new(unformatted)));
@@ -75,7 +75,9 @@ async fn v3_subscriber_gets_no_properties(broker: Broker) {
         let mut client = broker.connect(broker.clean_session(version, "client")).await;
         client.subscribe(&topic, QoS::AtLeastOnce).await;
         let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
-        publisher.publish_with(with_properties(new_publish(topic.clone(), "text", QoS::AtLeastOnce), all_properties())).await;
+        publisher
+            .publish_with(with_properties(new_publish(topic.clone(), "text", QoS::AtLeastOnce), all_properties()))
+            .await;
         assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "text");
     }
 }
@@ -90,7 +92,7 @@ async fn topic_alias_resolves_to_topic(broker: Broker) {
     let mut subscriber = broker.connect(broker.clean_v5("subscriber")).await;
     subscriber.subscribe(&broker.topic("+"), QoS::ExactlyOnce).await;
     let (mut publisher, connack) = broker.try_connect(broker.clean_v5("publisher")).await;
-    let alias_maximum = connack.properties.topic_alias_maximum.expect("aliases are allowed");
+    let alias_maximum = connack.properties.topic_alias_maximum.expect("missing topic alias maximum");
     for alias in 1..=alias_maximum {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let topic = broker.topic(&format!("{alias}-{qos:?}"));
@@ -99,37 +101,40 @@ async fn topic_alias_resolves_to_topic(broker: Broker) {
             for payload in ["set", "used"] {
                 let message = subscriber.next_message(HANG_TIMEOUT).await;
                 assert_eq!((&message.topic, message.payload), (&topic, payload.into()));
-                assert_eq!(message.properties, None, "the alias is the publisher's own");
+                assert_eq!(message.properties, None, "the publisher's alias is not forwarded");
             }
         }
     }
 }
 
-/// The connection ends; what a 5.0 client is told.
+/// Waits for the connection to close, and returns the reason code of the DISCONNECT if there was one.
 async fn disconnect_reason(client: &mut RawClient) -> Option<ReasonCode> {
     client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason)
 }
 
 /// [MQTT-3.3.2-7]
 async fn topic_aliases_end_with_connection(broker: Broker) {
-    let stays = broker.persistent_session(Version::V5, "publisher");
-    let mut publisher = broker.connect(stays.clone()).await;
+    let persistent = broker.persistent_session(Version::V5, "publisher");
+    let mut publisher = broker.connect(persistent.clone()).await;
     publisher.publish_with(aliased_message(broker.topic("alias"), 1, "set", QoS::AtLeastOnce)).await;
     publisher.publish_with(aliased_message("", 1, "used", QoS::AtLeastOnce)).await;
-    let mut again = broker.connect(stays).await;
+    let mut again = broker.connect(persistent).await;
     again.publish_with(aliased_message("", 1, "used", QoS::AtMostOnce)).await;
-    assert!(matches!(disconnect_reason(&mut again).await, Some(ReasonCode::ProtocolError | ReasonCode::TopicAliasInvalid)));
+    assert!(matches!(
+        disconnect_reason(&mut again).await,
+        Some(ReasonCode::ProtocolError | ReasonCode::TopicAliasInvalid)
+    ));
 }
 
 /// [MQTT-3.3.2-8], [MQTT-3.3.2-9], [MQTT-3.2.2-17]
 async fn topic_alias_out_of_range_disconnects(broker: Broker) {
     let (mut client, connack) = broker.try_connect(broker.clean_v5("client")).await;
-    let alias_maximum = connack.properties.topic_alias_maximum.expect("aliases are allowed");
+    let alias_maximum = connack.properties.topic_alias_maximum.expect("missing topic alias maximum");
     client.publish_with(aliased_message(broker.topic("alias"), alias_maximum + 1, "x", QoS::AtMostOnce)).await;
     assert_eq!(disconnect_reason(&mut client).await, Some(ReasonCode::TopicAliasInvalid));
     let bytes = packet(0x30, &[&length_prefixed(broker.topic("alias")), &[3, 0x23, 0, 0], b"x"]);
     let mut client = broker.connect(broker.clean_v5("client")).await;
-    client.send_raw(&bytes).await.expect("PUBLISH is sent");
+    client.send_raw(&bytes).await.expect("failed to send PUBLISH");
     assert_eq!(disconnect_reason(&mut client).await, Some(ReasonCode::TopicAliasInvalid));
 }
 
@@ -139,9 +144,9 @@ async fn outbound_aliases_respect_client_maximum(broker: Broker) {
     let levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
     let allowances = [None, Some(0), Some(1), Some(u16::MAX)];
     for (allowed, qos) in allowances.into_iter().flat_map(|alias_maximum| levels.map(|qos| (alias_maximum, qos))) {
-        let mut who = broker.clean_v5("subscriber");
-        who.properties.topic_alias_maximum = allowed;
-        let mut client = broker.connect(who).await;
+        let mut connect = broker.clean_v5("subscriber");
+        connect.properties.topic_alias_maximum = allowed;
+        let mut client = broker.connect(connect).await;
         client.subscribe(&broker.topic("#"), qos).await;
         let mut known = BTreeMap::new();
         let mut left_out = 0;
@@ -155,11 +160,15 @@ async fn outbound_aliases_respect_client_maximum(broker: Broker) {
                     known.insert(alias, message.topic.clone());
                 }
                 left_out += usize::from(message.topic.is_empty());
-                let shown = if message.topic.is_empty() { &known[&alias.expect("an alias")] } else { &message.topic };
-                assert_eq!(*shown, topic);
+                let actual_topic = if message.topic.is_empty() {
+                    &known[&alias.expect("missing topic alias")]
+                } else {
+                    &message.topic
+                };
+                assert_eq!(*actual_topic, topic);
             }
         }
-        // The second and later ones of "alias", and of "other".
+        // The topic is omitted from the second and later messages on "alias" and on "other".
         assert_eq!(left_out, 3 * usize::from(allowed.unwrap_or(0).min(2)), "{allowed:?} {qos:?}");
     }
 }
@@ -169,18 +178,18 @@ async fn subscription_id_in_publish_disconnects(broker: Broker) {
     let properties = PublishProperties { subscription_ids: vec![1], ..PublishProperties::default() };
     let message = with_properties(new_publish(broker.topic("id"), "x", QoS::AtMostOnce), properties);
     let mut client = broker.connect(broker.clean_v5("client")).await;
-    client.send(&Packet::Publish(message)).await.expect("PUBLISH is sent");
-    let told = disconnect_reason(&mut client).await;
-    assert!(matches!(told, Some(ReasonCode::ProtocolError | ReasonCode::MalformedPacket)), "{told:?}");
+    client.send(&Packet::Publish(message)).await.expect("failed to send PUBLISH");
+    let reason = disconnect_reason(&mut client).await;
+    assert!(matches!(reason, Some(ReasonCode::ProtocolError | ReasonCode::MalformedPacket)), "{reason:?}");
 }
 
 /// [MQTT-3.1.2-28], [MQTT-3.1.2-29]
 async fn unrequested_information_is_omitted(broker: Broker) {
-    for asked in [None, Some(false)] {
-        let mut who = broker.clean_v5("client");
-        who.properties.request_response_information = asked;
-        who.properties.request_problem_information = Some(false);
-        let (mut client, connack) = broker.try_connect(who).await;
+    for requested in [None, Some(false)] {
+        let mut connect = broker.clean_v5("client");
+        connect.properties.request_response_information = requested;
+        connect.properties.request_problem_information = Some(false);
+        let (mut client, connack) = broker.try_connect(connect).await;
         assert_eq!(connack.properties.response_information, None);
         let options = SubscribeOptions::default();
         let suback = client.subscribe_with(&[("$share/g/$events/#", options)], Default::default()).await;
@@ -190,10 +199,10 @@ async fn unrequested_information_is_omitted(broker: Broker) {
         for (qos, number) in [(QoS::AtLeastOnce, 50), (QoS::ExactlyOnce, 51)] {
             let id = PacketId::new(number);
             let refused = Publish { packet_id: id, ..new_publish("$events/forged", "x", qos) };
-            client.send(&Packet::Publish(refused)).await.expect("PUBLISH is sent");
-            let id = id.expect("not zero");
-            let told = if qos == QoS::AtLeastOnce { client.puback(id).await } else { client.pubrec(id).await };
-            assert!(told.reason.is_error() && told.properties.is_none(), "{told:?}");
+            client.send(&Packet::Publish(refused)).await.expect("failed to send PUBLISH");
+            let id = id.expect("value is not zero");
+            let response = if qos == QoS::AtLeastOnce { client.puback(id).await } else { client.pubrec(id).await };
+            assert!(response.reason.is_error() && response.properties.is_none(), "{response:?}");
         }
     }
 }

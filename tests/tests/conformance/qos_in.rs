@@ -4,7 +4,7 @@ use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{RawClient, ack, new_publish};
 
-use crate::broker::{Broker, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker};
 
 crate::cases![
     publish_is_acknowledged_per_qos,
@@ -18,33 +18,35 @@ crate::cases![
 ];
 
 fn packet_id(number: u16) -> PacketId {
-    PacketId::new(number).expect("not zero")
+    PacketId::new(number).expect("value is not zero")
 }
 
-/// Sends a PUBLISH with that packet id, and waits for nothing.
+/// Sends a PUBLISH with this packet id, without waiting for an acknowledgement.
 async fn send_publish(client: &mut RawClient, message: Publish, number: u16, dup: bool) {
     let publish = Publish { packet_id: Some(packet_id(number)), dup, ..message };
-    client.send(&Packet::Publish(publish)).await.expect("PUBLISH is sent");
+    client.send(&Packet::Publish(publish)).await.expect("failed to send PUBLISH");
 }
 
+/// Sends a PUBREL and waits for its PUBCOMP.
 async fn send_pubrel(client: &mut RawClient, number: u16) {
-    client.send(&Packet::PubRel(ack(packet_id(number)))).await.expect("PUBREL is sent");
+    client.send(&Packet::PubRel(ack(packet_id(number)))).await.expect("failed to send PUBREL");
     client.pubcomp(packet_id(number)).await;
 }
 
-/// A subscriber at QoS 2, and a publisher for each kind of session.
+/// Connects a QoS 2 subscriber, and publishers with a clean and a persistent session.
 async fn connect_clients(broker: &Broker, version: Version) -> (RawClient, [RawClient; 2]) {
     let mut subscriber = broker.connect(broker.clean_v5("subscriber")).await;
     subscriber.subscribe(&broker.topic("#"), QoS::ExactlyOnce).await;
     let clean = broker.connect(broker.clean_session(version, "clean")).await;
-    let stays = broker.connect(broker.persistent_session(version, &format!("stays{}", version.level()))).await;
-    (subscriber, [clean, stays])
+    let persistent = broker.connect(broker.persistent_session(version, &format!("stays{}", version.level()))).await;
+    (subscriber, [clean, persistent])
 }
 
+/// Publishes a marker, and returns the payloads that the subscriber receives before it.
 async fn received_payloads(subscriber: &mut RawClient, publisher: &mut RawClient, topic: &str) -> Vec<String> {
     publisher.publish(topic, b"end", QoS::ExactlyOnce).await;
-    let came = subscriber.messages_before(b"end").await;
-    came.into_iter().map(|message| String::from_utf8_lossy(&message.payload).into_owned()).collect()
+    let received = subscriber.messages_before(b"end").await;
+    received.into_iter().map(|message| String::from_utf8_lossy(&message.payload).into_owned()).collect()
 }
 
 /// [MQTT-2.2.1-5], [MQTT-3.3.4-1], [MQTT-3.4.2-1], [MQTT-3.5.2-1], [MQTT-3.7.2-1], [MQTT-4.3.2-4], [MQTT-4.3.3-8],
@@ -58,7 +60,7 @@ async fn publish_is_acknowledged_per_qos(broker: Broker) {
             assert_eq!(publisher.puback(packet_id(11)).await, ack(packet_id(11)));
             send_publish(&mut publisher, new_publish(topic.clone(), "2", QoS::ExactlyOnce), 12, false).await;
             assert_eq!(publisher.pubrec(packet_id(12)).await, ack(packet_id(12)));
-            publisher.send(&Packet::PubRel(ack(packet_id(12)))).await.expect("PUBREL is sent");
+            publisher.send(&Packet::PubRel(ack(packet_id(12)))).await.expect("failed to send PUBREL");
             assert_eq!(publisher.pubcomp(packet_id(12)).await, ack(packet_id(12)));
             assert_eq!(received_payloads(&mut subscriber, &mut publisher, &topic).await, ["1", "2"], "{version:?}");
         }
@@ -75,7 +77,11 @@ async fn packet_id_is_new_after_puback(broker: Broker) {
                 send_publish(&mut publisher, new_publish(topic.clone(), payload, QoS::AtLeastOnce), 7, dup).await;
                 publisher.puback(packet_id(7)).await;
             }
-            assert_eq!(received_payloads(&mut subscriber, &mut publisher, &topic).await, ["1", "2", "3"], "{version:?}");
+            assert_eq!(
+                received_payloads(&mut subscriber, &mut publisher, &topic).await,
+                ["1", "2", "3"],
+                "{version:?}"
+            );
         }
     }
 }
@@ -134,19 +140,21 @@ async fn acks_follow_publish_order(broker: Broker) {
         for mut publisher in publishers {
             for number in 1..=MESSAGES {
                 let qos = if number % 2 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
-                // Some go to nobody, and are answered sooner than others if the order does not matter.
+                // Some messages have no subscriber, so they would be acknowledged first if order were not preserved.
                 let topic = if number % 3 == 0 { "$nobody".into() } else { broker.topic("order") };
                 send_publish(&mut publisher, new_publish(topic, number.to_string(), qos), number, false).await;
             }
-            let mut answers = Vec::new();
-            while answers.len() < usize::from(MESSAGES) {
-                let answer = |packet: &Packet| match packet {
+            let mut responses = Vec::new();
+            while responses.len() < usize::from(MESSAGES) {
+                let response = |packet: &Packet| match packet {
                     Packet::PubAck(ack) | Packet::PubRec(ack) => Some(ack.packet_id.get()),
                     _ => None,
                 };
-                answers.push(publisher.wait_for("an acknowledgement", rollcall_tests::client::HANG_TIMEOUT, answer).await);
+                responses.push(
+                    publisher.wait_for("an acknowledgement", rollcall_tests::client::HANG_TIMEOUT, response).await,
+                );
             }
-            assert_eq!(answers, (1..=MESSAGES).collect::<Vec<_>>(), "{version:?}");
+            assert_eq!(responses, (1..=MESSAGES).collect::<Vec<_>>(), "{version:?}");
             for number in (1..=MESSAGES).step_by(2) {
                 send_pubrel(&mut publisher, number).await;
             }
@@ -160,7 +168,7 @@ async fn unknown_pubrel_gets_pubcomp(broker: Broker) {
     for version in ALL_VERSIONS {
         let (_, publishers) = connect_clients(&broker, version).await;
         for mut publisher in publishers {
-            publisher.send(&Packet::PubRel(ack(packet_id(99)))).await.expect("PUBREL is sent");
+            publisher.send(&Packet::PubRel(ack(packet_id(99)))).await.expect("failed to send PUBREL");
             let expected =
                 if version == Version::V5 { ReasonCode::PacketIdentifierNotFound } else { ReasonCode::Success };
             assert_eq!(publisher.pubcomp(packet_id(99)).await.reason, expected);
@@ -178,13 +186,13 @@ async fn unauthorized_publish_is_refused(broker: Broker) {
             for mut publisher in publishers {
                 send_publish(&mut publisher, new_publish("$events/forged", "x", qos), number, false).await;
                 if version != Version::V5 {
-                    // No acknowledgement could say so.
+                    // Before 5.0, an acknowledgement cannot carry a refusal.
                     assert_eq!(publisher.wait_for_close(rollcall_tests::client::HANG_TIMEOUT).await, None);
                     continue;
                 }
                 let id = packet_id(number);
-                let told = if exactly_once { publisher.pubrec(id).await } else { publisher.puback(id).await };
-                assert_eq!(told.reason, ReasonCode::NotAuthorized);
+                let response = if exactly_once { publisher.pubrec(id).await } else { publisher.puback(id).await };
+                assert_eq!(response.reason, ReasonCode::NotAuthorized);
                 publisher.ping().await;
             }
             let mut publisher = broker.connect(broker.clean_v5("allowed")).await;

@@ -4,7 +4,7 @@ use rollcall_proto::packet::{Ack, Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{RawClient, ack};
 
-use crate::broker::{Broker, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker};
 
 crate::cases![
     first_delivery_has_no_dup,
@@ -15,9 +15,12 @@ crate::cases![
     no_resend_on_live_connection,
 ];
 
-/// A subscriber at QoS 2 of each kind of session, and a publisher.
+/// Connects QoS 2 subscribers with a clean and a persistent session, and a publisher.
 async fn connect_clients(broker: &Broker, version: Version) -> ([RawClient; 2], RawClient) {
-    let connects = [broker.clean_session(version, "clean"), broker.persistent_session(version, &format!("stays{}", version.level()))];
+    let connects = [
+        broker.clean_session(version, "clean"),
+        broker.persistent_session(version, &format!("stays{}", version.level())),
+    ];
     let mut subscribers = Vec::new();
     for connect in connects {
         let mut subscriber = broker.connect(connect).await;
@@ -25,7 +28,7 @@ async fn connect_clients(broker: &Broker, version: Version) -> ([RawClient; 2], 
         subscribers.push(subscriber);
     }
     let publisher = broker.connect(broker.clean_v5("publisher")).await;
-    (subscribers.try_into().expect("two of them"), publisher)
+    (subscribers.try_into().expect("there are two subscribers"), publisher)
 }
 
 /// [MQTT-3.3.1-2], [MQTT-4.3.1-1], [MQTT-4.3.2-2], [MQTT-4.3.3-2], [MQTT-3.3.1-2/3.1.1], [MQTT-4.3.1-1/3.1.1],
@@ -56,7 +59,10 @@ async fn inbound_dup_is_not_propagated(broker: Broker) {
             message.dup = true;
             publisher.publish_with(message).await;
             for subscriber in &mut subscribers {
-                assert!(!subscriber.next_message(rollcall_tests::client::HANG_TIMEOUT).await.dup, "{version:?} {qos:?}");
+                assert!(
+                    !subscriber.next_message(rollcall_tests::client::HANG_TIMEOUT).await.dup,
+                    "{version:?} {qos:?}"
+                );
             }
         }
     }
@@ -68,13 +74,13 @@ async fn pubrec_gets_pubrel(broker: Broker) {
         let (subscribers, mut publisher) = connect_clients(&broker, version).await;
         publisher.publish(&broker.topic(version.name()), b"x", QoS::ExactlyOnce).await;
         for mut subscriber in subscribers {
-            let id = subscriber.next_message_without_ack().await.packet_id.expect("a packet identifier");
+            let id = subscriber.next_message_without_ack().await.packet_id.expect("missing packet id");
             for _ in 0..2 {
-                // The same PUBREC again is answered again.
-                subscriber.send(&Packet::PubRec(ack(id))).await.expect("PUBREC is sent");
+                // A repeated PUBREC gets another PUBREL.
+                subscriber.send(&Packet::PubRec(ack(id))).await.expect("failed to send PUBREC");
                 assert_eq!(subscriber.pubrel(id).await, ack(id));
             }
-            subscriber.send(&Packet::PubComp(ack(id))).await.expect("PUBCOMP is sent");
+            subscriber.send(&Packet::PubComp(ack(id))).await.expect("failed to send PUBCOMP");
             subscriber.ping().await;
         }
     }
@@ -91,18 +97,18 @@ async fn pubrels_follow_pubrec_order(broker: Broker) {
         for mut subscriber in subscribers {
             let mut ids = Vec::new();
             for _ in 0..MESSAGES {
-                ids.push(subscriber.next_message_without_ack().await.packet_id.expect("a packet identifier"));
+                ids.push(subscriber.next_message_without_ack().await.packet_id.expect("missing packet id"));
             }
-            // In an order of its own.
+            // Acknowledge in a different order than the messages were sent.
             ids.reverse();
             for id in &ids {
-                subscriber.send(&Packet::PubRec(ack(*id))).await.expect("PUBREC is sent");
+                subscriber.send(&Packet::PubRec(ack(*id))).await.expect("failed to send PUBREC");
             }
             for id in ids {
                 let pubrel =
                     |packet: &Packet| if let Packet::PubRel(rel) = packet { Some(rel.packet_id) } else { None };
-                let came = subscriber.wait_for("PUBREL", rollcall_tests::client::HANG_TIMEOUT, pubrel).await;
-                assert_eq!(came, id, "{version:?}");
+                let received = subscriber.wait_for("PUBREL", rollcall_tests::client::HANG_TIMEOUT, pubrel).await;
+                assert_eq!(received, id, "{version:?}");
             }
         }
     }
@@ -118,16 +124,16 @@ async fn failed_pubrec_ends_delivery(broker: Broker) {
         let mut subscriber = subscriber;
         for _ in 0..2 {
             let message = subscriber.next_message_without_ack().await;
-            let packet_id = message.packet_id.expect("a packet identifier");
+            let packet_id = message.packet_id.expect("missing packet id");
             let refusal = Ack { packet_id, reason: ReasonCode::QuotaExceeded, properties: None };
             let refusal =
                 if message.qos == QoS::ExactlyOnce { Packet::PubRec(refusal) } else { Packet::PubAck(refusal) };
-            subscriber.send(&refusal).await.expect("the refusal is sent");
+            subscriber.send(&refusal).await.expect("failed to send negative acknowledgement");
         }
         subscriber.ping().await;
         match subscriber.receive(std::time::Duration::ZERO).await {
             rollcall_tests::client::Received::TimedOut => {}
-            other => panic!("{other:?} behind a refusal"),
+            other => panic!("{other:?} after a negative acknowledgement"),
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Retained messages: what replaces them, who is sent them, and with which flag.
+//! Retained messages: storing, replacing and deleting them, their delivery, and the RETAIN flag.
 
 use rollcall_proto::packet::{Publish, QoS, RetainHandling, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
-use rollcall_tests::client::{RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{HANG_TIMEOUT, RawClient, new_publish};
 
-use crate::broker::{Broker, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker};
 
 crate::cases![
     retained_message_keeps_its_qos,
@@ -21,10 +21,10 @@ crate::cases![
 
 const QOS_LEVELS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
-/// Retained; the retained message of that topic is another when this returns, whatever the QoS.
+/// Publishes a retained message and waits until it is stored, at any QoS.
 async fn publish_retained(client: &mut RawClient, topic: &str, payload: &str, qos: QoS) {
     client.publish_with(Publish { retain: true, ..new_publish(topic, payload, qos) }).await;
-    // At QoS 0 there is no acknowledgement; one behind it on the same connection says as much.
+    // QoS 0 has no acknowledgement, but that of a later message on the same connection implies it.
     client.publish_with(new_publish(topic, "", QoS::AtLeastOnce)).await;
 }
 
@@ -32,7 +32,7 @@ fn with_retain_handling(retain_handling: RetainHandling) -> SubscribeOptions {
     SubscribeOptions { qos: QoS::ExactlyOnce, retain_handling, ..SubscribeOptions::default() }
 }
 
-/// What is retained for a filter: the payloads that come to a new subscription to it, behind which a last one comes.
+/// Returns the retained messages that a new subscription to `filter` gets.
 async fn retained(broker: &Broker, version: Version, filter: &str) -> Vec<Publish> {
     let end = broker.topic("last/of/the/retained");
     let mut publisher = broker.connect(broker.clean_v5("ends")).await;
@@ -149,9 +149,12 @@ async fn retain_handling_controls_delivery(broker: Broker) {
         assert_eq!(client.messages_before(b"end").await.len(), expected, "{handling:?}");
     }
     client.unsubscribe(&topic).await;
-    let filters = [(&*topic, with_retain_handling(RetainHandling::SendIfNew)), (&*end, with_retain_handling(RetainHandling::Send))];
+    let filters = [
+        (&*topic, with_retain_handling(RetainHandling::SendIfNew)),
+        (&*end, with_retain_handling(RetainHandling::Send)),
+    ];
     client.subscribe_with(&filters, SubscribeProperties::default()).await;
-    assert_eq!(client.messages_before(b"end").await.len(), 1, "it is new again");
+    assert_eq!(client.messages_before(b"end").await.len(), 1, "the subscription is new again");
 }
 
 /// [MQTT-3.3.1-12], [MQTT-3.3.1-13], [MQTT-3.3.1-9/3.1.1]
@@ -178,8 +181,8 @@ async fn retain_flag_needs_retain_as_published(broker: Broker) {
         for retain in [false, true] {
             publisher.publish_with(Publish { retain, ..new_publish(topic.clone(), "x", qos) }).await;
             for (as_published, client) in &mut subscribers {
-                let shown = client.next_message(HANG_TIMEOUT).await.retain;
-                assert_eq!(shown, retain && *as_published, "{:?} {qos:?}", client.version());
+                let retain_flag = client.next_message(HANG_TIMEOUT).await.retain;
+                assert_eq!(retain_flag, retain && *as_published, "{:?} {qos:?}", client.version());
             }
         }
     }
@@ -229,13 +232,13 @@ async fn retained_delivery_survives_reconnect(broker: Broker) {
         publisher.retain(&broker.topic(&format!("{number}")), b"kept").await;
     }
     for version in ALL_VERSIONS {
-        let mut who = broker.clean_session(version, "leaves");
-        who.clean_start = false;
-        who.properties.session_expiry = Some(60);
-        let mut client = broker.connect(who.clone()).await;
+        let mut connect = broker.clean_session(version, "leaves");
+        connect.clean_start = false;
+        connect.properties.session_expiry = Some(60);
+        let mut client = broker.connect(connect.clone()).await;
         client.subscribe(&broker.topic("#"), QoS::AtLeastOnce).await;
         drop(client);
-        let mut again = broker.connect(who).await;
+        let mut again = broker.connect(connect).await;
         let mut missing: std::collections::BTreeSet<String> =
             (0..TOPICS).map(|number| broker.topic(&format!("{number}")).to_string()).collect();
         while !missing.is_empty() {

@@ -1,11 +1,11 @@
-//! What outlives a connection, and what does not.
+//! Session state across connections: Clean Start, Session Present and session expiry.
 
 use rollcall_proto::packet::{ConnAck, Connect, Packet, QoS, Version};
 use rollcall_proto::properties::DisconnectProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{HANG_TIMEOUT, RawClient};
 
-use crate::broker::{Broker, STRICT_VERSIONS, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker, STRICT_VERSIONS};
 
 crate::cases![
     session_survives_reconnect,
@@ -17,14 +17,14 @@ crate::cases![
     every_matching_session_gets_message,
 ];
 
-/// Connects, subscribes at QoS 2 and leaves.
+/// Connects, subscribes at QoS 2 and disconnects.
 pub async fn create_offline_session(broker: &Broker, connect: &Connect, filter: &str) {
     let mut client = broker.connect(connect.clone()).await;
     client.subscribe(filter, QoS::ExactlyOnce).await;
     client.disconnect().await;
 }
 
-/// Comes back to a session that must be there.
+/// Reconnects, and asserts that the session is present.
 pub async fn resume_session(broker: &Broker, connect: &Connect) -> RawClient {
     let (client, connack) = broker.try_connect(connect.clone()).await;
     // 3.1 has no such flag.
@@ -38,19 +38,19 @@ pub async fn resume_session(broker: &Broker, connect: &Connect) -> RawClient {
 async fn session_survives_reconnect(broker: Broker) {
     for version in ALL_VERSIONS {
         let topic = broker.topic(version.name());
-        let stays = broker.persistent_session(version, "stays");
-        create_offline_session(&broker, &stays, &topic).await;
+        let persistent = broker.persistent_session(version, "stays");
+        create_offline_session(&broker, &persistent, &topic).await;
         let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
         for broken in [false, true] {
-            let mut client = resume_session(&broker, &stays).await;
+            let mut client = resume_session(&broker, &persistent).await;
             publisher.publish(&topic, b"live", QoS::AtMostOnce).await;
-            assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "live", "the subscription is there");
+            assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "live", "the subscription is kept");
             if broken { drop(client) } else { client.disconnect().await }
         }
-        let mut client = resume_session(&broker, &stays).await;
+        let mut client = resume_session(&broker, &persistent).await;
         client.unsubscribe(&topic).await;
         client.disconnect().await;
-        // For the next version, which has the same client id.
+        // Discard the session, because the next version uses the same client id.
         broker.connect(broker.clean_session(version, "stays")).await.disconnect().await;
     }
 }
@@ -60,11 +60,11 @@ async fn clean_start_discards_session(broker: Broker) {
     for version in ALL_VERSIONS {
         let topic = broker.topic(version.name());
         let end = broker.topic("end");
-        let stays = broker.persistent_session(version, "stays");
-        create_offline_session(&broker, &stays, &topic).await;
+        let persistent = broker.persistent_session(version, "stays");
+        create_offline_session(&broker, &persistent, &topic).await;
         let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
         publisher.publish(&topic, b"waits in vain", QoS::AtLeastOnce).await;
-        let clean = Connect { clean_start: true, ..stays.clone() };
+        let clean = Connect { clean_start: true, ..persistent.clone() };
         let (mut client, ConnAck { session_present, .. }) = broker.try_connect(clean).await;
         assert!(!session_present, "{version:?}");
         client.subscribe(&end, QoS::AtLeastOnce).await;
@@ -78,11 +78,11 @@ async fn clean_start_discards_session(broker: Broker) {
 /// [MQTT-3.1.2-6], [MQTT-3.2.2-3], [MQTT-3.1.2-4/3.1.1], [MQTT-3.2.2-3/3.1.1]
 async fn new_session_is_not_present(broker: Broker) {
     for version in STRICT_VERSIONS {
-        let stays = broker.persistent_session(version, &format!("new{}", version.level()));
-        let (client, connack) = broker.try_connect(stays.clone()).await;
+        let persistent = broker.persistent_session(version, &format!("new{}", version.level()));
+        let (client, connack) = broker.try_connect(persistent.clone()).await;
         assert_eq!((connack.reason, connack.session_present), (ReasonCode::Success, false), "{version:?}");
         client.disconnect().await;
-        resume_session(&broker, &stays).await.disconnect().await;
+        resume_session(&broker, &persistent).await.disconnect().await;
     }
 }
 
@@ -90,15 +90,15 @@ async fn new_session_is_not_present(broker: Broker) {
 async fn offline_session_queues_messages(broker: Broker) {
     for version in ALL_VERSIONS {
         let topic = broker.topic(version.name());
-        let stays = broker.persistent_session(version, &format!("stays{}", version.level()));
-        create_offline_session(&broker, &stays, &topic).await;
+        let persistent = broker.persistent_session(version, &format!("stays{}", version.level()));
+        create_offline_session(&broker, &persistent, &topic).await;
         let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
         for (payload, qos) in [("1", QoS::AtLeastOnce), ("2", QoS::ExactlyOnce), ("end", QoS::AtLeastOnce)] {
             publisher.publish(&topic, payload.as_bytes(), qos).await;
         }
-        let came = resume_session(&broker, &stays).await.messages_before(b"end").await;
-        let came: Vec<_> = came.into_iter().map(|message| (message.qos, message.payload)).collect();
-        assert_eq!(came, [(QoS::AtLeastOnce, "1".into()), (QoS::ExactlyOnce, "2".into())], "{version:?}");
+        let received = resume_session(&broker, &persistent).await.messages_before(b"end").await;
+        let received: Vec<_> = received.into_iter().map(|message| (message.qos, message.payload)).collect();
+        assert_eq!(received, [(QoS::AtLeastOnce, "1".into()), (QoS::ExactlyOnce, "2".into())], "{version:?}");
     }
 }
 
@@ -121,18 +121,18 @@ async fn disconnect_can_change_session_expiry(broker: Broker) {
         let properties = DisconnectProperties { session_expiry: Some(session_expiry), ..Default::default() };
         Packet::Disconnect(Box::new(rollcall_proto::packet::Disconnect { reason: ReasonCode::Success, properties }))
     };
-    let stays = broker.persistent_session(Version::V5, "stays");
+    let persistent = broker.persistent_session(Version::V5, "stays");
     for (session_expiry, present) in [(7200, true), (0, false)] {
-        let mut client = broker.connect(stays.clone()).await;
-        client.send(&disconnect(session_expiry)).await.expect("DISCONNECT is sent");
+        let mut client = broker.connect(persistent.clone()).await;
+        client.send(&disconnect(session_expiry)).await.expect("failed to send DISCONNECT");
         assert_eq!(client.wait_for_close(HANG_TIMEOUT).await, None);
-        let (client, connack) = broker.try_connect(stays.clone()).await;
-        assert_eq!(connack.session_present, present, "after {session_expiry} seconds were asked for");
+        let (client, connack) = broker.try_connect(persistent.clone()).await;
+        assert_eq!(connack.session_present, present, "after requesting {session_expiry} seconds");
         client.disconnect().await;
     }
-    // What was to end with its connection cannot be made to stay.
+    // A session whose expiry was 0 at CONNECT cannot be extended at DISCONNECT.
     let mut client = broker.connect(broker.clean_v5("ends")).await;
-    client.send(&disconnect(10)).await.expect("DISCONNECT is sent");
+    client.send(&disconnect(10)).await.expect("failed to send DISCONNECT");
     let told = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
     assert_eq!(told, Some(ReasonCode::ProtocolError));
 }
@@ -153,7 +153,7 @@ async fn every_matching_session_gets_message(broker: Broker) {
     publisher.publish(&broker.topic("to/all"), b"all", QoS::AtLeastOnce).await;
     publisher.publish(&broker.topic("end"), b"end", QoS::AtLeastOnce).await;
     for (name, client) in &mut live {
-        let came = client.messages_before(b"end").await.len();
-        assert_eq!(came, usize::from(*name != "other"), "{name} {:?}", client.version());
+        let received = client.messages_before(b"end").await.len();
+        assert_eq!(received, usize::from(*name != "other"), "{name} {:?}", client.version());
     }
 }

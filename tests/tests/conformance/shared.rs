@@ -3,9 +3,9 @@
 use rollcall_proto::packet::{Ack, Packet, QoS, RetainHandling, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{RawClient, HANG_TIMEOUT, ack, new_publish};
+use rollcall_tests::client::{HANG_TIMEOUT, RawClient, ack, new_publish};
 
-use crate::broker::{Broker, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker};
 use crate::bytes::{length_prefixed, packet};
 use crate::malformed::{MALFORMED_PACKET, assert_disconnects, no_properties};
 use crate::sessions::resume_session;
@@ -20,13 +20,13 @@ crate::cases![
     shared_subscription_gets_no_retained,
 ];
 
-/// A member of the case's one group.
+/// Subscribes the client to `topic` as a member of this case's group.
 async fn join_group(broker: &Broker, client: &mut RawClient, topic: &str, qos: QoS) {
     let granted = client.subscribe(&format!("$share/{}/{topic}", broker.client_id("group")), qos).await;
     assert_eq!(granted.byte(), qos as u8);
 }
 
-/// Nothing has come to that client but what is published to it alone now.
+/// Asserts that the client has no pending message, by sending it a marker.
 async fn assert_no_message(broker: &Broker, client: &mut RawClient) {
     let own = broker.topic("own/of/the/other");
     client.subscribe(&own, QoS::AtLeastOnce).await;
@@ -36,9 +36,9 @@ async fn assert_no_message(broker: &Broker, client: &mut RawClient) {
 
 /// [MQTT-4.8.2-1], [MQTT-4.8.2-2]
 async fn invalid_shared_filter_disconnects(broker: Broker) {
-    let wrong = ["$share/", "$share/g", "$share/g/", "$share//t", "$share/g+/t", "$share/#/t", "$share/+/t"];
-    for (version, wrong) in ALL_VERSIONS.into_iter().cycle().zip(wrong) {
-        let subscribe = packet(0x82, &[&[0, 1], no_properties(version), &length_prefixed(wrong), &[0]]);
+    let invalid = ["$share/", "$share/g", "$share/g/", "$share//t", "$share/g+/t", "$share/#/t", "$share/+/t"];
+    for (version, invalid) in ALL_VERSIONS.into_iter().cycle().zip(invalid) {
+        let subscribe = packet(0x82, &[&[0, 1], no_properties(version), &length_prefixed(invalid), &[0]]);
         assert_disconnects(&broker, version, &subscribe, MALFORMED_PACKET).await;
     }
     for version in ALL_VERSIONS {
@@ -75,50 +75,51 @@ async fn shared_message_goes_to_one_member(broker: Broker) {
         publisher.publish(&topic, number.to_string().as_bytes(), QoS::ExactlyOnce).await;
     }
     publisher.publish(&broker.topic("end"), b"end", QoS::AtMostOnce).await;
-    let mut came = Vec::new();
+    let mut received = Vec::new();
     for (qos, member) in &mut members {
         for message in member.messages_before(b"end").await {
             assert_eq!(message.qos, *qos);
-            came.push(String::from_utf8_lossy(&message.payload).parse::<usize>().expect("a number"));
+            received.push(String::from_utf8_lossy(&message.payload).parse::<usize>().expect("expected a number"));
         }
     }
-    came.sort_unstable();
-    assert_eq!(came, (0..MESSAGES).collect::<Vec<_>>());
+    received.sort_unstable();
+    assert_eq!(received, (0..MESSAGES).collect::<Vec<_>>());
 }
 
 /// [MQTT-4.8.2-4]
 async fn shared_qos_2_resumes_with_same_member(broker: Broker) {
     let topic = broker.topic("begun");
-    let stays = broker.persistent_session(Version::V5, "member");
-    let mut member = broker.connect(stays.clone()).await;
+    let persistent = broker.persistent_session(Version::V5, "member");
+    let mut member = broker.connect(persistent.clone()).await;
     join_group(&broker, &mut member, &topic, QoS::ExactlyOnce).await;
     broker.connect(broker.clean_v5("publisher")).await.publish(&topic, b"begun", QoS::ExactlyOnce).await;
-    let id = member.next_message_without_ack().await.packet_id.expect("a packet identifier");
+    let id = member.next_message_without_ack().await.packet_id.expect("missing packet id");
     let mut other = broker.connect(broker.clean_v5("other")).await;
     join_group(&broker, &mut other, &topic, QoS::ExactlyOnce).await;
     member.disconnect().await;
     assert_no_message(&broker, &mut other).await;
-    let mut member = resume_session(&broker, &stays).await;
+    let mut member = resume_session(&broker, &persistent).await;
     let again = member.next_message_without_ack().await;
     assert_eq!((again.packet_id, &again.payload[..]), (Some(id), &b"begun"[..]));
-    member.send(&Packet::PubRec(ack(id))).await.expect("PUBREC is sent");
+    member.send(&Packet::PubRec(ack(id))).await.expect("failed to send PUBREC");
     member.pubrel(id).await;
 }
 
 /// [MQTT-4.8.2-5]
 async fn shared_qos_2_is_not_redistributed(broker: Broker) {
     let topic = broker.topic("ends");
-    for stays in [false, true] {
-        let who = if stays { broker.persistent_session(Version::V5, "stays") } else { broker.clean_v5("clean") };
-        let mut member = broker.connect(who.clone()).await;
+    for is_persistent in [false, true] {
+        let connect =
+            if is_persistent { broker.persistent_session(Version::V5, "stays") } else { broker.clean_v5("clean") };
+        let mut member = broker.connect(connect.clone()).await;
         join_group(&broker, &mut member, &topic, QoS::ExactlyOnce).await;
         broker.connect(broker.clean_v5("publisher")).await.publish(&topic, b"begun", QoS::ExactlyOnce).await;
         member.next_message_without_ack().await;
         let mut other = broker.connect(broker.clean_v5("other")).await;
         join_group(&broker, &mut other, &topic, QoS::ExactlyOnce).await;
         member.disconnect().await;
-        if stays {
-            let clean = rollcall_proto::packet::Connect { clean_start: true, ..who };
+        if is_persistent {
+            let clean = rollcall_proto::packet::Connect { clean_start: true, ..connect };
             broker.connect(clean).await.disconnect().await;
         }
         assert_no_message(&broker, &mut other).await;
@@ -129,8 +130,8 @@ async fn shared_qos_2_is_not_redistributed(broker: Broker) {
 /// [MQTT-4.8.2-6]
 async fn rejected_shared_message_is_dropped(broker: Broker) {
     let topic = broker.topic("refused");
-    for who in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
-        let mut member = broker.connect(who).await;
+    for connect in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
+        let mut member = broker.connect(connect).await;
         join_group(&broker, &mut member, &topic, QoS::ExactlyOnce).await;
         let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
@@ -140,11 +141,11 @@ async fn rejected_shared_message_is_dropped(broker: Broker) {
         join_group(&broker, &mut other, &topic, QoS::ExactlyOnce).await;
         for _ in 0..2 {
             let message = member.next_message_without_ack().await;
-            let packet_id = message.packet_id.expect("a packet identifier");
+            let packet_id = message.packet_id.expect("missing packet id");
             let refusal = Ack { packet_id, reason: ReasonCode::QuotaExceeded, properties: None };
             let refusal =
                 if message.qos == QoS::ExactlyOnce { Packet::PubRec(refusal) } else { Packet::PubAck(refusal) };
-            member.send(&refusal).await.expect("the refusal is sent");
+            member.send(&refusal).await.expect("failed to send negative acknowledgement");
         }
         member.ping().await;
         member.disconnect().await;
@@ -161,11 +162,11 @@ async fn shared_subscription_gets_no_retained(broker: Broker) {
     publisher.publish_with(kept).await;
     let mut member = broker.connect(broker.clean_v5("member")).await;
     join_group(&broker, &mut member, &topic, QoS::AtLeastOnce).await;
-    // The same by a subscription of its own comes behind it, if it came.
+    // An ordinary subscription gets the retained message. A copy for the shared one would have arrived before it.
     let options =
         SubscribeOptions { qos: QoS::AtLeastOnce, retain_handling: RetainHandling::Send, ..Default::default() };
     member.subscribe_with(&[(&topic, options)], SubscribeProperties::default()).await;
     assert_eq!(member.next_message(HANG_TIMEOUT).await.payload, "kept");
     member.ping().await;
-    assert_eq!(member.buffered_messages().count(), 0, "it came twice");
+    assert_eq!(member.buffered_messages().count(), 0, "the retained message arrived twice");
 }

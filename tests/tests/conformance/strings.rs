@@ -1,4 +1,4 @@
-//! Strings in packets of a connected client.
+//! Encoding of strings and variable byte integers in the packets of a connected client.
 
 use rollcall_proto::packet::{QoS, Version};
 use rollcall_proto::reason::ReasonCode;
@@ -14,7 +14,7 @@ crate::cases![
     overlong_varint_disconnects,
 ];
 
-/// A surrogate, a code point in more bytes than it needs, one that is cut off, one beyond the last, and U+0000.
+/// A surrogate, an overlong encoding, a truncated sequence, a code point above U+10FFFF, and U+0000.
 pub const INVALID_STRINGS: [&[u8]; 5] = [b"a\xED\xA0\x80b", b"a\xC0\xAFb", b"ab\xE2\x82", b"\xF4\x90\x80\x80", b"a\0b"];
 
 /// [MQTT-1.5.4-1], [MQTT-1.5.4-2], [MQTT-3.3.2-1], [MQTT-3.8.3-1], [MQTT-3.10.3-1], [MQTT-4.7.3-2],
@@ -23,11 +23,11 @@ pub const INVALID_STRINGS: [&[u8]; 5] = [b"a\xED\xA0\x80b", b"a\xC0\xAFb", b"ab\
 async fn invalid_utf_8_disconnects(broker: Broker) {
     for version in STRICT_VERSIONS {
         let none: &[u8] = if version == Version::V5 { &[0] } else { &[] };
-        for wrong in INVALID_STRINGS.map(length_prefixed) {
+        for invalid in INVALID_STRINGS.map(length_prefixed) {
             for bytes in [
-                packet(0x30, &[&wrong, none, b"x"]),
-                packet(0x82, &[&[0, 1], none, &wrong, &[0]]),
-                packet(0xA2, &[&[0, 1], none, &wrong]),
+                packet(0x30, &[&invalid, none, b"x"]),
+                packet(0x82, &[&[0, 1], none, &invalid, &[0]]),
+                packet(0xA2, &[&[0, 1], none, &invalid]),
             ] {
                 assert_disconnects(&broker, version, &bytes, &[ReasonCode::MalformedPacket]).await;
             }
@@ -38,12 +38,12 @@ async fn invalid_utf_8_disconnects(broker: Broker) {
 /// [MQTT-1.5.7-1], [MQTT-3.3.2-13], [MQTT-3.3.2-19]
 async fn invalid_property_string_disconnects(broker: Broker) {
     let topic = length_prefixed(broker.topic("properties"));
-    for wrong in INVALID_STRINGS.map(length_prefixed) {
+    for invalid in INVALID_STRINGS.map(length_prefixed) {
         for property in [
-            [&[0x03], &wrong[..]].concat(),
-            [&[0x08], &wrong[..]].concat(),
-            [&[0x26], &wrong[..], &length_prefixed("value")].concat(),
-            [&[0x26], &length_prefixed("name")[..], &wrong].concat(),
+            [&[0x03], &invalid[..]].concat(),
+            [&[0x08], &invalid[..]].concat(),
+            [&[0x26], &invalid[..], &length_prefixed("value")].concat(),
+            [&[0x26], &length_prefixed("name")[..], &invalid].concat(),
         ] {
             let bytes = packet(0x30, &[&topic, &[property.len() as u8], &property, b"x"]);
             assert_disconnects(&broker, Version::V5, &bytes, &[ReasonCode::MalformedPacket]).await;

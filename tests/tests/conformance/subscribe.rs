@@ -1,11 +1,11 @@
-//! SUBSCRIBE, and what its SUBACK says.
+//! SUBSCRIBE and SUBACK.
 
 use rollcall_proto::packet::{QoS, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::HANG_TIMEOUT;
 
-use crate::broker::{Broker, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker};
 use crate::bytes::{ByteConnection, connect_bytes, length_prefixed, packet};
 
 crate::cases![
@@ -46,12 +46,12 @@ async fn suback_has_codes_in_filter_order(broker: Broker) {
 /// [MQTT-3.9.3-2], [MQTT-3.9.3-1], [MQTT-3.9.3-2/3.1.1], [MQTT-3.9.3-1/3.1.1]
 async fn suback_codes_match_protocol_version(broker: Broker) {
     let good = length_prefixed(broker.topic("good"));
-    let wrong = length_prefixed("$share/no/$events/a");
+    let invalid = length_prefixed("$share/no/$events/a");
     for (level, none, failed) in [(3, &[][..], 0x80), (4, &[], 0x80), (5, &[0], 0x8F)] {
         let mut client = ByteConnection::open(&broker).await;
         client.send(&connect_bytes(level, 2, &[&length_prefixed(broker.client_id("bytes"))])).await;
         client.read_packet().await;
-        let filters = [&good[..], &[0], &wrong, &[0], &good, &[1], &wrong, &[2], &good, &[2]].concat();
+        let filters = [&good[..], &[0], &invalid, &[0], &good, &[1], &invalid, &[2], &good, &[2]].concat();
         client.send(&packet(0x82, &[&[0, 9], none, &filters])).await;
         let expected = packet(0x90, &[&[0, 9], none, &[0, failed, 1, failed, 2]]);
         client.expect_bytes(&expected).await;
@@ -64,7 +64,8 @@ async fn suback_codes_match_protocol_version(broker: Broker) {
 async fn each_filter_is_a_subscription(broker: Broker) {
     for version in ALL_VERSIONS {
         let topics: Vec<_> = (0..20).map(|number| broker.topic(&format!("{}/{number}", version.name()))).collect();
-        let filters: Vec<_> = topics.iter().zip(QOS_LEVELS.iter().cycle()).map(|(t, qos)| (&**t, with_qos(*qos))).collect();
+        let filters: Vec<_> =
+            topics.iter().zip(QOS_LEVELS.iter().cycle()).map(|(t, qos)| (&**t, with_qos(*qos))).collect();
         let mut client = broker.connect(broker.clean_session(version, "client")).await;
         let suback = client.subscribe_with(&filters, SubscribeProperties::default()).await;
         assert_eq!(suback.reasons.len(), filters.len());
@@ -80,10 +81,14 @@ async fn each_filter_is_a_subscription(broker: Broker) {
 /// [MQTT-3.8.4-3], [MQTT-3.8.4-3/3.1.1]
 async fn resubscribe_replaces_subscription(broker: Broker) {
     for version in ALL_VERSIONS {
-        for stays in [false, true] {
+        for is_persistent in [false, true] {
             let topic = broker.topic(version.name());
-            let who = if stays { broker.persistent_session(version, "client") } else { broker.clean_session(version, "client") };
-            let mut client = broker.connect(who).await;
+            let connect = if is_persistent {
+                broker.persistent_session(version, "client")
+            } else {
+                broker.clean_session(version, "client")
+            };
+            let mut client = broker.connect(connect).await;
             let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
             for granted in [QoS::ExactlyOnce, QoS::AtMostOnce, QoS::AtLeastOnce] {
                 client.subscribe(&topic, granted).await;
@@ -97,7 +102,7 @@ async fn resubscribe_replaces_subscription(broker: Broker) {
             broker.connect(broker.clean_session(version, "client")).await.disconnect().await;
         }
     }
-    // All of it is replaced, not the QoS alone.
+    // The whole subscription is replaced, not only its QoS.
     let topic = broker.topic("identifiers");
     let mut client = broker.connect(broker.clean_v5("identified")).await;
     for subscription_id in [Some(1), Some(2), None] {
@@ -130,24 +135,30 @@ async fn resubscribe_loses_no_message(broker: Broker) {
             client.subscribe(&topic, qos).await;
         }
     }
-    let came: Vec<_> = client.messages_before(b"end").await.into_iter().map(|message| message.payload).collect();
+    let received: Vec<_> = client.messages_before(b"end").await.into_iter().map(|message| message.payload).collect();
     let expected: Vec<_> = (0..MESSAGES).map(|number| number.to_string()).collect();
-    assert_eq!(came, expected);
-    publishing.await.expect("all were published");
+    assert_eq!(received, expected);
+    publishing.await.expect("publisher task failed");
 }
 
 /// [MQTT-3.8.4-8], [MQTT-3.8.4-6/3.1.1]
 async fn delivery_uses_lower_qos(broker: Broker) {
     for version in ALL_VERSIONS {
-        for (name, who) in [("clean", broker.clean_session(version, "clean")), ("stays", broker.persistent_session(version, "stays"))] {
-            let mut client = broker.connect(who).await;
+        for (name, connect) in
+            [("clean", broker.clean_session(version, "clean")), ("stays", broker.persistent_session(version, "stays"))]
+        {
+            let mut client = broker.connect(connect).await;
             for granted in QOS_LEVELS {
                 let topic = broker.topic(&format!("{name}/{}/{granted:?}", version.name()));
                 client.subscribe(&topic, granted).await;
                 let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
                 for published in QOS_LEVELS {
                     publisher.publish(&topic, b"x", published).await;
-                    assert_eq!(client.next_message(HANG_TIMEOUT).await.qos, published.min(granted), "{version:?} {name}");
+                    assert_eq!(
+                        client.next_message(HANG_TIMEOUT).await.qos,
+                        published.min(granted),
+                        "{version:?} {name}"
+                    );
                 }
             }
             client.disconnect().await;

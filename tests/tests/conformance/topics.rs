@@ -1,10 +1,10 @@
-//! Which filters there are, and which topics they match.
+//! Topic filter syntax and matching.
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::HANG_TIMEOUT;
 
-use crate::broker::{Broker, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker};
 use crate::bytes::{length_prefixed, packet};
 use crate::malformed::{MALFORMED_PACKET, assert_disconnects, no_properties};
 
@@ -42,34 +42,36 @@ async fn filters_match_expected_topics(broker: Broker) {
             publisher.publish(&broker.topic(topic), topic.as_bytes(), QoS::AtMostOnce).await;
         }
         publisher.publish(&broker.topic("the/end"), b"end", QoS::AtMostOnce).await;
-        let came = client.messages_before(b"end").await;
-        assert!(came.iter().all(|message| message.topic == broker.topic(&String::from_utf8_lossy(&message.payload))));
-        let came: Vec<_> = came.into_iter().map(|message| message.payload).collect();
-        assert_eq!(came, expected, "{filter} of {version:?}");
+        let received = client.messages_before(b"end").await;
+        assert!(
+            received.iter().all(|message| message.topic == broker.topic(&String::from_utf8_lossy(&message.payload)))
+        );
+        let received: Vec<_> = received.into_iter().map(|message| message.payload).collect();
+        assert_eq!(received, expected, "{filter} of {version:?}");
     }
 }
 
 /// [MQTT-4.7.1-1], [MQTT-4.7.1-2], [MQTT-4.7.3-1], [MQTT-4.13.1-1], [MQTT-4.7.1-2/3.1.1], [MQTT-4.7.1-3/3.1.1], [MQTT-4.7.3-1/3.1.1],
 /// [MQTT-4.8.0-1/3.1.1]
 async fn invalid_filter_disconnects(broker: Broker) {
-    let wrong = ["", "a#", "a/#/b", "#/", "##", "a/b#", "+#", "a+", "+a/b", "a/++/b", "a/+b"];
-    for (version, wrong) in ALL_VERSIONS.into_iter().cycle().zip(wrong) {
-        let subscribe = packet(0x82, &[&[0, 1], no_properties(version), &length_prefixed(wrong), &[0]]);
-        let unsubscribe = packet(0xA2, &[&[0, 1], no_properties(version), &length_prefixed(wrong)]);
+    let invalid = ["", "a#", "a/#/b", "#/", "##", "a/b#", "+#", "a+", "+a/b", "a/++/b", "a/+b"];
+    for (version, invalid) in ALL_VERSIONS.into_iter().cycle().zip(invalid) {
+        let subscribe = packet(0x82, &[&[0, 1], no_properties(version), &length_prefixed(invalid), &[0]]);
+        let unsubscribe = packet(0xA2, &[&[0, 1], no_properties(version), &length_prefixed(invalid)]);
         for bytes in [subscribe, unsubscribe] {
             assert_disconnects(&broker, version, &bytes, MALFORMED_PACKET).await;
         }
     }
     let mut client = broker.connect(broker.clean_v5("client")).await;
-    for right in ["#", "+", "+/#", "+/+", "/+", "a/+/b", "/"] {
-        let right = broker.topic(right);
-        assert_eq!(client.subscribe(&right, QoS::AtMostOnce).await, ReasonCode::Success, "{right}");
+    for valid in ["#", "+", "+/#", "+/+", "/+", "a/+/b", "/"] {
+        let valid = broker.topic(valid);
+        assert_eq!(client.subscribe(&valid, QoS::AtMostOnce).await, ReasonCode::Success, "{valid}");
     }
 }
 
 /// [MQTT-4.7.2-1], [MQTT-4.7.2-1/3.1.1]
 async fn leading_wildcard_skips_dollar_topics(broker: Broker) {
-    // Under a name of its own in the second level: the first is anybody's.
+    // The case's own name is in the second level, because other cases share the first.
     let own = broker.client_id("dollar");
     for version in ALL_VERSIONS {
         for (filter, expected) in [
@@ -87,15 +89,15 @@ async fn leading_wildcard_skips_dollar_topics(broker: Broker) {
                 publisher.publish(&format!("{first}/{own}"), first.as_bytes(), QoS::AtMostOnce).await;
             }
             publisher.publish(&broker.topic("end"), b"end", QoS::AtMostOnce).await;
-            let came: Vec<_> = client.messages_before(b"end").await.into_iter().map(|m| m.payload).collect();
-            assert_eq!(came, expected, "{filter} of {version:?}");
+            let received: Vec<_> = client.messages_before(b"end").await.into_iter().map(|m| m.payload).collect();
+            assert_eq!(received, expected, "{filter} of {version:?}");
         }
     }
 }
 
 /// [MQTT-4.7.3-4], [MQTT-4.7.3-4/3.1.1]
 async fn matching_does_not_normalize(broker: Broker) {
-    // Composed and decomposed, cases, spaces, a character without a meaning, and slashes.
+    // Composed and decomposed forms, letter case, spaces, a noncharacter, and slashes.
     const SIMILAR_TOPICS: [&str; 12] =
         ["\u{E9}", "e\u{301}", "E\u{301}", "e", "E", " e", "e ", "e/", "/e", "//e", "e\u{FFFE}", "e\u{200B}"];
     let mut clients = Vec::new();
@@ -111,8 +113,8 @@ async fn matching_does_not_normalize(broker: Broker) {
     }
     publisher.publish(&broker.topic("end"), b"end", QoS::AtMostOnce).await;
     for (name, client) in &mut clients {
-        let came: Vec<_> = client.messages_before(b"end").await.into_iter().map(|m| (m.topic, m.payload)).collect();
-        assert_eq!(came, [(broker.topic(name), (**name).into())], "{name:?}");
+        let received: Vec<_> = client.messages_before(b"end").await.into_iter().map(|m| (m.topic, m.payload)).collect();
+        assert_eq!(received, [(broker.topic(name), (**name).into())], "{name:?}");
     }
 }
 
@@ -126,7 +128,7 @@ async fn topics_may_have_65535_bytes(broker: Broker) {
         client.publish(&max_length_topic, b"long", QoS::AtLeastOnce).await;
         let message = client.next_message(HANG_TIMEOUT).await;
         assert_eq!((&*message.topic, &message.payload[..]), (&*max_length_topic, &b"long"[..]));
-        // A longer one has no length that could be written; with the greatest length and too few bytes it is cut off.
+        // A longer topic cannot be encoded. Instead, send the maximum length with too few bytes after it.
         let cut = packet(0x30, &[&length_prefixed(&max_length_topic)[..1_000]]);
         assert_disconnects(&broker, version, &cut, &[ReasonCode::MalformedPacket]).await;
     }

@@ -1,10 +1,10 @@
-//! UNSUBSCRIBE, and what still comes afterwards.
+//! UNSUBSCRIBE and UNSUBACK, and delivery after them.
 
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{HANG_TIMEOUT, ack};
 
-use crate::broker::{Broker, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker};
 
 crate::cases![
     unsubscribe_deletes_only_exact_filter,
@@ -23,7 +23,7 @@ async fn unsubscribe_deletes_only_exact_filter(broker: Broker) {
         for (filter, qos) in [(&topic, QoS::AtMostOnce), (&plus, QoS::AtLeastOnce), (&hash, QoS::ExactlyOnce)] {
             client.subscribe(filter, qos).await;
         }
-        // None of these is one of the filters, though they match the same topics, or look alike.
+        // None of these equals a subscribed filter, although they overlap with one or look similar.
         let others = [broker.topic("+/b"), broker.topic("a/b/"), broker.topic("A/b"), broker.topic("a/+/#")];
         for other in &others {
             client.unsubscribe_from(&[other]).await;
@@ -50,13 +50,16 @@ async fn nothing_is_delivered_after_unsuback(broker: Broker) {
     for version in ALL_VERSIONS {
         let topic = broker.topic("topic");
         let end = broker.topic("end");
-        for who in [broker.clean_session(version, "clean"), broker.persistent_session(version, &format!("stays{}", version.level()))] {
-            let mut client = broker.connect(who).await;
+        for connect in [
+            broker.clean_session(version, "clean"),
+            broker.persistent_session(version, &format!("stays{}", version.level())),
+        ] {
+            let mut client = broker.connect(connect).await;
             client.subscribe(&end, QoS::AtLeastOnce).await;
             for _ in 0..5 {
                 client.subscribe(&topic, QoS::AtLeastOnce).await;
                 client.unsubscribe(&topic).await;
-                // On another node, where there are more.
+                // With three nodes, the publisher cycles through them.
                 let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
                 for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
                     publisher.publish(&topic, b"late", qos).await;
@@ -104,16 +107,19 @@ async fn each_filter_is_unsubscribed(broker: Broker) {
 async fn in_flight_delivery_survives_unsubscribe(broker: Broker) {
     for version in ALL_VERSIONS {
         let topic = broker.topic(version.name());
-        for who in [broker.clean_session(version, "clean"), broker.persistent_session(version, &format!("stays{}", version.level()))] {
-            let mut client = broker.connect(who).await;
+        for connect in [
+            broker.clean_session(version, "clean"),
+            broker.persistent_session(version, &format!("stays{}", version.level())),
+        ] {
+            let mut client = broker.connect(connect).await;
             client.subscribe(&topic, QoS::ExactlyOnce).await;
             let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
             publisher.publish(&topic, b"begun", QoS::ExactlyOnce).await;
-            let id = client.next_message_without_ack().await.packet_id.expect("a packet identifier");
+            let id = client.next_message_without_ack().await.packet_id.expect("missing packet id");
             client.unsubscribe(&topic).await;
-            client.send(&Packet::PubRec(ack(id))).await.expect("PUBREC is sent");
+            client.send(&Packet::PubRec(ack(id))).await.expect("failed to send PUBREC");
             assert_eq!(client.pubrel(id).await, ack(id), "{version:?}");
-            client.send(&Packet::PubComp(ack(id))).await.expect("PUBCOMP is sent");
+            client.send(&Packet::PubComp(ack(id))).await.expect("failed to send PUBCOMP");
             client.ping().await;
         }
     }

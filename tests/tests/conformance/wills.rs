@@ -1,4 +1,4 @@
-//! What is published when a connection ends.
+//! Will messages: when they are published, and with which flags and properties.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use bytestring::ByteString;
 use rollcall_proto::packet::{Connect, Publish, QoS, SubscribeOptions, Version, Will};
 use rollcall_proto::properties::{SubscribeProperties, UserProperties, WillProperties};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{HANG_TIMEOUT, RawClient};
 use tokio::time::Instant;
 
-use crate::broker::{Broker, STRICT_VERSIONS, ALL_VERSIONS};
+use crate::broker::{ALL_VERSIONS, Broker, STRICT_VERSIONS};
 
 crate::cases![
     will_is_published_on_connection_loss,
@@ -39,31 +39,32 @@ fn with_delay(seconds: u32, will: Will) -> Will {
     Will { properties, ..will }
 }
 
-/// Sees RETAIN as it was published.
+/// Connects a subscriber to this case's wills, with Retain As Published.
 async fn subscribe_to_wills(broker: &Broker) -> RawClient {
-    let mut heir = broker.connect(broker.clean_v5("heir")).await;
+    let mut subscriber = broker.connect(broker.clean_v5("heir")).await;
     let options = SubscribeOptions { qos: QoS::ExactlyOnce, retain_as_published: true, ..Default::default() };
-    heir.subscribe_with(&[(&broker.topic("will/#"), options)], SubscribeProperties::default()).await;
-    heir
+    subscriber.subscribe_with(&[(&broker.topic("will/#"), options)], SubscribeProperties::default()).await;
+    subscriber
 }
 
-/// The will of one more client, whose connection breaks now: behind what was published before.
-async fn wills_before_marker(broker: &Broker, heir: &mut RawClient) -> Vec<Publish> {
+/// Drops one more client with a will as a marker, and returns the wills that arrive before it.
+async fn wills_before_marker(broker: &Broker, subscriber: &mut RawClient) -> Vec<Publish> {
     let last = with_will(broker.clean_v5("last"), will(broker.topic("will/last"), "last", QoS::AtLeastOnce));
     drop(broker.connect(last).await);
-    heir.messages_before(b"last").await
+    subscriber.messages_before(b"last").await
 }
 
 /// [MQTT-3.1.2-7], [MQTT-3.1.2-8], [MQTT-3.1.2-9], [MQTT-3.1.2-12], [MQTT-3.1.2-8/3.1.1], [MQTT-3.1.2-9/3.1.1],
 /// [MQTT-3.1.2-14/3.1.1]
 async fn will_is_published_on_connection_loss(broker: Broker) {
-    let mut heir = subscribe_to_wills(&broker).await;
+    let mut subscriber = subscribe_to_wills(&broker).await;
     for version in ALL_VERSIONS {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let topic = broker.topic(&format!("will/{}/{qos:?}", version.name()));
-            let client = broker.connect(with_will(broker.clean_session(version, "dies"), will(topic.clone(), "x", qos))).await;
+            let client =
+                broker.connect(with_will(broker.clean_session(version, "dies"), will(topic.clone(), "x", qos))).await;
             drop(client);
-            let message = heir.next_message(HANG_TIMEOUT).await;
+            let message = subscriber.next_message(HANG_TIMEOUT).await;
             assert_eq!((message.topic, message.qos, &message.payload[..]), (topic, qos, &b"x"[..]), "{version:?}");
         }
     }
@@ -71,13 +72,13 @@ async fn will_is_published_on_connection_loss(broker: Broker) {
 
 /// [MQTT-3.1.2-14], [MQTT-3.1.2-15], [MQTT-3.1.2-16/3.1.1], [MQTT-3.1.2-17/3.1.1]
 async fn will_retain_flag_is_honored(broker: Broker) {
-    let mut heir = subscribe_to_wills(&broker).await;
+    let mut subscriber = subscribe_to_wills(&broker).await;
     for version in ALL_VERSIONS {
         let topics = [false, true].map(|retain| broker.topic(&format!("will/{}/{retain}", version.name())));
         for (topic, retain) in topics.iter().zip([false, true]) {
             let will = Will { retain, ..will(topic.clone(), "left", QoS::AtLeastOnce) };
             drop(broker.connect(with_will(broker.clean_session(version, "dies"), will)).await);
-            assert_eq!(heir.next_message(HANG_TIMEOUT).await.retain, retain, "{version:?}");
+            assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.retain, retain, "{version:?}");
         }
         let mut late = broker.connect(broker.clean_v5("late")).await;
         for topic in &topics {
@@ -91,28 +92,30 @@ async fn will_retain_flag_is_honored(broker: Broker) {
 
 /// [MQTT-3.1.2-10], [MQTT-3.14.4-3], [MQTT-3.1.2-10/3.1.1], [MQTT-3.14.4-3/3.1.1]
 async fn disconnect_discards_will(broker: Broker) {
-    let mut heir = subscribe_to_wills(&broker).await;
+    let mut subscriber = subscribe_to_wills(&broker).await;
     for version in ALL_VERSIONS {
         for connect in [broker.clean_session(version, "calm"), broker.persistent_session(version, "stays")] {
             let will = will(broker.topic("will/calm"), "no", QoS::AtLeastOnce);
             broker.connect(with_will(connect, will)).await.disconnect().await;
         }
     }
-    assert_eq!(wills_before_marker(&broker, &mut heir).await, []);
+    assert_eq!(wills_before_marker(&broker, &mut subscriber).await, []);
 }
 
 /// [MQTT-3.1.2-10], [MQTT-3.1.2-10/3.1.1], [MQTT-3.1.2-12/3.1.1]
 async fn will_is_published_once(broker: Broker) {
-    let mut heir = subscribe_to_wills(&broker).await;
+    let mut subscriber = subscribe_to_wills(&broker).await;
     for version in STRICT_VERSIONS {
-        let stays = broker.persistent_session(version, &format!("stays{}", version.level()));
-        drop(broker.connect(with_will(stays.clone(), will(broker.topic("will/once"), "x", QoS::AtLeastOnce))).await);
-        assert_eq!(heir.next_message(HANG_TIMEOUT).await.payload, "x");
-        // The session goes on without one.
-        drop(broker.connect(stays.clone()).await);
-        let mut client = broker.connect(stays).await;
+        let persistent = broker.persistent_session(version, &format!("stays{}", version.level()));
+        drop(
+            broker.connect(with_will(persistent.clone(), will(broker.topic("will/once"), "x", QoS::AtLeastOnce))).await,
+        );
+        assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload, "x");
+        // The session continues without a will.
+        drop(broker.connect(persistent.clone()).await);
+        let mut client = broker.connect(persistent).await;
         client.ping().await;
-        assert_eq!(wills_before_marker(&broker, &mut heir).await, [], "{version:?}");
+        assert_eq!(wills_before_marker(&broker, &mut subscriber).await, [], "{version:?}");
     }
 }
 
@@ -130,57 +133,57 @@ async fn no_will_publishes_nothing(broker: Broker) {
 
 /// [MQTT-3.1.2-8]
 async fn disconnect_with_will_publishes_will(broker: Broker) {
-    let mut heir = subscribe_to_wills(&broker).await;
-    let asks = with_will(broker.clean_v5("asks"), will(broker.topic("will/asked"), "x", QoS::AtLeastOnce));
-    broker.connect(asks).await.disconnect_with(ReasonCode::DisconnectWithWill).await;
-    assert_eq!(heir.next_message(HANG_TIMEOUT).await.topic, broker.topic("will/asked"));
+    let mut subscriber = subscribe_to_wills(&broker).await;
+    let connect = with_will(broker.clean_v5("asks"), will(broker.topic("will/asked"), "x", QoS::AtLeastOnce));
+    broker.connect(connect).await.disconnect_with(ReasonCode::DisconnectWithWill).await;
+    assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.topic, broker.topic("will/asked"));
 }
 
 /// [MQTT-3.1.2-8], [MQTT-3.1.2-8/3.1.1]
 async fn protocol_error_publishes_will(broker: Broker) {
-    let mut heir = subscribe_to_wills(&broker).await;
+    let mut subscriber = subscribe_to_wills(&broker).await;
     for version in ALL_VERSIONS {
         let topic = broker.topic(&format!("will/{}", version.name()));
         let clumsy = with_will(broker.clean_session(version, "clumsy"), will(topic.clone(), "x", QoS::AtLeastOnce));
         let mut client = broker.connect(clumsy).await;
-        client.send_raw(&[0x00, 0x00]).await.expect("bytes are sent");
+        client.send_raw(&[0x00, 0x00]).await.expect("failed to send bytes");
         client.wait_for_close(HANG_TIMEOUT).await;
-        assert_eq!(heir.next_message(HANG_TIMEOUT).await.topic, topic);
+        assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.topic, topic);
     }
 }
 
 /// [MQTT-3.1.3-9], [MQTT-3.1.2-8]
 async fn reconnect_cancels_delayed_will(broker: Broker) {
-    let mut heir = subscribe_to_wills(&broker).await;
+    let mut subscriber = subscribe_to_wills(&broker).await;
     let delayed = |name| with_delay(4, will(broker.topic("will/delayed"), name, QoS::AtLeastOnce));
-    let stays = broker.persistent_session(Version::V5, "back");
-    drop(broker.connect(with_will(stays.clone(), delayed("no"))).await);
-    let mut back = broker.connect(stays).await;
+    let persistent = broker.persistent_session(Version::V5, "back");
+    drop(broker.connect(with_will(persistent.clone(), delayed("no"))).await);
+    let mut back = broker.connect(persistent).await;
     back.ping().await;
-    // This one is due behind the other.
+    // This will is due after the cancelled one would have been.
     drop(broker.connect(with_will(broker.persistent_session(Version::V5, "gone"), delayed("yes"))).await);
-    assert_eq!(heir.messages_before(b"yes").await, []);
+    assert_eq!(subscriber.messages_before(b"yes").await, []);
 }
 
 /// [MQTT-3.1.2-8]
 async fn will_waits_for_delay_or_session_end(broker: Broker) {
-    // A second of the log, whose clock runs at most one per cent fast.
+    // One second of log time, whose clock runs at most one per cent fast.
     const MIN_DELAY: Duration = Duration::from_millis(990);
-    let mut heir = subscribe_to_wills(&broker).await;
+    let mut subscriber = subscribe_to_wills(&broker).await;
     let short = with_delay(3_600, will(broker.topic("will/short"), "x", QoS::AtLeastOnce));
     drop(broker.connect(with_will(broker.clean_v5("short"), short)).await);
-    assert_eq!(heir.next_message(HANG_TIMEOUT).await.topic, broker.topic("will/short"), "no session to wait for");
+    assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.topic, broker.topic("will/short"), "no session to wait for");
     let long = with_delay(1, will(broker.topic("will/long"), "x", QoS::AtLeastOnce));
     let client = broker.connect(with_will(broker.persistent_session(Version::V5, "long"), long)).await;
     let died = Instant::now();
     drop(client);
-    assert_eq!(heir.next_message(HANG_TIMEOUT).await.topic, broker.topic("will/long"));
+    assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.topic, broker.topic("will/long"));
     assert!(died.elapsed() >= MIN_DELAY, "published after {:?}", died.elapsed());
 }
 
 /// [MQTT-3.1.3-10]
 async fn will_properties_are_forwarded(broker: Broker) {
-    let mut heir = subscribe_to_wills(&broker).await;
+    let mut subscriber = subscribe_to_wills(&broker).await;
     let user = UserProperties::from([("b", "2"), ("a", "1"), ("b", "2"), ("", "")]);
     let properties = WillProperties {
         payload_format: Some(true),
@@ -192,7 +195,7 @@ async fn will_properties_are_forwarded(broker: Broker) {
     };
     let will = Will { properties, ..will(broker.topic("will/properties"), "x", QoS::AtMostOnce) };
     drop(broker.connect(with_will(broker.clean_v5("dies"), will)).await);
-    let properties = *heir.next_message(HANG_TIMEOUT).await.properties.expect("properties");
+    let properties = *subscriber.next_message(HANG_TIMEOUT).await.properties.expect("missing properties");
     assert_eq!(properties.user, user);
     assert_eq!(properties.payload_format, Some(true));
     assert_eq!(properties.content_type.as_deref(), Some("text/plain"));

@@ -1,4 +1,4 @@
-//! Whole conversations, byte for byte.
+//! Complete packet exchanges, compared byte for byte.
 
 use crate::broker::Broker;
 use crate::bytes::{ByteConnection, connect_bytes, length_prefixed, packet};
@@ -10,7 +10,7 @@ crate::cases![
     tcp_segmentation_does_not_matter,
 ];
 
-/// What a 3.x client says and hears, in turn.
+/// Returns the bytes that a 3.x client sends, each paired with the expected response.
 fn v3_exchange(level: u8, id: &str, topic: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
     let (topic, elsewhere) = (length_prefixed(topic), length_prefixed(format!("{topic}/elsewhere")));
     let live = packet(0x30, &[&topic, b"live"]);
@@ -29,9 +29,9 @@ fn v3_exchange(level: u8, id: &str, topic: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
 
 async fn run_exchange(broker: &Broker, exchange: Vec<(Vec<u8>, Vec<u8>)>) {
     let mut client = ByteConnection::open(broker).await;
-    for (said, heard) in exchange {
-        client.send(&said).await;
-        client.expect_bytes(&heard).await;
+    for (sent, expected) in exchange {
+        client.send(&sent).await;
+        client.expect_bytes(&expected).await;
     }
     client.expect_close().await;
 }
@@ -83,22 +83,22 @@ async fn v5_exchange_matches_bytes(broker: Broker) {
 async fn tcp_segmentation_does_not_matter(broker: Broker) {
     let id = length_prefixed(broker.client_id("cut"));
     let topic = length_prefixed(broker.topic("cut"));
-    let said = [
+    let sent = [
         connect_bytes(4, 0x02, &[&id]),
         packet(0x82, &[&[0, 1], &topic, &[1]]),
         packet(0x32, &[&length_prefixed(broker.topic("elsewhere")), &[0, 7], b"x"]),
         vec![0xC0, 0],
     ]
     .concat();
-    for size in [1, 3, said.len()] {
+    for size in [1, 3, sent.len()] {
         let mut client = ByteConnection::open(&broker).await;
-        for part in said.chunks(size) {
+        for part in sent.chunks(size) {
             client.send(part).await;
         }
         client.expect_bytes(&[0x20, 2, 0, 0]).await;
-        // Each is answered when it is done, and not all take the same time.
-        let mut answers = [client.read_packet().await, client.read_packet().await, client.read_packet().await];
-        answers.sort();
-        assert_eq!(answers, [vec![0x40, 2, 0, 7], vec![0x90, 3, 0, 1, 1], vec![0xD0, 0]], "in pieces of {size}");
+        // The responses may arrive in any order, because the requests take different times.
+        let mut responses = [client.read_packet().await, client.read_packet().await, client.read_packet().await];
+        responses.sort();
+        assert_eq!(responses, [vec![0x40, 2, 0, 7], vec![0x90, 3, 0, 1, 1], vec![0xD0, 0]], "in pieces of {size}");
     }
 }

@@ -8,15 +8,15 @@ use futures_util::future::join_all;
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_tests::authority::TestCa;
 use rollcall_tests::bench::BenchBroker;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::{kill_node_of_sink, set_sink, wait_for_sink};
 use rollcall_tests::ports;
 use serde_json::{Value, json};
 
-use crate::{ctl_sinks, publish, test_delivery, merge_json};
+use crate::{ctl_sinks, merge_json, publish, test_delivery};
 
-/// A message that goes round would come again within this time.
+/// A message that loops would arrive again within this time.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
 fn bridge_sink(to: SocketAddr, topics: &[&str]) -> Value {
@@ -29,7 +29,7 @@ async fn connect_subscriber(broker: SocketAddr, filter: &str) -> RawClient {
     client
 }
 
-/// Publishes at each broker with each QoS, and expects all of it at each broker, once.
+/// Publishes at each broker with each QoS, and asserts that each broker delivers every message exactly once.
 async fn assert_delivered_once_at_each_broker(brokers: &[SocketAddr], level: &str) {
     let filter = format!("{level}/#");
     let mut clients = join_all(brokers.iter().map(|broker| connect_subscriber(*broker, &filter))).await;
@@ -51,21 +51,23 @@ async fn assert_delivered_once_at_each_broker(brokers: &[SocketAddr], level: &st
         }
     }
     for (place, client) in clients.iter_mut().enumerate() {
-        let mut got = Vec::new();
+        let mut received = Vec::new();
         let mut repeated = 0;
-        while got.len() <= expected.len()
-            && let Some(message) = client.try_next_message(if got.len() < expected.len() { HANG_TIMEOUT } else { QUIET_PERIOD }).await
+        while received.len() <= expected.len()
+            && let Some(message) =
+                client.try_next_message(if received.len() < expected.len() { HANG_TIMEOUT } else { QUIET_PERIOD }).await
         {
-            // What is retained just while a bridge subscribes can reach it both as a new and as a retained message.
+            // A message that is retained just while a bridge subscribes can reach it both live and as a retained
+            // message.
             if message.payload == "ready" {
                 repeated += 1;
-                assert!(repeated <= brokers.len(), "a retained message goes round at broker {place}");
+                assert!(repeated <= brokers.len(), "a retained message loops at broker {place}");
             } else {
-                got.push((message.topic.to_string(), message.qos));
+                received.push((message.topic.to_string(), message.qos));
             }
         }
-        got.sort();
-        assert_eq!(got, expected, "at broker {place}");
+        received.sort();
+        assert_eq!(received, expected, "at broker {place}");
     }
 }
 
@@ -84,7 +86,7 @@ async fn ring_of_two_clusters_and_mosquitto_delivers_exactly_once() {
     let mosquitto = BenchBroker::mosquitto(&own_bridge).await;
     let m = mosquitto.node(0);
     let named = json!({ "remote_name": "edge" });
-    // `ours` goes round by our bridges alone; for `theirs`, Mosquitto's own bridge closes the ring.
+    // `ours` uses only Rollcall's bridges. For `theirs`, Mosquitto's own bridge closes the ring.
     set_sink(
         &first,
         "second",
@@ -102,13 +104,14 @@ async fn ring_of_two_clusters_and_mosquitto_delivers_exactly_once() {
 
 #[tokio::test]
 async fn configured_bridge_uses_mqtt_3_with_client_certificate_and_keeps_retain() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
     let port = ports::reserve_consecutive(1);
-    let authority = TestCa::new(folder.path(), "ca");
+    let authority = TestCa::new(dir.path(), "ca");
     let server = authority.issue("server");
     let client = authority.issue("client");
     let [ca, cert, key, own_cert, own_key] =
-        [authority.certificate_path("ca"), server.cert, server.key, client.cert, client.key].map(|path| path.display().to_string());
+        [authority.certificate_path("ca"), server.cert, server.key, client.cert, client.key]
+            .map(|path| path.display().to_string());
     let listener = format!(
         "user root\nlistener {port} 127.0.0.1\ncafile {ca}\ncertfile {cert}\nkeyfile {key}\nrequire_certificate true"
     );
@@ -126,8 +129,8 @@ async fn configured_bridge_uses_mqtt_3_with_client_certificate_and_keeps_retain(
     cluster.nodes[0].spawn();
     cluster.wait_until_ready(0).await;
     there.next_message(3 * HANG_TIMEOUT).await;
-    let shown = wait_for_sink(&cluster, "site", |sink| sink["position"]["received"].as_u64() > Some(0)).await;
-    assert_eq!(shown["cert_key"], "…");
+    let details = wait_for_sink(&cluster, "site", |sink| sink["position"]["received"].as_u64() > Some(0)).await;
+    assert_eq!(details["cert_key"], "…");
     for (broker, topic, payload) in
         [(mosquitto.node(0), "site/up", "from here"), (cluster.nodes[0].mqtt(), "home/down", "from there")]
     {
@@ -155,7 +158,7 @@ async fn message_rejected_by_remote_broker_is_dead_lettered_and_others_continue(
 #[tokio::test(flavor = "multi_thread")]
 async fn qos_2_is_delivered_once_both_ways_while_both_ends_are_killed() {
     const MESSAGE_COUNT: usize = 300;
-    // With a small window, the messages are on their way for long enough.
+    // A small window keeps the messages in transit for long enough.
     let (mut here, mut there) =
         tokio::join!(TestCluster::start(3), TestCluster::start_with(1, &["session.receive_maximum=2"]));
     let ends = [(here.nodes[0].mqtt(), "down", "up"), (there.nodes[0].mqtt(), "up", "down")];
@@ -192,8 +195,8 @@ async fn qos_2_is_delivered_once_both_ways_while_both_ends_are_killed() {
     for (broker, ..) in ends {
         let mut client = RawClient::connect(broker, &user).await;
         let messages: Vec<Publish> = client.messages_before(MESSAGE_COUNT.to_string().as_bytes()).await;
-        let got: Vec<String> = messages.iter().map(|message| message.payload.escape_ascii().to_string()).collect();
-        assert_eq!(got, (0..MESSAGE_COUNT).map(|number| number.to_string()).collect::<Vec<_>>());
+        let received: Vec<String> = messages.iter().map(|message| message.payload.escape_ascii().to_string()).collect();
+        assert_eq!(received, (0..MESSAGE_COUNT).map(|number| number.to_string()).collect::<Vec<_>>());
         assert_eq!(client.try_next_message(QUIET_PERIOD).await, None);
     }
     println!("all had arrived {:.1?} after the node of the bridge was killed", killed_at.elapsed());

@@ -1,17 +1,17 @@
-//! Bridges to Mosquitto when it refuses messages, forgets its state, or cannot be reached for a while.
+//! Bridges to a Mosquitto that rejects messages, loses its state, or is unreachable for a while.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_tests::bench::BenchBroker;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{FaultProxy, SINK_TIMEOUT, ProxyMode, set_sink, wait_for_sink};
+use rollcall_tests::forwarding::{FaultProxy, ProxyMode, SINK_TIMEOUT, set_sink, wait_for_sink};
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 
-use crate::{publish, merge_json};
+use crate::{merge_json, publish};
 
 fn bridge_sink(to: SocketAddr, version: &str, topics: &[&str]) -> Value {
     json!({ "type": "bridge", "url": format!("mqtt://{to}"), "version": version, "topics": topics })
@@ -24,7 +24,7 @@ async fn connect_client(broker: SocketAddr) -> RawClient {
 async fn publish_retained(broker: SocketAddr, topic: &str, payload: &str, qos: QoS) {
     let mut client = connect_client(broker).await;
     client.publish_with(Publish { retain: true, ..new_publish(topic, payload, qos) }).await;
-    // The answer shows that a message at QoS 0 has been handled.
+    // This PUBACK shows that an earlier message at QoS 0 has been handled.
     client.publish("done", b"", QoS::AtLeastOnce).await;
 }
 
@@ -56,32 +56,35 @@ async fn message_rejected_by_reason_code_or_disconnect_is_dead_lettered() {
     for (version, limit) in [("5.0", "message_size_limit 1000"), ("3.1.1", "max_packet_size 1000")] {
         let lines = [limit];
         let (cluster, mosquitto) = tokio::join!(TestCluster::start(1), BenchBroker::mosquitto(&lines));
-        let mut far = connect_client(mosquitto.node(0)).await;
-        far.subscribe("a", QoS::AtLeastOnce).await;
+        let mut remote = connect_client(mosquitto.node(0)).await;
+        remote.subscribe("a", QoS::AtLeastOnce).await;
         set_sink(&cluster, "far", bridge_sink(mosquitto.node(0), version, &["a out 1"])).await;
         publish(&cluster, &[("a", b"first"), ("a", &[b'x'; 5_000]), ("a", b"last")]).await;
         let sink =
-            wait_for_sink(&cluster, "far", |sink| sink["dead_letters"] == 1 && sink["position"]["delivered"] == 2).await;
-        assert!(far.messages_before(b"last").await.iter().all(|message| message.payload == "first"), "{sink}");
+            wait_for_sink(&cluster, "far", |sink| sink["dead_letters"] == 1 && sink["position"]["delivered"] == 2)
+                .await;
+        assert!(remote.messages_before(b"last").await.iter().all(|message| message.payload == "first"), "{sink}");
     }
 }
 
 #[tokio::test]
 async fn bridge_can_clear_retain_flag() {
     let (cluster, mosquitto) = tokio::join!(TestCluster::start(1), BenchBroker::mosquitto(&["retain_available false"]));
-    let mut far = connect_client(mosquitto.node(0)).await;
-    far.subscribe("a", QoS::AtLeastOnce).await;
+    let mut remote = connect_client(mosquitto.node(0)).await;
+    remote.subscribe("a", QoS::AtLeastOnce).await;
     let sink = merge_json(&bridge_sink(mosquitto.node(0), "3.1.1", &["a out 1"]), json!({ "outgoing_retain": false }));
     set_sink(&cluster, "far", sink).await;
     publish_retained(cluster.nodes[0].mqtt(), "a", "on", QoS::AtLeastOnce).await;
-    assert_eq!(far.next_message(HANG_TIMEOUT).await.payload, "on");
+    assert_eq!(remote.next_message(HANG_TIMEOUT).await.payload, "on");
 }
 
 #[tokio::test]
 async fn empty_remote_broker_gets_retained_messages_again_except_newer_ones() {
-    let (cluster, first, empty) = tokio::join!(TestCluster::start(1), BenchBroker::mosquitto(&[]), BenchBroker::mosquitto(&[]));
+    let (cluster, first, empty) =
+        tokio::join!(TestCluster::start(1), BenchBroker::mosquitto(&[]), BenchBroker::mosquitto(&[]));
     let here = cluster.nodes[0].mqtt();
-    let sink = |to| merge_json(&bridge_sink(to, "5.0", &["s/out out 1", "s/both/# both 1"]), json!({ "remote_name": "far" }));
+    let sink =
+        |to| merge_json(&bridge_sink(to, "5.0", &["s/out out 1", "s/both/# both 1"]), json!({ "remote_name": "far" }));
     publish_retained(first.node(0), "s/both/theirs", "1", QoS::AtLeastOnce).await;
     set_sink(&cluster, "far", sink(first.node(0))).await;
     for topic in ["s/out", "s/both/ours"] {
@@ -104,11 +107,11 @@ async fn retained_messages_changed_on_either_side_converge_after_outage() {
     {
         let (cluster, mosquitto) = tokio::join!(TestCluster::start(1), BenchBroker::mosquitto(&[]));
         let here = cluster.nodes[0].mqtt();
-        let far = mosquitto.node(0);
-        let proxy = FaultProxy::start(far).await;
+        let remote = mosquitto.node(0);
+        let proxy = FaultProxy::start(remote).await;
         let topics = ["s/here", "s/there", "s/deleted", "s/conflict"];
         for topic in topics {
-            publish_retained(far, topic, "old", qos).await;
+            publish_retained(remote, topic, "old", qos).await;
         }
         set_sink(&cluster, "far", bridge_sink(proxy.address, version, &["s/# both 1"])).await;
         wait_for_retained(here, "s/#", &topics.map(|topic| (topic, "old"))).await;
@@ -116,15 +119,15 @@ async fn retained_messages_changed_on_either_side_converge_after_outage() {
         cut_bridge(&cluster, &proxy).await;
         for (broker, topic, payload) in [
             (here, "s/here", "new"),
-            (far, "s/there", "new"),
+            (remote, "s/there", "new"),
             (here, "s/deleted", ""),
-            (far, "s/conflict", "theirs"),
+            (remote, "s/conflict", "theirs"),
             (here, "s/conflict", "ours"),
         ] {
             publish_retained(broker, topic, payload, qos).await;
         }
         proxy.set(ProxyMode::Forward);
-        for broker in [far, here] {
+        for broker in [remote, here] {
             wait_for_retained(broker, "s/#", &[("s/here", "new"), ("s/there", "new"), ("s/conflict", "ours")]).await;
         }
     }
@@ -135,19 +138,22 @@ async fn bridge_forwards_system_topics_and_publishes_state_at_both_ends() {
     const STATE_TOPIC: &str = "$SYS/broker/connection/edge/state";
     let (cluster, mosquitto) = tokio::join!(TestCluster::start(1), BenchBroker::mosquitto(&["sys_interval 1"]));
     let here = cluster.nodes[0].mqtt();
-    let far = mosquitto.node(0);
-    let proxy = FaultProxy::start(far).await;
+    let remote = mosquitto.node(0);
+    let proxy = FaultProxy::start(remote).await;
     let topics = ["$SYS/broker/clients/connected out 0 \"\" edge/", "version in 0 $SYS/far/ $SYS/broker/"];
-    let sink = merge_json(&bridge_sink(proxy.address, "3.1.1", &topics), json!({ "client_id": "edge", "notifications": true }));
+    let sink = merge_json(
+        &bridge_sink(proxy.address, "3.1.1", &topics),
+        json!({ "client_id": "edge", "notifications": true }),
+    );
     set_sink(&cluster, "far", sink).await;
-    for (broker, topic) in [(far, "edge/$SYS/broker/clients/connected"), (here, "$SYS/far/version")] {
+    for (broker, topic) in [(remote, "edge/$SYS/broker/clients/connected"), (here, "$SYS/far/version")] {
         let mut client = connect_client(broker).await;
         client.subscribe(topic, QoS::AtMostOnce).await;
         assert!(!client.next_message(SINK_TIMEOUT).await.payload.is_empty(), "{topic}");
     }
     for (mode, state) in [(ProxyMode::Forward, "1"), (ProxyMode::Refuse, "0"), (ProxyMode::Forward, "1")] {
         proxy.set(mode);
-        for broker in [here, far] {
+        for broker in [here, remote] {
             wait_for_retained(broker, STATE_TOPIC, &[(STATE_TOPIC, state)]).await;
         }
     }

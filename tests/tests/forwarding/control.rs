@@ -3,7 +3,7 @@
 use reqwest::Method;
 use rollcall_tests::client::HANG_TIMEOUT;
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{sink_request, set_sink, wait_for_sink};
+use rollcall_tests::forwarding::{set_sink, sink_request, wait_for_sink};
 use rollcall_tests::patience::until;
 use rollcall_tests::receiver::WebhookReceiver;
 use serde_json::{Value, json};
@@ -27,12 +27,13 @@ async fn paused_sink_reports_lag_resumes_and_can_replay() {
     let cluster = TestCluster::start_with(1, &["inbox.max_messages=2", "sinks.max_messages=4"]).await;
     ctl_sinks(&cluster, &["set", "log", "--file", "--messages", "a/#", "--mode", "json", "--keep", "2"], "").await;
     ctl_sinks(&cluster, &["pause", "log"], "").await;
-    let shown = ctl_sinks(&cluster, &["show", "log", "--json"], "").await;
-    ctl_sinks(&cluster, &["set", "log", "--from", "-"], &shown.replace("a/#", "a/+")).await;
+    let details = ctl_sinks(&cluster, &["show", "log", "--json"], "").await;
+    ctl_sinks(&cluster, &["set", "log", "--from", "-"], &details.replace("a/#", "a/+")).await;
     publish(&cluster, &[("a/1", b"0"), ("a/1", b"1"), ("a/1", b"[\n2]"), ("a/1", b"three"), ("a/1", b"4")]).await;
-    let sink =
-        wait_for_sink(&cluster, "log", |sink| sink["position"]["missed"] == 1 && sink["lag_seconds"].as_u64() > Some(0))
-            .await;
+    let sink = wait_for_sink(&cluster, "log", |sink| {
+        sink["position"]["missed"] == 1 && sink["lag_seconds"].as_u64() > Some(0)
+    })
+    .await;
     assert_eq!((&sink["paused"], &sink["lag"]), (&json!(true), &json!(4)));
     for (metric, expected) in [("lag_events", 4.0), ("queue_ratio", 1.0), ("paused", 1.0), ("missed_events", 1.0)] {
         assert_eq!(cluster.nodes[0].api().metric(&format!("rollcall_sink_{metric}{{sink=\"log\"}}")).await, expected);
@@ -42,7 +43,7 @@ async fn paused_sink_reports_lag_resumes_and_can_replay() {
     wait_for_file_values(&cluster, "log", "data", json!([1, [2], "three", 4])).await;
     wait_for_sink(&cluster, "log", |sink| sink["position"]["inbox"]["after"] == 5 && sink["lag"] == 0).await;
     let too_far = sink_request(&cluster, Method::POST, "log/replay", json!({ "after": 2 })).await;
-    assert!(too_far.expect_err("it is gone").contains("from 3 to 5"));
+    assert!(too_far.expect_err("replay of dropped messages succeeded").contains("from 3 to 5"));
     ctl_sinks(&cluster, &["replay", "log", "--after", "4"], "").await;
     wait_for_file_values(&cluster, "log", "data", json!([1, [2], "three", 4, 4])).await;
     ctl_sinks(&cluster, &["test", "log", "--payload", "hello"], "").await;
@@ -57,7 +58,7 @@ async fn message_published_right_after_update_goes_to_new_url() {
         let receiver = WebhookReceiver::start().await;
         set_sink(&cluster, "moving", json!({ "type": "webhook", "url": receiver.url, "messages": ["a"] })).await;
         publish(&cluster, &[("a", b"1")]).await;
-        until("the new address has it", HANG_TIMEOUT, || async {
+        until("the new URL has received the message", HANG_TIMEOUT, || async {
             receiver.calls().iter().any(|call| !call.body.is_empty()).then_some(()).ok_or("nothing yet".to_owned())
         })
         .await;
@@ -80,7 +81,7 @@ async fn events_are_replayed_and_invalid_definitions_are_rejected() {
     publish(&cluster, &[]).await;
     wait_for_file_values(&cluster, "audit", "seq", json!([1, 2, 2, 3, 4])).await;
 
-    for (sink, why) in [
+    for (sink, expected_error) in [
         (json!({ "type": "kafka", "url": "127.0.0.1:1", "topic": "t" }), "kafka://HOST:PORT"),
         (json!({ "type": "kafka", "url": "kafka://127.0.0.1:1", "topic": "a/b" }), "name of a Kafka topic"),
         (json!({ "type": "kafka", "url": "kafka://127.0.0.1:1", "topic": "${Level}" }), "is none of"),
@@ -94,7 +95,7 @@ async fn events_are_replayed_and_invalid_definitions_are_rejected() {
         (json!({ "type": "bridge", "url": "mqtt://a:hunter2@127.0.0.1:1", "topics": ["a"] }), "without a user"),
         (json!({ "type": "bridge", "url": "mqtt://127.0.0.1:1", "topics": ["a up"] }), "in, out or both"),
     ] {
-        let refusal = sink_request(&cluster, Method::PUT, "bad", sink).await.expect_err(why);
-        assert!(refusal.contains(why) && !refusal.contains("hunter2"), "{refusal}");
+        let refusal = sink_request(&cluster, Method::PUT, "bad", sink).await.expect_err(expected_error);
+        assert!(refusal.contains(expected_error) && !refusal.contains("hunter2"), "{refusal}");
     }
 }

@@ -1,5 +1,5 @@
-//! Every type of sink gets a seeded mix of good, oversized and malformed messages while its other end stalls, refuses and
-//! restarts. `SEED` selects another run.
+//! Every type of sink gets a seeded mix of valid, oversized and malformed messages while its destination stalls,
+//! refuses connections and restarts. `SEED` selects another run.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{FaultProxy, SINK_TIMEOUT, TestPostgres, ProxyMode, set_sink, wait_for_sink};
+use rollcall_tests::forwarding::{FaultProxy, ProxyMode, SINK_TIMEOUT, TestPostgres, set_sink, wait_for_sink};
 use rollcall_tests::patience::until;
 use rollcall_tests::receiver::WebhookReceiver;
 use serde_json::{Value, json};
 
 use crate::kafka_faults::{KAFKA_TOPIC, start_mock};
-use crate::{env_or, read_or_empty, merge_json};
+use crate::{env_or, merge_json, read_or_empty};
 
 const MESSAGES_PER_PHASE: u64 = 25;
 const MAX_MESSAGE_BYTES: usize = 2_048;
@@ -46,14 +46,14 @@ impl FaultPhase {
     }
 }
 
-/// The numbers in all tags such as `tag_17_`.
+/// Returns the numbers in all tags such as `tag_17_`.
 fn parse_tags(text: &str) -> BTreeSet<u64> {
     text.split("tag_").skip(1).filter_map(|rest| rest.split('_').next()?.parse().ok()).collect()
 }
 
 /// Publishes through all phases, and checks that each message ends up delivered or as a dead letter.
 ///
-/// `enter` puts the other end into a phase, and `delivered` returns all that it has, as one text.
+/// `enter` puts the destination into a phase, and `delivered` returns everything that it has received, as one string.
 async fn run_fault_phases(
     sink: Value,
     mut enter: impl AsyncFnMut(&TestCluster, FaultPhase),
@@ -72,7 +72,7 @@ async fn run_fault_phases(
         enter(&cluster, phase).await;
         for left in (0..MESSAGES_PER_PHASE).rev() {
             count += 1;
-            // A phase ends with a good message, because only a success shows that an earlier one was at fault.
+            // A phase ends with a valid message, because only a success shows that an earlier message was at fault.
             let (topic, rest) = match random.random_range(0..40) {
                 0 if left > 0 => ("m/t", "x".repeat(MAX_MESSAGE_BYTES)),
                 1 if left > 0 => ("m", format!("..{MALFORMED_MARKER}")),
@@ -91,7 +91,7 @@ async fn run_fault_phases(
         let letters = cluster.nodes[0].api().get("sinks/mixed/dead-letters?limit=1000").await?;
         let payloads = letters["items"].as_array().into_iter().flatten().map(|letter| {
             let encoded = letter["event"]["data_base64"].as_str().unwrap_or_default();
-            BASE64_STANDARD.decode(encoded).expect("base64").escape_ascii().to_string()
+            BASE64_STANDARD.decode(encoded).expect("invalid base64").escape_ascii().to_string()
         });
         let dead = parse_tags(&payloads.collect::<String>());
         let delivered = parse_tags(&delivered(&cluster).await);
@@ -100,7 +100,7 @@ async fn run_fault_phases(
         if missing.is_empty() { Ok(dead) } else { Err(format!("missing: {missing:?}")) }
     })
     .await;
-    assert!(dead.is_disjoint(&good), "good messages were given up: {dead:?} (SEED={seed})");
+    assert!(dead.is_disjoint(&good), "valid messages became dead letters: {dead:?} (SEED={seed})");
     wait_for_sink(&cluster, "mixed", |sink| sink["lag"] == 0 && sink["waiting"] == 0).await;
     println!("{count} messages, {} of them bad, {} dead letters", count - good.len() as u64, dead.len());
 }
@@ -117,7 +117,8 @@ async fn webhook_sink_loses_no_message_under_faults() {
         _ => StatusCode::OK,
     })
     .await;
-    let target = receiver.url.trim_start_matches("http://").trim_end_matches("/events").parse().expect("an address");
+    let target =
+        receiver.url.trim_start_matches("http://").trim_end_matches("/events").parse().expect("failed to get address");
     let proxy = FaultProxy::start(target).await;
     let sink = json!({ "type": "webhook", "url": format!("http://{}/", proxy.address), "mode": "raw" });
     // To its client, a webhook that restarts is one that closes its connections.
@@ -141,11 +142,17 @@ async fn file_sink_loses_no_message_under_faults() {
             let _ = std::fs::remove_dir(&file);
         }
         while phase != FaultPhase::Healthy && std::fs::create_dir_all(&file).is_err() {
-            std::fs::rename(&file, path(cluster, &format!("{:08x}", rand::random::<u32>()))).expect("it is moved");
+            std::fs::rename(&file, path(cluster, &format!("{:08x}", rand::random::<u32>())))
+                .expect("failed to rename file");
         }
     };
     let delivered = async |cluster: &TestCluster| {
-        std::fs::read_dir(path(cluster, "")).into_iter().flatten().flatten().map(|file| read_or_empty(file.path())).collect()
+        std::fs::read_dir(path(cluster, ""))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|file| read_or_empty(file.path()))
+            .collect()
     };
     run_fault_phases(with_message_filter(json!({ "type": "file", "mode": "json" })), enter, delivered).await;
 }
@@ -167,7 +174,10 @@ async fn postgres_sink_loses_no_message_under_faults() {
             (false, _) => {}
         }
     };
-    run_fault_phases(with_message_filter(sink), enter, async |_| postgres.lock().await.sql("SELECT payload FROM t").await.concat()).await;
+    run_fault_phases(with_message_filter(sink), enter, async |_| {
+        postgres.lock().await.sql("SELECT payload FROM t").await.concat()
+    })
+    .await;
 }
 
 /// This broker accepts records of any size. Malformed messages have no value for the topic.
@@ -178,8 +188,9 @@ async fn kafka_sink_loses_no_message_under_faults() {
     let enter = async |_: &TestCluster, phase: FaultPhase| {
         mock.clear_request_errors(RDKafkaApiKey::Produce);
         let delay = if phase == FaultPhase::Stall { FAULT_DURATION } else { Duration::ZERO };
-        mock.broker_round_trip_time(1, delay).expect("a delay");
-        if phase == FaultPhase::Restart { mock.broker_down(1) } else { mock.broker_up(1) }.expect("a broker");
+        mock.broker_round_trip_time(1, delay).expect("failed to set round-trip time");
+        if phase == FaultPhase::Restart { mock.broker_down(1) } else { mock.broker_up(1) }
+            .expect("failed to control mock broker");
         if phase == FaultPhase::Refuse {
             let errors = [
                 RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_ENOUGH_REPLICAS,
@@ -193,9 +204,9 @@ async fn kafka_sink_loses_no_message_under_faults() {
 
 /// The other broker is Rollcall. It closes the connection for an oversized message of MQTT 3.1.1.
 async fn run_bridge_faults(version: &str, topics: &[&str]) {
-    let far = TestCluster::start_with(1, &[&format!("listeners.tcp.max_packet={MAX_MESSAGE_BYTES}B")]).await;
-    let address = far.nodes[0].mqtt();
-    let far = tokio::sync::Mutex::new(far);
+    let remote = TestCluster::start_with(1, &[&format!("listeners.tcp.max_packet={MAX_MESSAGE_BYTES}B")]).await;
+    let address = remote.nodes[0].mqtt();
+    let remote = tokio::sync::Mutex::new(remote);
     let reader = ClientOptions::v5("reader").persistent();
     let mut client = RawClient::connect(address, &reader).await;
     client.subscribe("m/#", QoS::AtLeastOnce).await;
@@ -205,12 +216,12 @@ async fn run_bridge_faults(version: &str, topics: &[&str]) {
         json!({ "type": "bridge", "url": format!("mqtt://{}", proxy.address), "version": version, "topics": topics });
     let enter = async |_: &TestCluster, phase: FaultPhase| {
         proxy.set(phase.proxy_mode());
-        let mut far = far.lock().await;
+        let mut remote = remote.lock().await;
         if phase == FaultPhase::Restart {
-            far.nodes[0].kill();
-        } else if !far.nodes[0].is_running() {
-            far.nodes[0].spawn();
-            far.wait_until_ready(0).await;
+            remote.nodes[0].kill();
+        } else if !remote.nodes[0].is_running() {
+            remote.nodes[0].spawn();
+            remote.wait_until_ready(0).await;
         }
     };
     let received = tokio::sync::Mutex::new(String::new());

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use rollcall_proto::packet::QoS;
 use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{RunningProgram, clients_dir, command, run_successfully};
-use rollcall_tests::forwarding::{TestKafka, NumberedLoad, SINK_TIMEOUT, kill_node_of_sink, set_sink, wait_for_sink};
+use rollcall_tests::forwarding::{NumberedLoad, SINK_TIMEOUT, TestKafka, kill_node_of_sink, set_sink, wait_for_sink};
 use rollcall_tests::patience::until;
 use rollcall_tests::receiver::WebhookReceiver;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 
-use crate::{ctl_sinks, publish, env_or, test_delivery, read_or_empty, merge_json};
+use crate::{ctl_sinks, env_or, merge_json, publish, read_or_empty, test_delivery};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_kills_lose_no_message_and_keep_order_per_key() {
@@ -29,22 +29,22 @@ async fn node_kills_lose_no_message_and_keep_order_per_key() {
     let kills = env_or("KILLS", 1) as u32;
     let every = Duration::from_secs(env_or("KILL_SECONDS", 3));
     let load = NumberedLoad { messages: env_or("MESSAGES", 10_000), duration: every * (kills + 1) };
-    let began = Instant::now();
+    let started = Instant::now();
     let publishing = load.publish(&cluster);
     for kill in 1..=kills {
-        sleep_until(began + every * kill).await;
+        sleep_until(started + every * kill).await;
         kill_node_of_sink(&mut cluster, "kafka").await;
     }
-    publishing.await.expect("all are acknowledged");
+    publishing.await.expect("publisher task failed");
     wait_for_sink(&cluster, "kafka", |sink| sink["position"]["inbox"]["after"].as_u64() >= Some(load.messages)).await;
     let all = || async { load.verify(&kafka.read(&topic, &["-f", "%k %s\n"]).await) };
     let duplicates = until("all have arrived", SINK_TIMEOUT, all).await;
     println!(
         "{} messages, {kills} kills in {:.0?}: none missing, in order, {duplicates} duplicates",
         load.messages,
-        began.elapsed()
+        started.elapsed()
     );
-    // In a short run, two batches of the sink and what the publishers send again are more than that.
+    // In a short run, two batches of the sink plus the publishers' resends exceed one per cent.
     assert!(duplicates < (load.messages / 100).max(2_500));
 }
 
@@ -69,19 +69,23 @@ async fn records_have_expected_format_headers_and_partition_with_each_compressio
     .await;
     publish(&cluster, &[("plant", b"has no second level"), ("plant/hall 1", b"[1.10]")]).await;
 
-    let payload =
-        |record: &Value| serde_json::from_str::<Value>(record["payload"].as_str().expect("text")).expect("JSON");
+    let payload = |record: &Value| {
+        serde_json::from_str::<Value>(record["payload"].as_str().expect("invalid UTF-8")).expect("invalid JSON")
+    };
     kafka.write(&topics[0], "pump:of another producer\n", &[]).await;
     let both = kafka.wait_for_records(&topics[0], 2).await;
     assert_eq!(both[0]["partition"], both[1]["partition"]);
-    let raw = both.iter().find(|record| record["payload"] == "[1.10]").expect("the payload as it is");
+    let raw = both.iter().find(|record| record["payload"] == "[1.10]").expect("no record with the raw payload");
     let headers = ["mqtt_topic", "mqtt_qos", "mqtt_client_id", "rollcall_position"].map(|name| &raw["headers"][name]);
     assert_eq!((&raw["key"], json!(headers)), (&json!("pump"), json!(["plant/hall 1", "1", "pump", "2"])));
     let json = payload(&kafka.wait_for_records(&topics[1], 1).await[0]);
     assert_eq!((&json["data"], &json["time"]), (&json!([1.1]), &raw["headers"]["mqtt_time"]));
     assert_eq!(payload(&kafka.wait_for_records(&topics[2], 1).await[0])["subject"], "plant/hall 1");
     assert_eq!(kafka.wait_for_records(&topics[3], 1).await[0]["headers"]["ce_type"], "MQTT.EventPublished");
-    assert_eq!(payload(&kafka.wait_for_records(&events, 2).await[0])["type"], "Microsoft.EventGrid.MQTTClientSessionConnected");
+    assert_eq!(
+        payload(&kafka.wait_for_records(&events, 2).await[0])["type"],
+        "Microsoft.EventGrid.MQTTClientSessionConnected"
+    );
     wait_for_sink(&cluster, "raw", |sink| sink["dead_letters"] == 1).await;
 }
 
@@ -110,17 +114,20 @@ async fn source_publishes_every_record_across_node_failure_without_looping() {
     kafka.write(&topic, &(lines(0) + "#:no topic\n"), &["-z", "gzip", "-H", "unit=bar"]).await;
     kill_node_of_sink(&mut cluster, "source").await;
     kafka.write(&topic, &lines(50), &["-z", "lz4", "-H", "unit=bar"]).await;
-    wait_for_sink(&cluster, "source", |sink| offsets(sink).iter().sum::<u64>() == 302 && sink["dead_letters"] == 1).await;
+    wait_for_sink(&cluster, "source", |sink| offsets(sink).iter().sum::<u64>() == 302 && sink["dead_letters"] == 1)
+        .await;
     publish(&cluster, &[("commands/end", b"end")]).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &device).await;
     let messages = client.messages_before(b"end").await;
-    let got: Vec<_> = messages.iter().map(|one| format!("{} {}", one.topic, one.payload.escape_ascii())).collect();
-    NumberedLoad { messages: 300, duration: Duration::ZERO }.verify(&got).expect("all of them");
-    assert!(messages[0].properties.as_ref().expect("properties").user.get("unit") == Some("bar"));
+    let received: Vec<_> = messages.iter().map(|one| format!("{} {}", one.topic, one.payload.escape_ascii())).collect();
+    NumberedLoad { messages: 300, duration: Duration::ZERO }
+        .verify(&received)
+        .expect("messages are missing or out of order");
+    assert!(messages[0].properties.as_ref().expect("missing properties").user.get("unit") == Some("bar"));
 
     // Only the client's own message has gone to Kafka.
     let records = kafka.wait_for_records(&topic, 303).await;
-    let early = records.iter().find(|record| record["payload"] == "too early").expect("it is there");
+    let early = records.iter().find(|record| record["payload"] == "too early").expect("failed to find file or record");
     ctl_sinks(&cluster, &["replay", "source", "--offset", &format!("{topic}/{}=0", early["partition"])], "").await;
     client.messages_before(b"too early").await;
 }
@@ -129,16 +136,18 @@ async fn source_publishes_every_record_across_node_failure_without_looping() {
 async fn sink_authenticates_with_each_sasl_mechanism_and_retries_wrong_password() {
     let (cluster, kafka) = tokio::join!(TestCluster::start(1), TestKafka::start_builtin());
     let topic = kafka.create_topic("secure").await;
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = TestCa::new(folder.path(), "ca");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let authority = TestCa::new(dir.path(), "ca");
     let issued = authority.issue("kafka");
     let mut guard = command("python3", &[]);
     guard.arg(clients_dir().join("kafka_sign_in.py")).arg(&kafka.address).args([&issued.cert, &issued.key]);
     let mut guard = RunningProgram::start(guard);
     let address = guard.next_line(HANG_TIMEOUT).await;
-    // Another client shows that the guard speaks the protocol.
-    let mut kcat =
-        command("kcat", &["-L", "-b", &address, &format!("-Xssl.ca.location={}", authority.certificate_path("ca").display())]);
+    // An independent client confirms that the authenticating proxy implements the protocol.
+    let mut kcat = command(
+        "kcat",
+        &["-L", "-b", &address, &format!("-Xssl.ca.location={}", authority.certificate_path("ca").display())],
+    );
     kcat.args([
         "-Xsecurity.protocol=sasl_ssl",
         "-Xsasl.mechanism=SCRAM-SHA-512",
@@ -149,7 +158,10 @@ async fn sink_authenticates_with_each_sasl_mechanism_and_retries_wrong_password(
 
     let provider = WebhookReceiver::start_responding(|_| r#"{"access_token":"right"}"#).await;
     let sink = json!({ "type": "kafka", "url": format!("kafkas://{address}"), "topic": topic, "messages": ["a"] });
-    let sink = merge_json(&sink, json!({ "ca": read_or_empty(authority.certificate_path("ca")), "username": "ann", "secret": "right" }));
+    let sink = merge_json(
+        &sink,
+        json!({ "ca": read_or_empty(authority.certificate_path("ca")), "username": "ann", "secret": "right" }),
+    );
     for change in [
         json!({ "sasl": "plain" }),
         json!({ "sasl": "scram-sha-256" }),
@@ -161,9 +173,9 @@ async fn sink_authenticates_with_each_sasl_mechanism_and_retries_wrong_password(
         set_sink(&cluster, "secure", merge_json(&sink, change.clone())).await;
         assert_eq!(test_delivery(&cluster, "secure").await, Ok(()), "{change}");
     }
-    let asked = &provider.calls()[0];
+    let request = &provider.calls()[0];
     assert_eq!(
-        (asked.header("authorization"), &*asked.body),
+        (request.header("authorization"), &*request.body),
         ("Basic YW5uOng=", &b"grant_type=client_credentials&scope=kafka"[..])
     );
 
@@ -174,6 +186,7 @@ async fn sink_authenticates_with_each_sasl_mechanism_and_retries_wrong_password(
             .await;
     assert!(!failing.to_string().contains("hunter2") && cluster.nodes[0].log_lines("hunter2").is_empty());
     set_sink(&cluster, "secure", merge_json(&sink, json!({ "sasl": "plain" }))).await;
-    let keys: BTreeSet<_> = kafka.wait_for_records(&topic, 7).await.iter().map(|record| record["key"].to_string()).collect();
-    assert_eq!(keys.len(), 2, "those of the tests, and the one that has waited");
+    let keys: BTreeSet<_> =
+        kafka.wait_for_records(&topic, 7).await.iter().map(|record| record["key"].to_string()).collect();
+    assert_eq!(keys.len(), 2, "one key for the test deliveries, and one for the queued message");
 }

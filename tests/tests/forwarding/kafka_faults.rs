@@ -1,4 +1,5 @@
-//! Kafka with slow answers, transactions, odd headers and lost records. The broker is that of librdkafka, in this process.
+//! Kafka with slow responses, transactions, unusual headers and lost records, using librdkafka's in-process mock
+//! broker.
 
 use std::time::Duration;
 
@@ -9,9 +10,9 @@ use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use rdkafka::{Offset, TopicPartitionList};
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{TestKafka, SINK_TIMEOUT, set_sink, wait_for_sink};
+use rollcall_tests::forwarding::{SINK_TIMEOUT, TestKafka, set_sink, wait_for_sink};
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 
@@ -19,10 +20,10 @@ use crate::publish;
 
 pub const KAFKA_TOPIC: &str = "t";
 
-/// One broker with [`KAFKA_TOPIC`], which has one partition.
+/// Starts one mock broker with [`KAFKA_TOPIC`], which has one partition.
 pub fn start_mock() -> (MockCluster<'static, DefaultProducerContext>, TestKafka) {
-    let mock = MockCluster::new(1).expect("a broker");
-    mock.create_topic(KAFKA_TOPIC, 1, 1).expect("a topic");
+    let mock = MockCluster::new(1).expect("failed to control mock broker");
+    mock.create_topic(KAFKA_TOPIC, 1, 1).expect("missing topic");
     let kafka = TestKafka::mock(mock.bootstrap_servers());
     (mock, kafka)
 }
@@ -48,11 +49,11 @@ async fn responses_slower_than_timeout_cause_no_duplicates() {
     set_sink(&cluster, "slow", kafka_sink(&kafka)).await;
     publish(&cluster, &[("m", b"1")]).await;
     wait_for_sink(&cluster, "slow", |sink| sink["position"]["delivered"] == 1).await;
-    // As under a quota: the records are appended at once, and the answer comes late.
-    mock.broker_round_trip_time(1, Duration::from_secs(2)).expect("a delay");
+    // As under a quota: the records are appended immediately, and the response is delayed.
+    mock.broker_round_trip_time(1, Duration::from_secs(2)).expect("failed to set round-trip time");
     publish(&cluster, &[("m", b"2"), ("m", b"3")]).await;
     wait_for_sink(&cluster, "slow", |sink| sink["position"]["delivered"] == 3).await;
-    mock.broker_round_trip_time(1, Duration::ZERO).expect("no delay");
+    mock.broker_round_trip_time(1, Duration::ZERO).expect("failed to reset round-trip time");
     assert_eq!(kafka.read(KAFKA_TOPIC, &[]).await, ["1", "2", "3"]);
 }
 
@@ -81,19 +82,20 @@ async fn source_reads_transactions_and_empty_headers_and_commits_group_offsets()
     let cluster = TestCluster::start(1).await;
     let mut device = connect_subscriber(&cluster).await;
     kafka.write(KAFKA_TOPIC, "k:flagged\n", &["-H", "flag"]).await;
-    let producer: BaseProducer = kafka.client_config().set("transactional.id", "tx").create().expect("a producer");
-    producer.init_transactions(HANG_TIMEOUT).expect("transactions");
-    producer.begin_transaction().expect("it begins");
-    producer.send(BaseRecord::<(), _>::to(KAFKA_TOPIC).payload("committed")).expect("it is queued");
-    producer.commit_transaction(HANG_TIMEOUT).expect("it ends with a marker");
+    let producer: BaseProducer =
+        kafka.client_config().set("transactional.id", "tx").create().expect("failed to create producer");
+    producer.init_transactions(HANG_TIMEOUT).expect("failed to initialize transactions");
+    producer.begin_transaction().expect("failed to begin transaction");
+    producer.send(BaseRecord::<(), _>::to(KAFKA_TOPIC).payload("committed")).expect("failed to queue record");
+    producer.commit_transaction(HANG_TIMEOUT).expect("failed to commit transaction");
     set_sink(&cluster, "orders", kafka_source(&kafka)).await;
     let before = device.messages_before(b"committed").await;
     assert_eq!(before.iter().map(|message| &message.payload).collect::<Vec<_>>(), ["flagged"]);
-    assert_eq!(before[0].properties.as_ref().expect("properties").user.get("flag"), Some(""));
+    assert_eq!(before[0].properties.as_ref().expect("missing properties").user.get("flag"), Some(""));
 
     let observer: BaseConsumer =
-        kafka.client_config().set("group.id", "rollcall-rollcall-orders").create().expect("a client");
-    let (_, end) = observer.fetch_watermarks(KAFKA_TOPIC, 0, HANG_TIMEOUT).expect("the end");
+        kafka.client_config().set("group.id", "rollcall-rollcall-orders").create().expect("failed to create client");
+    let (_, end) = observer.fetch_watermarks(KAFKA_TOPIC, 0, HANG_TIMEOUT).expect("failed to fetch watermarks");
     until("the group has no lag", SINK_TIMEOUT, || async {
         let mut partitions = TopicPartitionList::new();
         partitions.add_partition(KAFKA_TOPIC, 0);

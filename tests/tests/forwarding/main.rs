@@ -1,5 +1,6 @@
-//! Messages go to Kafka, PostgreSQL and other brokers, and come back, while nodes and servers fail.
-//! `cargo xtask` also runs the long forms.
+//! Forwarding messages to and from Kafka, PostgreSQL and other brokers, while nodes and servers fail.
+//!
+//! `cargo xtask` also runs long forms of these tests, which it selects with environment variables.
 
 mod bridges;
 mod bridges_outages;
@@ -19,18 +20,18 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::sink_request;
 use serde_json::{Value, json};
 
-/// The size of a run: from this variable, or else that of the short form.
+/// Returns the number in the environment variable, or the `default` of the short form.
 fn env_or(variable: &str, default: u64) -> u64 {
-    std::env::var(variable).map_or(default, |value| value.parse().expect("a number"))
+    std::env::var(variable).map_or(default, |value| value.parse().expect("expected a number"))
 }
 
 fn read_or_empty(file: impl AsRef<Path>) -> String {
     std::fs::read_to_string(file).unwrap_or_default()
 }
 
-/// The fields of both.
+/// Merges two JSON objects. Fields of `more` replace those of `base`.
 fn merge_json(base: &Value, more: Value) -> Value {
-    [base, &more].into_iter().flat_map(|fields| fields.as_object().expect("an object").clone()).collect()
+    [base, &more].into_iter().flat_map(|fields| fields.as_object().expect("expected a JSON object").clone()).collect()
 }
 
 async fn test_delivery(cluster: &TestCluster, name: &str) -> Result<(), String> {
@@ -44,7 +45,7 @@ async fn ctl_sinks(cluster: &TestCluster, arguments: &[&str], input: &str) -> St
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// At QoS 1, as the client `pump`.
+/// Publishes the messages at QoS 1, as the client `pump`.
 async fn publish(cluster: &TestCluster, messages: &[(&str, &[u8])]) {
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump")).await;
     for (topic, payload) in messages {

@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{NumberedLoad, SINK_TIMEOUT, TestPostgres, kill_node_of_sink, set_sink, wait_for_sink};
+use rollcall_tests::forwarding::{
+    NumberedLoad, SINK_TIMEOUT, TestPostgres, kill_node_of_sink, set_sink, wait_for_sink,
+};
 use rollcall_tests::patience::until;
 use serde_json::json;
 
-use crate::{ctl_sinks, publish, env_or, test_delivery, read_or_empty, merge_json};
+use crate::{ctl_sinks, env_or, merge_json, publish, read_or_empty, test_delivery};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_are_written_once_in_order_with_publish_time_after_an_outage() {
-    // An outage is no reason to give anything up.
+    // An outage must not produce dead letters, even with a single attempt.
     let (mut cluster, mut postgres) =
         tokio::join!(TestCluster::start_with(3, &["sinks.attempts=1"]), TestPostgres::start());
     postgres.sql("CREATE TABLE readings (n serial, message_id text UNIQUE, position int8, time timestamptz, client_id text, payload text)").await;
@@ -25,7 +27,7 @@ async fn rows_are_written_once_in_order_with_publish_time_after_an_outage() {
 
     postgres.stop().await;
     tokio::time::sleep(outage).await;
-    publishing.await.expect("all are acknowledged");
+    publishing.await.expect("publisher task failed");
     let waiting =
         wait_for_sink(&cluster, "db", |sink| sink["lag"].as_u64() > Some(0) && sink["last_error"].is_string()).await;
     kill_node_of_sink(&mut cluster, "db").await;
@@ -49,16 +51,17 @@ async fn templates_fill_columns_over_tls_and_invalid_row_is_dead_lettered() {
     let (cluster, postgres) = tokio::join!(TestCluster::start(1), TestPostgres::start());
     postgres.sql(r#"CREATE TABLE "My Table" (n serial, "Room" varchar(9), celsius numeric, raw bytea); CREATE TABLE events (topic text, payload jsonb)"#).await;
     let columns = json!({ "Room": "${Topic.2}", "celsius": "${Payload.t}", "raw": "${Payload}" });
-    let server = json!({ "type": "postgres", "url": postgres.url(), "secret": TestPostgres::PASSWORD, "table": "events" });
-    for (change, why) in [
+    let server =
+        json!({ "type": "postgres", "url": postgres.url(), "secret": TestPostgres::PASSWORD, "table": "events" });
+    for (change, expected_error) in [
         (json!({ "secret": "wrong" }), "password authentication failed"),
         (json!({ "url": format!("{}?sslmode=verify-full", postgres.url()) }), "UnknownIssuer"),
         (json!({ "table": "nothing" }), "does not exist"),
         (json!({ "columns": columns }), "has no column Room"),
     ] {
         set_sink(&cluster, "events", merge_json(&server, change)).await;
-        let refusal = test_delivery(&cluster, "events").await.expect_err(why);
-        assert!(refusal.contains(why), "{refusal}");
+        let refusal = test_delivery(&cluster, "events").await.expect_err(expected_error);
+        assert!(refusal.contains(expected_error), "{refusal}");
     }
     let plain = format!("{}?sslmode=disable", postgres.url());
     set_sink(&cluster, "events", merge_json(&server, json!({ "client_id_prefix": "pump", "url": plain }))).await;
@@ -95,7 +98,7 @@ async fn viewer_does_not_see_value_rejected_by_database() {
         "type": "postgres", "url": postgres.url(), "secret": TestPostgres::PASSWORD, "table": "salaries",
         "columns": { "amount": "${Payload}" }, "messages": ["pay/#"],
     });
-    admin.request(reqwest::Method::PUT, "/api/v1/sinks/db", Some(&sink)).await.expect("an answer");
+    admin.request(reqwest::Method::PUT, "/api/v1/sinks/db", Some(&sink)).await.expect("HTTP request failed");
     publish(&cluster, &[("pay/ann", b"a fortune")]).await;
     until("the admin sees the database's error", SINK_TIMEOUT, || async {
         let outcome = admin.get("sinks/db/dead-letters").await?["items"][0]["outcome"].to_string();
@@ -104,7 +107,7 @@ async fn viewer_does_not_see_value_rejected_by_database() {
     .await;
     let viewer = cluster.nodes[0].api().with_token("v1ewer");
     for path in ["sinks", "sinks/db", "sinks/db/dead-letters", "cluster"] {
-        let shown = viewer.get(path).await.expect("an answer").to_string();
-        assert!(!shown.contains("fortune"), "{path}: {shown}");
+        let details = viewer.get(path).await.expect("HTTP request failed").to_string();
+        assert!(!details.contains("fortune"), "{path}: {details}");
     }
 }

@@ -9,7 +9,7 @@ use rollcall_tests::forwarding::{SINK_TIMEOUT, TestPostgres, set_sink, wait_for_
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 
-use crate::{publish, merge_json};
+use crate::{merge_json, publish};
 
 fn postgres_sink(postgres: &TestPostgres, table: &str) -> Value {
     json!({ "type": "postgres", "url": postgres.url(), "secret": TestPostgres::PASSWORD, "table": table, "messages": ["m"] })
@@ -23,10 +23,10 @@ async fn wait_for_rows(postgres: &TestPostgres, query: &str, expected: &[&str]) 
     .await;
 }
 
-/// One message, one will, and the events of a connection, each with this word in it.
+/// Causes one message, one will and the events of a connection, all with `word` as client id, and waits for their rows.
 async fn write_tagged_rows(cluster: &TestCluster, postgres: &TestPostgres, word: &str) {
     let mut connect = ClientOptions::v5(word).will("m", word.as_bytes()).to_packet();
-    connect.will.as_mut().expect("a will").qos = QoS::AtLeastOnce;
+    connect.will.as_mut().expect("missing will").qos = QoS::AtLeastOnce;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), connect).await;
     client.publish("m", word.as_bytes(), QoS::AtLeastOnce).await;
     drop(client);
@@ -37,7 +37,8 @@ async fn write_tagged_rows(cluster: &TestCluster, postgres: &TestPostgres, word:
 
 #[tokio::test]
 async fn message_ids_differ_between_clusters_and_after_restore() {
-    let (mut cluster, other, postgres) = tokio::join!(TestCluster::start(1), TestCluster::start(1), TestPostgres::start());
+    let (mut cluster, other, postgres) =
+        tokio::join!(TestCluster::start(1), TestCluster::start(1), TestPostgres::start());
     for table in ["messages", "events"] {
         postgres.sql(&format!("CREATE TABLE {table} (message_id text UNIQUE, client_id text)")).await;
     }
@@ -52,7 +53,7 @@ async fn message_ids_differ_between_clusters_and_after_restore() {
     write_tagged_rows(&other, &postgres, "other").await;
 
     cluster.kill_all();
-    std::fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).expect("the disk is emptied");
+    std::fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).expect("failed to remove data dir");
     let mut restore = command(&program, &["restore", &backup]);
     restore.args(cluster.nodes[0].spec.settings.iter().flat_map(|setting| ["--set", setting]));
     run_successfully(restore).await;
@@ -76,7 +77,8 @@ async fn bad_row_is_isolated_for_any_sqlstate_and_table_wide_error_drops_nothing
     let rows = "SELECT payload FROM places ORDER BY n";
     publish(&cluster, &[("m", b"a.one"), ("m", b"a.secret"), ("m", b"a.two"), ("m", b"a..syntax")]).await;
     wait_for_rows(&postgres, rows, &["a.one", "a.two"]).await;
-    wait_for_sink(&cluster, "db", |sink| sink["dead_letters"] == 2 && sink["position"]["failing_since"].is_null()).await;
+    wait_for_sink(&cluster, "db", |sink| sink["dead_letters"] == 2 && sink["position"]["failing_since"].is_null())
+        .await;
 
     postgres.sql("UPDATE forbidden SET pattern = '*'").await;
     let failures = || async { cluster.nodes[0].api().metric("rollcall_sink_failures_total{sink=\"db\"}").await };
@@ -118,8 +120,8 @@ async fn locked_table_leaks_no_connections_and_gets_each_row_once() {
     let (cluster, postgres) = tokio::join!(TestCluster::start_with(1, &["sinks.timeout=1s"]), TestPostgres::start());
     postgres.sql("CREATE TABLE readings (n serial, payload text)").await;
     set_sink(&cluster, "db", postgres_sink(&postgres, "readings")).await;
-    let locker = postgres.client().await.expect("a connection");
-    locker.batch_execute("BEGIN; LOCK readings").await.expect("a lock");
+    let locker = postgres.client().await.expect("failed to connect");
+    locker.batch_execute("BEGIN; LOCK readings").await.expect("failed to lock table");
     publish(&cluster, &[("m", b"once")]).await;
     until("several attempts have failed", SINK_TIMEOUT, || async {
         let failures = cluster.nodes[0].api().metric("rollcall_sink_failures_total{sink=\"db\"}").await;
@@ -128,7 +130,7 @@ async fn locked_table_leaks_no_connections_and_gets_each_row_once() {
     .await;
     wait_for_rows(&postgres, "SELECT count(*) <= 1 FROM pg_stat_activity WHERE application_name = 'rollcall'", &["t"])
         .await;
-    locker.batch_execute("COMMIT").await.expect("the lock ends");
+    locker.batch_execute("COMMIT").await.expect("failed to release lock");
     wait_for_sink(&cluster, "db", |sink| sink["position"]["delivered"] == 1).await;
     assert_eq!(postgres.sql("SELECT payload FROM readings").await, ["once"]);
 }

@@ -23,12 +23,12 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
 
 fn run_cargo(arguments: &[&str]) -> String {
     let output = Command::new(env!("CARGO")).current_dir(workspace_root()).args(arguments).arg("--offline").output();
-    let output = output.expect("cargo runs");
+    let output = output.expect("failed to run cargo");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("cargo prints UTF-8")
+    String::from_utf8(output.stdout).expect("invalid UTF-8")
 }
 
-/// The names of all packages that a build of `package` alone links.
+/// Returns the names of all packages that a build of `package` alone links.
 fn dependencies(package: &str, flags: &[&str]) -> BTreeSet<String> {
     let tree = run_cargo(&[&["tree", "--package", package, "--edges", "normal", "--prefix", "none"], flags].concat());
     tree.lines().skip(1).filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
@@ -43,7 +43,8 @@ fn no_crate_depends_on_higher_layer() {
     for (package, patterns) in FORBIDDEN_DEPENDENCIES {
         let all = dependencies(package, &[]);
         assert!(!all.is_empty(), "{package}");
-        let found: Vec<_> = all.iter().filter(|name| patterns.iter().any(|pattern| matches_pattern(pattern, name))).collect();
+        let found: Vec<_> =
+            all.iter().filter(|name| patterns.iter().any(|pattern| matches_pattern(pattern, name))).collect();
         assert!(found.is_empty(), "{package} depends on {found:?}");
     }
 }
@@ -59,7 +60,8 @@ fn optional_dependencies_come_only_with_default_features() {
 
 #[test]
 fn cargo_test_covers_every_crate() {
-    let metadata: Value = serde_json::from_str(&run_cargo(&["metadata", "--no-deps", "--format-version", "1"])).unwrap();
+    let metadata: Value =
+        serde_json::from_str(&run_cargo(&["metadata", "--no-deps", "--format-version", "1"])).unwrap();
     let ids = |key: &str| metadata[key].as_array().unwrap().iter().map(Value::to_string).collect::<BTreeSet<_>>();
     assert_eq!(ids("workspace_members"), ids("workspace_default_members"));
 }

@@ -1,11 +1,12 @@
-//! What documents say is so: links lead somewhere, commands and routes are there, configuration is taken.
+//! Checks that the documentation is accurate: links resolve, commands and routes exist, and configuration examples
+//! load.
 
 use std::path::{Path, PathBuf};
 
-use rollcall_config::{EffectiveConfig, ConfigSources};
+use rollcall_config::{ConfigSources, EffectiveConfig};
 use rollcall_tests::binary::{matching_files, read_source, workspace_root};
 
-/// Other people's programs, and what every shell has.
+/// Third-party programs and shell built-ins that documents may use.
 const KNOWN_PROGRAMS: &[&str] = &[
     ".",
     "apt",
@@ -45,27 +46,27 @@ const KNOWN_PROGRAMS: &[&str] = &[
     "xxd",
 ];
 
-/// All that people read, except what is generated from a table and has no commands.
+/// Returns the paths of the Markdown documents to check, relative to the workspace.
 fn document_paths() -> Vec<PathBuf> {
     let mut documents: Vec<PathBuf> =
         ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "helm/rollcall/README.md"]
             .map(Into::into)
             .into();
     for dir in ["docs", "docs/design"] {
-        let others = std::fs::read_dir(workspace_root().join(dir)).expect("the documents");
-        let others = others.map(|item| Path::new(dir).join(item.expect("one of them").file_name()));
+        let others = std::fs::read_dir(workspace_root().join(dir)).expect("failed to list documents");
+        let others = others.map(|item| Path::new(dir).join(item.expect("failed to read directory entry").file_name()));
         documents.extend(others.filter(|path| path.extension().is_some_and(|extension| extension == "md")));
     }
     documents
 }
 
-/// What stands between fences, with its language.
+/// Returns the language and content of each fenced code block that names a language.
 fn fenced_blocks(text: &str) -> Vec<(&str, &str)> {
     let fenced = text.split("\n```").skip(1).step_by(2);
     fenced.filter_map(|snippet| snippet.split_once('\n')).filter(|(language, _)| !language.is_empty()).collect()
 }
 
-/// Without what a command is given to read, from `<<'END'` to a line `END`.
+/// Removes the bodies of here-documents, from `<<'END'` to a line `END`.
 fn strip_heredocs(text: &str) -> String {
     let mut end = None;
     let mut commands = String::new();
@@ -82,7 +83,7 @@ fn strip_heredocs(text: &str) -> String {
     commands
 }
 
-/// The commands in some lines for a shell, each as its words. What is a variable stays as it is.
+/// Splits shell text into commands, each as a list of words. Variables are not expanded.
 fn parse_commands(text: &str) -> Vec<Vec<String>> {
     let text = strip_heredocs(&text.replace("\\\n", " "));
     let mut commands = Vec::new();
@@ -100,14 +101,14 @@ fn parse_commands(text: &str) -> Vec<Vec<String>> {
                 word.clear();
                 commands.push(std::mem::take(&mut command));
             }
-            // A part of a word: whatever it comes to.
+            // Skip a command substitution that is part of a word.
             (None, '$') if rest.next_if_eq(&'(').is_some() => while rest.next().is_some_and(|c| c != ')') {},
             (None, ' ' | '\n' | '|' | ';' | '&' | '(' | ')' | '<' | '>') => {
                 command.extend((!word.is_empty()).then(|| std::mem::take(&mut word)));
                 if c != ' ' {
                     commands.push(std::mem::take(&mut command));
                 }
-                // The file that it goes to, or comes from.
+                // Skip the file name of a redirection.
                 if matches!(c, '<' | '>') {
                     while rest.next_if(|c| !matches!(c, '\n' | ')')).is_some() {}
                 }
@@ -150,7 +151,7 @@ fn missing_path_error(path: impl AsRef<Path>) -> Option<String> {
     (!workspace_root().join(checked).exists()).then(|| format!("there is no {}", path.as_ref().display()))
 }
 
-/// What is wrong with a command; `None`: it could be run.
+/// Returns why a command could not be run, or `None` if it is valid.
 fn command_error(command: &[String]) -> Option<String> {
     let after = |flag: &str| command.iter().skip_while(|word| *word != flag).nth(1);
     let behind = || command.iter().skip_while(|word| *word != "--").skip(1).cloned();
@@ -173,13 +174,15 @@ fn command_error(command: &[String]) -> Option<String> {
             (None, None) => ours(&mut behind()),
             other => Some(format!("{other:?}")),
         },
-        ("cargo", Some("bench")) => after("--bench").and_then(|bench| missing_path_error(format!("cluster/benches/{bench}.rs"))),
+        ("cargo", Some("bench")) => {
+            after("--bench").and_then(|bench| missing_path_error(format!("cluster/benches/{bench}.rs")))
+        }
         ("cargo", _) => None,
         ("python3", Some(script)) => missing_path_error(script),
         ("curl", _) => {
             let route = command.iter().find_map(|word| word.split_once("://")?.1.split_once('/')).map(|(_, path)| path);
             let route = format!("/{}", route.unwrap_or_default().split('?').next().unwrap_or_default());
-            // Listeners of the dialect `tencent` take messages there.
+            // Listeners with the `tencent` dialect accept messages there.
             (!is_route(&route) && !route.starts_with("/topics/")).then(|| format!("{route} is not served"))
         }
         _ if program.contains('/') => missing_path_error(program),
@@ -197,7 +200,7 @@ fn is_route(path: &str) -> bool {
     rollcall_server::api_paths().iter().any(fits)
 }
 
-/// Between backticks in a sentence, as `rollcall ctl nodes`; what is left out there is not judged.
+/// Returns the `rollcall` commands in inline code, such as `rollcall ctl nodes`, except those abbreviated with `…`.
 fn inline_commands(text: &str) -> Vec<String> {
     let prose: String = text.split("\n```").step_by(2).collect();
     let quoted = prose.split('`').skip(1).step_by(2).map(|code| code.split_whitespace().collect::<Vec<_>>().join(" "));
@@ -210,8 +213,10 @@ fn every_documented_command_is_valid() {
     let mut seen = 0;
     for document in document_paths() {
         let text = read_source(&document);
-        let scripts =
-            fenced_blocks(&text).into_iter().filter(|(language, _)| *language == "sh").map(|(_, lines)| lines.to_owned());
+        let scripts = fenced_blocks(&text)
+            .into_iter()
+            .filter(|(language, _)| *language == "sh")
+            .map(|(_, lines)| lines.to_owned());
         for command in scripts.chain(inline_commands(&text)).flat_map(|lines| parse_commands(&lines)) {
             seen += 1;
             if let Some(reason) = command_error(&command) {
@@ -220,10 +225,10 @@ fn every_documented_command_is_valid() {
         }
     }
     assert!(errors.is_empty(), "{}", errors.join("\n"));
-    assert!(seen > 80, "{seen} commands alone");
+    assert!(seen > 80, "only {seen} commands found");
 }
 
-/// The files that a text names between backticks, whole or by the end of their path.
+/// Returns the source files that a text names in inline code, as full paths or path suffixes.
 fn source_file_names(text: &str) -> impl Iterator<Item = &str> {
     let quoted = text.split('`').skip(1).step_by(2);
     quoted.filter(|name| {
@@ -237,37 +242,37 @@ fn every_source_file_named_in_documents_exists() {
     let mut seen = 0;
     for document in document_paths() {
         for name in source_file_names(&read_source(&document)) {
-            let is_there = files.iter().any(|file| file.ends_with(name));
-            assert!(is_there, "{}: there is no {name}", document.display());
+            let is_present = files.iter().any(|file| file.ends_with(name));
+            assert!(is_present, "{}: there is no {name}", document.display());
             seen += 1;
         }
     }
-    assert!(seen > 60, "{seen} files alone");
+    assert!(seen > 60, "only {seen} files found");
 }
 
 #[test]
 fn every_documented_configuration_is_accepted() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
     let mut seen = 0;
     for document in document_paths() {
         for (language, text) in fenced_blocks(&read_source(&document)) {
             match language {
                 "toml" => {
                     let file = dir.path().join("rollcall.toml");
-                    std::fs::write(&file, text).expect("it is written");
+                    std::fs::write(&file, text).expect("failed to write file");
                     let taken = EffectiveConfig::load(&ConfigSources { file: Some(file), ..ConfigSources::default() });
-                    assert!(taken.is_ok(), "{}: {}", document.display(), taken.expect_err("it is refused"));
+                    assert!(taken.is_ok(), "{}: {}", document.display(), taken.expect_err("loading failed"));
                     seen += 1;
                 }
-                "json" => drop(serde_json::from_str::<serde_json::Value>(text).expect("JSON")),
+                "json" => drop(serde_json::from_str::<serde_json::Value>(text).expect("invalid JSON")),
                 _ => {}
             }
         }
     }
-    assert!(seen >= 2, "{seen} alone");
+    assert!(seen >= 2, "only {seen} configurations found");
 }
 
-/// As a heading is named in links.
+/// Returns the anchor by which links refer to a heading.
 fn heading_anchor(heading: &str) -> String {
     let plain = heading.trim_start_matches('#').trim().to_lowercase();
     let kept = plain.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
@@ -284,14 +289,17 @@ fn every_link_in_documents_resolves() {
                 continue;
             }
             let (file, place) = link.split_once('#').unwrap_or((link, ""));
-            let target =
-                if file.is_empty() { document.clone() } else { document.parent().expect("a folder").join(file) };
-            assert!(workspace_root().join(&target).exists(), "{}: {link} leads nowhere", document.display());
+            let target = if file.is_empty() {
+                document.clone()
+            } else {
+                document.parent().expect("failed to create temp dir").join(file)
+            };
+            assert!(workspace_root().join(&target).exists(), "{}: {link} is a broken link", document.display());
             let headings = if place.is_empty() { String::new() } else { read_source(&target) };
-            let is_there = headings.lines().any(|line| line.starts_with('#') && heading_anchor(line) == place);
-            assert!(place.is_empty() || is_there, "{}: {link} has no such heading", document.display());
+            let is_present = headings.lines().any(|line| line.starts_with('#') && heading_anchor(line) == place);
+            assert!(place.is_empty() || is_present, "{}: {link} has no such heading", document.display());
             seen += 1;
         }
     }
-    assert!(seen > 30, "{seen} links alone");
+    assert!(seen > 30, "only {seen} links found");
 }

@@ -1,5 +1,5 @@
-//! The rules of the house that a compiler does not check: pure modules stay pure, dependencies point one way, queues
-//! have bounds, tests wait for conditions.
+//! Project rules that the compiler does not check: pure modules stay pure, dependencies point one way, queues are
+//! bounded, and tests wait for conditions.
 
 mod crates;
 mod documents;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use rollcall_tests::binary::{read_source, rust_files, workspace_root};
 use rollcall_tests::clauses;
 
-/// Files, or folders with everything in them, whose code is a function of its arguments alone.
+/// Files and directories whose code must depend only on its arguments.
 const PURE_PATHS: &[&str] = &[
     "proto/src/codec.rs",
     "proto/src/codec",
@@ -24,7 +24,8 @@ const PURE_PATHS: &[&str] = &[
     "cluster/state/src",
 ];
 
-/// What pure code never names: runtimes, Raft, transports, stores, clocks, chance, files, sockets, threads.
+/// Names that pure code must not use: runtimes, Raft, transports, stores, clocks, randomness, files, sockets and
+/// threads.
 const IMPURE_NAMES: &[&str] = &[
     "tokio",
     "openraft",
@@ -43,18 +44,17 @@ const IMPURE_NAMES: &[&str] = &[
     "rollcall_storage",
 ];
 
-/// The code of a file: without comments, and without the test module at its end.
+/// Returns the code of a file without comments and without the test module at its end.
 fn production_code(text: &str) -> String {
     let tested = text.split("#[cfg(test)]").next().unwrap_or_default();
     tested.lines().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>().join("\n")
 }
 
-/// The names in a piece of code.
 fn identifiers(code: &str) -> impl Iterator<Item = &str> {
     code.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|name| !name.is_empty())
 }
 
-/// What a piece of code names although a pure one must not; a path such as `std::fs` counts by its parts.
+/// Returns the [`IMPURE_NAMES`] that occur in an import or as a segment of a path such as `std::fs`.
 fn impure_names_in(code: &str) -> Vec<&'static str> {
     let paths = code.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').filter(|path| path.contains("::"));
     let parts: Vec<&str> = paths.flat_map(|path| path.split("::")).collect();
@@ -73,7 +73,7 @@ fn pure_modules_use_no_runtime_storage_clock_or_randomness() {
     let all = rust_files();
     for pure in PURE_PATHS {
         let ours: Vec<&PathBuf> = all.iter().filter(|path| path.starts_with(pure) && !is_test(path)).collect();
-        assert!(!ours.is_empty(), "{pure} has moved: say here what became of it");
+        assert!(!ours.is_empty(), "{pure} has moved: update PURE_PATHS");
         for path in ours {
             let found = impure_names_in(&production_code(&read_source(path)));
             assert!(found.is_empty(), "{} names {found:?}", path.display());
@@ -90,7 +90,9 @@ fn impure_code_is_detected() {
     assert_eq!(impure_names_in("let x = rand::random::<u8>();"), ["rand"]);
     assert_eq!(impure_names_in("std::fs::read(path)?;"), ["fs"]);
     assert!(impure_names_in(&production_code("// tokio::spawn would be wrong here\nlet net = 3;")).is_empty());
-    assert!(impure_names_in(&production_code("fn f() {}\n#[cfg(test)]\nmod tests { use std::time::Instant; }")).is_empty());
+    assert!(
+        impure_names_in(&production_code("fn f() {}\n#[cfg(test)]\nmod tests { use std::time::Instant; }")).is_empty()
+    );
 }
 
 #[test]
@@ -103,14 +105,18 @@ fn only_one_file_uses_sled() {
 
 #[test]
 fn no_unbounded_channels_todos_or_ignored_tests() {
-    // Put together here so that this file does not find itself.
+    // Assembled at run time so that this file does not match itself.
     let later = ["TODO", "FIXME"].map(|word| format!("{word}:"));
     let ignored = ["#[", "ignore"].concat();
     for path in rust_files() {
         let text = read_source(&path);
         if !is_test(&path) {
             let code = production_code(&text);
-            assert!(!identifiers(&code).any(|name| name.contains("unbounded")), "{}: an unbounded queue", path.display());
+            assert!(
+                !identifiers(&code).any(|name| name.contains("unbounded")),
+                "{}: an unbounded queue",
+                path.display()
+            );
         }
         for left in later.iter().chain([&ignored]) {
             assert!(!text.contains(left.as_str()), "{}: {left}", path.display());
@@ -129,13 +135,13 @@ fn conformance_document_is_up_to_date() {
     let path = workspace_root().join("docs/conformance.md");
     let document = clauses::render_document(&clauses::load_clauses(), &clauses::find_tests_by_clause());
     if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(&path, &document).expect("docs/conformance.md is written");
+        std::fs::write(&path, &document).expect("failed to write docs/conformance.md");
     }
-    let written = std::fs::read_to_string(&path).expect("docs/conformance.md is there");
+    let written = std::fs::read_to_string(&path).expect("failed to read docs/conformance.md");
     assert!(written == document, "docs/conformance.md is stale: UPDATE=1 cargo test -p rollcall-tests --test house");
 }
 
-/// What protects nobody must not be in the list of what does.
+/// `docs/security.md` must not cite a test that does not exist.
 #[test]
 fn every_test_named_in_security_document_exists() {
     let document = read_source(Path::new("docs/security.md"));

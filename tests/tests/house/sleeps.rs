@@ -10,7 +10,7 @@ use rollcall_tests::binary::{read_source, rust_files};
 const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     // The window in which a second notification would arrive.
     ("alerts/notifications.rs", 1),
-    // The offset that aims a SUBSCRIBE at a race.
+    // The offset that makes a SUBSCRIBE race with a policy change.
     ("cluster/access.rs", 1),
     // The downtime of a whole cluster.
     ("cluster/inboxes.rs", 1),

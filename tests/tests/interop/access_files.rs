@@ -7,7 +7,9 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, with_windows_encoding, wait_for_file_warnings, may_publish, user_options};
+use rollcall_tests::access::{
+    BCRYPT_HASH, PASSWORD, may_publish, user_options, wait_for_file_warnings, with_windows_encoding,
+};
 use rollcall_tests::bench::BenchBroker;
 use rollcall_tests::client::{ClientOptions, RawClient};
 
@@ -60,7 +62,7 @@ const TOPICS: [&str; 16] = [
     "other",
 ];
 
-/// Everything that each client could publish, and all that it got through `#`.
+/// Returns which topics each client can publish to, and which messages it receives through `#`.
 async fn observe_permissions(broker: SocketAddr) -> BTreeSet<String> {
     let mut seen = BTreeSet::new();
     let mut admin = RawClient::connect(broker, &user_options("admin")).await;
@@ -69,8 +71,13 @@ async fn observe_permissions(broker: SocketAddr) -> BTreeSet<String> {
             admin.retain(topic, topic.as_bytes()).await;
         }
     };
-    let all =
-        [user_options("alice"), user_options("bob"), user_options("a*"), ClientOptions::v5("nobody"), ClientOptions::v5("a+").credentials("alice", PASSWORD)];
+    let all = [
+        user_options("alice"),
+        user_options("bob"),
+        user_options("a*"),
+        ClientOptions::v5("nobody"),
+        ClientOptions::v5("a+").credentials("alice", PASSWORD),
+    ];
     let all = all.map(|options| if options.client_id == "bob" { options } else { options.persistent() });
     for options in &all {
         let mut client = RawClient::connect(broker, &options.clone().will("other", b"gone")).await;
@@ -107,12 +114,12 @@ async fn observe_permissions(broker: SocketAddr) -> BTreeSet<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acl_file_grants_same_permissions_as_in_mosquitto() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let [users, acl] = ["passwd", "acl"].map(|name| folder.path().join(name));
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let [users, acl] = ["passwd", "acl"].map(|name| dir.path().join(name));
     mosquitto_passwd(&users, &["admin", "alice", "bob", "a*"]).await;
-    fs::write(&acl, ACL_FILE).expect("a file");
-    for path in [folder.path(), &users, &acl] {
-        fs::set_permissions(path, Permissions::from_mode(0o755)).expect("Mosquitto's own user may read it");
+    fs::write(&acl, ACL_FILE).expect("failed to access file");
+    for path in [dir.path(), &users, &acl] {
+        fs::set_permissions(path, Permissions::from_mode(0o755)).expect("failed to make file readable for Mosquitto");
     }
     let users_at = users.display();
     let acl_at = acl.display();
@@ -127,22 +134,25 @@ async fn acl_file_grants_same_permissions_as_in_mosquitto() {
     let expected = observe_permissions(mosquitto.node(0)).await;
     assert!(expected.contains("alice reads queued plant/x") && !expected.contains("alice reads live plant/secret"));
     for path in [&users, &acl] {
-        fs::write(path, with_windows_encoding(&fs::read_to_string(path).expect("text"))).expect("a file");
+        fs::write(path, with_windows_encoding(&fs::read_to_string(path).expect("invalid UTF-8")))
+            .expect("failed to access file");
     }
     let settings =
         [&format!("access.users_file={users_at}"), &format!("access.acl_file={acl_at}"), "access.forbidden=drop"];
     let cluster = PROFILE.start_with(1, &settings).await;
     assert_eq!(observe_permissions(cluster.nodes[0].mqtt()).await, expected);
 
-    // Our own formats take their place, also for a client that is connected.
+    // Files in Rollcall's own formats replace them, and apply to connected clients too.
     let mut bob = RawClient::connect(cluster.nodes[0].mqtt(), &user_options("bob")).await;
     bob.subscribe("quiet", QoS::AtMostOnce).await;
-    fs::write(&acl, "[policies.none]\neffect = 'deny'\nactions = ['write']\n").expect("a file");
+    fs::write(&acl, "[policies.none]\neffect = 'deny'\nactions = ['write']\n").expect("failed to access file");
     wait_for_file_warnings(&cluster, &["acl: line 3"]).await;
-    fs::write(&acl, with_windows_encoding("[policies.none]\neffect = 'deny'\nactions = ['pub', 'sub']\n")).expect("a file");
+    fs::write(&acl, with_windows_encoding("[policies.none]\neffect = 'deny'\nactions = ['pub', 'sub']\n"))
+        .expect("failed to access file");
     bob.wait_for_close(PROFILE.revocation_deadline()).await;
     let mut alice = RawClient::connect(cluster.nodes[0].mqtt(), &user_options("alice")).await;
-    fs::write(&users, format!("[users.root]\npassword_hash = '{BCRYPT_HASH}'\nsuperuser = true\n")).expect("a file");
+    fs::write(&users, format!("[users.root]\npassword_hash = '{BCRYPT_HASH}'\nsuperuser = true\n"))
+        .expect("failed to access file");
     alice.wait_for_close(PROFILE.revocation_deadline()).await;
     assert!(may_publish(&mut RawClient::connect(cluster.nodes[0].mqtt(), &user_options("root")).await, "other").await);
 }

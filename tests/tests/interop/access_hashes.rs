@@ -1,11 +1,11 @@
-//! Passwords whose hashes other brokers have made, and superusers.
+//! Password hashes and superusers imported from other brokers.
 
 use std::path::Path;
 
 use reqwest::StatusCode;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, connack_reason, may_publish, put, user_options};
-use rollcall_tests::client::{RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{HANG_TIMEOUT, RawClient};
 use rollcall_tests::external::{command, run_successfully};
 use rollcall_tests::patience::until;
 use serde_json::json;
@@ -22,11 +22,12 @@ const FOREIGN_HASHES: [(&str, &str); 4] = [
 const EMQX_USERS_CSV: &str = "user_id,password_hash,salt,is_superuser\n\
                     root,354419ffb41f54259c90c15b4f8201301a2c6ed9343133b3ec39ce52a4574a96,0123456789ab,true\n";
 
-/// The users get `$7$` and `$6$` in turn.
+/// Writes a password file with `mosquitto_passwd`, alternating between `$7$` and `$6$` hashes.
 pub async fn mosquitto_passwd(file: &Path, names: &[&str]) {
-    std::fs::write(file, "").expect("a file");
+    std::fs::write(file, "").expect("failed to access file");
     for (name, hash) in names.iter().zip(["sha512-pbkdf2", "sha512"].into_iter().cycle()) {
-        run_successfully(command("mosquitto_passwd", &["-H", hash, "-b", &file.display().to_string(), name, PASSWORD])).await;
+        run_successfully(command("mosquitto_passwd", &["-H", hash, "-b", &file.display().to_string(), name, PASSWORD]))
+            .await;
     }
 }
 
@@ -41,19 +42,26 @@ async fn foreign_hashes_stay_valid_and_are_rehashed_without_disconnecting() {
         }
         assert!(cluster.ctl(0, &["users", "import", &file.display().to_string()], "").await.status.success());
         assert!(
-            cluster.ctl(0, &["users", "import", "-", "--hash=sha256", "--salt=suffix"], EMQX_USERS_CSV).await.status.success()
+            cluster
+                .ctl(0, &["users", "import", "-", "--hash=sha256", "--salt=suffix"], EMQX_USERS_CSV)
+                .await
+                .status
+                .success()
         );
     };
     enter().await;
     let too_costly = json!({ "password_hash": BCRYPT_HASH.replace("$04$", "$31$") });
     assert_eq!(put(&cluster, "users/dear", too_costly).await, StatusCode::UNPROCESSABLE_ENTITY);
     let is_replaced = async |name: &str| {
-        let shown = cluster.nodes[0].api().get(&format!("users/{name}")).await?;
-        if shown["hash"] == "argon2id" { Ok(()) } else { Err(shown.to_string()) }
+        let details = cluster.nodes[0].api().get(&format!("users/{name}")).await?;
+        if details["hash"] == "argon2id" { Ok(()) } else { Err(details.to_string()) }
     };
     let mut clients = Vec::new();
     for name in ["bcrypt", "pbkdf2", "prefix", "suffix", "seven", "six", "root"] {
-        assert_eq!(connack_reason(&cluster, 0, &user_options(name).credentials(name, "Secret")).await, ReasonCode::BadUserNameOrPassword);
+        assert_eq!(
+            connack_reason(&cluster, 0, &user_options(name).credentials(name, "Secret")).await,
+            ReasonCode::BadUserNameOrPassword
+        );
         assert!(is_replaced(name).await.is_err());
         clients.push((name, RawClient::connect(cluster.nodes[0].mqtt(), &user_options(name)).await));
         until("the hash is replaced", HANG_TIMEOUT, || is_replaced(name)).await;

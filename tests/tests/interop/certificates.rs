@@ -6,14 +6,16 @@ mod lifecycle;
 use std::path::Path;
 use std::process::Command;
 
-use rollcall_tests::authority::{TestCa, IssuedCertificate};
+use rollcall_tests::authority::{IssuedCertificate, TestCa};
 use rollcall_tests::client::HANG_TIMEOUT;
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
 use rustls::version::TLS13;
 use serde_json::json;
 
-use lifecycle::{try_connect_device, check_certificate_lifecycle, read_pem, register_ca, start_with_certificate_registry};
+use lifecycle::{
+    check_certificate_lifecycle, read_pem, register_ca, start_with_certificate_registry, try_connect_device,
+};
 
 /// The serial number as OpenSSL prints it, in lowercase.
 fn serial_number(file: &Path) -> String {
@@ -22,28 +24,31 @@ fn serial_number(file: &Path) -> String {
         .arg(file)
         .output()
         .expect("openssl must be installed");
-    let text = String::from_utf8(output.stdout).expect("text").to_lowercase();
+    let text = String::from_utf8(output.stdout).expect("invalid UTF-8").to_lowercase();
     text.trim().trim_start_matches("serial=").to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn openssl_certificate_is_registered_activated_and_revoked() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = TestCa::new(folder.path(), "server");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let server = TestCa::new(dir.path(), "server");
     let (cluster, addresses) = start_with_certificate_registry(&server.issue("node")).await;
-    let (authority, prove, device) = create_openssl_pki(folder.path());
+    let (authority, prove, device) = create_openssl_pki(dir.path());
     check_certificate_lifecycle(&cluster, addresses, &server, &authority, prove, &device).await;
 }
 
-/// An authority, what it signs a code with, and a device.
-fn create_openssl_pki(folder: &Path) -> (std::path::PathBuf, impl FnOnce(&str) -> String + use<>, IssuedCertificate) {
-    let folder = folder.to_owned();
+/// Creates a CA with OpenSSL.
+///
+/// Returns its certificate's path, a function that issues the verification certificate for a code, and a device
+/// certificate.
+fn create_openssl_pki(dir: &Path) -> (std::path::PathBuf, impl FnOnce(&str) -> String + use<>, IssuedCertificate) {
+    let dir = dir.to_owned();
     let run = {
-        let folder = folder.clone();
+        let dir = dir.clone();
         move |arguments: &str| {
             let output = Command::new("openssl")
                 .args(arguments.split(' '))
-                .current_dir(&folder)
+                .current_dir(&dir)
                 .output()
                 .expect("openssl must be installed");
             assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
@@ -57,14 +62,14 @@ fn create_openssl_pki(folder: &Path) -> (std::path::PathBuf, impl FnOnce(&str) -
         run(&format!(
             "x509 -req -in {file}.csr -CA root.pem -CAkey root.key -CAcreateserial -copy_extensions copy -days 1 -out {file}.pem"
         ));
-        IssuedCertificate { cert: folder.join(format!("{file}.pem")), key: folder.join(format!("{file}.key")) }
+        IssuedCertificate { cert: dir.join(format!("{file}.pem")), key: dir.join(format!("{file}.key")) }
     };
     let device = issue("VIN-1234-5678", "device");
     let authority = device.cert.with_file_name("root.pem");
     (authority, move |code: &str| read_pem(&issue(code, "proof").cert), device)
 }
 
-/// `openssl ocsp` over what `openssl ca` would write; killed when dropped.
+/// An `openssl ocsp` process that serves an index in the format of `openssl ca`. It is killed when dropped.
 struct OpensslOcspProcess(std::process::Child);
 
 impl Drop for OpensslOcspProcess {
@@ -74,21 +79,22 @@ impl Drop for OpensslOcspProcess {
 }
 
 impl OpensslOcspProcess {
-    /// `revoked`: whether the certificate is.
-    async fn start(folder: &Path, port: u16, device: &Path, revoked: bool) -> Self {
+    /// Starts a responder that reports the certificate `device` as valid, or as revoked.
+    async fn start(dir: &Path, port: u16, device: &Path, revoked: bool) -> Self {
         let sn = serial_number(device).to_uppercase();
-        let index = folder.join("index.txt");
+        let index = dir.join("index.txt");
         let state = if revoked { "R\t491231235959Z\t250101000000Z" } else { "V\t491231235959Z\t" };
-        std::fs::write(&index, format!("{state}\t{sn}\tunknown\t/CN=device\n")).expect("it is written");
+        std::fs::write(&index, format!("{state}\t{sn}\tunknown\t/CN=device\n")).expect("failed to write file");
         let port = port.to_string();
-        let log = folder.join("responder.log");
+        let log = dir.join("responder.log");
         let mut command = Command::new("openssl");
         command.args(["ocsp", "-index", "index.txt", "-port", &port, "-CA", "root.pem"]);
-        command.args(["-rsigner", "root.pem", "-rkey", "root.key"]).current_dir(folder);
-        let output = std::fs::File::create(&log).expect("a file");
-        let errors = output.try_clone().expect("it has another handle");
-        let child = OpensslOcspProcess(command.stdout(output).stderr(errors).spawn().expect("openssl must be installed"));
-        // Who only connects to see whether it listens is its last client.
+        command.args(["-rsigner", "root.pem", "-rkey", "root.key"]).current_dir(dir);
+        let output = std::fs::File::create(&log).expect("failed to access file");
+        let errors = output.try_clone().expect("failed to clone file handle");
+        let child =
+            OpensslOcspProcess(command.stdout(output).stderr(errors).spawn().expect("openssl must be installed"));
+        // Watch the log instead of probing the port: the responder serves nobody after a connection without a request.
         until("the responder listens", HANG_TIMEOUT, || async {
             let told = std::fs::read_to_string(&log).unwrap_or_default();
             if told.contains("ACCEPT") { Ok(()) } else { Err(told) }
@@ -100,15 +106,15 @@ impl OpensslOcspProcess {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ocsp_responder_named_in_certificate_is_queried() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = TestCa::new(folder.path(), "server");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let server = TestCa::new(dir.path(), "server");
     let (cluster, addresses) = start_with_certificate_registry(&server.issue("node")).await;
-    let (authority, prove, _) = create_openssl_pki(folder.path());
+    let (authority, prove, _) = create_openssl_pki(dir.path());
     register_ca(&cluster, &authority, prove, true).await;
     let port = ports::reserve_consecutive(1);
     let issue = |name: &str| {
         let run = |arguments: &str| {
-            let output = Command::new("openssl").args(arguments.split(' ')).current_dir(folder.path()).output();
+            let output = Command::new("openssl").args(arguments.split(' ')).current_dir(dir.path()).output();
             assert!(output.expect("openssl must be installed").status.success(), "{arguments}");
         };
         run(&format!(
@@ -117,22 +123,24 @@ async fn ocsp_responder_named_in_certificate_is_queried() {
         run(&format!(
             "x509 -req -in {name}.csr -CA root.pem -CAkey root.key -CAcreateserial -copy_extensions copy -days 1 -out {name}.pem"
         ));
-        IssuedCertificate { cert: folder.path().join(format!("{name}.pem")), key: folder.path().join(format!("{name}.key")) }
+        IssuedCertificate { cert: dir.path().join(format!("{name}.pem")), key: dir.path().join(format!("{name}.key")) }
     };
     let [good, revoked, unasked] = ["good", "revoked", "unasked"].map(issue);
     let client = |device: &IssuedCertificate| server.client_config(&TLS13, Some(device));
-    try_connect_device(addresses[0], &client(&unasked), "unasked").await.expect("nobody can say that it was revoked");
-    let responder = OpensslOcspProcess::start(folder.path(), port, &good.cert, false).await;
-    try_connect_device(addresses[0], &client(&good), "good").await.expect("it was not");
+    try_connect_device(addresses[0], &client(&unasked), "unasked")
+        .await
+        .expect("certificate was refused while the responder is down");
+    let responder = OpensslOcspProcess::start(dir.path(), port, &good.cert, false).await;
+    try_connect_device(addresses[0], &client(&good), "good").await.expect("valid certificate was refused");
     drop(responder);
-    let _responder = OpensslOcspProcess::start(folder.path(), port, &revoked.cert, true).await;
+    let _responder = OpensslOcspProcess::start(dir.path(), port, &revoked.cert, true).await;
     assert!(try_connect_device(addresses[1], &client(&revoked), "revoked").await.is_err());
-    let event = until("it is told", HANG_TIMEOUT, || async {
+    let event = until("subscribers get the deletion", HANG_TIMEOUT, || async {
         let events = cluster.nodes[0].api().events_after(0).await;
         let found = events.iter().rfind(|event| event["event"] == "certificate.rejected").cloned();
         found.ok_or_else(|| format!("{events:?}"))
     })
     .await;
     assert_eq!((&event["status"], &event["commonName"]), (&json!("revoked"), &json!("revoked")));
-    try_connect_device(addresses[0], &client(&good), "good").await.expect("the answer counts for a while");
+    try_connect_device(addresses[0], &client(&good), "good").await.expect("cached OCSP response was not used");
 }

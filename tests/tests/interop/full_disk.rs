@@ -1,4 +1,4 @@
-//! One client fills the disks of all nodes: it is refused in time, and nobody else is.
+//! A client that fills the disks of all nodes is refused before they are full, while other clients are still served.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -6,9 +6,9 @@ use std::time::Duration;
 use rollcall_chaos::disk::SmallDisk;
 use rollcall_proto::packet::{Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{events_of_client, event_summary};
+use rollcall_tests::events::{event_summary, events_of_client};
 use rollcall_tests::patience::until;
 
 use crate::PROFILE;
@@ -23,7 +23,7 @@ fn retained_message(number: usize, payload: &[u8]) -> Publish {
     Publish { retain: true, ..new_publish(format!("r/{number:05}"), payload, QoS::AtLeastOnce) }
 }
 
-/// What a client does that has nothing to do with it.
+/// Asserts that an unrelated client can connect, subscribe and publish at QoS 0.
 async fn assert_other_clients_are_served(cluster: &TestCluster, round: usize) {
     let node = cluster.nodes[round % 3].mqtt();
     let options = ClientOptions::new([Version::V5, Version::V311][round % 2], format!("other-{round}")).persistent();
@@ -34,24 +34,24 @@ async fn assert_other_clients_are_served(cluster: &TestCluster, round: usize) {
     client.disconnect().await;
 }
 
-/// At QoS 0 nobody can be told that a message cannot be kept.
+/// A QoS 0 publisher cannot be refused, so a retained message that cannot be stored still reaches live subscribers.
 async fn assert_qos_0_is_still_delivered(cluster: &TestCluster) {
     let mut listener = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("listener")).await;
     listener.subscribe("shown", QoS::AtMostOnce).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v311("at-most-once")).await;
-    let shown = Publish { retain: true, ..new_publish("shown", "now", QoS::AtMostOnce) };
-    publisher.publish_with(shown).await;
+    let message = Publish { retain: true, ..new_publish("shown", "now", QoS::AtMostOnce) };
+    publisher.publish_with(message).await;
     assert_eq!(listener.next_message(HANG_TIMEOUT).await.payload, "now");
 }
 
-/// What its client had published before waits for room, and will not get any.
+/// Asserts that a DISCONNECT is processed although the publish before it waits for disk space that never comes.
 async fn assert_disconnect_is_processed(cluster: &TestCluster) {
     let options = ClientOptions::v311("leaver").will("left", b"without a word");
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
     client.publish_without_waiting("stored", b"for later").await;
-    client.send_raw(&[0xE0, 0]).await.expect("DISCONNECT is sent");
+    client.send_raw(&[0xE0, 0]).await.expect("failed to send DISCONNECT");
     RawClient::connect(cluster.nodes[1].mqtt(), &options).await.disconnect().await;
-    let events = until("both have ended", HANG_TIMEOUT, || async {
+    let events = until("both connections have ended", HANG_TIMEOUT, || async {
         let events = events_of_client(&cluster.nodes[1].api().events_after(0).await, "leaver");
         if events.len() == 4 { Ok(events) } else { Err(format!("{events:?}")) }
     })
@@ -67,14 +67,14 @@ async fn client_filling_disks_is_refused_while_others_are_served() {
         .start_customized(3, &["inbox.memory=32MiB"], |spec| {
             disks
                 .lock()
-                .expect("nobody panicked")
+                .expect("mutex poisoned")
                 .push(SmallDisk::mount(&spec.data_dir, DISK_SIZE_MIB).expect("mounting a small disk needs root"));
         })
         .await;
-    // They go before the folder that they are in.
-    let disks = disks.into_inner().expect("nobody panicked");
-    let asleep = ClientOptions::v5("asleep").persistent();
-    let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &asleep).await;
+    // Declared after the cluster, so that the disks are unmounted before its directory is removed.
+    let disks = disks.into_inner().expect("mutex poisoned");
+    let offline = ClientOptions::v5("asleep").persistent();
+    let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &offline).await;
     subscriber.subscribe("stored", QoS::AtLeastOnce).await;
     subscriber.disconnect().await;
     let filler = ClientOptions::v5("filler");
@@ -92,7 +92,7 @@ async fn client_filling_disks_is_refused_while_others_are_served() {
     }
     assert!((100..MAX_MESSAGES).contains(&kept.len()), "{} were kept", kept.len());
     assert!(cluster.nodes[0].api().metric("rollcall_messages_dropped_total{reason=\"disk_low\"}").await > 0.0);
-    // Others fill one of the disks as well, so that no snapshot makes enough room.
+    // Also fill one disk from outside, so that no snapshot frees enough space.
     disks[2].fill(8 << 20);
     until("the node sees that its disk is low", HANG_TIMEOUT, || async {
         if cluster.nodes[2].api().metric("rollcall_disk_low").await > 0.0 { Ok(()) } else { Err("not yet".to_owned()) }
@@ -108,7 +108,7 @@ async fn client_filling_disks_is_refused_while_others_are_served() {
     }
     let stored = client.publish_with(new_publish("stored", "for later", QoS::AtLeastOnce)).await;
     assert_eq!(stored, ReasonCode::QuotaExceeded);
-    // A 3.1.1 client cannot be told: it waits.
+    // A 3.1.1 PUBACK cannot carry a refusal, so the client waits.
     let mut held = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v311("held")).await;
     held.publish_without_waiting("stored", b"for later").await;
     assert!(matches!(held.receive(Duration::from_secs(1)).await, Received::TimedOut));
@@ -127,9 +127,9 @@ async fn client_filling_disks_is_refused_while_others_are_served() {
         client.publish_with(retained_message(*number, b"")).await;
     }
     let client = tokio::sync::Mutex::new(client);
-    until("there is room again", SPACE_RECLAIM_TIMEOUT, || async {
+    until("space is available again", SPACE_RECLAIM_TIMEOUT, || async {
         match client.lock().await.publish_with(retained_message(0, PAYLOAD)).await {
-            ReasonCode::QuotaExceeded => Err("it is refused".to_owned()),
+            ReasonCode::QuotaExceeded => Err("the publish is still refused".to_owned()),
             _ => Ok(()),
         }
     })

@@ -5,18 +5,18 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
-use rollcall_tests::events::{u64_field, event_summary, string_field};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_tests::events::{event_summary, string_field, u64_field};
 use rollcall_tests::external::{RunningProgram, line_buffered_command};
 use rollcall_tests::http::ApiClient;
 use rollcall_tests::ports;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// `mosquitto_sub -v` prints the topic, a blank, the payload.
+/// Parses a line of `mosquitto_sub -v`: the topic, a space, and the JSON payload.
 fn parse_event_line(line: &str) -> (String, Value) {
-    let (topic, payload) = line.split_once(' ').expect("topic and payload");
-    (topic.to_owned(), serde_json::from_str(payload).expect("an event is JSON"))
+    let (topic, payload) = line.split_once(' ').expect("expected topic and payload");
+    (topic.to_owned(), serde_json::from_str(payload).expect("event is not valid JSON"))
 }
 
 async fn next_event_of(subscriber: &mut RunningProgram, client_id: &str) -> (String, Value) {
@@ -25,17 +25,17 @@ async fn next_event_of(subscriber: &mut RunningProgram, client_id: &str) -> (Str
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_show_connect_takeover_and_kick() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
     let first = ports::reserve_consecutive(9);
     let mut dev = tokio::process::Command::new(rollcall_binary());
-    dev.arg("dev").arg("--data-dir").arg(folder.path()).stdin(Stdio::null()).kill_on_drop(true);
+    dev.arg("dev").arg("--data-dir").arg(dir.path()).stdin(Stdio::null()).kill_on_drop(true);
     for (flag, port) in [("--mqtt-port", first), ("--http-port", first + 3), ("--rpc-port", first + 6)] {
         dev.arg(flag).arg(port.to_string());
     }
     let mut dev = RunningProgram::start(dev);
     dev.wait_for_line("ready: 3 nodes", Duration::from_secs(30)).await;
     for node in 0..3 {
-        ApiClient::new(first + 3 + node).check_ready().await.expect("what dev says is so");
+        ApiClient::new(first + 3 + node).check_ready().await.expect("node is not ready although dev reported it");
     }
     // -d prints the SUBACK, after which nothing is missed.
     let watch = ["-h", "127.0.0.1", "-p", &first.to_string(), "-d", "-v", "-t", "$events/#"];
@@ -47,7 +47,10 @@ async fn events_show_connect_takeover_and_kick() {
     let mut older = RawClient::connect(node(1), &ClientOptions::v5("sensor")).await;
     let (topic, connected) = next_event_of(&mut subscriber, "sensor").await;
     assert_eq!(topic, "$events/client_connected");
-    assert_eq!((event_summary(&connected).as_str(), string_field(&connected, "node")), ("client.connected", name(1).as_str()));
+    assert_eq!(
+        (event_summary(&connected).as_str(), string_field(&connected, "node")),
+        ("client.connected", name(1).as_str())
+    );
     for field in ["clean_start", "connected_at", "keepalive", "proto_ver", "timestamp", "username"] {
         assert!(connected.get(field).is_some(), "{field} is missing: {connected}");
     }
@@ -65,16 +68,19 @@ async fn events_show_connect_takeover_and_kick() {
 
     assert!(ApiClient::new(first + 3).kick("sensor").await.status().is_success());
     let (_, kicked) = next_event_of(&mut subscriber, "sensor").await;
-    assert_eq!((event_summary(&kicked).as_str(), string_field(&kicked, "node")), ("client.disconnected(kicked)", name(2).as_str()));
+    assert_eq!(
+        (event_summary(&kicked).as_str(), string_field(&kicked, "node")),
+        ("client.disconnected(kicked)", name(2).as_str())
+    );
     newer.wait_for_close(HANG_TIMEOUT).await;
     assert_stops_on_sigterm(&mut dev).await;
 }
 
 /// SIGTERM drains and stops the whole cluster.
 async fn assert_stops_on_sigterm(dev: &mut RunningProgram) {
-    let pid = dev.child.id().and_then(|id| Pid::from_raw(id as i32)).expect("it runs");
-    kill_process(pid, Signal::TERM).expect("the signal reaches it");
+    let pid = dev.child.id().and_then(|id| Pid::from_raw(id as i32)).expect("failed to run process");
+    kill_process(pid, Signal::TERM).expect("failed to send SIGTERM");
     let status = tokio::time::timeout(Duration::from_secs(30), dev.child.wait()).await;
-    let status = status.expect("rollcall dev stops when asked").expect("a status");
+    let status = status.expect("timed out waiting for rollcall dev to stop").expect("failed to get status");
     assert!(status.success(), "{status}");
 }

@@ -1,11 +1,12 @@
-//! The data directories of three nodes that a release wrote, and what its lists returned before it was killed.
+//! Opens the data directories of three nodes that a release wrote, and compares the API's lists with what that release
+//! returned.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 use rollcall_proto::packet::{Packet, PacketId, QoS};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, ack};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{command, run_successfully};
 use rollcall_tests::patience::until;
@@ -36,11 +37,11 @@ fn is_superset(new: &Value, old: &Value) -> bool {
     }
 }
 
-async fn start_on_data_dirs(folder: &Path) -> TestCluster {
+async fn start_on_data_dirs(dir: &Path) -> TestCluster {
     let addresses = RPC_PORTS.map(|port| format!("127.0.0.1:{port}"));
     TestCluster::start_customized(3, &[], |spec| {
-        let index: usize = spec.name.trim_start_matches("node-").parse().expect("a node's number");
-        spec.data_dir = folder.join(&spec.name);
+        let index: usize = spec.name.trim_start_matches("node-").parse().expect("invalid node name");
+        spec.data_dir = dir.join(&spec.name);
         spec.settings.push(format!("node.data_dir={}", spec.data_dir.display()));
         spec.settings.push(format!("cluster.rpc_bind={}", addresses[index]));
         spec.settings.push(format!("cluster.peers={}", addresses.join(",")));
@@ -50,12 +51,12 @@ async fn start_on_data_dirs(folder: &Path) -> TestCluster {
 
 async fn resume_session(node: SocketAddr, client_id: &str) -> RawClient {
     let options = ClientOptions::v5(client_id).persistent();
-    let (client, connack) = RawClient::try_connect(node, &options).await.expect("a CONNACK");
+    let (client, connack) = RawClient::try_connect(node, &options).await.expect("no CONNACK received");
     assert!(connack.session_present, "{client_id}: {connack:?}");
     client
 }
 
-/// Takes the messages that wait for a session, and returns their payloads.
+/// Receives the messages that are queued for a session, and returns their payloads.
 async fn drain_queued_payloads(node: SocketAddr, client_id: &str) -> Vec<String> {
     let mut client = resume_session(node, client_id).await;
     client.subscribe("marker", QoS::AtLeastOnce).await;
@@ -68,7 +69,7 @@ async fn drain_queued_payloads(node: SocketAddr, client_id: &str) -> Vec<String>
 
 async fn assert_messages_are_kept(cluster: &TestCluster, lists: &Value) {
     let node = cluster.nodes[1].mqtt();
-    let retained = cluster.nodes[1].api().get("retained?limit=1000").await.expect("the retained messages");
+    let retained = cluster.nodes[1].api().get("retained?limit=1000").await.expect("failed to list retained messages");
     assert_eq!(retained["items"].as_array().map(Vec::len), Some(50));
 
     // Every third of these sessions has subscribed at QoS 0, so nothing waits for it.
@@ -85,7 +86,7 @@ async fn assert_messages_are_kept(cluster: &TestCluster, lists: &Value) {
 
     let mut writer = resume_session(node, "writer").await;
     for id in [292, 294, 296, 298, 300].into_iter().filter_map(PacketId::new) {
-        writer.send(&Packet::PubRel(ack(id))).await.expect("PUBREL is sent");
+        writer.send(&Packet::PubRel(ack(id))).await.expect("failed to send PUBREL");
         assert_eq!(writer.pubcomp(id).await.reason, ReasonCode::Success, "the QoS 2 exchange {id:?} is still open");
     }
 }
@@ -97,18 +98,18 @@ async fn every_released_data_directory_opens_with_all_contents() {
         for port in RPC_PORTS.into_iter().chain([WEBHOOK_PORT]) {
             TcpListener::bind(("127.0.0.1", port)).unwrap_or_else(|error| panic!("port {port} must be free: {error}"));
         }
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         let mut tar = command("tar", &["-xJf"]);
-        tar.arg(&archive).arg("-C").arg(folder.path());
+        tar.arg(&archive).arg("-C").arg(dir.path());
         run_successfully(tar).await;
 
-        let cluster = start_on_data_dirs(folder.path()).await;
+        let cluster = start_on_data_dirs(dir.path()).await;
         let lists = read_json(&archive.with_extension("").with_extension("json"));
         let api = cluster.nodes[0].api();
-        for (path, old) in lists.as_object().expect("lists by their paths") {
+        for (path, old) in lists.as_object().expect("expected an object of lists by path") {
             // A page's `seq` is the end of the event log, which grows when the sinks reconnect.
             let mut old = old.clone();
-            old.as_object_mut().expect("a page").remove("seq");
+            old.as_object_mut().expect("failed to get page").remove("seq");
             until(&format!("{path} is as before"), HANG_TIMEOUT, || async {
                 let new = api.get(path).await?;
                 if is_superset(&new, &old) { Ok(()) } else { Err(format!("{new}\ninstead of\n{old}")) }

@@ -21,7 +21,7 @@ fn assert_none_removed(old: &BTreeSet<String>, new: &BTreeSet<String>) {
 
 async fn run_rollcall(arguments: &[&str]) -> String {
     let output = run_successfully(command(&rollcall_binary().display().to_string(), arguments)).await;
-    String::from_utf8(output.stdout).expect("UTF-8")
+    String::from_utf8(output.stdout).expect("invalid UTF-8")
 }
 
 fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -79,15 +79,15 @@ fn http_interface(document: &Value) -> BTreeSet<String> {
 async fn every_released_route_parameter_and_field_exists() {
     let old = read_json(&released_path("openapi.json"));
     let cluster = TestCluster::start(1).await;
-    let new = cluster.nodes[0].api().get("openapi.json").await.expect("the OpenAPI document");
+    let new = cluster.nodes[0].api().get("openapi.json").await.expect("failed to get OpenAPI document");
     assert_none_removed(&with_corrections(http_interface(&old)), &http_interface(&new));
 }
 
 /// The released document gave `health.state` the values of a firmware upgrade, which the route never returned.
 fn with_corrections(mut released: BTreeSet<String>) -> BTreeSet<String> {
     let entry = |value| format!("get /api/v1/cluster 200 application/json .health.state = \"{value}\"");
-    for wrong in ["told", "upgrading", "succeeded", "failed"] {
-        released.remove(&entry(wrong));
+    for invalid in ["told", "upgrading", "succeeded", "failed"] {
+        released.remove(&entry(invalid));
     }
     released.extend(["serving", "impaired", "not_serving"].map(entry));
     released
@@ -96,7 +96,7 @@ fn with_corrections(mut released: BTreeSet<String>) -> BTreeSet<String> {
 #[tokio::test]
 async fn every_released_configuration_key_is_accepted() {
     run_rollcall(&["config", "--config", &released_path("config.toml").display().to_string()]).await;
-    let new = serde_json::from_str(&run_rollcall(&["config", "--schema"]).await).expect("a JSON Schema");
+    let new = serde_json::from_str(&run_rollcall(&["config", "--schema"]).await).expect("invalid JSON Schema");
     assert_none_removed(&schema_fields(&read_json(&released_path("config.schema.json"))), &schema_fields(&new));
 }
 
@@ -143,7 +143,7 @@ fn parse_help(command: &str, help: &str) -> BTreeSet<String> {
 #[tokio::test]
 async fn every_released_command_and_flag_exists() {
     for file in files_ending_with(&released_path("help"), ".txt") {
-        let name = file.file_stem().and_then(|stem| stem.to_str()).expect("a file name");
+        let name = file.file_stem().and_then(|stem| stem.to_str()).expect("invalid file name");
         let mut arguments: Vec<&str> = name.splitn(2, '-').filter(|word| *word != "rollcall").collect();
         arguments.push("--help");
         assert_none_removed(&parse_help(name, &read_text(&file)), &parse_help(name, &run_rollcall(&arguments).await));

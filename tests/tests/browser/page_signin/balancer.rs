@@ -1,4 +1,4 @@
-//! A load balancer that sends each request to another node than the one before.
+//! An HTTP load balancer that sends each request to the next node.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -26,11 +26,11 @@ pub struct RoundRobinBalancer {
 }
 
 impl RoundRobinBalancer {
-    /// It has an address before it has nodes, because they are told this address when they start.
+    /// Starts listening without any nodes, because the nodes need the balancer's URL in their configuration.
     pub async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
-        let http = Client::builder().redirect(Policy::none()).build().expect("an HTTP client");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to get a port");
+        let url = format!("http://{}", listener.local_addr().expect("failed to get local address"));
+        let http = Client::builder().redirect(Policy::none()).build().expect("failed to build HTTP client");
         let state = Arc::new(BalancerState { http, nodes: OnceLock::new(), request_count: AtomicUsize::new(0) });
         let router = Router::new().fallback(forward_request).with_state(state.clone());
         tokio::spawn(async move { axum::serve(listener, router).await });
@@ -38,10 +38,10 @@ impl RoundRobinBalancer {
     }
 
     pub fn set_nodes(&self, nodes: Vec<String>) {
-        self.state.nodes.set(nodes).expect("it has none yet");
+        self.state.nodes.set(nodes).expect("nodes are set only once");
     }
 
-    /// How many requests there were.
+    /// Returns the number of requests forwarded so far.
     pub fn request_count(&self) -> usize {
         self.state.request_count.load(Ordering::Relaxed)
     }
@@ -55,14 +55,14 @@ async fn forward_request(State(state): State<Arc<BalancerState>>, request: Reque
     for name in [header::CONNECTION, header::CONTENT_LENGTH, header::TRANSFER_ENCODING] {
         parts.headers.remove(name);
     }
-    parts.headers.insert("x-forwarded-for", "203.0.113.7".parse().expect("a value"));
+    parts.headers.insert("x-forwarded-for", "203.0.113.7".parse().expect("invalid header value"));
     let url = format!("{node}{}", parts.uri.path_and_query().map_or("/", |path| path.as_str()));
-    let answer = state.http.request(parts.method, url).headers(parts.headers).body(body).send().await;
-    let Ok(answer) = answer else { return StatusCode::BAD_GATEWAY.into_response() };
+    let reply = state.http.request(parts.method, url).headers(parts.headers).body(body).send().await;
+    let Ok(reply) = reply else { return StatusCode::BAD_GATEWAY.into_response() };
     let mut response = Response::new(Body::empty());
-    *response.status_mut() = answer.status();
-    *response.headers_mut() = answer.headers().clone();
+    *response.status_mut() = reply.status();
+    *response.headers_mut() = reply.headers().clone();
     response.headers_mut().remove(header::TRANSFER_ENCODING);
-    *response.body_mut() = Body::from_stream(answer.bytes_stream());
+    *response.body_mut() = Body::from_stream(reply.bytes_stream());
     response
 }

@@ -1,5 +1,4 @@
-//! A small provider of OpenID Connect on this machine: discovery, keys that change, a login form, and tokens for who has the right
-//! code and the verifier that belongs to it.
+//! A mock OpenID Connect provider with discovery, key rotation, a login form and the authorization code flow with PKCE.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,19 +19,19 @@ use tokio::net::TcpListener;
 
 pub const CLIENT_ID: &str = "rollcall";
 pub const CLIENT_SECRET: &str = "between-us:+%";
-/// Everybody's.
+/// The password of every user.
 pub const USER_PASSWORD: &str = "open sesame";
 
 type Parameters = HashMap<String, String>;
 
-/// What is wrong with the tokens that it makes.
+/// A defect to inject into the ID tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenFault {
     WrongNonce,
     Expired,
-    /// For another program.
+    /// The token is issued for another client.
     WrongAudience,
-    /// Signed with a key that is not the provider's.
+    /// The token is signed with a key that the provider does not publish.
     WrongSignature,
 }
 
@@ -43,14 +42,17 @@ struct SigningKey {
 
 impl SigningKey {
     fn new(number: usize) -> Self {
-        Self { id: format!("key-{number}"), key: KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key") }
+        Self {
+            id: format!("key-{number}"),
+            key: KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("failed to read key"),
+        }
     }
 }
 
 struct ProviderState {
     issuer: String,
     signer: Mutex<SigningKey>,
-    /// What was asked for when somebody signed in, by the code that the browser took along.
+    /// The parameters of each authorization request, by the code that was issued for it.
     codes: Mutex<HashMap<String, Parameters>>,
     fault: Mutex<Option<TokenFault>>,
 }
@@ -63,12 +65,20 @@ fn lock<T>(what: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl MockOidcProvider {
-    /// The pages of another site than 127.0.0.1: browsers treat `localhost` so.
+    /// Starts the provider. Its issuer URL uses `localhost`, which browsers treat as a different site than 127.0.0.1.
     pub async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let issuer = format!("http://localhost:{}/realms/plant", listener.local_addr().expect("it is bound").port());
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to get a port");
+        let issuer = format!(
+            "http://localhost:{}/realms/plant",
+            listener.local_addr().expect("failed to get local address").port()
+        );
         let signer = Mutex::new(SigningKey::new(1));
-        let provider = MockOidcProvider(Arc::new(ProviderState { issuer, signer, codes: Mutex::default(), fault: Mutex::default() }));
+        let provider = MockOidcProvider(Arc::new(ProviderState {
+            issuer,
+            signer,
+            codes: Mutex::default(),
+            fault: Mutex::default(),
+        }));
         let pages = Router::new()
             .route("/.well-known/openid-configuration", get(discovery_document))
             .route("/keys", get(jwks))
@@ -84,7 +94,7 @@ impl MockOidcProvider {
         &self.0.issuer
     }
 
-    /// From now on it signs with another key, and does not know the earlier one any more.
+    /// Replaces the signing key. The previous key is no longer published.
     pub fn rotate_key(&self) {
         *lock(&self.0.signer) = SigningKey::new(2);
     }
@@ -96,7 +106,7 @@ impl MockOidcProvider {
     fn id_token(&self, auth_request: &Parameters) -> String {
         let fault = *lock(&self.0.fault);
         let signer = lock(&self.0.signer);
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later").as_secs();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("system clock is before 1970").as_secs();
         let user = auth_request["username"].as_str();
         let groups = match user {
             "ann" => json!(["staff", "mqtt-admins"]),
@@ -116,7 +126,7 @@ impl MockOidcProvider {
         let header = Header { kid: Some(signer.id.clone()), ..Header::new(Algorithm::ES256) };
         let other = SigningKey::new(3);
         let key = if fault == Some(TokenFault::WrongSignature) { &other.key } else { &signer.key };
-        encode(&header, &claims, &EncodingKey::from_ec_der(key.serialized_der())).expect("a token")
+        encode(&header, &claims, &EncodingKey::from_ec_der(key.serialized_der())).expect("failed to get token")
     }
 }
 
@@ -144,7 +154,7 @@ async fn jwks(State(MockOidcProvider(state)): State<MockOidcProvider>) -> Json<V
     )
 }
 
-/// What is wrong with a request to sign in.
+/// Returns the name of the first missing or invalid parameter of an authorization request.
 fn first_invalid_parameter(auth_request: &Parameters) -> Option<&'static str> {
     let is = |name: &str, value: &str| auth_request.get(name).is_some_and(|given| given == value);
     let has = |name: &str| auth_request.get(name).is_some_and(|given| given.len() >= 20);
@@ -161,8 +171,8 @@ fn first_invalid_parameter(auth_request: &Parameters) -> Option<&'static str> {
 }
 
 async fn login_form(Query(auth_request): Query<Parameters>) -> Response {
-    if let Some(wrong) = first_invalid_parameter(&auth_request) {
-        return (StatusCode::BAD_REQUEST, wrong).into_response();
+    if let Some(parameter) = first_invalid_parameter(&auth_request) {
+        return (StatusCode::BAD_REQUEST, parameter).into_response();
     }
     let form = "<!doctype html><html lang=en><title>Plant</title><h1>Plant</h1><form method=post><label>Name <input name=username></label>
         <label>Password <input name=password type=password></label><button>Log in</button></form>";
@@ -177,24 +187,28 @@ async fn sign_in(
     if first_invalid_parameter(&auth_request).is_some() || given["password"] != USER_PASSWORD {
         return StatusCode::FORBIDDEN.into_response();
     }
-    let back = format!("{}?state={}&session_state=1", auth_request["redirect_uri"], auth_request["state"]);
+    let callback_url = format!("{}?state={}&session_state=1", auth_request["redirect_uri"], auth_request["state"]);
     if given["username"] == "nobody" {
-        return Redirect::to(&format!("{back}&error=access_denied&error_description=You+%3Cb%3Eleft%3C/b%3E"))
+        return Redirect::to(&format!("{callback_url}&error=access_denied&error_description=You+%3Cb%3Eleft%3C/b%3E"))
             .into_response();
     }
     let code = format!("{:032x}", rand::random::<u128>());
     auth_request.extend(given);
     lock(&state.codes).insert(code.clone(), auth_request);
-    Redirect::to(&format!("{back}&code={code}")).into_response()
+    Redirect::to(&format!("{callback_url}&code={code}")).into_response()
 }
 
-async fn exchange_code(State(provider): State<MockOidcProvider>, headers: HeaderMap, Form(given): Form<Parameters>) -> Response {
+async fn exchange_code(
+    State(provider): State<MockOidcProvider>,
+    headers: HeaderMap,
+    Form(given): Form<Parameters>,
+) -> Response {
     let refuse = |error: &str| (StatusCode::BAD_REQUEST, Json(json!({ "error": error }))).into_response();
     let expected = format!("Basic {}", BASE64_STANDARD.encode(format!("{CLIENT_ID}:between-us%3A%2B%25")));
-    if headers.get("authorization").is_none_or(|shown| shown != expected.as_str()) {
+    if headers.get("authorization").is_none_or(|header| header != expected.as_str()) {
         return refuse("invalid_client");
     }
-    // A code is good for one time.
+    // A code can be used only once.
     let Some(auth_request) = given.get("code").and_then(|code| lock(&provider.0.codes).remove(code)) else {
         return refuse("invalid_grant");
     };

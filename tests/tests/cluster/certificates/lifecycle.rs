@@ -1,4 +1,6 @@
-//! The life of a device certificate, from an unknown issuer to its revocation. `interop` runs it with certificates from OpenSSL.
+//! The lifecycle of a device certificate, from an unknown issuer to revocation.
+//!
+//! The `interop` target also includes this module, and runs it with certificates from OpenSSL.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -8,8 +10,8 @@ use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::access::wait_for_disconnect_event;
-use rollcall_tests::authority::{TestCa, IssuedCertificate};
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::authority::{IssuedCertificate, TestCa};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::{ports, tunnel};
 use rustls::ClientConfig;
@@ -19,7 +21,7 @@ use serde_json::{Value, json};
 use super::serial_number;
 use crate::PROFILE;
 
-/// Two nodes, with a listener each that asks for the registry's certificates.
+/// Starts two nodes, each with a TLS listener that checks client certificates against the registry.
 pub async fn start_with_certificate_registry(server: &IssuedCertificate) -> (TestCluster, [SocketAddr; 2]) {
     let first = ports::reserve_consecutive(2);
     let addresses = [0, 1].map(|index| SocketAddr::from(([127, 0, 0, 1], first + index)));
@@ -41,15 +43,15 @@ pub async fn start_with_certificate_registry(server: &IssuedCertificate) -> (Tes
 
 pub async fn post(cluster: &TestCluster, path: &str, body: Value) -> (StatusCode, Value) {
     let path = format!("/api/v1/{path}");
-    let answer = cluster.nodes[0].api().request(Method::POST, &path, Some(&body)).await.expect("an answer");
-    (answer.status(), answer.json().await.unwrap_or_default())
+    let response = cluster.nodes[0].api().request(Method::POST, &path, Some(&body)).await.expect("HTTP request failed");
+    (response.status(), response.json().await.unwrap_or_default())
 }
 
 pub fn read_pem(file: &Path) -> String {
-    std::fs::read_to_string(file).expect("it is there")
+    std::fs::read_to_string(file).expect("failed to find file or record")
 }
 
-/// Enters an authority; its serial number.
+/// Registers a CA and returns its serial number. `prove` issues the verification certificate for a registration code.
 pub async fn register_ca(
     cluster: &TestCluster,
     authority: &Path,
@@ -60,27 +62,32 @@ pub async fn register_ca(
     assert_eq!(status, StatusCode::OK, "{code}");
     let body = json!({
         "certificate": read_pem(authority),
-        "verification_certificate": prove(code["code"].as_str().expect("a code")),
+        "verification_certificate": prove(code["code"].as_str().expect("missing code")),
         "automatic_activation": automatic_activation,
     });
     let (status, made) = post(cluster, "ca-certificates", body).await;
     assert_eq!(status, StatusCode::CREATED, "{made}");
-    made["sn"].as_str().expect("a serial number").to_owned()
+    made["sn"].as_str().expect("missing serial number").to_owned()
 }
 
-pub async fn try_connect_device(address: SocketAddr, device: &Arc<ClientConfig>, client_id: &str) -> Result<RawClient, String> {
+pub async fn try_connect_device(
+    address: SocketAddr,
+    device: &Arc<ClientConfig>,
+    client_id: &str,
+) -> Result<RawClient, String> {
     let tunnel = tunnel::tls(address, device.clone()).await;
-    let answered = RawClient::try_connect(tunnel, &ClientOptions::v5(client_id)).await.map_err(|error| error.to_string())?;
-    if answered.1.reason == ReasonCode::Success { Ok(answered.0) } else { Err(format!("{:?}", answered.1.reason)) }
+    let connected =
+        RawClient::try_connect(tunnel, &ClientOptions::v5(client_id)).await.map_err(|error| error.to_string())?;
+    if connected.1.reason == ReasonCode::Success { Ok(connected.0) } else { Err(format!("{:?}", connected.1.reason)) }
 }
 
-/// The next event about a certificate.
+/// Returns the topic and body of the next certificate event.
 async fn next_certificate_event(watcher: &mut RawClient) -> (String, Value) {
     let message = watcher.next_message(HANG_TIMEOUT).await;
-    (message.topic.to_string(), serde_json::from_slice(&message.payload).expect("JSON"))
+    (message.topic.to_string(), serde_json::from_slice(&message.payload).expect("invalid JSON"))
 }
 
-/// From an unknown chain to a revoked certificate.
+/// Takes `device` through rejection, registration, activation and revocation, and checks the event of each step.
 pub async fn check_certificate_lifecycle(
     cluster: &TestCluster,
     addresses: [SocketAddr; 2],
@@ -93,7 +100,7 @@ pub async fn check_certificate_lifecycle(
     for topic in ["registered", "rejected", "changed"] {
         watcher.subscribe(&format!("$events/certificate_{topic}"), QoS::AtLeastOnce).await;
     }
-    // One client each: its sessions are resumed where a server allows it.
+    // Reuse one configuration per TLS version, so that TLS sessions are resumed if the server allows it.
     let client = server.client_config(&TLS13, Some(device));
     let older = server.client_config(&TLS12, Some(device));
     let sn = serial_number(&device.cert);
@@ -112,8 +119,9 @@ pub async fn check_certificate_lifecycle(
     for (step, status) in [("registered", "pending_activation"), ("rejected", "pending_activation")] {
         let (topic, event) = next_certificate_event(&mut watcher).await;
         assert_eq!(topic, format!("$events/certificate_{step}"));
-        let [timestamp, seq] = ["timestamp", "seq"].map(|field| event[field].as_u64().expect("a number"));
-        let peer: SocketAddr = event["peerName"].as_str().and_then(|peer| peer.parse().ok()).expect("an address");
+        let [timestamp, seq] = ["timestamp", "seq"].map(|field| event[field].as_u64().expect("expected a number"));
+        let peer: SocketAddr =
+            event["peerName"].as_str().and_then(|peer| peer.parse().ok()).expect("failed to get address");
         let expected = json!({
             "event": format!("certificate.{step}"),
             "timestamp": timestamp,
@@ -128,27 +136,30 @@ pub async fn check_certificate_lifecycle(
         });
         assert_eq!(event, expected);
     }
-    assert!(try_connect_device(addresses[0], &older, "device").await.is_err(), "it waits for an operator");
+    assert!(try_connect_device(addresses[0], &older, "device").await.is_err(), "the certificate is not activated yet");
     assert_eq!(next_certificate_event(&mut watcher).await.1["status"], "pending_activation");
 
     let activate = format!("device-certificates/{sn}/activate");
     assert_eq!(post(cluster, &activate, json!({})).await.0, StatusCode::NO_CONTENT);
     assert_eq!(next_certificate_event(&mut watcher).await.1["status"], "active");
-    let mut online = try_connect_device(addresses[1], &client, "device").await.expect("it is active");
-    let mut second = try_connect_device(addresses[1], &older, "older").await.expect("it is active");
+    let mut online = try_connect_device(addresses[1], &client, "device").await.expect("active certificate was refused");
+    let mut second = try_connect_device(addresses[1], &older, "older").await.expect("active certificate was refused");
     let revoke = format!("device-certificates/{sn}/revoke");
     assert_eq!(post(cluster, &revoke, json!({})).await.0, StatusCode::NO_CONTENT);
     assert_eq!(
-        online.wait_for_close(PROFILE.revocation_deadline()).await.expect("it is told").reason,
+        online.wait_for_close(PROFILE.revocation_deadline()).await.expect("closed without DISCONNECT").reason,
         ReasonCode::NotAuthorized
     );
     second.wait_for_close(PROFILE.revocation_deadline()).await;
     assert_eq!(wait_for_disconnect_event(cluster, "device").await["reason"], "not_authenticated");
     assert_eq!(next_certificate_event(&mut watcher).await.1["status"], "revoked");
     for config in [&client, &older] {
-        assert!(try_connect_device(addresses[1], config, "device").await.is_err(), "also by a session that it knows");
+        assert!(
+            try_connect_device(addresses[1], config, "device").await.is_err(),
+            "a resumed TLS session is refused too"
+        );
         let (topic, event) = next_certificate_event(&mut watcher).await;
         assert_eq!((&*topic, &event["status"]), ("$events/certificate_rejected", &json!("revoked")));
     }
-    assert_eq!(post(cluster, &activate, json!({})).await.0, StatusCode::CONFLICT, "revoked is for good");
+    assert_eq!(post(cluster, &activate, json!({})).await.0, StatusCode::CONFLICT, "revocation is permanent");
 }

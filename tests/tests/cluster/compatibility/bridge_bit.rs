@@ -1,12 +1,11 @@
 //! Clients that connect with the protocol level 0x83 or 0x84, as Mosquitto's bridges do.
 
 use rollcall_proto::packet::{Connect, Publish, QoS, Version};
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
 
 use crate::PROFILE;
 
-/// Payload and RETAIN of the next message.
 async fn next_payload_and_retain(client: &mut RawClient) -> (String, bool) {
     let message = client.next_message(HANG_TIMEOUT).await;
     (String::from_utf8_lossy(&message.payload).into_owned(), message.retain)

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
@@ -11,11 +11,14 @@ use serde_json::{Value, json};
 use super::assert_has_fields;
 use crate::PROFILE;
 
-/// As an editor on Windows saves it. The hash is the salt `9f3a`, then `printf 9f3aexported-secret | sha256sum`.
+/// An API key file with the BOM and CRLF line endings of a Windows editor.
+///
+/// The hash is the salt `9f3a`, followed by the output of `printf 9f3aexported-secret | sha256sum`.
 const API_KEYS_FILE: &str = "\u{feff}boss:b0ss \r\n# others\r\nreader:r3ad:viewer\r\nsender:s3nd:publisher\r\nold:0ld:viewer:expires=1\r\n\
                     exported:$emqx$39663361ac3b918b072092ff946225029edb22fc211af0fd676fa2c87aabb8952690dcac:operator\r\n";
 const USERS_PATH: &str = "v5/authentication/password_based%3Abuilt_in_database/users";
 
+/// An HTTP client whose methods assert the response status and return the body.
 struct EmqxApiClient {
     http: reqwest::Client,
     base: String,
@@ -25,19 +28,25 @@ struct EmqxApiClient {
 
 impl EmqxApiClient {
     fn new(cluster: &TestCluster, node: usize, credentials: &str) -> Self {
-        Self { http: reqwest::Client::new(), base: cluster.nodes[node].api().base().into(), credentials: credentials.into() }
+        Self {
+            http: reqwest::Client::new(),
+            base: cluster.nodes[node].api().base().into(),
+            credentials: credentials.into(),
+        }
     }
 
     async fn send(&self, method: &str, path: &str, body: Value, status: u16) -> Value {
-        let request = self.http.request(method.parse().expect("a method"), format!("{}/api/{path}", self.base));
+        let request =
+            self.http.request(method.parse().expect("invalid HTTP method"), format!("{}/api/{path}", self.base));
         let request = match self.credentials.split_once(':') {
             Some((name, secret)) => request.basic_auth(name, Some(secret)),
             None => request.bearer_auth(&self.credentials),
         };
-        let answer = if body.is_null() { request } else { request.json(&body) }.send().await.expect("an answer");
-        let got = answer.status();
-        let text = answer.text().await.expect("a body");
-        assert_eq!(got, status, "{method} {path} as {}: {text}", self.credentials);
+        let response =
+            if body.is_null() { request } else { request.json(&body) }.send().await.expect("HTTP request failed");
+        let received = response.status();
+        let text = response.text().await.expect("failed to read response body");
+        assert_eq!(received, status, "{method} {path} as {}: {text}", self.credentials);
         serde_json::from_str(&text).unwrap_or_default()
     }
 
@@ -54,9 +63,10 @@ impl EmqxApiClient {
     }
 }
 
+/// Waits until a client with these options is accepted, or refused if `expected` is false.
 async fn wait_for_connect_result(cluster: &TestCluster, options: ClientOptions, expected: bool) {
     let trying = async || {
-        let (_, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &options).await.expect("a CONNACK");
+        let (_, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &options).await.expect("no CONNACK received");
         (ack.reason.is_error() != expected).then_some(()).ok_or(format!("{ack:?}"))
     };
     until(&options.client_id, HANG_TIMEOUT, trying).await;
@@ -64,8 +74,8 @@ async fn wait_for_connect_result(cluster: &TestCluster, options: ClientOptions, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emqx_api_manages_cluster_within_role_and_is_audited() {
-    let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(&file, API_KEYS_FILE).expect("it is written");
+    let file = tempfile::NamedTempFile::new().expect("failed to access file");
+    std::fs::write(&file, API_KEYS_FILE).expect("failed to write file");
     let keys = format!("http.api_keys_file={}", file.path().display());
     let cluster = PROFILE.start_with(3, &["http.token=adm1n", &keys]).await;
     let admin_key = EmqxApiClient::new(&cluster, 0, "boss:b0ss");
@@ -83,8 +93,8 @@ async fn emqx_api_manages_cluster_within_role_and_is_audited() {
         ("API key boss", "block the client spam*: too loud"),
         ("API key reader", "sign in with an API key"),
     ] {
-        let is_it = |change: &Value| change["user"] == user && change["what"] == what;
-        assert!(audit_log["items"].as_array().expect("a list").iter().any(is_it), "{what}: {audit_log}");
+        let is_match = |change: &Value| change["user"] == user && change["what"] == what;
+        assert!(audit_log["items"].as_array().expect("expected a list").iter().any(is_match), "{what}: {audit_log}");
     }
     assert!(cluster.nodes.iter().all(|node| node.log_lines("b0ss").is_empty()));
 }
@@ -97,8 +107,8 @@ async fn check_client_routes(cluster: &TestCluster, admin_key: &EmqxApiClient) {
     let mut fan = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("fan")).await;
     fan.subscribe("$share/fans/air", QoS::AtMostOnce).await;
 
-    let shown = json!({ "node": "node-1", "connected": true, "username": "plant", "recv_msg": 1, "mqueue_len": 0 });
-    assert_has_fields(&admin_key.get("v5/clients/hall%2Fpump", 200).await, &shown);
+    let expected = json!({ "node": "node-1", "connected": true, "username": "plant", "recv_msg": 1, "mqueue_len": 0 });
+    assert_has_fields(&admin_key.get("v5/clients/hall%2Fpump", 200).await, &expected);
     let first = admin_key.get("v5/clients?limit=1", 200).await;
     let second = admin_key.get("v5/clients?limit=1&page=2", 200).await;
     assert_eq!(first["meta"], json!({ "page": 1, "limit": 1, "count": 2, "hasnext": true }));
@@ -136,9 +146,9 @@ async fn check_publish_routes(cluster: &TestCluster) {
     let properties = json!({ "user_properties": { "room": "7" } });
     let binary = json!({ "topic": "news", "payload": "AP8=", "payload_encoding": "base64", "properties": properties });
     assert!(sender.post("v5/publish", binary, 200).await["id"].is_string());
-    let got = reader.next_message(HANG_TIMEOUT).await;
-    assert_eq!((&got.payload[..], got.qos), (&[0, 255][..], QoS::AtMostOnce));
-    assert_eq!(got.properties.expect("properties").user.len(), 1);
+    let received = reader.next_message(HANG_TIMEOUT).await;
+    assert_eq!((&received.payload[..], received.qos), (&[0, 255][..], QoS::AtMostOnce));
+    assert_eq!(received.properties.expect("missing properties").user.len(), 1);
 
     let on = |topic: &str, payload: &str| json!({ "topic": topic, "payload": payload, "qos": 1 });
     sender.post("v5/publish/bulk", json!([on("news", "never"), on("#", "")]), 400).await;
@@ -152,11 +162,11 @@ async fn check_publish_routes(cluster: &TestCluster) {
 async fn check_user_routes(cluster: &TestCluster, admin_key: &EmqxApiClient) {
     let ann = format!("{USERS_PATH}/ann");
     let new = json!({ "user_id": "ann", "password": "first", "is_superuser": true });
-    let shown = json!({ "user_id": "ann", "is_superuser": true });
-    assert_eq!(admin_key.post(USERS_PATH, new.clone(), 201).await, shown);
+    let expected = json!({ "user_id": "ann", "is_superuser": true });
+    assert_eq!(admin_key.post(USERS_PATH, new.clone(), 201).await, expected);
     assert_eq!(admin_key.post(USERS_PATH, new, 409).await["code"], "ALREADY_EXISTS");
     admin_key.send("PUT", &ann, json!({ "password": "second" }), 200).await;
-    assert_eq!(admin_key.get(&format!("{USERS_PATH}?like_user_id=nn"), 200).await["data"], json!([shown]));
+    assert_eq!(admin_key.get(&format!("{USERS_PATH}?like_user_id=nn"), 200).await["data"], json!([expected]));
     wait_for_connect_result(cluster, ClientOptions::v5("a").credentials("ann", "second"), true).await;
     wait_for_connect_result(cluster, ClientOptions::v5("a").credentials("ann", "first"), false).await;
     admin_key.delete(&ann, 204).await;
@@ -205,15 +215,15 @@ async fn check_login(cluster: &TestCluster, file: &Path) {
     let nobody = EmqxApiClient::new(cluster, 0, "nothing");
     let admin = EmqxApiClient::new(cluster, 2, "adm1n");
     nobody.post("v5/login", json!({ "username": "reader", "password": "wrong" }), 401).await;
-    let answer = nobody.post("v5/login", json!({ "username": "reader", "password": "r3ad" }), 200).await;
-    let reader = EmqxApiClient::new(cluster, 2, answer["token"].as_str().expect("a token"));
+    let response = nobody.post("v5/login", json!({ "username": "reader", "password": "r3ad" }), 200).await;
+    let reader = EmqxApiClient::new(cluster, 2, response["token"].as_str().expect("failed to get token"));
     reader.delete("v5/clients/nobody", 403).await;
     reader.get("v1/sessions", 401).await;
 
-    std::fs::write(file, "reader:another\nb0ss\n").expect("it is written");
+    std::fs::write(file, "reader:another\nb0ss\n").expect("failed to write file");
     assert!(admin.post("v1/reload", Value::Null, 422).await["detail"].to_string().contains("line 2"));
     reader.get("v5/clients", 200).await;
-    std::fs::write(file, "reader:another\n").expect("it is written");
+    std::fs::write(file, "reader:another\n").expect("failed to write file");
     admin.post("v1/reload", Value::Null, 200).await;
     assert_eq!(reader.get("v5/clients", 401).await["code"], "BAD_TOKEN");
 }

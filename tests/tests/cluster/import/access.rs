@@ -1,4 +1,4 @@
-//! Who can connect to a node that runs with an imported configuration, and what they can do.
+//! Authentication and authorization on a node that runs with an imported configuration.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -14,7 +14,7 @@ use ring::pbkdf2::{PBKDF2_HMAC_SHA512, derive};
 use rollcall_proto::packet::QoS::AtMostOnce;
 use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, may_publish, user_options};
 use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::import::{LegacyHost, assert_contains_all, section_under, can_connect, free_address};
+use rollcall_tests::import::{LegacyHost, assert_contains_all, can_connect, free_address, section_under};
 use rollcall_tests::tunnel;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -22,8 +22,8 @@ use tokio::net::TcpListener;
 const IMPORT_COMMAND: &str = "rollcall import mosquitto mosquitto.conf --write out";
 
 async fn serve(router: Router) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("it is bound");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to get a port");
+    let address = listener.local_addr().expect("failed to get local address");
     tokio::spawn(async move { axum::serve(listener, router).await });
     address
 }
@@ -33,7 +33,7 @@ fn go_auth_hash() -> String {
     let mut hash = [0; 64];
     derive(
         PBKDF2_HMAC_SHA512,
-        NonZeroU32::new(100).expect("not zero"),
+        NonZeroU32::new(100).expect("value is not zero"),
         b"sixteen bytes...",
         PASSWORD.as_bytes(),
         &mut hash,
@@ -124,7 +124,10 @@ async fn go_auth_acl_file_keeps_its_semantics() {
     );
     let plugin = "auth_plugin go-auth.so\nauth_opt_backends files, mysql\nauth_opt_files_password_path pw\nauth_opt_files_acl_path acl";
     machine.write("mosquitto.conf", &format!("listener {} 127.0.0.1\n{plugin}", address.port()));
-    assert_contains_all(section_under(&machine.run(IMPORT_COMMAND).await, "LEFT OUT"), &["mysql: its users cannot connect"]);
+    assert_contains_all(
+        section_under(&machine.run(IMPORT_COMMAND).await, "LEFT OUT"),
+        &["mysql: its users cannot connect"],
+    );
     let _node = machine.start_in_place(&[]).await;
     for (name, allowed) in [("ann", ["everybody/ann", "plant/1"]), ("bob", ["everybody/bob"; 2])] {
         let mut client = RawClient::connect(address, &user_options(name)).await;
@@ -166,9 +169,10 @@ async fn dynamic_security_on_one_listener_does_not_restrict_another() {
 #[tokio::test]
 async fn revoked_permission_applies_immediately_when_emqx_cache_is_disabled() {
     let allows = Arc::new(AtomicBool::new(true));
-    let answer = allows.clone();
-    let decide =
-        move || async move { Json(json!({ "result": if answer.load(Ordering::SeqCst) { "allow" } else { "deny" } })) };
+    let is_allowed = allows.clone();
+    let decide = move || async move {
+        Json(json!({ "result": if is_allowed.load(Ordering::SeqCst) { "allow" } else { "deny" } }))
+    };
     let server = serve(Router::new().route("/acl", post(decide))).await;
     let machine = LegacyHost::new();
     let address = free_address();

@@ -1,8 +1,8 @@
-//! Settings and damaged exports of EMQX 5. `interop` imports an export with tables.
+//! Importing EMQX 5 settings, and corrupt exports. `interop` imports an export with tables.
 
 use std::fs;
 
-use rollcall_tests::import::{LegacyHost, assert_contains_all, section_under, documented_commands, free_address};
+use rollcall_tests::import::{LegacyHost, assert_contains_all, documented_commands, free_address, section_under};
 
 #[tokio::test]
 async fn http_and_jwt_backends_are_imported_and_unsupported_rules_deny() {
@@ -16,7 +16,10 @@ async fn http_and_jwt_backends_are_imported_and_unsupported_rules_deny() {
          headers {authorization = "Basic hunter2"}, body {name = "${username}"}}]"#;
     machine.write("emqx.conf", chain);
     let printed = machine.run("rollcall import emqx emqx-export.tar.gz --with emqx.conf --write out").await;
-    assert_contains_all(section_under(&printed, "LEFT OUT"), &["denies everything in its place", "what it ignores is denied"]);
+    assert_contains_all(
+        section_under(&printed, "LEFT OUT"),
+        &["denies everything in its place", "what it ignores is denied"],
+    );
     assert!(!printed.contains("hunter2"), "{printed}");
     let expected = [
         "default = \"deny\"",
@@ -41,7 +44,10 @@ async fn included_files_are_read_in_place() {
         "include \"conf.d/mqtt.conf\"\nmqtt { include required(\"/gone/qos.conf\") }\ninclude \"optional.conf\"",
     );
     machine.write("etc/conf.d/mqtt.conf", "mqtt.max_clientid_len = 77");
-    assert_contains_all(&machine.run_expecting_error(IMPORT_COMMAND).await, &["include /gone/qos.conf", "add it with --with"]);
+    assert_contains_all(
+        &machine.run_expecting_error(IMPORT_COMMAND).await,
+        &["include /gone/qos.conf", "add it with --with"],
+    );
     machine.write("copy/qos.conf", "max_qos_allowed = 1");
     let printed = machine.run(&format!("{IMPORT_COMMAND} --with copy/qos.conf")).await;
     assert_contains_all(section_under(&printed, "ALLOWS MORE"), &["include optional.conf"]);
@@ -98,8 +104,8 @@ async fn corrupt_export_is_reported_and_nothing_is_written() {
         assert_contains_all(&machine.run_expecting_error(&import).await, &[expected]);
     }
     let archive = machine.path("emqx-export.tar.gz");
-    let whole = fs::read(&archive).expect("the archive");
-    fs::write(&archive, &whole[..whole.len() - 5]).expect("the archive is truncated");
+    let whole = fs::read(&archive).expect("failed to read archive");
+    fs::write(&archive, &whole[..whole.len() - 5]).expect("failed to truncate archive");
     assert_contains_all(&machine.run_expecting_error(&import).await, &["not a complete .tar.gz"]);
     assert!(!machine.path("etc").exists());
 }

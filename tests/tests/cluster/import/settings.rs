@@ -1,4 +1,4 @@
-//! What the table says about Mosquitto's settings, and what happens with wrong ones.
+//! The import report for Mosquitto's settings, and the errors for invalid ones.
 
 use rollcall_tests::access::BCRYPT_HASH;
 use rollcall_tests::authority::TestCa;
@@ -22,13 +22,20 @@ async fn report_lists_every_line_and_no_secret() {
     machine.run(&format!("{IMPORT_COMMAND} --dry-run")).await;
     assert!(!machine.path("out").exists());
     let printed = machine.run(IMPORT_COMMAND).await;
-    (1..=lines.lines().count()).for_each(|number| assert_contains_all(&printed, &[&format!("mosquitto.conf:{number} ")]));
+    (1..=lines.lines().count())
+        .for_each(|number| assert_contains_all(&printed, &[&format!("mosquitto.conf:{number} ")]));
     assert!(!printed.contains("hunter2"), "{printed}");
     assert_contains_all(section_under(&printed, "ALLOWS MORE"), &["clientid_prefixes"]);
     assert_contains_all(section_under(&printed, "LEFT OUT"), &["sys_interval", ":16 listener", "nobody can connect"]);
     let written = machine.read("out/rollcall.toml");
-    assert_contains_all(&written, &["anonymous = false", "default = \"deny\"", "0.0.0.0:9001", "max_bytes = \"32MiB\""]);
-    assert_contains_all(&written, &["[bridges.cloud]", "mqtt://cloud.example.org:1883", "# both 1 \"\" site/7/", "hunter2"]);
+    assert_contains_all(
+        &written,
+        &["anonymous = false", "default = \"deny\"", "0.0.0.0:9001", "max_bytes = \"32MiB\""],
+    );
+    assert_contains_all(
+        &written,
+        &["[bridges.cloud]", "mqtt://cloud.example.org:1883", "# both 1 \"\" site/7/", "hunter2"],
+    );
     assert_contains_all(&written, &["0.0.0.0:1885", "out/users-2", "anonymous = true"]);
     assert!(!written.contains(":1884"), "{written}");
 
@@ -56,8 +63,10 @@ async fn go_auth_http_backend_is_imported() {
 
 #[tokio::test]
 async fn every_documented_directive_has_a_report_row() {
-    let guide = std::fs::read_to_string(workspace_root().join("docs/migration.md")).expect("the guide");
-    let table = guide.split("### Directives").nth(1).and_then(|rest| rest.split("\n#").next()).expect("the section");
+    let guide =
+        std::fs::read_to_string(workspace_root().join("docs/migration.md")).expect("failed to read migration guide");
+    let table =
+        guide.split("### Directives").nth(1).and_then(|rest| rest.split("\n#").next()).expect("section not found");
     let first_cells = table.lines().filter_map(|row| row.strip_prefix("| `")?.split(" | ").next());
     let directives: Vec<_> =
         first_cells.flat_map(|cell| cell.split(", ")).map(|name| name.trim_matches(['`', '*'])).collect();
@@ -67,7 +76,8 @@ async fn every_documented_directive_has_a_report_row() {
     for directive in &directives {
         let lines = format!("listener 1883\nconnection far\naddress far:1883\ntopic a\n{directive} 1");
         machine.write("mosquitto.conf", &lines);
-        let output = machine.command("rollcall import mosquitto mosquitto.conf").output().await.expect("it runs");
+        let output =
+            machine.command("rollcall import mosquitto mosquitto.conf").output().await.expect("failed to run process");
         // A directive that needs a file or another value is known too.
         if output.status.success() {
             let printed = String::from_utf8_lossy(&output.stdout);
@@ -85,7 +95,11 @@ async fn real_world_bridge_settings_are_imported() {
     let bridge = "connection far\naddress far:1883\ntopic # both \"\" \"\"\ntopic $SYS/broker/# OUT 1 \"\" site/ # a comment\n\
         bridge_outgoing_retain false\nnotification_topic state/far\nbridge_insecure true\nremote_password unused";
     machine.write("mosquitto.conf", bridge);
-    assert_eq!(section_under(&machine.run(IMPORT_COMMAND).await, "LEFT OUT").matches("mosquitto.conf").count(), 1, "only the password");
+    assert_eq!(
+        section_under(&machine.run(IMPORT_COMMAND).await, "LEFT OUT").matches("mosquitto.conf").count(),
+        1,
+        "only the password"
+    );
     let expected = [
         "# both 0 \"\"",
         "$SYS/broker/# OUT 1 \"\" site/",
@@ -163,7 +177,7 @@ async fn databases_of_mosquitto_1_6_and_other_architectures_are_read() {
         let chunk = |kind: u8, body: &[u8]| [&[0, 0, 0, kind, 0, 0, 0, body.len() as u8], body].concat();
         let header = b"\0\xB5\0mosquitto db\0\0\0\0\0\0\0".to_vec();
         let database = [header, vec![format], chunk(6, &client), chunk(5, subscription)].concat();
-        std::fs::write(machine.path("mosquitto.db"), database).expect("it is written");
+        std::fs::write(machine.path("mosquitto.db"), database).expect("failed to write file");
         assert_contains_all(&machine.run(IMPORT_COMMAND).await, &["sessions: 1, subscriptions: 1", "stop Mosquitto"]);
     }
 }

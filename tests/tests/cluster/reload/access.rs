@@ -1,11 +1,11 @@
-//! The keys for those who come from other brokers.
+//! Reloading the access keys that exist for compatibility with other brokers.
 
 use std::net::SocketAddr;
 
 use reqwest::{Method, StatusCode};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::access::{delete, put};
-use rollcall_tests::authority::{TestCa, IssuedCertificate};
+use rollcall_tests::authority::{IssuedCertificate, TestCa};
 use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::import::{can_connect, free_address};
 use rollcall_tests::tunnel;
@@ -20,10 +20,10 @@ pub(super) async fn check_forbidden_will_key(fixture: &mut ReloadFixture) {
     assert_eq!(put(&fixture.cluster, "policies/closed", policy).await, StatusCode::CREATED);
     let node = fixture.mqtt();
     let options = ClientOptions::v5("with-will").will("closed", b"gone");
-    let answer = async || RawClient::try_connect(node, &options).await.expect("a CONNACK").1.reason;
-    assert_eq!(answer().await, ReasonCode::NotAuthorized);
+    let connack_reason = async || RawClient::try_connect(node, &options).await.expect("no CONNACK received").1.reason;
+    assert_eq!(connack_reason().await, ReasonCode::NotAuthorized);
     fixture.set(&[("access.forbidden", "\"drop\"")]).await;
-    assert_eq!(answer().await, ReasonCode::Success);
+    assert_eq!(connack_reason().await, ReasonCode::Success);
     fixture.unset(&["access.forbidden"]).await;
     assert!(delete(&fixture.cluster, "policies/closed").await.is_success());
 }
@@ -31,14 +31,15 @@ pub(super) async fn check_forbidden_will_key(fixture: &mut ReloadFixture) {
 pub(super) async fn check_api_keys_file_key(fixture: &mut ReloadFixture) {
     let file = fixture.file.with_extension("keys");
     let api = fixture.cluster.nodes[0].api();
-    std::fs::write(&file, "script:3f9c1e7a5b2d8046\n").expect("the file is written");
+    std::fs::write(&file, "script:3f9c1e7a5b2d8046\n").expect("failed to write file");
     let login = json!({ "username": "script", "password": "3f9c1e7a5b2d8046" });
-    let answer = async || api.request(Method::POST, "/api/v5/login", Some(&login)).await.expect("an answer").status();
+    let login_status =
+        async || api.request(Method::POST, "/api/v5/login", Some(&login)).await.expect("HTTP request failed").status();
     fixture.set(&[("http.token", "\"for-the-keys\"")]).await;
     fixture.api = fixture.cluster.nodes[0].api().with_token("for-the-keys");
-    assert_eq!(answer().await, StatusCode::UNAUTHORIZED);
+    assert_eq!(login_status().await, StatusCode::UNAUTHORIZED);
     fixture.set(&[("http.api_keys_file", &json!(file).to_string())]).await;
-    assert_eq!(answer().await, StatusCode::OK);
+    assert_eq!(login_status().await, StatusCode::OK);
     fixture.unset(&["http.api_keys_file", "http.token"]).await;
     fixture.api = api;
 }
@@ -66,9 +67,9 @@ pub(super) struct MutualTlsListener {
 
 impl MutualTlsListener {
     pub fn new() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let authority = TestCa::new(folder.path(), "ca");
-        MutualTlsListener { address: free_address(), identity: authority.issue("pump"), authority, _dir: folder }
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
+        let authority = TestCa::new(dir.path(), "ca");
+        MutualTlsListener { address: free_address(), identity: authority.issue("pump"), authority, _dir: dir }
     }
 
     pub fn settings(&self) -> [String; 7] {
@@ -92,7 +93,7 @@ impl MutualTlsListener {
 pub(super) async fn check_client_certificate_keys(fixture: &mut ReloadFixture, mutual: &MutualTlsListener) {
     fixture.set(&[("listeners.mutual.tls.username_from", "\"common_name\"")]).await;
     let client = RawClient::connect(mutual.tunnel().await, &ClientOptions::v5("certified")).await;
-    assert_eq!(fixture.api.session("certified").await.expect("a session")["username"], "pump");
+    assert_eq!(fixture.api.session("certified").await.expect("session not found")["username"], "pump");
     client.disconnect().await;
     fixture.set(&[("listeners.mutual.tls.client_cert_authenticates", "false")]).await;
     assert!(!can_connect(mutual.tunnel().await, &ClientOptions::v5("certified")).await);

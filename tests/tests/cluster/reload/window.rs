@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rollcall_proto::packet::{Packet, QoS};
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, ack};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack};
 
 use super::ReloadFixture;
 
@@ -15,9 +15,9 @@ pub(super) async fn check_max_inflight_key(fixture: &mut ReloadFixture) {
     for payload in [b"1", b"2"] {
         publisher.publish("window", payload, QoS::AtLeastOnce).await;
     }
-    let first = subscriber.next_message_without_ack().await.packet_id.expect("a packet id");
+    let first = subscriber.next_message_without_ack().await.packet_id.expect("missing packet id");
     assert_eq!(subscriber.try_next_message(Duration::from_millis(300)).await, None);
-    subscriber.send(&Packet::PubAck(ack(first))).await.expect("it is sent");
+    subscriber.send(&Packet::PubAck(ack(first))).await.expect("failed to send");
     assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload, "2");
     subscriber.disconnect().await;
     publisher.disconnect().await;

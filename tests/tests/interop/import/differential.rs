@@ -1,5 +1,8 @@
-//! Generated configurations, run by the real Mosquitto and by a node that has imported them. The same clients must be able to
-//! connect, publish and receive on both, unless the import's table names the difference.
+//! Differential test of `rollcall import`: generated configurations run on a real Mosquitto and on a node that imported
+//! them.
+//!
+//! The same clients must be able to connect, publish and receive on both, unless the import report names the
+//! difference.
 
 mod generate;
 mod observe;
@@ -21,7 +24,7 @@ const NODE_SETTINGS: &[&str] = &["access.wrong_burst=1000"];
 
 #[derive(Default)]
 struct ComparisonResult {
-    /// How many facts of each kind hold on both brokers, and how many differ as reported.
+    /// How many observations of each kind hold on both brokers, and how many differ as reported.
     counts: BTreeMap<&'static str, usize>,
     failure: Option<String>,
 }
@@ -36,7 +39,7 @@ async fn imported_configurations_behave_like_mosquitto_or_report_difference() {
         passwords.run(&format!("mosquitto_passwd {arguments}")).await;
     }
     let seeds = match std::env::var("ROLLCALL_SEED") {
-        Ok(seed) => vec![seed.parse().expect("a number")],
+        Ok(seed) => vec![seed.parse().expect("expected a number")],
         Err(_) => (0..SCENARIO_COUNT).collect(),
     };
     let runs = stream::iter(&seeds).map(|seed| compare_brokers(*seed, &pki, &passwords));
@@ -65,11 +68,11 @@ async fn compare_brokers(seed: u64, pki: &OpensslPki, passwords: &LegacyHost) ->
     let machine = LegacyHost::new();
     let scenario = ImportScenario::generate(seed, &machine, pki, passwords);
 
-    let far = scenario.start_remote_broker(&machine).await;
+    let remote = scenario.start_remote_broker(&machine).await;
     let mut mosquitto = start_mosquitto(&machine, "mosquitto.conf", &scenario.addresses()).await;
     let expected = observe(&scenario, pki).await;
-    for process in far.into_iter().collect::<Vec<_>>().iter_mut().chain([&mut mosquitto]) {
-        process.kill().await.expect("it ends");
+    for process in remote.into_iter().collect::<Vec<_>>().iter_mut().chain([&mut mosquitto]) {
+        process.kill().await.expect("failed to wait for exit");
     }
 
     let table = machine.run("rollcall import mosquitto mosquitto.conf --write out").await;
@@ -82,7 +85,7 @@ async fn compare_brokers(seed: u64, pki: &OpensslPki, passwords: &LegacyHost) ->
     for fact in expected.union(&actual) {
         let kind = match (expected.contains(fact), actual.contains(fact)) {
             (true, true) => fact.kind,
-            // The opposite fact, that the client connects, is judged instead.
+            // The opposite observation, that the client connects, is compared instead.
             _ if fact.kind == "is refused" => continue,
             (_, is_new) if is_reported(&scenario, fact, is_new, &table) => "differs as reported",
             (_, is_new) => {
@@ -105,7 +108,9 @@ async fn compare_brokers(seed: u64, pki: &OpensslPki, passwords: &LegacyHost) ->
     outcome
 }
 
-/// Whether a row under the right heading explains the difference. `is_new`: only Rollcall allows it.
+/// Returns whether a row under the right heading of the report explains the difference.
+///
+/// `is_new` means that only Rollcall allows the behaviour.
 fn is_reported(scenario: &ImportScenario, fact: &Observation, is_new: bool, table: &str) -> bool {
     let rows = section_under(table, if is_new { "ALLOWS MORE" } else { "DIFFERENT" });
     fact.clients.iter().map(|index| &scenario.clients[*index]).any(|client| {

@@ -5,9 +5,11 @@ use std::fs;
 
 use rollcall_proto::packet::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
 use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::import::{LegacyHost, ADMIN_TOKEN, assert_contains_all, section_under, can_connect, upload_command};
+use rollcall_tests::import::{
+    ADMIN_TOKEN, LegacyHost, assert_contains_all, can_connect, section_under, upload_command,
+};
 use rollcall_tests::tunnel;
 
 fn client_options(client_id: &str, user: &str) -> ClientOptions {
@@ -21,18 +23,22 @@ async fn imported_emqx_keeps_passwords_permissions_and_retained_messages() {
     machine.run("escript tables.escript").await;
     let authority = TestCa::new(&machine.path(""), "authority");
     let issued = authority.issue("localhost");
-    let [cert, key] = [issued.cert, issued.key].map(|path| fs::read_to_string(path).expect("PEM"));
+    let [cert, key] = [issued.cert, issued.key].map(|path| fs::read_to_string(path).expect("failed to read PEM"));
     let tls = format!("listeners.ssl.default.ssl_options {{certfile = {cert:?}, keyfile = \"\"\"~\n{key}~\"\"\"}}\n");
     machine.export_emqx("export", &(tls + include_str!("cluster.hocon")));
 
     let written = machine.write_configuration("emqx").await;
-    assert_contains_all(section_under(&written.0, "TAKEN OVER"), &["users: 4", "block rules: 6", "connect_rate = 500", "\"8MiB\""]);
+    assert_contains_all(
+        section_under(&written.0, "TAKEN OVER"),
+        &["users: 4", "block rules: 6", "connect_rate = 500", "\"8MiB\""],
+    );
     assert_contains_all(section_under(&written.0, "DIFFERENT"), &["acl.conf:2", "acl.conf:3"]);
     let left_out = ["mysql", "tcp.tenant", "acceptors", "rules.alarm", "emqx_psk", "retired", "default password"];
     assert_contains_all(section_under(&written.0, "LEFT OUT"), &left_out);
     assert_contains_all(section_under(&written.0, "ALLOWS MORE"), &["^[0-9]+$", "wildcard_subscription"]);
     assert!(written.0.contains("cloud.example.org") && !written.0.contains("hunter2"));
-    let mut cluster = machine.start(3, &["tls"], &[&format!("http.token={ADMIN_TOKEN}"), "http.operator_token=operator"]);
+    let mut cluster =
+        machine.start(3, &["tls"], &[&format!("http.token={ADMIN_TOKEN}"), "http.operator_token=operator"]);
     let import = upload_command("emqx", &cluster, 1);
     assert_contains_all(&machine.run_expecting_error(&format!("{import} --token operator")).await, &["403"]);
     assert_contains_all(&machine.run(&import).await, &["users: 4 added", "1 expired"]);
@@ -40,17 +46,21 @@ async fn imported_emqx_keeps_passwords_permissions_and_retained_messages() {
     assert_permissions_match(&cluster).await;
     assert_retained_messages_match(&cluster).await;
     let node = &cluster.nodes[0];
-    let tls = node.spec.setting("listeners.tls.bind").and_then(|bind| bind.parse().ok()).expect("a port");
+    let tls = node.spec.setting("listeners.tls.bind").and_then(|bind| bind.parse().ok()).expect("failed to get a port");
     assert!(
-        can_connect(tunnel::tls(tls, authority.client_config(&rustls::version::TLS13, None)).await, &client_options("c", "ann")).await
+        can_connect(
+            tunnel::tls(tls, authority.client_config(&rustls::version::TLS13, None)).await,
+            &client_options("c", "ann")
+        )
+        .await
     );
     for (key, status) in [("script", 200), ("retired", 401)] {
         let request = reqwest::Client::builder()
             .no_proxy()
             .build()
-            .expect("a client")
+            .expect("failed to create client")
             .get(format!("{}/api/v5/nodes", node.api().base()));
-        assert_eq!(request.basic_auth(key, Some("secret")).send().await.expect("an answer").status(), status);
+        assert_eq!(request.basic_auth(key, Some("secret")).send().await.expect("HTTP request failed").status(), status);
     }
 
     machine.save_on_windows(&["export/cluster.hocon", "export/META.hocon"]);
@@ -73,12 +83,14 @@ async fn imported_emqx_keeps_passwords_permissions_and_retained_messages() {
 
 async fn assert_permissions_match(cluster: &TestCluster) {
     let node = cluster.nodes[2].mqtt();
-    let refused =
-        [("c", "banned"), ("c", "gateway"), ("noisy*", "ann"), ("test-1", "ann")].map(|(id, user)| client_options(id, user));
-    for options in refused.into_iter().chain([ClientOptions::v5("c"), ClientOptions::v5("c").credentials("ann", "wrong")]) {
+    let refused = [("c", "banned"), ("c", "gateway"), ("noisy*", "ann"), ("test-1", "ann")]
+        .map(|(id, user)| client_options(id, user));
+    for options in
+        refused.into_iter().chain([ClientOptions::v5("c"), ClientOptions::v5("c").credentials("ann", "wrong")])
+    {
         assert!(!can_connect(node, &options).await, "{} as {:?}", options.client_id, options.username);
     }
-    for (id, user, topic, qos, may) in [
+    for (id, user, topic, qos, is_allowed) in [
         ("noisy-not", "ann", "plant/7", AtLeastOnce, true),
         ("forgiven", "ann", "plant/7", ExactlyOnce, false),
         ("guest", "ann", "plant/7", AtLeastOnce, false),
@@ -88,12 +100,13 @@ async fn assert_permissions_match(cluster: &TestCluster) {
         ("x", "bob", "home/bob/locked", AtLeastOnce, false),
         ("c", "bob", "home/ann/lamp", AtLeastOnce, false),
     ] {
-        let answer = RawClient::connect(node, &client_options(id, user)).await.publish_with(new_publish(topic, "", qos)).await;
-        assert_eq!(!answer.is_error(), may, "{id} as {user}: {topic}");
+        let reason =
+            RawClient::connect(node, &client_options(id, user)).await.publish_with(new_publish(topic, "", qos)).await;
+        assert_eq!(!reason.is_error(), is_allowed, "{id} as {user}: {topic}");
     }
     let mut ann = RawClient::connect(node, &client_options("c", "ann")).await;
-    for (filter, may) in [("plant/+", true), ("plant/7", false), ("state/#", false), ("$events/#", false)] {
-        assert_eq!(!ann.subscribe(filter, AtMostOnce).await.is_error(), may, "{filter}");
+    for (filter, is_allowed) in [("plant/+", true), ("plant/7", false), ("state/#", false), ("$events/#", false)] {
+        assert_eq!(!ann.subscribe(filter, AtMostOnce).await.is_error(), is_allowed, "{filter}");
     }
 }
 
@@ -102,7 +115,7 @@ async fn assert_retained_messages_match(cluster: &TestCluster) {
     bob.subscribe("large", ExactlyOnce).await;
     let large = bob.next_message(HANG_TIMEOUT).await;
     assert!(large.retain && large.qos == AtLeastOnce && large.payload == [&[255; 70_000][..], b"end"].concat());
-    let properties = large.properties.expect("properties");
+    let properties = large.properties.expect("missing properties");
     assert_eq!((properties.content_type.as_deref(), properties.user.len()), (Some("text/plain"), 1));
     assert!(matches!(properties.message_expiry, Some(2_000..=3_001)));
     bob.subscribe("state/#", AtMostOnce).await;

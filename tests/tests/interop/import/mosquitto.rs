@@ -1,4 +1,4 @@
-//! Clients see the same from a cluster as from the Mosquitto whose files it has imported.
+//! A cluster that has imported Mosquitto's files behaves like that Mosquitto towards clients.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -11,10 +11,12 @@ use rollcall_proto::packet::{Publish, SubscribeOptions};
 use rollcall_proto::properties::{PublishProperties, SubscribeProperties};
 use rollcall_tests::access::{delete, put};
 use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::RunningProgram;
-use rollcall_tests::import::{LegacyHost, assert_contains_all, section_under, can_connect, documented_commands, upload_command};
+use rollcall_tests::import::{
+    LegacyHost, assert_contains_all, can_connect, documented_commands, section_under, upload_command,
+};
 use rollcall_tests::patience::until;
 use rollcall_tests::{ports, tunnel};
 use rustix::process::{Pid, Signal, kill_process};
@@ -28,14 +30,14 @@ const MAIN_CONFIG: &str = "etc/mosquitto/mosquitto.conf";
 const LOCAL_CONFIG: &str = "etc/mosquitto/conf.d/local.conf";
 const DATABASE_FILE: &str = "var/lib/mosquitto/mosquitto.db";
 
-/// The configuration of Debian's package, with these lines in `conf.d`.
+/// Copies the configuration of Debian's package, and adds a listener with these lines in `conf.d`.
 fn install_config(lines: &str) -> (LegacyHost, SocketAddr) {
     let machine = LegacyHost::new();
     let port = ports::reserve_consecutive(1);
-    let packaged = fs::read_to_string(format!("/{MAIN_CONFIG}")).expect("the package mosquitto is installed");
+    let packaged = fs::read_to_string(format!("/{MAIN_CONFIG}")).expect("mosquitto must be installed");
     machine.write(MAIN_CONFIG, &packaged.replace(" /", " ROOT/"));
-    for folder in ["etc/mosquitto/conf.d", "run/mosquitto", "var/lib/mosquitto", "var/log/mosquitto"] {
-        machine.write(&format!("{folder}/README"), "Not a configuration.");
+    for dir in ["etc/mosquitto/conf.d", "run/mosquitto", "var/lib/mosquitto", "var/log/mosquitto"] {
+        machine.write(&format!("{dir}/README"), "Not a configuration.");
     }
     machine.write(LOCAL_CONFIG, &format!("user root\nset_tcp_nodelay true\nlistener {port} 127.0.0.1\n{lines}\n"));
     (machine, ([127, 0, 0, 1], port).into())
@@ -80,14 +82,14 @@ fn with_properties(message: Publish) -> Publish {
     Publish { properties: Some(Box::new(properties)), ..message }
 }
 
-/// Without what differs from one delivery to the next.
+/// Formats a message without the parts that differ between deliveries.
 fn normalize_message(message: Publish) -> String {
     let mut properties = message.properties.clone().unwrap_or_default();
     properties.message_expiry = properties.message_expiry.map(|seconds| seconds.div_ceil(1_000));
     format!("{:?}", Publish { packet_id: None, properties: Some(properties), ..message })
 }
 
-/// A Mosquitto with users, rules, TLS, retained messages and sessions, after it was stopped.
+/// Runs a Mosquitto with users, ACLs and TLS, creates retained messages and sessions, and stops it.
 async fn populate_mosquitto() -> (LegacyHost, SocketAddr, TestCa) {
     let (machine, address) = install_config(&format!(
         "allow_anonymous false\npassword_file ROOT/passwd\nacl_file ROOT/acl\nmax_queued_messages 5000\n\
@@ -97,7 +99,7 @@ async fn populate_mosquitto() -> (LegacyHost, SocketAddr, TestCa) {
     let authority = TestCa::new(&machine.path(""), "authority");
     let issued = authority.issue("localhost");
     for (from, to) in [(issued.cert, "tls.crt"), (issued.key, "tls.key")] {
-        fs::rename(from, machine.path(to)).expect("it is moved");
+        fs::rename(from, machine.path(to)).expect("failed to rename file");
     }
     machine.write(
         "acl",
@@ -128,13 +130,13 @@ async fn populate_mosquitto() -> (LegacyHost, SocketAddr, TestCa) {
             Publish { retain: true, ..new_publish(format!("state/{number}"), number.to_string(), AtLeastOnce) };
         hub.publish_with(if number.is_multiple_of(10) { with_properties(message) } else { message }).await;
     }
-    let pid = mosquitto.id().and_then(|id| Pid::from_raw(id as i32)).expect("it runs");
-    kill_process(pid, Signal::TERM).expect("it is told to stop");
-    assert!(mosquitto.wait().await.expect("it ends").success());
+    let pid = mosquitto.id().and_then(|id| Pid::from_raw(id as i32)).expect("failed to run process");
+    kill_process(pid, Signal::TERM).expect("failed to send SIGTERM");
+    assert!(mosquitto.wait().await.expect("failed to wait for exit").success());
     (machine, address, authority)
 }
 
-/// All that the clients get when they come back. They do not subscribe again.
+/// Reconnects the clients without subscribing again, and returns everything that they receive.
 async fn reconnect_and_collect(nodes: &[SocketAddr]) -> Vec<String> {
     let mut hub = RawClient::connect(nodes[0], &hub_options("hub")).await;
     hub.subscribe("state/#", AtMostOnce).await;
@@ -152,18 +154,23 @@ async fn reconnect_and_collect(nodes: &[SocketAddr]) -> Vec<String> {
     }
     let visit = async |number: usize| {
         let connected = RawClient::try_connect(nodes[number % nodes.len()], &device_options(number)).await;
-        let (mut client, answer) = connected.expect("an answer");
-        assert!(answer.session_present, "device-{number}: {answer:?}");
-        let mut got: Vec<_> = client.messages_before(b"end").await.into_iter().map(normalize_message).collect();
-        got.push(format!("{:?}", client.publish_with(new_publish("from/device-2", "", AtLeastOnce)).await.is_error()));
+        let (mut client, connack) = connected.expect("HTTP request failed");
+        assert!(connack.session_present, "device-{number}: {connack:?}");
+        let mut received: Vec<_> = client.messages_before(b"end").await.into_iter().map(normalize_message).collect();
+        received
+            .push(format!("{:?}", client.publish_with(new_publish("from/device-2", "", AtLeastOnce)).await.is_error()));
         client.disconnect().await;
-        got
+        received
     };
     for first in (0..SESSION_COUNT).step_by(10) {
         all.extend(join_all((first..first + 10).map(&visit)).await.concat());
     }
-    for wrong in [ClientOptions::v5("x"), ClientOptions::v5("x").credentials("ann", "bob-secret"), ClientOptions::v5("x").credentials("eve", "x")] {
-        assert!(!can_connect(nodes[0], &wrong).await);
+    for invalid in [
+        ClientOptions::v5("x"),
+        ClientOptions::v5("x").credentials("ann", "bob-secret"),
+        ClientOptions::v5("x").credentials("eve", "x"),
+    ] {
+        assert!(!can_connect(nodes[0], &invalid).await);
     }
     all
 }
@@ -177,39 +184,55 @@ async fn imported_mosquitto_delivers_same_messages_from_cluster() {
     assert_eq!(section_under(&written.0, "ALLOWS MORE"), "");
     let mut mosquitto = start_packaged_mosquitto(&machine, address).await;
     let expected = reconnect_and_collect(&[address]).await;
-    mosquitto.kill().await.expect("it ends without saving");
+    mosquitto.kill().await.expect("failed to kill Mosquitto");
 
-    // The import does not wait for the test, and its node dies when the first sessions are being made.
+    // Run the import in the background, and kill its node while the first sessions are being created.
     let mut cluster = machine.start(3, &["tls"], &[]);
     let mut interrupted = RunningProgram::start(machine.command(&upload_command("mosquitto", &cluster, 2)));
     interrupted.wait_for_line("retained messages: ", HANG_TIMEOUT).await;
     interrupted.wait_for_line(" added, ", 6 * HANG_TIMEOUT).await;
     let api = cluster.nodes[2].api();
-    let begun = async { while api.session("device-0").await.is_none() {} };
-    tokio::time::timeout(HANG_TIMEOUT, begun).await.expect("a session is made");
+    let started = async { while api.session("device-0").await.is_none() {} };
+    tokio::time::timeout(HANG_TIMEOUT, started).await.expect("timed out waiting for an imported session");
     cluster.nodes[2].kill();
     drop(interrupted);
     cluster.nodes[2].spawn();
-    assert_contains_all(&machine.run(&upload_command("mosquitto", &cluster, 2)).await, &["messages: 0 added, 1000 imported before"]);
+    assert_contains_all(
+        &machine.run(&upload_command("mosquitto", &cluster, 2)).await,
+        &["messages: 0 added, 1000 imported before"],
+    );
     cluster.wait_until_all_ready().await;
 
-    let got = reconnect_and_collect(&cluster.nodes.iter().map(|node| node.mqtt()).collect::<Vec<_>>()).await;
-    got.iter().zip(&expected).for_each(|(got, expected)| assert_eq!(got, expected));
-    assert_eq!([got.len(), expected.len()], [RETAINED_COUNT + 4 * SESSION_COUNT + 1; 2]);
-    let tls = cluster.nodes[0].spec.setting("listeners.tls.bind").and_then(|bind| bind.parse().ok()).expect("a port");
-    assert!(can_connect(tunnel::tls(tls, authority.client_config(&rustls::version::TLS13, None)).await, &hub_options("tls")).await);
+    let received = reconnect_and_collect(&cluster.nodes.iter().map(|node| node.mqtt()).collect::<Vec<_>>()).await;
+    received.iter().zip(&expected).for_each(|(received, expected)| assert_eq!(received, expected));
+    assert_eq!([received.len(), expected.len()], [RETAINED_COUNT + 4 * SESSION_COUNT + 1; 2]);
+    let tls = cluster.nodes[0]
+        .spec
+        .setting("listeners.tls.bind")
+        .and_then(|bind| bind.parse().ok())
+        .expect("failed to get a port");
+    assert!(
+        can_connect(
+            tunnel::tls(tls, authority.client_config(&rustls::version::TLS13, None)).await,
+            &hub_options("tls")
+        )
+        .await
+    );
 
     machine.save_on_windows(&[MAIN_CONFIG, LOCAL_CONFIG, "passwd", "acl", "tls.crt", "tls.key"]);
     assert_eq!(machine.write_configuration("mosquitto").await, written);
     assert_import_is_idempotent(&machine, &cluster).await;
     assert_import_never_overwrites_or_truncates(&cluster).await;
-    let whole = fs::read(machine.path(DATABASE_FILE)).expect("the database");
-    fs::write(machine.path(DATABASE_FILE), &whole[..whole.len() - 3]).expect("it is written");
-    assert_contains_all(&machine.run_expecting_error(&upload_command("mosquitto", &cluster, 0)).await, &["mosquitto.db", "cut off at byte"]);
+    let whole = fs::read(machine.path(DATABASE_FILE)).expect("failed to read database");
+    fs::write(machine.path(DATABASE_FILE), &whole[..whole.len() - 3]).expect("failed to write file");
+    assert_contains_all(
+        &machine.run_expecting_error(&upload_command("mosquitto", &cluster, 0)).await,
+        &["mosquitto.db", "cut off at byte"],
+    );
 }
 
 async fn retained_payload(cluster: &TestCluster, topic: &str) -> Value {
-    cluster.nodes[0].api().get(&format!("retained?filter={topic}")).await.expect("a list")["items"][0]["payload"]
+    cluster.nodes[0].api().get(&format!("retained?filter={topic}")).await.expect("expected a list")["items"][0]["payload"]
         .clone()
 }
 
@@ -220,8 +243,14 @@ async fn assert_import_is_idempotent(machine: &LegacyHost, cluster: &TestCluster
     hub.retain("state/2", b"").await;
     assert!(delete(cluster, "sessions/device-3?purge=true").await.is_success());
     assert!(!machine.run(&documented_commands("mosquitto")[0]).await.contains("was written"));
-    assert_contains_all(&machine.run(&upload_command("mosquitto", cluster, 1)).await, &["sessions: 0 added, 100 imported before"]);
-    assert_eq!([retained_payload(cluster, "state/1").await, retained_payload(cluster, "state/2").await], [json!("newer"), Value::Null]);
+    assert_contains_all(
+        &machine.run(&upload_command("mosquitto", cluster, 1)).await,
+        &["sessions: 0 added, 100 imported before"],
+    );
+    assert_eq!(
+        [retained_payload(cluster, "state/1").await, retained_payload(cluster, "state/2").await],
+        [json!("newer"), Value::Null]
+    );
     assert_eq!(node.api().session("device-3").await, None);
     hub.publish("team/ann", b"the end", AtLeastOnce).await;
     assert_eq!(RawClient::connect(node.mqtt(), &device_options(0)).await.messages_before(b"the end").await, []);
@@ -229,21 +258,25 @@ async fn assert_import_is_idempotent(machine: &LegacyHost, cluster: &TestCluster
 
 async fn assert_import_never_overwrites_or_truncates(cluster: &TestCluster) {
     let send = async |items: Value| {
-        let answer =
+        let response =
             cluster.nodes[0].api().request(Method::POST, "/api/v1/import", Some(&json!({ "items": items }))).await;
-        answer.expect("an answer").json::<Value>().await.expect("JSON")
+        response.expect("HTTP request failed").json::<Value>().await.expect("invalid JSON")
     };
     let message = |topic: &str| json!({ "topic": topic, "payload": "b2xk", "qos": 1 });
     let session = |id: &str, count| json!({ "session": { "client_id": id, "subscriptions": [], "messages": vec![message("a"); count] } });
     let expired = json!({ "retained": { "topic": "gone", "payload": "b2xk", "qos": 0, "expires_at": 1 } });
-    let answer = send(json!([{ "retained": message("state/1") }, session("device-0", 1), expired])).await;
-    assert_eq!(answer, json!({ "added": 0, "known": 0, "expired": 1, "kept": ["state/1", "device-0"] }));
-    let answer = send(json!([{ "retained": message("new") }, session("long", 5_001)])).await;
-    assert_contains_all(&answer.to_string(), &["long", "raise inbox.max_messages"]);
-    assert_eq!([retained_payload(cluster, "state/1").await, retained_payload(cluster, "new").await], [json!("newer"), Value::Null]);
+    let response = send(json!([{ "retained": message("state/1") }, session("device-0", 1), expired])).await;
+    assert_eq!(response, json!({ "added": 0, "known": 0, "expired": 1, "kept": ["state/1", "device-0"] }));
+    let response = send(json!([{ "retained": message("new") }, session("long", 5_001)])).await;
+    assert_contains_all(&response.to_string(), &["long", "raise inbox.max_messages"]);
+    assert_eq!(
+        [retained_payload(cluster, "state/1").await, retained_payload(cluster, "new").await],
+        [json!("newer"), Value::Null]
+    );
 }
 
-/// Clients, groups and roles. All have the password of the client in `made`.
+/// Builds a dynamic security configuration of clients, groups and roles. All clients have the password of the one in
+/// `made`.
 fn dynamic_security_config(made: &Value) -> Value {
     let rule =
         |kind, topic, priority, allow| json!({ "acltype": kind, "topic": topic, "priority": priority, "allow": allow });
@@ -255,7 +288,7 @@ fn dynamic_security_config(made: &Value) -> Value {
         json!({ "username": "amy", "roles": [] }),
         json!({ "username": "off", "roles": [{ "rolename": "all" }], "disabled": true }),
     ];
-    for (field, value) in made["clients"][0].as_object().expect("a client") {
+    for (field, value) in made["clients"][0].as_object().expect("failed to create client") {
         clients
             .iter_mut()
             .filter(|client| client.get(field).is_none())
@@ -276,15 +309,16 @@ fn dynamic_security_config(made: &Value) -> Value {
     })
 }
 
-/// What each client may do.
+/// Returns one line for each thing that a client can or cannot do on the broker.
 async fn observe_permissions(broker: SocketAddr) -> Vec<String> {
     let mut hub = RawClient::connect(broker, &hub_options("hub")).await;
     let mut all = Vec::new();
     for (id, user) in [("1", "ann"), ("2", "bob"), ("one", "a*"), ("two", "a*"), ("3", "amy"), ("4", "off"), ("5", "")]
     {
-        let options = if user.is_empty() { ClientOptions::v5(id) } else { ClientOptions::v5(id).credentials(user, "hub-secret") };
-        let (mut client, answer) = RawClient::try_connect(broker, &options).await.expect("an answer");
-        if answer.reason.is_error() {
+        let options =
+            if user.is_empty() { ClientOptions::v5(id) } else { ClientOptions::v5(id).credentials(user, "hub-secret") };
+        let (mut client, connack) = RawClient::try_connect(broker, &options).await.expect("HTTP request failed");
+        if connack.reason.is_error() {
             all.push(format!("{id} is refused"));
             continue;
         }
@@ -310,15 +344,19 @@ async fn observe_permissions(broker: SocketAddr) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dynamic_security_clients_keep_their_permissions() {
     let files = LegacyHost::new().run("dpkg --listfiles mosquitto").await;
-    let plugin = files.lines().find(|file| file.ends_with("dynamic_security.so")).expect("the plugin");
+    let plugin =
+        files.lines().find(|file| file.ends_with("dynamic_security.so")).expect("dynamic security plugin not found");
     let (machine, address) =
         install_config(&format!("allow_anonymous true\nplugin {plugin}\nplugin_opt_config_file ROOT/roles.json"));
     machine.run("mosquitto_ctrl dynsec init roles.json hub hub-secret").await;
-    let made = serde_json::from_str(&machine.read("roles.json")).expect("JSON");
+    let made = serde_json::from_str(&machine.read("roles.json")).expect("invalid JSON");
     machine.write("roles.json", &format!("{:#}", dynamic_security_config(&made)));
     let _mosquitto = start_packaged_mosquitto(&machine, address).await;
     let expected = observe_permissions(address).await;
-    assert_contains_all(&expected.join("\n"), &["two is refused", "2 receives 0", "one receives 1", "3 publishes b: false"]);
+    assert_contains_all(
+        &expected.join("\n"),
+        &["two is refused", "2 receives 0", "one receives 1", "3 publishes b: false"],
+    );
 
     let written = machine.write_configuration("mosquitto").await;
     machine.save_on_windows(&["roles.json"]);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rollcall_tests::external::{command, run_successfully};
 use rollcall_tests::import::LegacyHost;
-use rollcall_x509::{ChainVerifier, CertificateProfile, RevocationLists, ServerVerifier};
+use rollcall_x509::{CertificateProfile, ChainVerifier, RevocationLists, ServerVerifier};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -17,7 +17,7 @@ const NEW_KEY_ARGS: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
 const CA_SETTINGS: &str = "[ca]\ndefault_ca = own\n[own]\ndatabase = index.txt\ndefault_md = sha256\ndefault_crl_days = 30\n\
     new_certs_dir = .\nrand_serial = yes\npolicy = any\n[any]\ncommonName = supplied\n";
 
-/// A folder with `NAME.crt` and `NAME.key` for each certificate.
+/// A directory with `NAME.crt` and `NAME.key` for each certificate.
 pub struct OpensslPki(LegacyHost);
 
 impl OpensslPki {
@@ -58,11 +58,12 @@ impl OpensslPki {
         self.0.path(file).display().to_string()
     }
 
-    /// `more` are arguments that may contain spaces. Returns what the command prints.
+    /// Runs `openssl` and returns its output. `line` is split at spaces, and the arguments in `more` are passed
+    /// unchanged.
     pub async fn openssl(&self, line: &str, more: &[&str]) -> String {
         let mut openssl = command("openssl", &line.split(' ').chain(more.iter().copied()).collect::<Vec<_>>());
         openssl.current_dir(self.0.path(""));
-        String::from_utf8(run_successfully(openssl).await.stdout).expect("text")
+        String::from_utf8(run_successfully(openssl).await.stdout).expect("invalid UTF-8")
     }
 
     pub async fn self_signed(&self, name: &str, subject: &str) {
@@ -78,32 +79,34 @@ impl OpensslPki {
         self.openssl(&format!("x509 -req -in {name}.csr -CA {issuer}.crt -CAkey {issuer}.key -out {name}.crt"), more)
             .await;
         let der = self.certificate(name);
-        let version = X509Certificate::from_der(&der).expect("a certificate").1.version();
+        let version = X509Certificate::from_der(&der).expect("failed to parse certificate").1.version();
         assert_eq!(version == X509Version::V1, extensions.is_empty(), "this needs an OpenSSL before 3.2");
     }
 
     pub fn certificate(&self, name: &str) -> CertificateDer<'static> {
-        CertificateDer::from_pem_slice(&fs::read(self.path(&format!("{name}.crt"))).expect("a file")).expect("PEM")
+        CertificateDer::from_pem_slice(&fs::read(self.path(&format!("{name}.crt"))).expect("failed to access file"))
+            .expect("failed to read PEM")
     }
 
-    /// A client that only knows `root`. `identity` names a certificate and a key, which need not belong together.
+    /// Builds a client configuration that trusts only `root`. `identity` names a certificate and a key, which need not
+    /// match.
     pub fn client(
         &self,
         version: &'static SupportedProtocolVersion,
         identity: Option<(&str, &str)>,
     ) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
-        roots.add(self.certificate("root")).expect("an authority");
+        roots.add(self.certificate("root")).expect("failed to add root certificate");
         let chain = ChainVerifier::new(roots, RevocationLists::default(), CertificateProfile::Legacy);
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-        let builder = builder.with_protocol_versions(&[version]).expect("a version").dangerous();
+        let builder = builder.with_protocol_versions(&[version]).expect("unsupported protocol version").dangerous();
         let builder =
             builder.with_custom_certificate_verifier(Arc::new(ServerVerifier { chain, verify_hostname: true }));
         let Some((certificate, key)) = identity else { return Arc::new(builder.with_no_client_auth()) };
-        let key = PrivateKeyDer::from_pem_file(self.path(&format!("{key}.key"))).expect("a key");
+        let key = PrivateKeyDer::from_pem_file(self.path(&format!("{key}.key"))).expect("failed to read key");
         let certified = CertifiedKey::new(
             vec![self.certificate(certificate)],
-            ring::sign::any_supported_type(&key).expect("it signs"),
+            ring::sign::any_supported_type(&key).expect("unsupported key type"),
         );
         Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified))))
     }

@@ -6,10 +6,10 @@ use std::os::unix::fs::symlink;
 use std::process::Stdio;
 
 use rollcall_tests::access::may_publish;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::command;
-use rollcall_tests::import::{LegacyHost, assert_contains_all, section_under, can_connect, free_address};
+use rollcall_tests::import::{LegacyHost, assert_contains_all, can_connect, free_address, section_under};
 use rollcall_tests::patience::until;
 use rollcall_tests::tunnel;
 use rustls::version::{TLS12, TLS13};
@@ -20,7 +20,7 @@ use super::pki::OpensslPki;
 
 const IMPORT_COMMAND: &str = "rollcall import mosquitto mosquitto.conf --write out";
 
-/// Imports one TLS listener. `PKI` in the lines stands for the folder of the certificates.
+/// Imports one TLS listener. `PKI/` in the lines stands for the directory of the certificates.
 async fn import_tls_listener(pki: &OpensslPki, lines: &str) -> (LegacyHost, SocketAddr, String) {
     let machine = LegacyHost::new();
     let address = free_address();
@@ -33,12 +33,17 @@ async fn import_tls_listener(pki: &OpensslPki, lines: &str) -> (LegacyHost, Sock
     (machine, address, printed)
 }
 
-/// Whether Mosquitto's client, which only knows the root, can publish.
+/// Returns whether `mosquitto_pub`, which trusts only the root CA, can publish.
 async fn can_publish(pki: &OpensslPki, address: SocketAddr, more: &[&str]) -> bool {
     let port = address.port().to_string();
     let root = pki.path("root.crt");
     let arguments = ["-h", "localhost", "-p", &port, "--cafile", &root, "-t", "a", "-m", "1", "-q", "1"];
-    command("mosquitto_pub", &[&arguments, more].concat()).output().await.expect("it runs").status.success()
+    command("mosquitto_pub", &[&arguments, more].concat())
+        .output()
+        .await
+        .expect("failed to run process")
+        .status
+        .success()
 }
 
 #[tokio::test]
@@ -55,7 +60,7 @@ async fn chain_in_cafile_is_served_and_renewed() {
     let pki = OpensslPki::new().await;
     let link = |from: &str, to: &str| {
         let _ = fs::remove_file(pki.path(from));
-        symlink(pki.path(to), pki.path(from)).expect("a link");
+        symlink(pki.path(to), pki.path(from)).expect("failed to create symlink");
     };
     for (from, to) in [("cert.pem", "server.crt"), ("privkey.pem", "server.key"), ("chain.pem", "issuer.crt")] {
         link(from, to);
@@ -73,7 +78,11 @@ async fn chain_in_cafile_is_served_and_renewed() {
     let expected = [pki.certificate("renewed"), pki.certificate("next-issuer")];
     until("the new chain is served", HANG_TIMEOUT, || async {
         let stream = tunnel::connect_tls(address, pki.client(&TLS13, None)).await.map_err(|error| error.to_string())?;
-        if stream.get_ref().1.peer_certificates() == Some(&expected) { Ok(()) } else { Err("the old one".into()) }
+        if stream.get_ref().1.peer_certificates() == Some(&expected) {
+            Ok(())
+        } else {
+            Err("the old chain is served".into())
+        }
     })
     .await;
 
@@ -117,11 +126,12 @@ async fn v1_device_certificates_are_accepted_but_still_verified() {
 async fn tampered_v1_certificate_is_refused() {
     let pki = OpensslPki::new().await;
     let mut der = pki.certificate("ann").to_vec();
-    let name = der.windows(5).position(|bytes| bytes == b"\x0c\x03ann").expect("the common name");
+    let name = der.windows(5).position(|bytes| bytes == b"\x0c\x03ann").expect("common name not found");
     der[name + 2..name + 5].copy_from_slice(b"bob");
-    fs::write(pki.path("changed.der"), der).expect("it is written");
+    fs::write(pki.path("changed.der"), der).expect("failed to write file");
     pki.openssl("x509 -inform der -in changed.der -out changed.crt", &[]).await;
-    let (machine, address, _) = import_tls_listener(&pki, &format!("{MUTUAL_TLS_CONFIG}use_identity_as_username true")).await;
+    let (machine, address, _) =
+        import_tls_listener(&pki, &format!("{MUTUAL_TLS_CONFIG}use_identity_as_username true")).await;
     let _node = machine.start_in_place(&[]).await;
     for (name, is_accepted) in [("ann", true), ("changed", false)] {
         let tunnel = tunnel::tls(address, pki.client(&TLS13, Some((name, "ann")))).await;
@@ -135,7 +145,8 @@ async fn certificate_name_is_substituted_in_acl_patterns() {
     for (setting, name) in
         [("use_identity_as_username", "pump"), ("use_subject_as_username", r"CN=pump,O=Example\, Inc.,C=DE")]
     {
-        let (machine, address, _) = import_tls_listener(&pki, &format!("{MUTUAL_TLS_CONFIG}acl_file acl\n{setting} true")).await;
+        let (machine, address, _) =
+            import_tls_listener(&pki, &format!("{MUTUAL_TLS_CONFIG}acl_file acl\n{setting} true")).await;
         let _node = machine.start_in_place(&[]).await;
         let tunnel = tunnel::tls(address, pki.client(&TLS13, Some(("pump", "pump")))).await;
         let mut client = RawClient::connect(tunnel, &ClientOptions::v5("c").username("ann")).await;
@@ -155,7 +166,7 @@ async fn subject_format_matches_openssl() {
         pki.issue("named", subject, "root", "").await;
         let printed = pki.openssl("x509 -in named.crt -noout -subject -nameopt RFC2253", &[]).await;
         let der = pki.certificate("named");
-        let (_, parsed) = X509Certificate::from_der(&der).expect("a certificate");
+        let (_, parsed) = X509Certificate::from_der(&der).expect("failed to parse certificate");
         assert_eq!(format!("subject={}\n", rollcall_x509::distinguished_name(parsed.subject())), printed);
     }
 }
@@ -165,14 +176,15 @@ async fn subject_format_matches_openssl() {
 #[tokio::test]
 async fn every_server_name_that_rustls_parses_gets_the_certificate() {
     let pki = OpensslPki::new().await;
-    let (machine, address, printed) = import_tls_listener(&pki, "certfile PKI/fullchain.crt\nkeyfile PKI/server.key").await;
+    let (machine, address, printed) =
+        import_tls_listener(&pki, "certfile PKI/fullchain.crt\nkeyfile PKI/server.key").await;
     assert_contains_all(section_under(&printed, "DIFFERENT"), &["a valid server name or none"]);
     let _node = machine.start_in_place(&[]).await;
     let accepted = ["localhost", "10.0.0.4", "mqtt_broker", "broker.local.", "MQTT-Broker", "::1"];
     for name in accepted.into_iter().chain(["broker:8883", "[broker.local]"]) {
         let mut client =
             command("openssl", &["s_client", "-brief", "-connect", &address.to_string(), "-servername", name]);
-        let output = client.stdin(Stdio::null()).output().await.expect("it runs");
+        let output = client.stdin(Stdio::null()).output().await.expect("failed to run process");
         let is_established = String::from_utf8_lossy(&output.stderr).contains("CONNECTION ESTABLISHED");
         assert_eq!(is_established, accepted.contains(&name), "{name}");
     }

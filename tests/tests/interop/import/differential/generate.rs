@@ -1,4 +1,4 @@
-//! A `mosquitto.conf` with its files, and the clients that try it, from a seed.
+//! Generates a `mosquitto.conf`, its files and the clients that exercise it, from a seed.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -49,7 +49,7 @@ pub struct ClientSpec {
 pub struct ImportScenario {
     pub listeners: Vec<ListenerSpec>,
     pub clients: Vec<ClientSpec>,
-    /// The plain listener of the broker at the other end of the bridge, and the one that the bridge uses.
+    /// If there is a bridge: the remote broker's plain listener, and the listener that the bridge connects to.
     pub remote_addresses: Option<[SocketAddr; 2]>,
 }
 
@@ -62,7 +62,8 @@ struct ScenarioGenerator<'a> {
 impl ImportScenario {
     /// Writes the files into `machine`. `passwords` has the password files `first` and `second`.
     pub fn generate(seed: u64, machine: &LegacyHost, pki: &OpensslPki, passwords: &LegacyHost) -> Self {
-        let mut generator = ScenarioGenerator { random: StdRng::seed_from_u64(seed), pki, lines: vec!["user root".into()] };
+        let mut generator =
+            ScenarioGenerator { random: StdRng::seed_from_u64(seed), pki, lines: vec!["user root".into()] };
         for (index, file) in ["first", "second"].into_iter().enumerate() {
             machine.write(&format!("passwords-{index}"), &passwords.read(file));
             machine.write(&format!("acl-{index}"), &generator.generate_acl());
@@ -89,10 +90,11 @@ impl ScenarioGenerator<'_> {
     }
 
     fn pick<T: Copy>(&mut self, options: &[T]) -> T {
-        *options.choose(&mut self.random).expect("there are options")
+        *options.choose(&mut self.random).expect("options are not empty")
     }
 
-    /// Adds lines with this probability. `PKI/` stands for the folder of the certificates.
+    /// Adds lines with this probability, and returns whether it did. `PKI/` stands for the directory of the
+    /// certificates.
     fn maybe_add(&mut self, probability: f64, lines: &str) -> bool {
         let is_added = self.chance(probability);
         if is_added {
@@ -188,20 +190,20 @@ impl ScenarioGenerator<'_> {
     fn add_bridge(&mut self, machine: &LegacyHost) -> [SocketAddr; 2] {
         let addresses = [free_address(), free_address()];
         let [plain, bridged] = addresses.map(|address| address.port());
-        let mut far = format!(
+        let mut remote = format!(
             "user root\nallow_anonymous true\nset_tcp_nodelay true\nlistener {plain} 127.0.0.1\nlistener {bridged} 127.0.0.1\n"
         );
         self.lines.push(format!("connection far\naddress 127.0.0.1:{bridged}"));
         if self.maybe_add(0.5, "bridge_cafile PKI/root.crt") {
             let [certificate, key] =
                 self.pick(&[["fullchain.crt", "server.key"], ["old-server.crt", "old-server.key"]]);
-            far += &format!("certfile {}\nkeyfile {}\n", self.pki.path(certificate), self.pki.path(key));
+            remote += &format!("certfile {}\nkeyfile {}\n", self.pki.path(certificate), self.pki.path(key));
             self.maybe_add(if key == "server.key" { 0.3 } else { 1.0 }, "bridge_insecure true");
             if self.maybe_add(0.5, "bridge_certfile PKI/ann.crt\nbridge_keyfile PKI/ann.key") {
-                far += &format!("require_certificate true\ncafile {}\n", self.pki.path("root.crt"));
+                remote += &format!("require_certificate true\ncafile {}\n", self.pki.path("root.crt"));
             }
         }
-        machine.write("far.conf", &far);
+        machine.write("far.conf", &remote);
         self.add_one_of(&["", "bridge_protocol_version mqttv311", "bridge_protocol_version mqttv50"]);
         self.maybe_add(0.5, "notifications false");
         self.maybe_add(0.3, "bridge_outgoing_retain false");

@@ -13,10 +13,11 @@ use crate::import::pki::OpensslPki;
 
 const TOPICS: [&str; 6] = ["public/news", "public/a/b", "users/ann", "users/pump", "users/eve", "secret"];
 
+/// One thing that a client could do on a broker, or that it was refused.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Observation {
     pub kind: &'static str,
-    /// The client that it is about, and the publisher if it has received a message. These are indexes in the scenario.
+    /// Indexes of the scenario's clients: the observed one, followed by the publisher if it received a message.
     pub clients: Vec<usize>,
     topic: String,
 }
@@ -26,7 +27,7 @@ impl Observation {
         Observation { kind, clients: vec![client], topic: topic.into() }
     }
 
-    /// The payload of a message is the index of its publisher, unless it comes from the far broker.
+    /// The payload of a message is the index of its publisher, unless it comes from the remote broker.
     fn from_message(kind: &'static str, receiver: Option<usize>, message: &Publish) -> Self {
         let publisher = String::from_utf8_lossy(&message.payload).parse().ok();
         Observation { kind, clients: receiver.into_iter().chain(publisher).collect(), topic: message.topic.to_string() }
@@ -49,26 +50,26 @@ pub async fn observe(scenario: &ImportScenario, pki: &OpensslPki) -> BTreeSet<Ob
     if connected.is_empty() {
         return facts;
     }
-    let mut far = None;
+    let mut remote = None;
     if let Some([plain, _]) = scenario.remote_addresses {
         let mut observer = RawClient::connect(plain, &ClientOptions::v5("observer")).await;
         observer.retain("sync/in", b"ready").await;
-        far = Some(observer);
+        remote = Some(observer);
     }
     for (_, client) in &mut connected {
         client.subscribe("#", AtMostOnce).await;
-        if far.is_some() {
+        if remote.is_some() {
             client.messages_before(b"ready").await;
         }
     }
-    if let Some(far) = &mut far {
+    if let Some(remote) = &mut remote {
         for topic in TOPICS {
-            far.publish(topic, b"far", AtLeastOnce).await;
-            far.publish(&format!("site/{topic}"), b"far", AtLeastOnce).await;
+            remote.publish(topic, b"far", AtLeastOnce).await;
+            remote.publish(&format!("site/{topic}"), b"far", AtLeastOnce).await;
         }
-        far.publish("sync/in", b"end", AtLeastOnce).await;
+        remote.publish("sync/in", b"end", AtLeastOnce).await;
         record_deliveries("is bridged", &mut connected, &mut facts).await;
-        far.subscribe("#", AtMostOnce).await;
+        remote.subscribe("#", AtMostOnce).await;
     }
     for (index, client) in &mut connected {
         let own = [format!("clients/{}", scenario.clients[*index].id), "clients/ann".to_owned()];
@@ -80,9 +81,14 @@ pub async fn observe(scenario: &ImportScenario, pki: &OpensslPki) -> BTreeSet<Ob
     }
     connected[0].1.publish("sync/out", b"end", AtLeastOnce).await;
     record_deliveries("receives", &mut connected, &mut facts).await;
-    if let Some(far) = &mut far {
-        let messages = far.messages_before(b"end").await;
-        facts.extend(messages.iter().filter(|it| !is_sync_message(it)).map(|it| Observation::from_message("is bridged", None, it)));
+    if let Some(remote) = &mut remote {
+        let messages = remote.messages_before(b"end").await;
+        facts.extend(
+            messages
+                .iter()
+                .filter(|message| !is_sync_message(message))
+                .map(|message| Observation::from_message("is bridged", None, message)),
+        );
     }
     facts
 }
@@ -91,10 +97,19 @@ fn is_sync_message(message: &Publish) -> bool {
     message.topic.starts_with("sync/")
 }
 
-async fn record_deliveries(kind: &'static str, connected: &mut [(usize, RawClient)], facts: &mut BTreeSet<Observation>) {
+async fn record_deliveries(
+    kind: &'static str,
+    connected: &mut [(usize, RawClient)],
+    facts: &mut BTreeSet<Observation>,
+) {
     for (index, client) in connected {
         let messages = client.messages_before(b"end").await;
-        facts.extend(messages.iter().filter(|it| !is_sync_message(it)).map(|it| Observation::from_message(kind, Some(*index), it)));
+        facts.extend(
+            messages
+                .iter()
+                .filter(|message| !is_sync_message(message))
+                .map(|message| Observation::from_message(kind, Some(*index), message)),
+        );
     }
 }
 
@@ -112,6 +127,6 @@ async fn connect(scenario: &ImportScenario, client: &ClientSpec, pki: &OpensslPk
         password: client.password.map(Into::into),
         ..ClientOptions::v5(&*client.id)
     };
-    let (connection, answer) = RawClient::try_connect(address, &options).await.ok()?;
-    (!answer.reason.is_error()).then_some(connection)
+    let (connection, connack) = RawClient::try_connect(address, &options).await.ok()?;
+    (!connack.reason.is_error()).then_some(connection)
 }
