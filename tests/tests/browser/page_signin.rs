@@ -149,10 +149,10 @@ async fn oidc_session_is_valid_on_every_node_until_sign_out() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_oidc_callback_is_rejected_with_reason() {
     let fixture = SignInFixture::start().await;
-    let refused = async |user: &str, status: u16, words: &str, tamper: fn(&mut String, &mut String)| {
+    let refused = async |user: &str, status: u16, expected_text: &str, tamper: fn(&mut String, &mut String)| {
         let visit = fixture.sign_in(user, tamper).await;
-        assert_eq!((visit.status, &visit.cookie), (status, &None), "{words}: {}", visit.text);
-        assert!(visit.text.contains(words), "{words}: {}", visit.text);
+        assert_eq!((visit.status, &visit.cookie), (status, &None), "{expected_text}: {}", visit.text);
+        assert!(visit.text.contains(expected_text), "{expected_text}: {}", visit.text);
     };
     refused("ann", 400, "not begun in this browser", |callback_url, _| {
         *callback_url = callback_url.replace("state=", "state=x")
@@ -169,14 +169,14 @@ async fn invalid_oidc_callback_is_rejected_with_reason() {
     )
     .await;
     refused("nobody", 403, "access_denied: You &lt;b&gt;left", |_, _| {}).await;
-    for (fault, words) in [
+    for (fault, expected_text) in [
         (TokenFault::WrongNonce, "made for another attempt"),
         (TokenFault::Expired, "ExpiredSignature"),
         (TokenFault::WrongAudience, "InvalidAudience"),
         (TokenFault::WrongSignature, "InvalidSignature"),
     ] {
         fixture.provider.set_fault(Some(fault));
-        refused("ann", 403, words, |_, _| {}).await;
+        refused("ann", 403, expected_text, |_, _| {}).await;
     }
     fixture.provider.set_fault(None);
     fixture.provider.rotate_key();

@@ -85,14 +85,16 @@ async fn malformed_packet_closes_only_its_connection_with_reason_code() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
     let mut bystander = RawClient::connect(address, &ClientOptions::v5("bystander")).await;
-    for (what, bytes, expected) in INVALID_AFTER_CONNECT {
+    for (description, bytes, expected) in INVALID_AFTER_CONNECT {
         let mut client = RawClient::connect(address, &ClientOptions::v5("clumsy")).await;
         client.send_raw(bytes).await.expect("failed to send bytes");
-        let disconnect =
-            client.wait_for_close(HANG_TIMEOUT).await.unwrap_or_else(|| panic!("{what}: closed without DISCONNECT"));
+        let disconnect = client
+            .wait_for_close(HANG_TIMEOUT)
+            .await
+            .unwrap_or_else(|| panic!("{description}: closed without DISCONNECT"));
         assert!(
             expected.contains(&disconnect.reason),
-            "{what}: {:?} instead of one of {expected:?}",
+            "{description}: {:?} instead of one of {expected:?}",
             disconnect.reason
         );
         bystander.ping().await;
@@ -119,12 +121,12 @@ async fn invalid_first_packet_closes_connection() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
     let mut bystander = RawClient::connect(address, &ClientOptions::v5("bystander")).await;
-    for (what, bytes) in INVALID_FIRST_PACKETS {
+    for (description, bytes) in INVALID_FIRST_PACKETS {
         let mut client = RawClient::open_tcp(address, Version::V311).await.expect("failed to connect");
         client.send_raw(bytes).await.expect("failed to send bytes");
         match client.receive(HANG_TIMEOUT).await {
             Received::Closed => {}
-            other => panic!("{what}: {other:?} instead of a closed connection"),
+            other => panic!("{description}: {other:?} instead of a closed connection"),
         }
         bystander.ping().await;
     }

@@ -26,7 +26,7 @@ use crate::PROFILE;
 fn serial_number(file: &Path) -> String {
     let der = CertificateDer::from_pem_file(file).expect("failed to read certificate");
     let (_, certificate) = X509Certificate::from_der(&der).expect("failed to parse certificate");
-    certificate.serial.to_bytes_be().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(certificate.serial.to_bytes_be())
 }
 
 /// Runs `rollcall ctl`, asserts that it succeeds, and returns its output.

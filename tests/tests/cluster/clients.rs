@@ -116,7 +116,7 @@ async fn client_certificate_must_match_name_or_thumbprint() {
     };
     assert_eq!(connects("pump").await, None, "the certificate has no trusted issuer");
     let der = CertificateDer::from_pem_file(&own.cert).expect("failed to parse certificate");
-    let thumbprint: String = digest(&SHA256, &der).as_ref().iter().map(|byte| format!("{byte:02X}")).collect();
+    let thumbprint = hex::encode_upper(digest(&SHA256, &der));
     let certificate = json!({ "validation_scheme": "ThumbprintMatch", "allowed_thumbprints": [thumbprint] });
     create_entries(&cluster, &[("clients/pump", json!({ "certificate": certificate }))]).await;
     assert_eq!(connects("pump").await, Some(ReasonCode::Success));

@@ -72,9 +72,8 @@ async fn expired_token_closes_connection_unless_renewed() {
     let other = cluster.nodes[1].mqtt();
     let started = Instant::now();
     let short = sign_jwt(unix_time_after_secs(TOKEN_LIFETIME.as_secs()), json!({}));
-    let mut v5_client = RawClient::connect(node, &ClientOptions::v5("told").credentials("whoever", &short)).await;
-    let mut v311_client =
-        RawClient::connect(other, &ClientOptions::v311("closed").credentials("whoever", &short)).await;
+    let mut v5_client = RawClient::connect(node, &ClientOptions::v5("v5").credentials("whoever", &short)).await;
+    let mut v311_client = RawClient::connect(other, &ClientOptions::v311("v311").credentials("whoever", &short)).await;
     let (mut renewed, connack) =
         RawClient::try_connect(other, enhanced_auth_connect("renewed", JWT_AUTH_METHOD, short.clone()))
             .await
@@ -96,7 +95,7 @@ async fn expired_token_closes_connection_unless_renewed() {
     let deadline = TOKEN_LIFETIME + Duration::from_secs(1) + PROFILE.revocation_deadline();
     assert!((TOKEN_LIFETIME..deadline).contains(&took), "{took:?}");
     assert!(v311_client.wait_for_close(HANG_TIMEOUT).await.is_none(), "3.1.1 has no DISCONNECT from the server");
-    for client_id in ["told", "closed"] {
+    for client_id in ["v5", "v311"] {
         let event = wait_for_disconnect_event(&cluster, client_id).await;
         assert_eq!(
             (&event["reason"], &event["username"]),

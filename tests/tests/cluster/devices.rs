@@ -363,7 +363,7 @@ async fn device_with_certificate_connects_without_its_name() {
     let pump = device("pump");
     fleet.register(&[pump.clone(), device("fan")]).await;
     let certificate = CertificateDer::from_pem_file(&own.cert).expect("failed to parse certificate");
-    let thumbprint: String = digest(&SHA256, &certificate).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let thumbprint = hex::encode(digest(&SHA256, &certificate));
     let certificate = json!({ "validation_scheme": "ThumbprintMatch", "allowed_thumbprints": [thumbprint] });
     assert_eq!(fleet.put(&format!("clients/pump&{PRODUCT_KEY}"), &json!({ "certificate": certificate })).await, 201);
     let config = authority.client_config(&TLS12, Some(&own));
@@ -399,7 +399,7 @@ async fn device_with_certificate_connects_without_its_name() {
 async fn register_device(fleet: &DeviceFleet, device: &str, product_secret: &str) -> Value {
     let content = format!("deviceName{device}productKey{PRODUCT_KEY}random1");
     let key = hmac::Key::new(hmac::HMAC_SHA256, product_secret.as_bytes());
-    let sign: String = hmac::sign(&key, content.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let sign = hex::encode(hmac::sign(&key, content.as_bytes()));
     let body = format!("productKey={PRODUCT_KEY}&deviceName={device}&random=1&signMethod=hmacsha256&sign={sign}");
     let request = reqwest::Client::new().post(format!("http://{}/auth/register/device", fleet.http(0)));
     let response = request.header("content-type", "application/x-www-form-urlencoded").body(body).send().await;

@@ -35,8 +35,8 @@ pub async fn assert_queued(cluster: &TestCluster, node: usize, acknowledged: &[u
         received.push(u32::from_be_bytes(message.payload[..].try_into().expect("expected a number")));
     }
     for publisher in received.iter().map(|number| number / NUMBERS_PER_PUBLISHER) {
-        let its_own = received.iter().filter(|number| **number / NUMBERS_PER_PUBLISHER == publisher);
-        assert!(its_own.is_sorted(), "in the order of publishing: {received:?}");
+        let own_numbers = received.iter().filter(|number| **number / NUMBERS_PER_PUBLISHER == publisher);
+        assert!(own_numbers.is_sorted(), "in the order of publishing: {received:?}");
     }
     client.disconnect().await;
 }

@@ -24,12 +24,12 @@ fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Waits until the output of `rollcall ctl health` contains `words`, or no longer contains them. Returns the output.
-async fn wait_for_health_text(cluster: &TestCluster, words: &str, is_expected: bool) -> String {
-    until(&format!("health mentions {words}: {is_expected}"), HANG_TIMEOUT, || async {
+/// Waits until the output of `rollcall ctl health` contains `needle`, or no longer contains them. Returns the output.
+async fn wait_for_health_text(cluster: &TestCluster, needle: &str, is_expected: bool) -> String {
+    until(&format!("health mentions {needle}: {is_expected}"), HANG_TIMEOUT, || async {
         let health = cluster.ctl(0, &["health"], "").await;
         let text = stdout_text(&health);
-        if text.contains(words) == is_expected { Ok(text) } else { Err(format!("{health:?}")) }
+        if text.contains(needle) == is_expected { Ok(text) } else { Err(format!("{health:?}")) }
     })
     .await
 }

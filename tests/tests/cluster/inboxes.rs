@@ -338,11 +338,11 @@ async fn clients_with_full_inboxes_publishing_to_each_other_do_not_deadlock() {
     const MESSAGES: u32 = PROFILE.size(100, 300);
     let cluster = PROFILE.start_with(3, &["inbox.max_messages=10"]).await;
     let mut pair = Vec::new();
-    for (me, other) in [("a", "b"), ("b", "a")] {
-        let node = cluster.nodes[usize::from(me == "b")].mqtt();
-        let mut client = RawClient::connect(node, &persistent_options(Version::V5, me)).await;
-        client.subscribe(&format!("to/{me}"), QoS::AtLeastOnce).await;
-        pair.push((client, format!("to/{other}")));
+    for (client_id, peer) in [("a", "b"), ("b", "a")] {
+        let node = cluster.nodes[usize::from(client_id == "b")].mqtt();
+        let mut client = RawClient::connect(node, &persistent_options(Version::V5, client_id)).await;
+        client.subscribe(&format!("to/{client_id}"), QoS::AtLeastOnce).await;
+        pair.push((client, format!("to/{peer}")));
     }
     // Neither acknowledges what it is sent while it publishes.
     let flood = |(mut client, topic): (RawClient, String)| async move {

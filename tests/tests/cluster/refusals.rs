@@ -140,12 +140,12 @@ async fn anonymous_clients_are_refused_and_reported_when_disabled() {
         let client = send_first_bytes(&cluster, version, &connect_bytes(version, CLEAN_FLAG, "anybody", None)).await;
         assert_eq!(refusal_code(client).await, Some(ReasonCode::BadUserNameOrPassword), "{version:?}");
     }
-    let told = rollcall_tests::patience::until("both refusals have events", HANG_TIMEOUT, || async {
+    let refusals = rollcall_tests::patience::until("both refusals have events", HANG_TIMEOUT, || async {
         let events = api.events_after(0).await;
         if events.len() == 2 { Ok(events) } else { Err(format!("{events:?}")) }
     })
     .await;
-    assert!(told.iter().all(|event| string_field(event, "reason") == "not_authenticated"), "{told:?}");
+    assert!(refusals.iter().all(|event| string_field(event, "reason") == "not_authenticated"), "{refusals:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

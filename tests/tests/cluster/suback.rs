@@ -108,13 +108,15 @@ async fn publish_on_other_node_after_suback_arrives_under_load() {
     let mut rounds = Latencies::default();
     tasks.join_all().await.into_iter().for_each(|some| rounds.merge(some));
     stop.store(true, Ordering::Relaxed);
-    let mut turns = 0;
+    let mut iterations = 0;
     for load in loads {
-        turns += load.await.expect("load task failed");
+        iterations += load.await.expect("load task failed");
     }
-    println!("SUBSCRIBE to message over two nodes, under load ({turns} turns of 20 QoS 1 publishes): {rounds}");
+    println!(
+        "SUBSCRIBE to message over two nodes, under load ({iterations} iterations of 20 QoS 1 publishes): {rounds}"
+    );
     assert_eq!(rounds.len(), ROUNDS);
-    assert!(turns > 0, "there was no load");
+    assert!(iterations > 0, "there was no load");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

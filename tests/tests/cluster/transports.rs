@@ -191,15 +191,14 @@ pub async fn connect_websocket(
     address: SocketAddr,
     path: &str,
     subprotocol: Option<&str>,
-) -> Result<WebSocket, String> {
+) -> anyhow::Result<WebSocket> {
     let mut request = format!("ws://{address}{path}").into_client_request().expect("failed to build or accept request");
     if let Some(subprotocol) = subprotocol {
         let value = subprotocol.parse().expect("invalid header value");
         request.headers_mut().insert("sec-websocket-protocol", value);
     }
     let stream = TcpStream::connect(address).await.expect("failed to connect");
-    let shaken = tokio_tungstenite::client_async(request, stream).await;
-    let (socket, response) = shaken.map_err(|error| error.to_string())?;
+    let (socket, response) = tokio_tungstenite::client_async(request, stream).await?;
     assert_eq!(response.headers()["sec-websocket-protocol"], "mqtt", "[MQTT-6.0.0-4]");
     Ok(socket)
 }
@@ -257,10 +256,12 @@ async fn text_frame_closes_connection() {
     socket.send(Message::text("hello")).await.expect("failed to send text frame");
     wait_for_close(socket).await;
     assert_eq!(string_field(&wait_for_disconnected_event(&cluster, "ws").await, "reason"), "tcp_closed");
-    assert!(connect_websocket(address, "/mqtt", Some("mqtt")).await.is_err_and(|error| error.contains("404")));
+    assert!(
+        connect_websocket(address, "/mqtt", Some("mqtt")).await.is_err_and(|error| error.to_string().contains("404"))
+    );
     for other in [None, Some("soap")] {
         assert!(
-            connect_websocket(address, "/here", other).await.is_err_and(|error| error.contains("400")),
+            connect_websocket(address, "/here", other).await.is_err_and(|error| error.to_string().contains("400")),
             "{other:?}"
         );
     }

@@ -23,9 +23,9 @@ const PROTOCOL_LEVELS: [u8; 2] = [4, 5];
 /// Asserts that a CONNECT is refused as malformed: with a reason code in 5.0, and without a CONNACK in 3.1.1.
 async fn assert_malformed(broker: &Broker, level: u8, bytes: &[u8]) {
     let version = Version::from_level(level).expect("unsupported protocol version");
-    let told = broker.expect_refusal(version, bytes).await.map(|ConnAck { reason, .. }| reason);
+    let actual = broker.expect_refusal(version, bytes).await.map(|ConnAck { reason, .. }| reason);
     let expected = (level == 5).then_some(ReasonCode::MalformedPacket);
-    assert_eq!(told, expected, "{bytes:02X?}");
+    assert_eq!(actual, expected, "{bytes:02X?}");
 }
 
 /// Encodes the will fields of a CONNECT payload.

@@ -58,8 +58,8 @@ async fn reserved_header_flags_disconnect(broker: Broker) {
             (0xC0, 0, &[]),
             (0xE0, 0, &[]),
         ];
-        for (kind, valid, body) in packets {
-            for invalid in [0b0001, 0b0010, 0b0100, 0b1000].map(|bit| valid ^ bit) {
+        for (kind, valid_flags, body) in packets {
+            for invalid in [0b0001, 0b0010, 0b0100, 0b1000].map(|bit| valid_flags ^ bit) {
                 assert_disconnects(&broker, version, &packet(kind | invalid, &[body]), MALFORMED_PACKET).await;
             }
         }

@@ -133,8 +133,8 @@ async fn disconnect_can_change_session_expiry(broker: Broker) {
     // A session whose expiry was 0 at CONNECT cannot be extended at DISCONNECT.
     let mut client = broker.connect(broker.clean_v5("ends")).await;
     client.send(&disconnect(10)).await.expect("failed to send DISCONNECT");
-    let told = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
-    assert_eq!(told, Some(ReasonCode::ProtocolError));
+    let reason = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
+    assert_eq!(reason, Some(ReasonCode::ProtocolError));
 }
 
 /// [MQTT-4.5.0-1], [MQTT-4.5.0-1/3.1.1]

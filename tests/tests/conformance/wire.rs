@@ -12,7 +12,8 @@ crate::cases![
 
 /// Returns the bytes that a 3.x client sends, each paired with the expected response.
 fn v3_exchange(level: u8, id: &str, topic: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let (topic, elsewhere) = (length_prefixed(topic), length_prefixed(format!("{topic}/elsewhere")));
+    let elsewhere = length_prefixed(format!("{topic}/elsewhere"));
+    let topic = length_prefixed(topic);
     let live = packet(0x30, &[&topic, b"live"]);
     vec![
         (connect_bytes(level, 0x02, &[&length_prefixed(id)]), vec![0x20, 2, 0, 0]),
@@ -54,7 +55,8 @@ async fn v3_1_1_exchange_matches_bytes(broker: Broker) {
 /// [MQTT-3.9.3-2], [MQTT-3.10.4-4], [MQTT-3.10.4-5], [MQTT-3.11.3-2], [MQTT-3.12.4-1], [MQTT-4.3.1-1]
 async fn v5_exchange_matches_bytes(broker: Broker) {
     let topic = broker.topic("bytes");
-    let (topic, elsewhere) = (length_prefixed(&topic), length_prefixed(format!("{topic}/elsewhere")));
+    let elsewhere = length_prefixed(format!("{topic}/elsewhere"));
+    let topic = length_prefixed(&topic);
     let mut client = ByteConnection::open(&broker).await;
     client.send(&connect_bytes(5, 0x02, &[&length_prefixed(broker.client_id("bytes"))])).await;
     let connack = client.read_packet().await;

@@ -4,6 +4,7 @@
 mod crates;
 mod documents;
 mod sleeps;
+mod style;
 
 use std::path::{Path, PathBuf};
 

@@ -15,7 +15,7 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     // The downtime of a whole cluster.
     ("cluster/inboxes.rs", 1),
     // The length of a partition.
-    ("cluster/last_word.rs", 1),
+    ("cluster/ordering.rs", 1),
     // A window of measurement and a slow handshake, both only in the `timing` target.
     ("cluster/measurements.rs", 2),
     // Clients that reconnect slowly.

@@ -96,8 +96,8 @@ impl OpensslOcspProcess {
             OpensslOcspProcess(command.stdout(output).stderr(errors).spawn().expect("openssl must be installed"));
         // Watch the log instead of probing the port: the responder serves nobody after a connection without a request.
         until("the responder listens", HANG_TIMEOUT, || async {
-            let told = std::fs::read_to_string(&log).unwrap_or_default();
-            if told.contains("ACCEPT") { Ok(()) } else { Err(told) }
+            let logged = std::fs::read_to_string(&log).unwrap_or_default();
+            if logged.contains("ACCEPT") { Ok(()) } else { Err(logged) }
         })
         .await;
         child

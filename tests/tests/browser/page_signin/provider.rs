@@ -60,8 +60,8 @@ struct ProviderState {
 #[derive(Clone)]
 pub struct MockOidcProvider(Arc<ProviderState>);
 
-fn lock<T>(what: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    what.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl MockOidcProvider {

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use anyhow::ensure;
 use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
@@ -74,11 +75,11 @@ pub async fn try_connect_device(
     address: SocketAddr,
     device: &Arc<ClientConfig>,
     client_id: &str,
-) -> Result<RawClient, String> {
+) -> anyhow::Result<RawClient> {
     let tunnel = tunnel::tls(address, device.clone()).await;
-    let connected =
-        RawClient::try_connect(tunnel, &ClientOptions::v5(client_id)).await.map_err(|error| error.to_string())?;
-    if connected.1.reason == ReasonCode::Success { Ok(connected.0) } else { Err(format!("{:?}", connected.1.reason)) }
+    let (client, connack) = RawClient::try_connect(tunnel, &ClientOptions::v5(client_id)).await?;
+    ensure!(connack.reason == ReasonCode::Success, "refused with {:?}", connack.reason);
+    Ok(client)
 }
 
 /// Returns the topic and body of the next certificate event.
