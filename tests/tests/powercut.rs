@@ -234,7 +234,7 @@ fn write_storage_forever(dir: &Path) {
     for index in log.group_state(1).last_index.map_or(0, |last| last + 1).. {
         let (tx, rx) = mpsc::channel();
         log.append(1, vec![(index, payload(index))], move |result| tx.send(result).expect("receiver is waiting"));
-        rx.recv().expect("HTTP request failed").expect("storage operation failed");
+        rx.recv().expect("append callback was dropped").expect("storage operation failed");
         println!("entry {index}");
         let last = events.last_seq();
         events.append(&[(last + 1, payload(last + 1))]).expect("storage operation failed");

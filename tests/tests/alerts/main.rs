@@ -15,8 +15,9 @@ use std::time::Duration;
 use rollcall_chaos::clock::SkewedClock;
 use rollcall_chaos::disk::{DiskOperation, FaultyDisk, InjectedErrno, SmallDisk, damage};
 use rollcall_chaos::net::LinkCondition;
-use rollcall_tests::authority::TestCa;
+use rollcall_tests::authority::{IssuedCertificate, TestCa};
 use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::node::NodeSpec;
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
 use rollcall_tests::prometheus::{Prometheus, alerts_file, minutes_to_seconds};
@@ -42,6 +43,35 @@ fn merge_preload_envs(one: Vec<(String, String)>, other: Vec<(String, String)>) 
     let both: Vec<String> = [preloaded(&one), preloaded(&other)].into_iter().flatten().collect();
     let rest = one.into_iter().chain(other).filter(|(key, _)| key != "LD_PRELOAD");
     rest.chain([("LD_PRELOAD".into(), both.join(":"))]).collect()
+}
+
+/// Adds a TLS listener with `identity`, and limits so low that little load exceeds them.
+fn add_alert_settings(spec: &mut NodeSpec, identity: &IssuedCertificate) {
+    let tls = [
+        "type=tls".to_owned(),
+        format!("bind=127.0.0.1:{}", ports::reserve_consecutive(1)),
+        format!("tls.cert={}", identity.cert.display()),
+        format!("tls.key={}", identity.key.display()),
+    ];
+    spec.settings.extend(tls.map(|setting| format!("listeners.tls.{setting}")));
+    let low_limits = ["events.refusal_burst=1", "events.refusal_rate=1", "sinks.attempts=1", "sinks.max_messages=1"];
+    spec.settings.push("node.exit_delay=1h".to_owned());
+    spec.settings.extend(low_limits.map(str::to_owned));
+}
+
+/// Fills the disk of a healthy node, and then stalls and fails the disk of another one.
+async fn cause_disk_alerts(prometheus: &Prometheus, disk: &SmallDisk, fault: &FaultyDisk) {
+    disk.fill(150 << 20);
+    wait_for_alerts(prometheus, &["RollcallDiskFilling"]).await;
+    disk.fill(50 << 20);
+    wait_for_alerts(prometheus, &["RollcallDiskLow"]).await;
+
+    // Nothing is stored while a disk is low, so the failing node could not fall behind.
+    disk.remove_filler();
+    fault.hang();
+    wait_for_alerts(prometheus, &["RollcallDiskStalled"]).await;
+    fault.inject_error(DiskOperation::Sync, InjectedErrno::Io);
+    wait_for_alerts(prometheus, &["RollcallDiskFailed", "RollcallNotReady", "RollcallReplicaBehind"]).await;
 }
 
 /// Removes a scrape target, corrupts the log of the node whose disk failed, and then kills a majority of the nodes.
@@ -80,16 +110,7 @@ async fn every_alert_fires_on_its_cause() {
         let clock = SkewedClock::for_data_dir(&spec.data_dir);
         spec.env = merge_preload_envs(FaultyDisk::for_data_dir(&spec.data_dir).env(), clock.env());
         clocks.lock().expect("mutex poisoned").push(clock);
-        let tls = [
-            "type=tls".to_owned(),
-            format!("bind=127.0.0.1:{}", ports::reserve_consecutive(1)),
-            format!("tls.cert={}", identity.cert.display()),
-            format!("tls.key={}", identity.key.display()),
-        ];
-        spec.settings.extend(tls.map(|setting| format!("listeners.tls.{setting}")));
-        let once = ["events.refusal_burst=1", "events.refusal_rate=1", "sinks.attempts=1", "sinks.max_messages=1"];
-        spec.settings.push("node.exit_delay=1h".to_owned());
-        spec.settings.extend(once.map(str::to_owned));
+        add_alert_settings(spec, &identity);
     })
     .await;
     // Declared after the cluster, so that the disks are unmounted before its directory is removed.
@@ -131,17 +152,7 @@ async fn every_alert_fires_on_its_cause() {
     wait_for_alerts(&prometheus, &["RollcallConnectionsNearLimit", "RollcallFilesNearLimit"]).await;
     drop(file_limit);
     net.heal();
-    disks[healthy].fill(150 << 20);
-    wait_for_alerts(&prometheus, &["RollcallDiskFilling"]).await;
-    disks[healthy].fill(50 << 20);
-    wait_for_alerts(&prometheus, &["RollcallDiskLow"]).await;
-
-    // Nothing is stored while a disk is low, so the failing node could not fall behind.
-    disks[healthy].remove_filler();
-    fault.hang();
-    wait_for_alerts(&prometheus, &["RollcallDiskStalled"]).await;
-    fault.inject_error(DiskOperation::Sync, InjectedErrno::Io);
-    wait_for_alerts(&prometheus, &["RollcallDiskFailed", "RollcallNotReady", "RollcallReplicaBehind"]).await;
+    cause_disk_alerts(&prometheus, &disks[healthy], &fault).await;
     files::assert_panels_have_data(&prometheus).await;
     drop((idle_clients, busy));
 

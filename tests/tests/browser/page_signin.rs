@@ -82,7 +82,7 @@ impl SignInFixture {
         CallbackResponse {
             status: response.status().as_u16(),
             cookie,
-            text: response.text().await.expect("invalid UTF-8"),
+            text: response.text().await.expect("failed to read response body"),
         }
     }
 
@@ -98,7 +98,7 @@ impl SignInFixture {
 
 fn redirect_location(response: &Response) -> String {
     assert_eq!(response.status(), 303);
-    response.headers()[LOCATION].to_str().expect("invalid UTF-8").to_owned()
+    response.headers()[LOCATION].to_str().expect("invalid header value").to_owned()
 }
 
 /// Returns the cookies that a response sets, in the form in which a browser sends them back.

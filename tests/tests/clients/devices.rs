@@ -56,7 +56,7 @@ async fn request_ok(fleet: &DeviceFleet, method: Method, path: &str, body: Value
     let reply =
         fleet.api().request(method, &format!("/api/v1/{path}"), Some(&body)).await.expect("HTTP request failed");
     let status = reply.status();
-    let text = reply.text().await.expect("invalid UTF-8");
+    let text = reply.text().await.expect("failed to read response body");
     assert!(status.is_success(), "{path}: {status} {text}");
     serde_json::from_str(&text).unwrap_or_default()
 }

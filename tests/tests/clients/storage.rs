@@ -31,7 +31,7 @@ struct MinioServer {
 impl MinioServer {
     async fn start(dir: &Path) -> Self {
         // MinIO treats each directory as a bucket.
-        std::fs::create_dir_all(dir.join("backups")).expect("failed to create temp dir");
+        std::fs::create_dir_all(dir.join("backups")).expect("failed to create directory");
         let port = ports::reserve_consecutive(2);
         let console = "127.0.0.1:0";
         let address = format!("127.0.0.1:{port}");
@@ -76,10 +76,10 @@ fn combined_output(output: &Output) -> String {
 
 /// Serves the first half of `backup` and then closes the connection, like a node that crashes. Returns the URL.
 fn serve_half_of_backup(backup: Vec<u8>) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to get a port");
-    let url = format!("http://{}", listener.local_addr().expect("failed to get address"));
+    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind");
+    let url = format!("http://{}", listener.local_addr().expect("failed to get local address"));
     thread::spawn(move || {
-        let (mut socket, _) = listener.accept().expect("failed to build or accept request");
+        let (mut socket, _) = listener.accept().expect("failed to accept connection");
         let _ = socket.read(&mut [0; 4096]).expect("failed to read request head");
         let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", backup.len());
         socket

@@ -60,7 +60,7 @@ async fn command_output_matches_docs_and_every_route_has_a_command() {
     let ports = |of: fn(&rollcall_tests::node::TestNode) -> u16| cluster.nodes.iter().map(of).collect::<Vec<_>>();
     let rpc = |node: &rollcall_tests::node::TestNode| {
         let bind = node.spec.setting("cluster.rpc_bind").expect("missing setting");
-        bind.rsplit(':').next().and_then(|port| port.parse().ok()).expect("failed to get a port")
+        bind.rsplit(':').next().and_then(|port| port.parse().ok()).expect("failed to parse address")
     };
     let input = json!({
         "folder": dir,

@@ -32,7 +32,7 @@ fn mount_users_file(path: &Path, names: &[&str]) {
     fs::write(&file, users_file_text(names))
         .and_then(|()| symlink(&file, &link))
         .and_then(|()| fs::rename(&link, path))
-        .expect("failed to access file");
+        .expect("failed to replace file");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -52,13 +52,13 @@ async fn user_removal_reaches_all_nodes_despite_stale_or_invalid_files() {
         );
     }
     // The first line alone would be a valid file, but without alice.
-    let mut writer = File::create(&files[1]).expect("failed to access file");
-    writer.write_all(users_file_text(&["bob"]).as_bytes()).expect("failed to read or write line");
+    let mut writer = File::create(&files[1]).expect("failed to create file");
+    writer.write_all(users_file_text(&["bob"]).as_bytes()).expect("failed to write line");
     wait_for_file_warnings(&cluster, &["still writing"]).await;
     writer.write_all(&users_file_text(&["alice"]).as_bytes()[..30]).expect("failed to write partial line");
     drop(writer);
     wait_for_file_warnings(&cluster, &["node-1.users: line 2"]).await;
-    fs::write(&files[1], "").expect("failed to access file");
+    fs::write(&files[1], "").expect("failed to write file");
     wait_for_file_warnings(&cluster, &["it is empty"]).await;
 
     mount_users_file(&files[1], &["alice"]);
@@ -80,7 +80,7 @@ async fn user_removal_reaches_all_nodes_despite_stale_or_invalid_files() {
         assert_eq!(connack_reason(&cluster, node, &user_options("bob")).await, ReasonCode::BadUserNameOrPassword);
     }
     mount_users_file(&files[0], &["alice"]);
-    fs::write(&files[2], with_windows_encoding(&users_file_text(&["alice"]))).expect("failed to access file");
+    fs::write(&files[2], with_windows_encoding(&users_file_text(&["alice"]))).expect("failed to write file");
     wait_for_file_warnings(&cluster, &[]).await;
 
     // A node that is up to date may go back to an earlier file.
@@ -92,7 +92,7 @@ async fn user_removal_reaches_all_nodes_despite_stale_or_invalid_files() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_users_file_fails_only_first_start_and_unsetting_it_removes_users() {
     let mut cluster = TestCluster::spawn_customized(1, &["access.anonymous=false"], |spec| {
-        fs::write(users_file_path(spec), "alice:hunter2\n").expect("failed to access file");
+        fs::write(users_file_path(spec), "alice:hunter2\n").expect("failed to write file");
         spec.settings.push(format!("access.users_file={}", users_file_path(spec).display()));
     });
     let file = users_file_path(&cluster.nodes[0].spec);
@@ -106,7 +106,7 @@ async fn invalid_users_file_fails_only_first_start_and_unsetting_it_removes_user
     node.spawn();
     is_logged(&cluster, "now in force").await;
     cluster.nodes[0].kill();
-    fs::write(&file, "alice").expect("failed to access file");
+    fs::write(&file, "alice").expect("failed to write file");
     cluster.nodes[0].spawn();
     cluster.wait_until_ready(0).await;
     wait_until_accepted(&cluster, 0, &user_options("alice")).await;

@@ -297,7 +297,7 @@ async fn invalid_restore_is_refused_and_leaves_directory_empty() {
         (b"something else", "no backup of Rollcall"),
     ];
     for (bytes, expected_error) in cases {
-        std::fs::write(&bad, bytes).expect("failed to access file");
+        std::fs::write(&bad, bytes).expect("failed to write file");
         let output = restore(&spec, &bad).await;
         assert!(
             !output.status.success() && combined_output(&output).contains(expected_error),
@@ -336,12 +336,12 @@ async fn backup_and_restore_work_through_pipes_and_detect_truncation() {
     assert!(!refused.status.success() && device.is_symlink(), "{}", combined_output(&refused));
 
     // Simulate a node that crashes while it sends the backup.
-    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to get a port");
-    let crashing_url = format!("http://{}", listener.local_addr().expect("failed to get address"));
+    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind");
+    let crashing_url = format!("http://{}", listener.local_addr().expect("failed to get local address"));
     let half = backup.stdout[..backup.stdout.len() / 2].to_owned();
     let sent = half.clone();
     let node = std::thread::spawn(move || {
-        let (mut socket, _) = listener.accept().expect("failed to build or accept request");
+        let (mut socket, _) = listener.accept().expect("failed to accept connection");
         let _ = socket.read(&mut [0; 4096]).expect("failed to read request head");
         socket
             .write_all(b"HTTP/1.1 200 OK\r\n\r\n")

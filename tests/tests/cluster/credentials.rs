@@ -34,7 +34,7 @@ pub fn sign_jwt(expires_at: u64, more: Value) -> String {
         .as_object_mut()
         .expect("expected a JSON object")
         .extend(more.as_object().expect("expected a JSON object").clone());
-    encode(&Header::default(), &claims, &EncodingKey::from_secret(JWT_SECRET.as_bytes())).expect("failed to get token")
+    encode(&Header::default(), &claims, &EncodingKey::from_secret(JWT_SECRET.as_bytes())).expect("failed to sign token")
 }
 
 fn enhanced_auth_connect(client_id: &str, method: &str, data: impl Into<Bytes>) -> Connect {

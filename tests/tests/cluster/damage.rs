@@ -95,7 +95,7 @@ async fn running_leader_repairs_corrupt_files_and_new_node_gets_its_data() {
     cluster.wait_for_same_seq().await;
     for dir in damage::REPLICATED_DIRS {
         assert!(
-            damage::flip_bit(&cluster.nodes[leader].spec.data_dir.join(dir)).expect("failed to access file"),
+            damage::flip_bit(&cluster.nodes[leader].spec.data_dir.join(dir)).expect("failed to corrupt file"),
             "{dir}"
         );
     }

@@ -175,7 +175,7 @@ async fn device_is_disconnected_when_disabled_or_secret_changes() {
     assert!(!imported.status.success() && stdout.contains("line 2: a/b: ") && stdout.contains("\nvalve,"), "{stdout}");
     assert!(stdout.ends_with("devices: 1 created, 0 changed, 1 refused\n"), "{stdout}");
     assert_eq!(delete(&fleet.cluster, &format!("products/{PRODUCT_KEY}/devices/valve")).await, 204);
-    let details = fleet.api().get(&format!("products/{PRODUCT_KEY}/devices")).await.expect("expected a list");
+    let details = fleet.api().get(&format!("products/{PRODUCT_KEY}/devices")).await.expect("failed to get list");
     assert!(
         details["items"].as_array().is_some_and(|items| items.len() == 1) && !details.to_string().contains("secret"),
         "{details}"
@@ -197,7 +197,7 @@ async fn rrpc_reaches_device_on_any_node_and_reports_timeout_or_offline() {
         let api = api.clone();
         async move {
             let response = api.request(Method::POST, "/api/v1/rrpc", Some(&body)).await.expect("HTTP request failed");
-            (response.status().as_u16(), response.text().await.expect("invalid UTF-8"))
+            (response.status().as_u16(), response.text().await.expect("failed to read response body"))
         }
     };
     let device_side = async {
@@ -332,7 +332,7 @@ async fn bootstrap_response_has_header_case_that_c_sdk_requires() {
         let mut part = [0; 1024];
         let read = timeout(HANG_TIMEOUT, stream.read(&mut part))
             .await
-            .expect("HTTP request failed")
+            .expect("timed out reading response")
             .expect("failed to read response");
         assert!(read > 0, "{response}");
         response.push_str(std::str::from_utf8(&part[..read]).expect("invalid UTF-8"));
@@ -403,7 +403,7 @@ async fn register_device(fleet: &DeviceFleet, device: &str, product_secret: &str
     let body = format!("productKey={PRODUCT_KEY}&deviceName={device}&random=1&signMethod=hmacsha256&sign={sign}");
     let request = reqwest::Client::new().post(format!("http://{}/auth/register/device", fleet.http(0)));
     let response = request.header("content-type", "application/x-www-form-urlencoded").body(body).send().await;
-    serde_json::from_str(&response.expect("HTTP request failed").text().await.expect("invalid UTF-8"))
+    serde_json::from_str(&response.expect("HTTP request failed").text().await.expect("failed to read response body"))
         .expect("invalid JSON")
 }
 

@@ -59,7 +59,7 @@ async fn wait_for_disk_failure(cluster: &TestCluster, node: usize) -> String {
 async fn is_disk_failed_metric_set(cluster: &TestCluster, node: usize) -> bool {
     let response =
         reqwest::get(format!("{}/metrics", cluster.nodes[node].api().base())).await.expect("failed to get metrics");
-    response.text().await.expect("invalid UTF-8").lines().any(|line| line == "rollcall_disk_failed 1")
+    response.text().await.expect("failed to read response body").lines().any(|line| line == "rollcall_disk_failed 1")
 }
 
 /// Publishes consecutive numbers until one is not acknowledged, and returns the acknowledged ones.

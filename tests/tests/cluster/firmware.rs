@@ -132,6 +132,6 @@ async fn campaign_finishes_with_correct_counts_after_leader_failure() {
     let expected =
         json!({ "waiting": 0, "told": 0, "upgrading": 0, "succeeded": DEVICES / 10 * 9, "failed": DEVICES / 10 });
     assert_eq!(counts().await.expect("HTTP request failed").1, expected);
-    let failed = api.get("campaigns/go/devices?state=failed&limit=1000").await.expect("expected a list");
+    let failed = api.get("campaigns/go/devices?state=failed&limit=1000").await.expect("failed to get list");
     assert!(failed["items"][0]["detail"] == "the download failed", "{failed}");
 }

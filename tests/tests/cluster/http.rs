@@ -251,7 +251,7 @@ async fn health_readiness_nodes_and_metrics_routes_report_state() {
         .expect("HTTP request failed")
         .text()
         .await
-        .expect("invalid UTF-8");
+        .expect("failed to read response body");
     let samples = metrics.lines().filter(|line| line.starts_with("rollcall_")).count();
     assert!(samples > 5, "Prometheus samples of our own:\n{metrics}");
     assert!(!metrics.contains("counted"), "a client id is never a label");

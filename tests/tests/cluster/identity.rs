@@ -42,7 +42,7 @@ async fn nodes_can_change_address_singly_or_all_together() {
             node.spec.settings.push(format!("cluster.rpc_bind=127.0.0.1:{}", ports::reserve_consecutive(1)));
         }
         let addresses =
-            cluster.nodes.iter().map(|node| node.spec.setting("cluster.rpc_bind").expect("failed to get address"));
+            cluster.nodes.iter().map(|node| node.spec.setting("cluster.rpc_bind").expect("failed to parse address"));
         let peers = format!("cluster.peers={}", addresses.collect::<Vec<_>>().join(","));
         for node in &mut cluster.nodes[moving] {
             node.spec.settings.push(peers.clone());

@@ -17,30 +17,33 @@ use crate::PROFILE;
 /// Long enough for replicas to move one at a time on a busy machine.
 const REPLICA_MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Checks that every group has the expected number of replicas, all with the same applied index and state hash.
-async fn check_replicas_agree(cluster: &TestCluster) -> Result<(), String> {
-    let mut replicas: BTreeMap<String, Vec<(u64, String)>> = BTreeMap::new();
-    for node in &cluster.nodes {
-        let view = node.api().get("cluster?hash=true").await?;
-        for group in view["groups"].as_array().ok_or("no groups")? {
-            if group["held"] == Value::Bool(true) {
-                let name = group["group"].as_str().unwrap_or_default().to_owned();
-                let hash = group["state_hash"].as_str().unwrap_or_default().to_owned();
-                replicas.entry(name).or_default().push((group["applied"].as_u64().unwrap_or_default(), hash));
+/// Waits until every group has the expected number of replicas, all with the same applied index and state hash.
+async fn wait_for_identical_replicas(cluster: &TestCluster) {
+    until("every group has identical replicas", REPLICA_MOVE_TIMEOUT, || async {
+        let mut replicas: BTreeMap<String, Vec<(u64, String)>> = BTreeMap::new();
+        for node in &cluster.nodes {
+            let view = node.api().get("cluster?hash=true").await?;
+            for group in view["groups"].as_array().ok_or("no groups")? {
+                if group["held"] == Value::Bool(true) {
+                    let name = group["group"].as_str().unwrap_or_default().to_owned();
+                    let hash = group["state_hash"].as_str().unwrap_or_default().to_owned();
+                    replicas.entry(name).or_default().push((group["applied"].as_u64().unwrap_or_default(), hash));
+                }
             }
         }
-    }
-    for (group, copies) in &replicas {
-        if copies.iter().any(|copy| copy != &copies[0] || copy.1.is_empty()) {
-            return Err(format!("{group}: {copies:?}"));
+        for (group, copies) in &replicas {
+            if copies.iter().any(|copy| copy != &copies[0] || copy.1.is_empty()) {
+                return Err(format!("{group}: {copies:?}"));
+            }
+            let expected = if group == "roster" { cluster.nodes.len() } else { 3 };
+            if copies.len() != expected {
+                return Err(format!("{group} has {} copies", copies.len()));
+            }
         }
-        let expected = if group == "roster" { cluster.nodes.len() } else { 3 };
-        if copies.len() != expected {
-            return Err(format!("{group} has {} copies", copies.len()));
-        }
-    }
-    let held = |name: &str| replicas.keys().filter(|group| group.starts_with(name)).count();
-    if held("shard-") == 8 { Ok(()) } else { Err(format!("groups: {:?}", replicas.keys())) }
+        let held = |name: &str| replicas.keys().filter(|group| group.starts_with(name)).count();
+        if held("shard-") == 8 { Ok(()) } else { Err(format!("groups: {:?}", replicas.keys())) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -81,8 +84,7 @@ async fn fourth_node_joins_under_load_and_all_replicas_agree() {
     .await;
     stop.store(true, Ordering::Relaxed);
     let count = publishing.await.expect("publisher task failed");
-    let cluster = &cluster;
-    until("every group is equal on its members", REPLICA_MOVE_TIMEOUT, || check_replicas_agree(cluster)).await;
+    wait_for_identical_replicas(&cluster).await;
     // The new node can resume a session, whichever nodes hold its inbox.
     let options = ClientOptions::v5("asleep-0").persistent();
     let (mut client, ack) =
@@ -107,8 +109,7 @@ async fn connected_client_keeps_receiving_after_its_shard_moves() {
     }
     cluster.join(&PROFILE.prepare(&[]));
     cluster.wait_until_ready(3).await;
-    let moved = &cluster;
-    until("the replicas have moved to the new node", REPLICA_MOVE_TIMEOUT, || check_replicas_agree(moved)).await;
+    wait_for_identical_replicas(&cluster).await;
     let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
     for index in 0..CLIENTS {
         publisher.publish(&format!("awake/{index}"), b"still here", QoS::AtLeastOnce).await;

@@ -16,7 +16,7 @@ fn second_listener(cluster: &TestCluster, node: usize) -> SocketAddr {
         .spec
         .setting("listeners.second.bind")
         .and_then(|bind| bind.parse().ok())
-        .expect("failed to get address")
+        .expect("failed to parse address")
 }
 
 async fn start_with_second_listener(count: u16, settings: &[&str]) -> TestCluster {

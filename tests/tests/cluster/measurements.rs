@@ -49,7 +49,7 @@ async fn websocket_handshake_counts_toward_connect_timeout() {
     stream.write_all(request.as_bytes()).await.expect("failed to send upgrade request");
     let mut response = String::new();
     while !response.ends_with("\r\n\r\n") {
-        response.push(char::from(stream.read_u8().await.expect("HTTP request failed")));
+        response.push(char::from(stream.read_u8().await.expect("failed to read response")));
     }
     assert!(response.starts_with("HTTP/1.1 101"), "{response}");
     assert!(

@@ -20,7 +20,7 @@ pub async fn start(change: impl Fn(&mut NodeSpec)) -> (TestCluster, FaultyNetwor
     });
     let back = |node: &TestNode| {
         let bind = node.spec.setting("cluster.rpc_bind").expect("missing setting");
-        bind.rsplit_once(':').expect("failed to get a port").1.parse().expect("expected a number")
+        bind.rsplit_once(':').expect("failed to parse address").1.parse().expect("expected a number")
     };
     let backs: Vec<u16> = cluster.nodes.iter().map(back).collect();
     let net = FaultyNetwork::start(&fronts, &backs).await.expect("failed to start proxy network");

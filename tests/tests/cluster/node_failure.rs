@@ -107,19 +107,15 @@ fn assert_one_disconnect_per_lost_connection(events: &[Value]) {
     assert_alternating(events);
 }
 
-/// Returns the applied index and state hash of each group on one node. Nodes that applied the same logs agree on it.
-async fn state_hash(cluster: &TestCluster, index: usize) -> Result<String, String> {
-    let view = cluster.nodes[index].api().get("cluster").await?;
-    let groups = view["groups"].as_array().ok_or_else(|| format!("no groups in {view}"))?;
-    let of = |group: &Value| format!("{} {}", group["applied"], group["state_hash"]);
-    Ok(groups.iter().map(of).collect::<Vec<_>>().join(", "))
-}
-
+/// Waits until all nodes report the same applied index and state hash for each group.
 async fn assert_same_state(cluster: &TestCluster) {
     until("all nodes hold the same state", HANG_TIMEOUT, || async {
         let mut hashes = Vec::new();
-        for index in 0..cluster.nodes.len() {
-            hashes.push(state_hash(cluster, index).await?);
+        for node in &cluster.nodes {
+            let view = node.api().get("cluster").await?;
+            let groups = view["groups"].as_array().ok_or_else(|| format!("no groups in {view}"))?;
+            let states = groups.iter().map(|group| format!("{} {}", group["applied"], group["state_hash"]));
+            hashes.push(states.collect::<Vec<_>>().join(", "));
         }
         hashes.dedup();
         if hashes.len() == 1 && !hashes[0].contains("null") { Ok(()) } else { Err(format!("{hashes:?}")) }

@@ -24,7 +24,7 @@ const MIN_EVENTS: usize = 270;
 
 fn unpack(format: u32, spec: &mut NodeSpec) {
     let archive = workspace_root().join(format!("tests/data/format-{format}.tar.gz"));
-    std::fs::create_dir_all(&spec.data_dir).expect("failed to create temp dir");
+    std::fs::create_dir_all(&spec.data_dir).expect("failed to create directory");
     let file = File::open(archive).expect("failed to open archive");
     Archive::new(GzDecoder::new(file)).unpack(&spec.data_dir).expect("failed to unpack archive");
 }

@@ -82,7 +82,7 @@ async fn ctl_manages_users_policies_and_block_rules() {
     let hash = hashed["password_hash"].as_str().expect("missing password hash");
     let file = cluster.scratch_path("users.csv");
     std::fs::write(&file, format!("username,password\npump-1,{hash}\n\"pump-2\",\"a,b\"\n"))
-        .expect("failed to access file");
+        .expect("failed to write file");
     let path = file.display().to_string();
     assert_eq!(
         success_stdout(&ctl(&["users", "import", &path], "").await),

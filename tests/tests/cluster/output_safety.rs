@@ -30,7 +30,7 @@ async fn audit_log_has_backups_and_purges_and_cannot_be_flooded() {
         let response = scraper.request(Method::POST, &format!("/{}", "a".repeat(60_000)), None).await;
         assert_eq!(response.expect("HTTP request failed").status(), StatusCode::FORBIDDEN);
     }
-    let list = admin.get("audit?search=http.token").await.expect("expected a list");
+    let list = admin.get("audit?search=http.token").await.expect("failed to get list");
     let mut done: Vec<_> =
         list["items"].as_array().expect("expected a list").iter().filter_map(|entry| entry["what"].as_str()).collect();
     done.sort_unstable();
@@ -108,7 +108,7 @@ async fn csv_header_is_never_imported_as_user() {
     let refused = import(&[], "meter,password\nann,s3cret\n").await;
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("--header"), "{refused:?}");
     assert!(import(&["--header"], "meter,password\nann,s3cret\n").await.status.success());
-    let users = cluster.nodes[0].api().get("users").await.expect("expected a list");
+    let users = cluster.nodes[0].api().get("users").await.expect("failed to get list");
     let names: Vec<_> =
         users["items"].as_array().expect("expected a list").iter().map(|user| &user["username"]).collect();
     assert_eq!(names, ["ann", "eve"]);

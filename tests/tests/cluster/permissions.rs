@@ -96,7 +96,7 @@ async fn viewer_sees_dead_letters_without_topics_and_payloads() {
     })
     .await;
     let letters =
-        cluster.nodes[0].api().with_token("v1ewer").get("sinks/hook/dead-letters").await.expect("expected a list");
+        cluster.nodes[0].api().with_token("v1ewer").get("sinks/hook/dead-letters").await.expect("failed to get list");
     assert_eq!(letters["items"][0]["attempts"], 1);
     assert!(!letters.to_string().contains(PAYLOAD_BASE64) && !letters.to_string().contains("pay/ann"), "{letters}");
 }
@@ -111,7 +111,7 @@ async fn streams_end_on_sign_out_or_token_rotation() {
     let signed_in = admin.request(Method::POST, "/api/v1/signin", None).await.expect("HTTP request failed");
     let cookie = signed_in.headers()[header::SET_COOKIE]
         .to_str()
-        .expect("invalid UTF-8")
+        .expect("invalid header value")
         .split(';')
         .next()
         .expect("missing cookie")

@@ -416,7 +416,7 @@ async fn check_sign_in_keys(fixture: &mut ReloadFixture) {
     fixture.set(&[("http.operator_token", "\"o\""), ("http.session", "\"1h\"")]).await;
     assert!(operator.get("retained").await.is_ok());
     let response = operator.request(Method::POST, "/api/v1/signin", None).await.expect("HTTP request failed");
-    let cookie = response.headers()["set-cookie"].to_str().expect("invalid UTF-8").to_owned();
+    let cookie = response.headers()["set-cookie"].to_str().expect("invalid header value").to_owned();
     assert!(cookie.contains("Max-Age=3600") || cookie.contains("Max-Age=3599"), "{cookie}");
     let provider = [
         ("http.oidc.issuer", "\"https://login.example.org\""),

@@ -99,7 +99,7 @@ async fn http_backend_reauthorizes_resumed_subscriptions_and_its_outage_loses_no
         let owner = request["topic"].as_str().and_then(|topic| topic.split('/').next());
         let result = if owner == request["username"].as_str() || owner == Some("news") { "allow" } else { "deny" };
         (
-            StatusCode::from_u16(response_status.load(Ordering::SeqCst)).expect("failed to get status"),
+            StatusCode::from_u16(response_status.load(Ordering::SeqCst)).expect("invalid status code"),
             json!({ "result": result }).to_string(),
         )
     })

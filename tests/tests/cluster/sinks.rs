@@ -60,7 +60,7 @@ async fn get_sink(cluster: &TestCluster, name: &str) -> Value {
 fn contains_text(path: &Path, text: &str) -> bool {
     if path.is_dir() {
         let entries = std::fs::read_dir(path)
-            .expect("failed to create temp dir")
+            .expect("failed to list directory")
             .map(|entry| entry.expect("failed to read directory entry").path());
         return entries.into_iter().any(|path| contains_text(&path, text));
     }
@@ -287,8 +287,7 @@ async fn topic_and_file_sinks_are_loaded_from_sinks_file() {
         if text.contains("Disconnected") { Ok(text) } else { Err(text) }
     })
     .await;
-    let first: Value =
-        serde_json::from_str(lines.lines().next().expect("failed to read or write line")).expect("invalid JSON");
+    let first: Value = serde_json::from_str(lines.lines().next().expect("file is empty")).expect("invalid JSON");
     assert_eq!(first["specversion"], "1.0");
 }
 
@@ -346,8 +345,8 @@ async fn webhook_respects_allowed_rate_and_verifies_tls_ca() {
     let stranger = WebhookReceiver::start().await;
     let plain = |receiver: &WebhookReceiver| receiver.url.split('/').nth(2).and_then(|address| address.parse().ok());
     let server = authority.issue("server");
-    let encrypted = tunnel::terminate_tls(plain(&receiver).expect("failed to get address"), &server).await;
-    let unknown = tunnel::terminate_tls(plain(&stranger).expect("failed to get address"), &server).await;
+    let encrypted = tunnel::terminate_tls(plain(&receiver).expect("failed to parse address"), &server).await;
+    let unknown = tunnel::terminate_tls(plain(&stranger).expect("failed to parse address"), &server).await;
     let ca = std::fs::read_to_string(authority.certificate_path("backend")).expect("failed to read CA certificate");
     let sink = |address, ca: Option<&str>| json!({ "type": "webhook", "url": format!("https://{address}/"), "ca": ca, "types": [CONNECTED_EVENT_TYPE] });
     assert_eq!(put(&cluster, "sinks/known", sink(encrypted, Some(&ca))).await, StatusCode::CREATED);

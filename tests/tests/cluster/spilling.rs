@@ -66,12 +66,12 @@ async fn spilled_messages_survive_loss_or_truncation_of_spill_files() {
 
 /// Truncates every file below `dir` to half its length.
 fn truncate_files(dir: &std::path::Path) {
-    for item in std::fs::read_dir(dir).expect("failed to create temp dir") {
+    for item in std::fs::read_dir(dir).expect("failed to list directory") {
         let path = item.expect("failed to read directory entry").path();
         if path.is_dir() {
             truncate_files(&path);
         } else {
-            let file = std::fs::File::options().write(true).open(&path).expect("failed to access file");
+            let file = std::fs::File::options().write(true).open(&path).expect("failed to open file");
             file.set_len(file.metadata().expect("failed to read file metadata").len() / 2)
                 .expect("failed to truncate file");
         }

@@ -43,14 +43,14 @@ fn serve_command(dir: &Path, settings: &[&str]) -> Command {
 fn read_all_files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut all = BTreeMap::new();
     for entry in std::fs::read_dir(dir)
-        .expect("failed to create temp dir")
+        .expect("failed to list directory")
         .map(|entry| entry.expect("failed to read directory entry"))
     {
         let path = entry.path();
         if path.is_dir() {
             all.extend(read_all_files(&path));
         } else if entry.file_name() != "lock" {
-            all.insert(path.display().to_string(), std::fs::read(&path).expect("failed to access file"));
+            all.insert(path.display().to_string(), std::fs::read(&path).expect("failed to read file"));
         }
     }
     all
@@ -102,9 +102,9 @@ async fn unusable_keys_and_urls_are_reported_with_expected_form() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let private = dir.path().join("signer.key");
     let short = dir.path().join("short");
-    let key = rcgen::KeyPair::generate().expect("failed to read key");
-    std::fs::write(&private, key.serialize_pem()).expect("failed to access file");
-    std::fs::write(&short, "hush\n").expect("failed to access file");
+    let key = rcgen::KeyPair::generate().expect("failed to generate key");
+    std::fs::write(&private, key.serialize_pem()).expect("failed to write file");
+    std::fs::write(&short, "hush\n").expect("failed to write file");
     for (setting, expected_error) in [
         (format!("access.jwt.public_key={}", private.display()), "holds a private key"),
         (format!("node.secrets_key_file={}", short.display()), "at least 32 characters"),
@@ -118,7 +118,7 @@ async fn unusable_keys_and_urls_are_reported_with_expected_form() {
 
 #[tokio::test]
 async fn port_in_use_is_reported() {
-    let taken = TcpListener::bind("127.0.0.1:0").expect("failed to get a port");
+    let taken = TcpListener::bind("127.0.0.1:0").expect("failed to bind");
     let address = taken.local_addr().expect("failed to get local address").to_string();
     for key in ["listeners.tcp.bind", "http.bind", "cluster.rpc_bind"] {
         let dir = tempfile::tempdir().expect("failed to create temp dir");
@@ -173,7 +173,7 @@ async fn data_directory_of_newer_format_is_refused_untouched() {
 #[tokio::test]
 async fn directory_with_foreign_files_is_refused_untouched() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
-    std::fs::write(dir.path().join("thesis.tex"), "years of work").expect("failed to access file");
+    std::fs::write(dir.path().join("thesis.tex"), "years of work").expect("failed to write file");
     let before = read_all_files(dir.path());
     let output = failed_start_output(serve_command(dir.path(), &[])).await;
     assert!(output.contains("thesis.tex"), "{output}");

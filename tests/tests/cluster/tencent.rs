@@ -100,7 +100,7 @@ async fn post_like_curl(address: SocketAddr, version: &str, path: &str, credenti
     tokio::time::timeout(HANG_TIMEOUT, stream.read_to_string(&mut response))
         .await
         .expect("timed out reading response")
-        .expect("invalid UTF-8");
+        .expect("failed to read text");
     response
 }
 

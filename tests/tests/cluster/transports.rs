@@ -172,8 +172,7 @@ async fn tls_and_wss_connections_end_with_close_notify() {
             stream.write_all(&packets).await.expect("failed to send");
             stream.read_to_end(&mut rest).await.expect("connection ended without close_notify");
         } else {
-            let mut request =
-                format!("wss://{address}/mqtt").into_client_request().expect("failed to build or accept request");
+            let mut request = format!("wss://{address}/mqtt").into_client_request().expect("invalid WebSocket URL");
             request.headers_mut().insert("sec-websocket-protocol", "mqtt".parse().expect("invalid header value"));
             let (mut socket, _) = tokio_tungstenite::client_async(request, stream).await.expect("handshake failed");
             socket.send(Message::Binary(packets.into())).await.expect("failed to send");
@@ -192,7 +191,7 @@ pub async fn connect_websocket(
     path: &str,
     subprotocol: Option<&str>,
 ) -> anyhow::Result<WebSocket> {
-    let mut request = format!("ws://{address}{path}").into_client_request().expect("failed to build or accept request");
+    let mut request = format!("ws://{address}{path}").into_client_request().expect("invalid WebSocket URL");
     if let Some(subprotocol) = subprotocol {
         let value = subprotocol.parse().expect("invalid header value");
         request.headers_mut().insert("sec-websocket-protocol", value);

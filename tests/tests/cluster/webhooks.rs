@@ -110,7 +110,7 @@ async fn poison_message_loses_no_other_message_across_leader_failure() {
             "{name}: in order"
         );
         let dead =
-            cluster.nodes[survivor].api().get(&format!("sinks/{name}/dead-letters")).await.expect("expected a list");
+            cluster.nodes[survivor].api().get(&format!("sinks/{name}/dead-letters")).await.expect("failed to get list");
         let dead = dead["items"].as_array().expect("expected a list");
         assert_eq!(dead.len(), 1, "{dead:?}");
         assert_eq!(dead[0]["event"]["subject"], format!("plant/{poison}"));

@@ -117,8 +117,12 @@ async fn webhook_sink_loses_no_message_under_faults() {
         _ => StatusCode::OK,
     })
     .await;
-    let target =
-        receiver.url.trim_start_matches("http://").trim_end_matches("/events").parse().expect("failed to get address");
+    let target = receiver
+        .url
+        .trim_start_matches("http://")
+        .trim_end_matches("/events")
+        .parse()
+        .expect("failed to parse address");
     let proxy = FaultProxy::start(target).await;
     let sink = json!({ "type": "webhook", "url": format!("http://{}/", proxy.address), "mode": "raw" });
     // To its client, a webhook that restarts is one that closes its connections.

@@ -127,7 +127,7 @@ async fn source_publishes_every_record_across_node_failure_without_looping() {
 
     // Only the client's own message has gone to Kafka.
     let records = kafka.wait_for_records(&topic, 303).await;
-    let early = records.iter().find(|record| record["payload"] == "too early").expect("failed to find file or record");
+    let early = records.iter().find(|record| record["payload"] == "too early").expect("record not found");
     ctl_sinks(&cluster, &["replay", "source", "--offset", &format!("{topic}/{}=0", early["partition"])], "").await;
     client.messages_before(b"too early").await;
 }

@@ -23,7 +23,7 @@ pub const KAFKA_TOPIC: &str = "t";
 /// Starts one mock broker with [`KAFKA_TOPIC`], which has one partition.
 pub fn start_mock() -> (MockCluster<'static, DefaultProducerContext>, TestKafka) {
     let mock = MockCluster::new(1).expect("failed to control mock broker");
-    mock.create_topic(KAFKA_TOPIC, 1, 1).expect("missing topic");
+    mock.create_topic(KAFKA_TOPIC, 1, 1).expect("failed to create topic");
     let kafka = TestKafka::mock(mock.bootstrap_servers());
     (mock, kafka)
 }

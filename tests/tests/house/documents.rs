@@ -292,7 +292,7 @@ fn every_link_in_documents_resolves() {
             let target = if file.is_empty() {
                 document.clone()
             } else {
-                document.parent().expect("failed to create temp dir").join(file)
+                document.parent().expect("document has a parent directory").join(file)
             };
             assert!(workspace_root().join(&target).exists(), "{}: {link} is a broken link", document.display());
             let headings = if place.is_empty() { String::new() } else { read_source(&target) };

@@ -117,7 +117,7 @@ async fn acl_file_grants_same_permissions_as_in_mosquitto() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let [users, acl] = ["passwd", "acl"].map(|name| dir.path().join(name));
     mosquitto_passwd(&users, &["admin", "alice", "bob", "a*"]).await;
-    fs::write(&acl, ACL_FILE).expect("failed to access file");
+    fs::write(&acl, ACL_FILE).expect("failed to write file");
     for path in [dir.path(), &users, &acl] {
         fs::set_permissions(path, Permissions::from_mode(0o755)).expect("failed to make file readable for Mosquitto");
     }
@@ -134,7 +134,7 @@ async fn acl_file_grants_same_permissions_as_in_mosquitto() {
     let expected = observe_permissions(mosquitto.node(0)).await;
     assert!(expected.contains("alice reads queued plant/x") && !expected.contains("alice reads live plant/secret"));
     for path in [&users, &acl] {
-        fs::write(path, with_windows_encoding(&fs::read_to_string(path).expect("invalid UTF-8")))
+        fs::write(path, with_windows_encoding(&fs::read_to_string(path).expect("failed to read text")))
             .expect("failed to access file");
     }
     let settings =
@@ -145,14 +145,14 @@ async fn acl_file_grants_same_permissions_as_in_mosquitto() {
     // Files in Rollcall's own formats replace them, and apply to connected clients too.
     let mut bob = RawClient::connect(cluster.nodes[0].mqtt(), &user_options("bob")).await;
     bob.subscribe("quiet", QoS::AtMostOnce).await;
-    fs::write(&acl, "[policies.none]\neffect = 'deny'\nactions = ['write']\n").expect("failed to access file");
+    fs::write(&acl, "[policies.none]\neffect = 'deny'\nactions = ['write']\n").expect("failed to write file");
     wait_for_file_warnings(&cluster, &["acl: line 3"]).await;
     fs::write(&acl, with_windows_encoding("[policies.none]\neffect = 'deny'\nactions = ['pub', 'sub']\n"))
-        .expect("failed to access file");
+        .expect("failed to write file");
     bob.wait_for_close(PROFILE.revocation_deadline()).await;
     let mut alice = RawClient::connect(cluster.nodes[0].mqtt(), &user_options("alice")).await;
     fs::write(&users, format!("[users.root]\npassword_hash = '{BCRYPT_HASH}'\nsuperuser = true\n"))
-        .expect("failed to access file");
+        .expect("failed to write file");
     alice.wait_for_close(PROFILE.revocation_deadline()).await;
     assert!(may_publish(&mut RawClient::connect(cluster.nodes[0].mqtt(), &user_options("root")).await, "other").await);
 }

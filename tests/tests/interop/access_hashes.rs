@@ -24,7 +24,7 @@ const EMQX_USERS_CSV: &str = "user_id,password_hash,salt,is_superuser\n\
 
 /// Writes a password file with `mosquitto_passwd`, alternating between `$7$` and `$6$` hashes.
 pub async fn mosquitto_passwd(file: &Path, names: &[&str]) {
-    std::fs::write(file, "").expect("failed to access file");
+    std::fs::write(file, "").expect("failed to write file");
     for (name, hash) in names.iter().zip(["sha512-pbkdf2", "sha512"].into_iter().cycle()) {
         run_successfully(command("mosquitto_passwd", &["-H", hash, "-b", &file.display().to_string(), name, PASSWORD]))
             .await;

@@ -90,7 +90,7 @@ impl OpensslOcspProcess {
         let mut command = Command::new("openssl");
         command.args(["ocsp", "-index", "index.txt", "-port", &port, "-CA", "root.pem"]);
         command.args(["-rsigner", "root.pem", "-rkey", "root.key"]).current_dir(dir);
-        let output = std::fs::File::create(&log).expect("failed to access file");
+        let output = std::fs::File::create(&log).expect("failed to create file");
         let errors = output.try_clone().expect("failed to clone file handle");
         let child =
             OpensslOcspProcess(command.stdout(output).stderr(errors).spawn().expect("openssl must be installed"));

@@ -78,9 +78,9 @@ async fn events_show_connect_takeover_and_kick() {
 
 /// SIGTERM drains and stops the whole cluster.
 async fn assert_stops_on_sigterm(dev: &mut RunningProgram) {
-    let pid = dev.child.id().and_then(|id| Pid::from_raw(id as i32)).expect("failed to run process");
+    let pid = dev.child.id().and_then(|id| Pid::from_raw(id as i32)).expect("process has exited");
     kill_process(pid, Signal::TERM).expect("failed to send SIGTERM");
     let status = tokio::time::timeout(Duration::from_secs(30), dev.child.wait()).await;
-    let status = status.expect("timed out waiting for rollcall dev to stop").expect("failed to get status");
+    let status = status.expect("timed out waiting for rollcall dev to stop").expect("failed to wait for exit");
     assert!(status.success(), "{status}");
 }

@@ -28,7 +28,7 @@ pub struct RoundRobinBalancer {
 impl RoundRobinBalancer {
     /// Starts listening without any nodes, because the nodes need the balancer's URL in their configuration.
     pub async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to get a port");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
         let url = format!("http://{}", listener.local_addr().expect("failed to get local address"));
         let http = Client::builder().redirect(Policy::none()).build().expect("failed to build HTTP client");
         let state = Arc::new(BalancerState { http, nodes: OnceLock::new(), request_count: AtomicUsize::new(0) });

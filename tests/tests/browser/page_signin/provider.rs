@@ -44,7 +44,7 @@ impl SigningKey {
     fn new(number: usize) -> Self {
         Self {
             id: format!("key-{number}"),
-            key: KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("failed to read key"),
+            key: KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("failed to generate key"),
         }
     }
 }
@@ -67,7 +67,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 impl MockOidcProvider {
     /// Starts the provider. Its issuer URL uses `localhost`, which browsers treat as a different site than 127.0.0.1.
     pub async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to get a port");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
         let issuer = format!(
             "http://localhost:{}/realms/plant",
             listener.local_addr().expect("failed to get local address").port()
@@ -126,7 +126,7 @@ impl MockOidcProvider {
         let header = Header { kid: Some(signer.id.clone()), ..Header::new(Algorithm::ES256) };
         let other = SigningKey::new(3);
         let key = if fault == Some(TokenFault::WrongSignature) { &other.key } else { &signer.key };
-        encode(&header, &claims, &EncodingKey::from_ec_der(key.serialized_der())).expect("failed to get token")
+        encode(&header, &claims, &EncodingKey::from_ec_der(key.serialized_der())).expect("failed to sign token")
     }
 }
 

@@ -49,7 +49,7 @@ pub async fn post(cluster: &TestCluster, path: &str, body: Value) -> (StatusCode
 }
 
 pub fn read_pem(file: &Path) -> String {
-    std::fs::read_to_string(file).expect("failed to find file or record")
+    std::fs::read_to_string(file).expect("failed to read file")
 }
 
 /// Registers a CA and returns its serial number. `prove` issues the verification certificate for a registration code.
@@ -122,7 +122,7 @@ pub async fn check_certificate_lifecycle(
         assert_eq!(topic, format!("$events/certificate_{step}"));
         let [timestamp, seq] = ["timestamp", "seq"].map(|field| event[field].as_u64().expect("expected a number"));
         let peer: SocketAddr =
-            event["peerName"].as_str().and_then(|peer| peer.parse().ok()).expect("failed to get address");
+            event["peerName"].as_str().and_then(|peer| peer.parse().ok()).expect("failed to parse address");
         let expected = json!({
             "event": format!("certificate.{step}"),
             "timestamp": timestamp,

@@ -216,7 +216,7 @@ async fn check_login(cluster: &TestCluster, file: &Path) {
     let admin = EmqxApiClient::new(cluster, 2, "adm1n");
     nobody.post("v5/login", json!({ "username": "reader", "password": "wrong" }), 401).await;
     let response = nobody.post("v5/login", json!({ "username": "reader", "password": "r3ad" }), 200).await;
-    let reader = EmqxApiClient::new(cluster, 2, response["token"].as_str().expect("failed to get token"));
+    let reader = EmqxApiClient::new(cluster, 2, response["token"].as_str().expect("missing token"));
     reader.delete("v5/clients/nobody", 403).await;
     reader.get("v1/sessions", 401).await;
 

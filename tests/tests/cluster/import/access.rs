@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 const IMPORT_COMMAND: &str = "rollcall import mosquitto mosquitto.conf --write out";
 
 async fn serve(router: Router) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to get a port");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
     let address = listener.local_addr().expect("failed to get local address");
     tokio::spawn(async move { axum::serve(listener, router).await });
     address

@@ -46,7 +46,8 @@ async fn imported_emqx_keeps_passwords_permissions_and_retained_messages() {
     assert_permissions_match(&cluster).await;
     assert_retained_messages_match(&cluster).await;
     let node = &cluster.nodes[0];
-    let tls = node.spec.setting("listeners.tls.bind").and_then(|bind| bind.parse().ok()).expect("failed to get a port");
+    let tls =
+        node.spec.setting("listeners.tls.bind").and_then(|bind| bind.parse().ok()).expect("failed to parse address");
     assert!(
         can_connect(
             tunnel::tls(tls, authority.client_config(&rustls::version::TLS13, None)).await,

@@ -130,7 +130,7 @@ async fn populate_mosquitto() -> (LegacyHost, SocketAddr, TestCa) {
             Publish { retain: true, ..new_publish(format!("state/{number}"), number.to_string(), AtLeastOnce) };
         hub.publish_with(if number.is_multiple_of(10) { with_properties(message) } else { message }).await;
     }
-    let pid = mosquitto.id().and_then(|id| Pid::from_raw(id as i32)).expect("failed to run process");
+    let pid = mosquitto.id().and_then(|id| Pid::from_raw(id as i32)).expect("process has exited");
     kill_process(pid, Signal::TERM).expect("failed to send SIGTERM");
     assert!(mosquitto.wait().await.expect("failed to wait for exit").success());
     (machine, address, authority)
@@ -154,7 +154,7 @@ async fn reconnect_and_collect(nodes: &[SocketAddr]) -> Vec<String> {
     }
     let visit = async |number: usize| {
         let connected = RawClient::try_connect(nodes[number % nodes.len()], &device_options(number)).await;
-        let (mut client, connack) = connected.expect("HTTP request failed");
+        let (mut client, connack) = connected.expect("no CONNACK received");
         assert!(connack.session_present, "device-{number}: {connack:?}");
         let mut received: Vec<_> = client.messages_before(b"end").await.into_iter().map(normalize_message).collect();
         received
@@ -210,7 +210,7 @@ async fn imported_mosquitto_delivers_same_messages_from_cluster() {
         .spec
         .setting("listeners.tls.bind")
         .and_then(|bind| bind.parse().ok())
-        .expect("failed to get a port");
+        .expect("failed to parse address");
     assert!(
         can_connect(
             tunnel::tls(tls, authority.client_config(&rustls::version::TLS13, None)).await,
@@ -232,7 +232,7 @@ async fn imported_mosquitto_delivers_same_messages_from_cluster() {
 }
 
 async fn retained_payload(cluster: &TestCluster, topic: &str) -> Value {
-    cluster.nodes[0].api().get(&format!("retained?filter={topic}")).await.expect("expected a list")["items"][0]["payload"]
+    cluster.nodes[0].api().get(&format!("retained?filter={topic}")).await.expect("failed to get list")["items"][0]["payload"]
         .clone()
 }
 
@@ -317,7 +317,7 @@ async fn observe_permissions(broker: SocketAddr) -> Vec<String> {
     {
         let options =
             if user.is_empty() { ClientOptions::v5(id) } else { ClientOptions::v5(id).credentials(user, "hub-secret") };
-        let (mut client, connack) = RawClient::try_connect(broker, &options).await.expect("HTTP request failed");
+        let (mut client, connack) = RawClient::try_connect(broker, &options).await.expect("no CONNACK received");
         if connack.reason.is_error() {
             all.push(format!("{id} is refused"));
             continue;

@@ -84,7 +84,7 @@ impl OpensslPki {
     }
 
     pub fn certificate(&self, name: &str) -> CertificateDer<'static> {
-        CertificateDer::from_pem_slice(&fs::read(self.path(&format!("{name}.crt"))).expect("failed to access file"))
+        CertificateDer::from_pem_slice(&fs::read(self.path(&format!("{name}.crt"))).expect("failed to read file"))
             .expect("failed to read PEM")
     }
 
