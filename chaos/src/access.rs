@@ -1,39 +1,44 @@
-//! What access control costs those who are let in: the same clients at two clusters side by side, one without any users and
-//! policies and one with many, by turns, since the machine itself is never the same for long.
+//! The `access` command: measures the overhead of access control.
+//!
+//! The same load runs against two clusters, one without users and policies and one with many. The measurements
+//! alternate, because the speed of the machine drifts.
 
 mod clients;
 mod registry;
 
 use clap::Args;
 
-use crate::access::clients::{METRIC_NAMES, RoundMetrics, AccessLoad};
+use crate::access::clients::{AccessLoad, METRIC_NAMES, RoundMetrics};
 use crate::cluster::ChaosCluster;
 use crate::options::ClusterArgs;
 
-/// The log is not what is measured here.
+/// Retains enough events that trimming the event log does not affect the measurement.
 const NODE_SETTINGS: [&str; 1] = ["events.retention=1000000"];
 
 #[derive(Debug, Args)]
 pub struct AccessArgs {
     #[command(flatten)]
     options: ClusterArgs,
-    /// With no users and no policies the ratios say how far the machine is to be trusted.
+    /// Number of users. With no users and no policies, the ratios show the noise of the machine.
     #[arg(long, default_value_t = 100_000)]
     users: u32,
+    /// Number of policies.
     #[arg(long, default_value_t = 10_000)]
     policies: u32,
-    /// Times that each cluster is measured.
+    /// How many times each cluster is measured.
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     #[command(flatten)]
     load: AccessLoad,
-    /// What may be spent with users and policies, as a multiple of what is without.
+    /// Maximum cost with users and policies, as a multiple of the cost without them.
     #[arg(long, default_value_t = 1.1)]
     most: f64,
 }
 
+/// Runs the `access` command.
+///
 /// # Errors
-/// It costs more than it may.
+/// Fails if access control costs more than allowed.
 pub async fn run(arguments: &AccessArgs) -> Result<(), String> {
     let settings = arguments.options.settings(&NODE_SETTINGS);
     let setup = arguments.options.setup(&settings);
@@ -47,7 +52,7 @@ async fn compare(baseline: &ChaosCluster, populated: &ChaosCluster, arguments: &
     registry::populate(populated, arguments.users, arguments.policies).await?;
     let mut rounds = Vec::new();
     for round in 0..=arguments.rounds {
-        // Whoever comes second finds another machine.
+        // Alternate the order, because the second measurement of a round runs under different conditions.
         let measured = if round % 2 == 0 {
             let baseline = arguments.load.measure(baseline).await?;
             [baseline, arguments.load.measure(populated).await?]
@@ -56,7 +61,7 @@ async fn compare(baseline: &ChaosCluster, populated: &ChaosCluster, arguments: &
             [arguments.load.measure(baseline).await?, populated]
         };
         eprintln!("access: {round} of {} rounds", arguments.rounds);
-        // In the first one passwords are hashed and caches filled.
+        // Round 0 is a warm-up, in which passwords are hashed and caches are filled.
         if round > 0 {
             rounds.push(measured);
         }
@@ -65,7 +70,7 @@ async fn compare(baseline: &ChaosCluster, populated: &ChaosCluster, arguments: &
     check_overhead(&rounds, arguments.most)
 }
 
-/// The middle of the rounds, for each figure.
+/// Prints the median of each metric over the rounds, and fails if a median ratio exceeds `max_ratio`.
 fn check_overhead(rounds: &[[RoundMetrics; 2]], max_ratio: f64) -> Result<(), String> {
     println!("{:<40} {:>10} {:>10} {:>7}", "", "without", "with", "ratio");
     let mut violations = Vec::new();

@@ -1,6 +1,9 @@
-//! One checker per promise: each a function of the history of a run alone, and nothing of what it says depends on when or
-//! where it is asked.
+//! One checker for each promise (P1, P2, ...) that Rollcall documents.
+//!
+//! A checker is a pure function of a [`RunHistory`], so chaos runs and the cluster simulation share them.
 
+#[cfg(test)]
+pub mod fixtures;
 pub mod p10_revocation;
 pub mod p11_last_write_wins;
 pub mod p12_no_clock_is_trusted;
@@ -14,14 +17,13 @@ pub mod p6_watchable;
 pub mod p7_wills;
 pub mod p8_nothing_acknowledged_is_lost;
 pub mod p9_rolling_restart;
-#[cfg(test)]
-pub mod fixtures;
 mod verdict;
 
 pub use verdict::Verdict;
 
 use crate::history::RunHistory;
 
+/// Runs every checker, and returns the verdicts in the order of the promises.
 pub fn check_all(history: &RunHistory) -> Vec<Verdict> {
     vec![
         p1_one_owner::check(history),

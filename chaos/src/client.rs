@@ -1,4 +1,4 @@
-//! One connection by `rumqttc`, which never connects again by itself here.
+//! A wrapper around the third-party client `rumqttc` for a single connection. It never reconnects.
 
 use std::time::{Duration, Instant};
 
@@ -7,15 +7,15 @@ use rumqttc::v5::mqttbytes::v5::{Packet, PubAck, PubAckReason, SubAck, Subscribe
 use rumqttc::v5::{AsyncClient, Event, EventLoop, MqttOptions};
 use tokio::time::timeout;
 
-/// How long CONNACK, SUBACK and PUBACK may take: longer than a leader's death and an election.
+/// How long CONNACK, SUBACK and PUBACK may take: longer than a leader failure and an election.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a wait ended without what was waited for.
+/// Why an operation of a [`RumqttClient`] failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RumqttError {
-    /// The connection is gone, or was refused.
+    /// The connection was closed or refused, or the broker rejected the request.
     Connection(String),
-    /// It is there, but nothing came.
+    /// The connection is open, but the expected packet did not arrive in time.
     Timeout,
 }
 
@@ -23,6 +23,7 @@ fn ensure_granted(granted: bool, rejection: &str) -> Result<(), RumqttError> {
     if granted { Ok(()) } else { Err(RumqttError::Connection(rejection.into())) }
 }
 
+/// An MQTT 5.0 connection whose methods wait for the broker's acknowledgement.
 pub struct RumqttClient {
     requests: AsyncClient,
     connection: EventLoop,
@@ -32,16 +33,20 @@ impl RumqttClient {
     /// Connects with a clean session.
     ///
     /// # Errors
-    /// [`RumqttError`]; whether the cluster counted the connection is then unknown.
+    /// After an error it is unknown whether the cluster has counted the connection.
     pub async fn connect(client_id: &str, port: u16) -> Result<Self, RumqttError> {
         let mut options = MqttOptions::new(client_id, "127.0.0.1", port);
-        options.set_clean_start(true).set_keep_alive(Duration::from_secs(30)).set_connection_timeout(RESPONSE_TIMEOUT.as_secs());
+        options
+            .set_clean_start(true)
+            .set_keep_alive(Duration::from_secs(30))
+            .set_connection_timeout(RESPONSE_TIMEOUT.as_secs());
         let (requests, connection) = AsyncClient::new(options, 16);
         let mut client = Self { requests, connection };
         client.wait_for(RESPONSE_TIMEOUT, |packet| matches!(packet, Packet::ConnAck(_)).then_some(())).await?;
         Ok(client)
     }
 
+    /// Subscribes at QoS 1 and waits for the SUBACK.
     pub async fn subscribe(&mut self, filter: &str) -> Result<(), RumqttError> {
         let queued = self.requests.subscribe(filter, QoS::AtLeastOnce).await;
         queued.map_err(|error| RumqttError::Connection(error.to_string()))?;
@@ -54,6 +59,7 @@ impl RumqttClient {
         ensure_granted(response.await?, "the subscription was refused")
     }
 
+    /// Unsubscribes and waits for the UNSUBACK.
     pub async fn unsubscribe(&mut self, filter: &str) -> Result<(), RumqttError> {
         let queued = self.requests.unsubscribe(filter).await;
         queued.map_err(|error| RumqttError::Connection(error.to_string()))?;
@@ -89,12 +95,16 @@ impl RumqttClient {
     /// Sends DISCONNECT; dropping a client without it closes the socket abruptly.
     pub async fn disconnect(mut self) {
         if self.requests.disconnect().await.is_ok() {
-            // It ends when the broker has closed the connection.
+            // The wait ends with an error when the broker closes the connection.
             let _ = self.wait_for::<()>(RESPONSE_TIMEOUT, |_| None).await;
         }
     }
 
-    async fn wait_for<T>(&mut self, max_wait: Duration, select: impl Fn(&Packet) -> Option<T>) -> Result<T, RumqttError> {
+    async fn wait_for<T>(
+        &mut self,
+        max_wait: Duration,
+        select: impl Fn(&Packet) -> Option<T>,
+    ) -> Result<T, RumqttError> {
         let started = Instant::now();
         loop {
             match timeout(max_wait.saturating_sub(started.elapsed()), self.connection.poll()).await {

@@ -1,5 +1,7 @@
-//! Wall clocks that are wrong: a library preloaded into the processes under test (`chaos/disk/clock.c`) adds to what their
-//! clock says. It needs a C compiler, `cc`.
+//! Injects wall-clock offsets into processes under test.
+//!
+//! A preloaded library (`chaos/disk/clock.c`) adds the offset to every reading of the clock. Building it needs a C
+//! compiler, `cc`.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -8,28 +10,31 @@ use std::sync::OnceLock;
 
 use crate::disk::{compile_shared_library, path_to_string};
 
-/// The wall clock of the processes that are started with it.
+/// An adjustable offset for the wall clock of the processes that are started with [`SkewedClock::env`].
 #[derive(Debug, Clone)]
 pub struct SkewedClock {
     offset_file: PathBuf,
 }
 
 impl SkewedClock {
-    /// Right at first. The file that says how wrong it is lies beside the directory.
+    /// Creates a clock with an offset of zero. The offset is stored in a file next to `dir`.
     pub fn for_data_dir(dir: &Path) -> Self {
         let clock = Self { offset_file: PathBuf::from(format!("{}.clock", dir.display())) };
         fs::write(&clock.offset_file, 0i64.to_ne_bytes()).expect("a file for the clock's offset");
         clock
     }
 
-    /// The environment of a process with this clock.
+    /// Returns the environment variables that make a process use this clock.
     pub fn env(&self) -> Vec<(String, String)> {
-        vec![("LD_PRELOAD".into(), path_to_string(preload_library())), ("CLOCK_OFFSET".into(), path_to_string(&self.offset_file))]
+        vec![
+            ("LD_PRELOAD".into(), path_to_string(preload_library())),
+            ("CLOCK_OFFSET".into(), path_to_string(&self.offset_file)),
+        ]
     }
 
-    /// From now on the clock is wrong by so many seconds, in running processes too.
+    /// Sets the offset in seconds. It also applies to processes that are already running.
     pub fn set_offset(&self, seconds: i64) {
-        // In place, as the other side has it mapped.
+        // Write in place, because the preloaded library has the file mapped.
         let file = fs::File::options().write(true).open(&self.offset_file).expect("the file is there");
         file.write_all_at(&seconds.to_ne_bytes(), 0).expect("the offset can be written");
     }

@@ -10,33 +10,34 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::clock::SkewedClock;
-use crate::process_stats;
-use crate::disk::{DiscardedChanges, PowerCut, SmallDisk, FaultyDisk};
+use crate::disk::{DiscardedChanges, FaultyDisk, PowerCut, SmallDisk};
 use crate::net::FaultyNetwork;
+use crate::process_stats;
 
 /// Longer than a drain may take by default.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Seconds by which clocks that can be made to jump are behind at first, as in gateways that ask the network for the time later.
+/// Adjustable clocks start 400 days behind, like those of gateways without a battery before they have synchronized.
 const INITIAL_CLOCK_OFFSET_SECS: i64 = -400 * 86_400;
 
-/// How many zones there are, if the nodes have any.
+/// The number of zones, if the nodes are assigned to zones.
 pub const ZONE_COUNT: usize = 3;
 
-/// The nodes' disks.
+/// How the nodes' disks behave.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum DiskMode {
-    /// The machine outlives its processes: what a killed node wrote is there.
+    /// Everything that a killed node wrote is kept, as after a process crash.
     #[default]
     Reliable,
     /// A killed node loses what it had not synced.
     LosePower,
-    /// A killed node loses all it had written since it was started: its disk has not synced, although it said so.
+    /// A killed node loses everything that it wrote since it started, as on a disk that ignores syncs.
     NeverSync,
-    /// Writes can be made to fail.
+    /// Writes and syncs can be made to fail, slow down or hang.
     MayFail,
 }
 
+/// A node process with its fault injectors.
 struct ChaosNode {
     process: NodeProcess,
     power: Option<PowerCut>,
@@ -44,42 +45,45 @@ struct ChaosNode {
     clock: Option<SkewedClock>,
 }
 
-/// What a cluster is started as.
+/// The configuration with which a [`ChaosCluster`] starts.
 pub struct ClusterSetup<'a> {
+    /// The path of the broker binary.
     pub rollcall: &'a Path,
+    /// The number of permanent nodes.
     pub size: usize,
-    /// Settings for each node beside its own, as `key=value`.
+    /// Additional `key=value` settings for every node.
     pub settings: &'a [String],
     pub disks: DiskMode,
-    /// Each node has a disk of its own of so many MiB.
+    /// Mounts a separate disk of this size for each node.
     pub disk_mib: Option<u32>,
-    /// The nodes reach each other through this program, which can cut them off.
+    /// Routes the traffic between nodes through a [`FaultyNetwork`].
     pub net: bool,
-    /// The nodes' wall clocks can be made to jump, and are wrong from the beginning.
+    /// Gives each node a [`SkewedClock`], which starts with a large offset.
     pub clocks: bool,
-    /// There is an address for a node more than the cluster has, which joins and leaves.
+    /// Reserves ports for one extra node, which can join and leave.
     pub spare_node: bool,
-    /// The nodes are put into [`ZONE_COUNT`] zones in turn.
+    /// Assigns the nodes to [`ZONE_COUNT`] zones, round robin.
     pub zones: bool,
-    /// The nodes' folders stay.
+    /// Keeps the nodes' directories after a successful run too.
     pub keep_dirs: bool,
 }
 
 impl ClusterSetup<'_> {
-    /// For how many nodes there are ports.
+    /// Returns the number of nodes including the spare one.
     fn node_slots(&self) -> usize {
         self.size + usize::from(self.spare_node)
     }
 }
 
+/// A cluster of `rollcall` processes on loopback, into which faults can be injected. Nodes are addressed by index.
 pub struct ChaosCluster {
-    /// The last one may be the guest.
+    /// The permanent nodes, followed by the spare node if there is one.
     nodes: Vec<ChaosNode>,
     size: usize,
     http: reqwest::Client,
     net: Option<FaultyNetwork>,
     discarded_changes: DiscardedChanges,
-    /// They are to go before the folder that they are in.
+    /// Declared before `dir`, so that the disks are unmounted before their directory is removed.
     disks: Vec<SmallDisk>,
     /// Removes itself when dropped, unless it is to be kept.
     dir: Option<TempDir>,
@@ -106,7 +110,7 @@ impl ChaosCluster {
         for (index, ports) in node_ports.into_iter().enumerate() {
             let mut spec = NodeSpec::new(dir.path(), index, ports);
             spec.settings.push(format!("cluster.rpc_advertise=127.0.0.1:{}", advertised_ports[index]));
-            // The guest lists itself and the permanent nodes. They do not list the guest.
+            // The spare node lists itself and the permanent nodes. They do not list the spare node.
             spec.set_peers(&advertised_ports[..size.max(index + 1)]);
             if setup.zones {
                 spec.settings.push(format!("node.zone=zone-{}", index % ZONE_COUNT));
@@ -118,8 +122,16 @@ impl ChaosCluster {
         }
         let http = reqwest::Client::builder().timeout(Duration::from_secs(10)).build();
         let http = http.map_err(|error| error.to_string())?;
-        let mut cluster =
-            Self { nodes, size, http, net, discarded_changes: DiscardedChanges::default(), disks, dir: Some(dir), _ports: ports };
+        let mut cluster = Self {
+            nodes,
+            size,
+            http,
+            net,
+            discarded_changes: DiscardedChanges::default(),
+            disks,
+            dir: Some(dir),
+            _ports: ports,
+        };
         if setup.keep_dirs {
             cluster.keep_dirs();
         }
@@ -130,7 +142,7 @@ impl ChaosCluster {
         Ok(cluster)
     }
 
-    /// Stops all nodes and returns the run's result: `outcome`, plus an error for each node that has panicked.
+    /// Stops all nodes and returns `result`, plus an error for each node that has panicked.
     ///
     /// After a failure, it prints the end of each log and keeps the nodes' directories.
     pub fn finish(mut self, result: Result<(), String>) -> Result<(), String> {
@@ -148,32 +160,32 @@ impl ChaosCluster {
         Err(errors.join("\n"))
     }
 
-    /// How many nodes it has, the guest not counted.
+    /// Returns the number of permanent nodes.
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// Number of the node that is not always there.
+    /// Returns the index of the spare node, which only runs while it is joined.
     pub fn spare_node_index(&self) -> usize {
         self.size
     }
 
-    /// Ports of all nodes, and last that of the guest, if there may be one.
+    /// Returns the MQTT ports by node index, including the spare node's.
     pub fn mqtt_ports(&self) -> Arc<[u16]> {
         self.nodes.iter().map(|node| node.process.spec.mqtt_port).collect()
     }
 
-    /// In the same order.
+    /// Returns the HTTP ports by node index, including the spare node's.
     pub fn http_ports(&self) -> Arc<[u16]> {
         (0..self.nodes.len()).map(|index| self.http_port(index)).collect()
     }
 
-    /// The network between the nodes, if it can be broken.
+    /// Returns the network between the nodes, if it supports fault injection.
     pub fn net(&self) -> Option<&FaultyNetwork> {
         self.net.as_ref()
     }
 
-    /// The disk of a node, if it can be made to fail.
+    /// Returns a node's disk, if it supports fault injection.
     pub fn faulty_disk(&self, index: usize) -> Option<&FaultyDisk> {
         self.nodes[index].faulty_disk.as_ref()
     }
@@ -182,17 +194,17 @@ impl ChaosCluster {
         &self.nodes[index].process.spec.data_dir
     }
 
-    /// Whether a node exits by itself within that time.
+    /// Returns whether a node exits by itself within `timeout`.
     pub async fn exits_within(&mut self, index: usize, timeout: Duration) -> bool {
         self.nodes[index].process.wait_for_exit(timeout).await.is_ok()
     }
 
-    /// The wall clock of a node, if it can be made to jump.
+    /// Returns a node's wall clock, if it is adjustable.
     pub fn clock(&self, index: usize) -> Option<&SkewedClock> {
         self.nodes[index].clock.as_ref()
     }
 
-    /// The nodes' folders and logs outlive this program.
+    /// Keeps the nodes' directories and logs after this program exits.
     fn keep_dirs(&mut self) {
         if let Some(dir) = self.dir.take() {
             println!("chaos: the nodes' folders stay in {}", dir.keep().display());
@@ -203,6 +215,7 @@ impl ChaosCluster {
         }
     }
 
+    /// Starts or restarts a node without waiting for it.
     pub fn spawn(&mut self, index: usize) -> Result<(), String> {
         let pid = self.nodes[index].process.spawn().map_err(|error| error.to_string())?;
         if let Some(net) = &self.net {
@@ -211,6 +224,7 @@ impl ChaosCluster {
         Ok(())
     }
 
+    /// Kills a node with SIGKILL. With simulated power cuts, its unsynced changes are then discarded.
     pub fn kill(&mut self, index: usize) -> Result<(), String> {
         self.nodes[index].process.kill().map_err(|error| error.to_string())?;
         if let Some(power) = &self.nodes[index].power {
@@ -219,33 +233,35 @@ impl ChaosCluster {
         Ok(())
     }
 
-    /// What killed nodes had written and lost.
+    /// Returns how many unsynced changes the simulated power cuts have discarded.
     pub fn discarded_changes(&self) -> DiscardedChanges {
         self.discarded_changes
     }
 
-    /// Asks a node to stop and waits until it has.
+    /// Sends SIGTERM to a node and waits until it has drained and exited.
     ///
     /// # Errors
-    /// It does not, or not with success.
+    /// Fails if the node does not exit in time, or exits with an error.
     pub async fn drain(&mut self, index: usize) -> Result<(), String> {
         self.signal(index, Signal::TERM)?;
         self.wait_for_clean_exit(index, DRAIN_TIMEOUT).await
     }
 
-    /// Waits until a node that was told to has ended.
+    /// Waits until a node that is shutting down has exited.
     ///
     /// # Errors
-    /// It does not, or not with success.
+    /// Fails if the node does not exit in time, or exits with an error.
     pub async fn wait_for_clean_exit(&mut self, index: usize, timeout: Duration) -> Result<(), String> {
         let status = self.nodes[index].process.wait_for_exit(timeout).await.map_err(|error| error.to_string())?;
         if status.success() { Ok(()) } else { Err(format!("node-{index} exited with {status}")) }
     }
 
+    /// Sends SIGSTOP to a node.
     pub fn pause(&self, index: usize) -> Result<(), String> {
         self.signal(index, Signal::STOP)
     }
 
+    /// Sends SIGCONT to a node.
     pub fn resume(&self, index: usize) -> Result<(), String> {
         self.signal(index, Signal::CONT)
     }
@@ -265,9 +281,9 @@ impl ChaosCluster {
         self.nodes[index].process.wait_until_ready().await.map_err(|error| error.to_string())
     }
 
-    /// All that a node that is not running had on its disk is gone.
+    /// Deletes the contents of a stopped node's data directory.
     pub fn wipe(&self, index: usize) -> Result<(), String> {
-        // The folder itself may be where its disk is mounted.
+        // Keep the directory itself, which may be a mount point.
         let entries = match std::fs::read_dir(&self.nodes[index].process.spec.data_dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
             entries => entries.map_err(|error| error.to_string())?,
@@ -280,19 +296,19 @@ impl ChaosCluster {
         Ok(())
     }
 
-    /// A node that ended unasked is a finding of its own.
+    /// Fails if a node has exited unexpectedly.
     pub fn ensure_running(&mut self, index: usize) -> Result<(), String> {
         self.nodes[index].process.ensure_running().map_err(|error| error.to_string())
     }
 
-    /// What a GET of `/api/v1/{path}` on one node answers.
+    /// Sends a GET for `/api/v1/{path}` to a node, and returns the JSON response.
     pub async fn get(&self, index: usize, path: &str) -> Result<Value, String> {
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.http_port(index));
         let response = self.http.get(url).send().await.and_then(reqwest::Response::error_for_status);
         response.map_err(|error| error.to_string())?.json().await.map_err(|error| error.to_string())
     }
 
-    /// Who leads the roster, as the first node knows it.
+    /// Returns the index of the roster's leader, according to the first node.
     pub async fn leader(&self) -> Result<Option<usize>, String> {
         let view = self.get(0, "cluster").await?;
         let groups = view["groups"].as_array().ok_or_else(|| format!("no groups in {view}"))?;
@@ -301,7 +317,7 @@ impl ChaosCluster {
         Ok(name.and_then(|number| number.parse().ok()))
     }
 
-    /// A counter without labels in `/metrics` of one node; 0 as long as it has counted nothing.
+    /// Returns an unlabelled counter from a node's `/metrics`, or 0 if the counter is not exported yet.
     pub async fn counter(&self, index: usize, name: &str) -> Result<u64, String> {
         let url = format!("http://127.0.0.1:{}/metrics", self.http_port(index));
         let response = self.http.get(url).send().await.and_then(reqwest::Response::error_for_status);
@@ -310,37 +326,37 @@ impl ChaosCluster {
         value.map_or(Ok(0), |value| value.parse().map_err(|error| format!("{name}: {value:?}: {error}")))
     }
 
-    /// CPU time that all nodes have used since they were started.
+    /// Returns the total CPU time of all running node processes.
     pub fn cpu_time(&self) -> Result<Duration, String> {
         self.nodes.iter().filter_map(|node| node.process.pid()).map(process_stats::cpu_time).sum()
     }
 
-    /// Resident, of each node, in MiB.
+    /// Returns the resident memory of each running node, in MiB.
     ///
     /// # Errors
-    /// One has ended.
+    /// Fails if a node has exited.
     pub fn resident_memory_mib(&self) -> Result<Vec<u64>, String> {
         self.nodes.iter().filter_map(|node| node.process.pid()).map(process_stats::resident_memory_mib).collect()
     }
 
-    /// A POST of `/api/v1/{path}` on one node, without a body.
+    /// Sends a POST without a body for `/api/v1/{path}` to a node.
     ///
     /// # Errors
-    /// It is refused.
+    /// Fails unless the response has a success status.
     pub async fn post(&self, index: usize, path: &str) -> Result<(), String> {
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.http_port(index));
         let response = self.http.post(url).send().await.and_then(reqwest::Response::error_for_status);
         response.map(drop).map_err(|error| error.to_string())
     }
 
-    /// A PUT of `/api/v1/{path}` on one node.
+    /// Sends a PUT with a JSON body for `/api/v1/{path}` to a node.
     pub async fn put(&self, index: usize, path: &str, body: &Value) -> Result<(), String> {
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.http_port(index));
         let response = self.http.put(url).json(body).send().await.and_then(reqwest::Response::error_for_status);
         response.map(drop).map_err(|error| error.to_string())
     }
 
-    /// A DELETE of `/api/v1/{path}` on one node.
+    /// Sends a DELETE for `/api/v1/{path}` to a node.
     pub async fn delete(&self, index: usize, path: &str) -> Result<(), String> {
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.http_port(index));
         let response = self.http.delete(url).send().await.map_err(|error| error.to_string())?;
@@ -379,7 +395,7 @@ impl ChaosNode {
     }
 }
 
-/// Both preload a library of their own.
+/// Merges two environments. Values of the same variable are joined with `:`, because both may set `LD_PRELOAD`.
 fn merge_env(mut env: Vec<(String, String)>, other: Vec<(String, String)>) -> Vec<(String, String)> {
     for (name, value) in other {
         match env.iter_mut().find(|(known, _)| *known == name) {

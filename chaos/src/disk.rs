@@ -1,25 +1,26 @@
-//! Disks that fail, by libraries preloaded into the processes under test, compiled here from C (that needs a compiler, `cc`), and
-//! disks that fill.
+//! Injects disk faults into processes under test.
 //!
-//! - [`PowerCut`]: what was not synced can be lost
-//! - [`FaultyDisk`]: writes and syncs can be made to fail
-//! - [`SmallDisk`]: there is little room
-//! - [`damage`]: files lose a bit, their end, or their recent past
+//! - [`PowerCut`] discards changes that were not synced.
+//! - [`FaultyDisk`] makes writes and syncs fail, slow down or hang.
+//! - [`SmallDisk`] provides a disk that fills up quickly.
+//! - [`damage`] flips bits in files, truncates them, or rolls them back.
+//!
+//! The first two preload a library that is compiled from C at run time, which needs `cc`.
 
 pub mod damage;
+mod faulty;
 mod power;
 mod small;
-mod faulty;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+pub use faulty::{DiskOperation, FaultyDisk, InjectedErrno};
 pub use power::{DiscardedChanges, PowerCut};
 pub use small::SmallDisk;
-pub use faulty::{InjectedErrno, DiskOperation, FaultyDisk};
 
-/// A library of that name, beside the running program.
+/// Compiles C `source` into `{name}.so` next to the running program, and returns its path.
 pub(crate) fn compile_shared_library(name: &str, source: &str) -> PathBuf {
     let program = std::env::current_exe().expect("a running program has a path");
     let dir = program.parent().expect("a program lies in a folder");
@@ -33,7 +34,7 @@ pub(crate) fn compile_shared_library(name: &str, source: &str) -> PathBuf {
     let status = compiler.arg(&compiled).arg(&source_path).status().expect("a C compiler, cc, is installed");
     assert!(status.success(), "{name}.c does not compile");
     fs::remove_file(source_path).expect("the code is ours");
-    // Another process may be using the one that is there.
+    // Replace the library atomically, because another process may have loaded the old one.
     fs::rename(compiled, &library).expect("the compiled library can be put in place");
     library
 }

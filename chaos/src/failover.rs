@@ -1,5 +1,5 @@
-//! How soon clients are taken in elsewhere when the node that led the cluster dies, and how soon a node that was cut off
-//! serves again: each measured many times.
+//! The `failover` command: repeatedly measures how soon a client can connect to another node after the leader is
+//! killed, and how soon a partitioned node serves again.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -8,34 +8,36 @@ use crate::net::LinkCondition;
 use clap::Args;
 
 use crate::client::RumqttClient;
-use crate::cluster::{ChaosCluster, DiskMode, ClusterSetup};
-use crate::run::{percentile, format_percentiles};
+use crate::cluster::{ChaosCluster, ClusterSetup, DiskMode};
+use crate::run::{format_percentiles, percentile};
 
-/// A client that is refused tries again after this.
+/// The delay before a refused client tries again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// Longer than a node may be silent before it is declared down.
+/// Long enough for the partitioned node to be declared down.
 const PARTITION_DURATION: Duration = Duration::from_secs(12);
-/// After which a cluster counts as broken.
+/// The run fails if no node accepts the client within this time.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub struct FailoverArgs {
-    /// The program to start the nodes with.
+    /// The broker binary.
     #[arg(long, env = "ROLLCALL_BIN", default_value = "target/debug/rollcall")]
     rollcall: PathBuf,
-    /// Deaths of the leader.
+    /// How many times the leader is killed.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..))]
     times: u16,
-    /// Times the leader is cut off until it has been declared down.
+    /// How many times the leader is partitioned until it is declared down.
     #[arg(long, default_value_t = 5)]
     partitions: u16,
-    /// Seconds within which 99 % of the clients must be taken in.
+    /// Seconds within which 99 % of the clients must have reconnected.
     #[arg(long, default_value_t = 2.0)]
     most: f64,
 }
 
+/// Runs the `failover` command.
+///
 /// # Errors
-/// A cluster that does not recover, or not soon enough.
+/// Fails if the cluster recovers too slowly or not at all.
 pub async fn run(arguments: &FailoverArgs) -> Result<(), String> {
     let setup = ClusterSetup {
         rollcall: &arguments.rollcall,
@@ -63,7 +65,12 @@ async fn measure(cluster: &mut ChaosCluster, arguments: &FailoverArgs) -> Result
     let mut recovery_times = Vec::new();
     for round in 0..arguments.partitions {
         recovery_times.push(partition_leader(cluster).await?);
-        eprintln!("failover: partition {} of {}: {:.2?}", round + 1, arguments.partitions, recovery_times[usize::from(round)]);
+        eprintln!(
+            "failover: partition {} of {}: {:.2?}",
+            round + 1,
+            arguments.partitions,
+            recovery_times[usize::from(round)]
+        );
     }
     print_percentiles("the leader is killed, a client of it is taken in elsewhere", &reconnect_times);
     print_percentiles("a partition heals, the node that was cut off serves again", &recovery_times);
@@ -84,6 +91,7 @@ async fn require_leader(cluster: &ChaosCluster) -> Result<usize, String> {
     cluster.leader().await?.ok_or_else(|| "the cluster has no leader".to_owned())
 }
 
+/// Kills the leader, and returns how long one of its clients needs to connect to another node.
 async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> Result<Duration, String> {
     let victim = require_leader(cluster).await?;
     let ports = cluster.mqtt_ports();
@@ -97,7 +105,9 @@ async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> Result<Duration,
     let reconnected = loop {
         match RumqttClient::connect(&client_id, others[attempt % others.len()]).await {
             Ok(client) => break client,
-            Err(error) if killed_at.elapsed() > FAILOVER_TIMEOUT => return Err(format!("nobody takes the client in: {error:?}")),
+            Err(error) if killed_at.elapsed() > FAILOVER_TIMEOUT => {
+                return Err(format!("nobody takes the client in: {error:?}"));
+            }
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
         attempt += 1;
@@ -109,6 +119,7 @@ async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> Result<Duration,
     Ok(elapsed)
 }
 
+/// Partitions the leader, and returns how long all nodes need to be ready after the partition heals.
 async fn partition_leader(cluster: &mut ChaosCluster) -> Result<Duration, String> {
     let victim = require_leader(cluster).await?;
     let net = cluster.net().ok_or("this cluster's network cannot be cut")?;

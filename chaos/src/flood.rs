@@ -1,5 +1,5 @@
-//! Thousands of bad logins a second from one address: clients from another address must hardly feel it, and the log gets a
-//! bounded part of it.
+//! The `flood` command: sends thousands of invalid logins per second from one address. Clients from another address
+//! must hardly be slowed down, and the number of refusal events must stay bounded.
 
 mod invalid_logins;
 mod valid_logins;
@@ -9,19 +9,20 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use crate::cluster::ChaosCluster;
-use crate::flood::invalid_logins::{FloodCounts, FLOOD_SOURCE_ADDRESS};
-use crate::flood::valid_logins::{ValidUsers, LoginResults};
+use crate::flood::invalid_logins::{FLOOD_SOURCE_ADDRESS, FloodCounts};
+use crate::flood::valid_logins::{LoginResults, ValidUsers};
 use crate::gather;
 use crate::options::ClusterArgs;
-use crate::run::{percentile, format_percentiles};
+use crate::run::{format_percentiles, percentile};
 
-/// Events of refused connections that a node makes at once, and each second: the defaults.
+/// A node's default burst and rate of events for refused connections.
 const REFUSAL_EVENT_BURST: u64 = 1_000;
 const REFUSAL_EVENTS_PER_SECOND: u64 = 100;
 const DROPPED_EVENTS_METRIC: &str = "rollcall_refusal_events_dropped_total";
-/// Wrong passwords of one address that a node checks at once, by default: a right one that it has not seen waits for them.
+/// How many wrong passwords from one address a node hashes in a burst, by default. An uncached valid login may wait
+/// behind them.
 const FAILED_LOGIN_BURST: u32 = 20;
-/// Until the last refusal is an event or is counted.
+/// How long it may take until every refusal is either logged or counted as dropped.
 const ACCOUNTING_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -29,22 +30,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub struct FloodArgs {
     #[command(flatten)]
     options: ClusterArgs,
-    /// Seconds that the flood lasts, and as many before it without one.
+    /// Duration of the flood, and of the baseline measurement before it, in seconds.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u16).range(2..))]
     seconds: u16,
-    /// Bad logins each second, at all nodes together.
+    /// Invalid logins per second, over all nodes.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(100..))]
     rate: u32,
-    /// Passwords are hashed as lightly as can be: for machines that the flood fills by itself.
+    /// Use the cheapest password hash, for machines that the flood alone saturates.
     #[arg(long)]
     light: bool,
-    /// Milliseconds that 99 % of the good logins may take longer under the flood.
+    /// Milliseconds that the flood may add to the 99th percentile of valid logins.
     #[arg(long, default_value_t = 100)]
     most_ms: u64,
 }
 
+/// Runs the `flood` command.
+///
 /// # Errors
-/// Others feel it, somebody was let in, or the log has more of it than it should.
+/// Fails if valid logins are slowed down, an invalid one is accepted, or too many refusals are logged.
 pub async fn run(arguments: &FloodArgs) -> Result<(), String> {
     let settings = arguments.options.settings(&[]);
     let cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
@@ -64,14 +67,19 @@ async fn measure(cluster: &ChaosCluster, arguments: &FloodArgs) -> Result<Vec<St
     let dropped_before = count_dropped_events(cluster).await?;
     let cpu = cluster.cpu_time()?;
     let started = Instant::now();
-    let (counts, flooded) =
-        tokio::try_join!(invalid_logins::flood(cluster.mqtt_ports(), arguments.rate, duration), good.measure_logins(cluster, 1, duration))?;
+    let (counts, flooded) = tokio::try_join!(
+        invalid_logins::flood(cluster.mqtt_ports(), arguments.rate, duration),
+        good.measure_logins(cluster, 1, duration)
+    )?;
     let cpu = (cluster.cpu_time()? - cpu).as_secs_f64();
     let elapsed = started.elapsed();
     let refused = counts.refused;
     let rate = counts.refused as f64 / elapsed.as_secs_f64();
-    println!("{refused} bad logins were refused, {rate:.0} a second; the nodes used {cpu:.1} s of CPU in {elapsed:.1?}");
-    let mut violations = check_login_latency(&baseline, &flooded, cluster.size() as u32, Duration::from_millis(arguments.most_ms));
+    println!(
+        "{refused} bad logins were refused, {rate:.0} a second; the nodes used {cpu:.1} s of CPU in {elapsed:.1?}"
+    );
+    let mut violations =
+        check_login_latency(&baseline, &flooded, cluster.size() as u32, Duration::from_millis(arguments.most_ms));
     if counts.accepted > 0 {
         violations.push(format!("{} wrong passwords were taken for right", counts.accepted));
     }
@@ -79,8 +87,15 @@ async fn measure(cluster: &ChaosCluster, arguments: &FloodArgs) -> Result<Vec<St
     Ok(violations)
 }
 
-/// The `nodes` share one machine.
-fn check_login_latency(baseline: &LoginResults, flooded: &LoginResults, nodes: u32, max_slowdown: Duration) -> Vec<String> {
+/// Prints the latencies of valid logins with and without the flood, and returns the violations.
+///
+/// All `nodes` share one machine, so a login may wait for the password hashes of each of them.
+fn check_login_latency(
+    baseline: &LoginResults,
+    flooded: &LoginResults,
+    nodes: u32,
+    max_slowdown: Duration,
+) -> Vec<String> {
     println!("{:<28} {:>32} {:>32}", "good logins", "without: p50, p99, longest", "under the flood");
     let mut violations = Vec::new();
     let kinds = [
@@ -89,7 +104,11 @@ fn check_login_latency(baseline: &LoginResults, flooded: &LoginResults, nodes: u
     ];
     for (name, baseline, flooded, hashes_ahead) in kinds {
         let [before, under] = [baseline, flooded].map(|results| results.iter().flatten().copied().collect::<Vec<_>>());
-        println!("{name:<28} {:>32} {:>32}", format_percentiles(&before).join(" "), format_percentiles(&under).join(" "));
+        println!(
+            "{name:<28} {:>32} {:>32}",
+            format_percentiles(&before).join(" "),
+            format_percentiles(&under).join(" ")
+        );
         let failed: Vec<_> = baseline.iter().chain(flooded).filter_map(|result| result.as_ref().err()).collect();
         if let Some(first) = failed.first() {
             violations.push(format!("{} logins {name} failed, the first by {first:?}", failed.len()));
@@ -104,7 +123,7 @@ fn check_login_latency(baseline: &LoginResults, flooded: &LoginResults, nodes: u
     violations
 }
 
-/// Each refusal is an event or is counted, and only so many are events.
+/// Checks that each refusal is either an event or counted as dropped, and that the events respect their rate limit.
 async fn check_refusal_accounting(
     cluster: &ChaosCluster,
     after: u64,
@@ -132,7 +151,9 @@ async fn check_refusal_accounting(
         violations.push(format!("{events} refusals are events, at most {allowed} may be"));
     }
     if !(min_refusals..=max_refusals).contains(&(events + dropped)) {
-        violations.push(format!("{events} events and {dropped} counted are not the {min_refusals} (to {max_refusals}) refusals"));
+        violations.push(format!(
+            "{events} events and {dropped} counted are not the {min_refusals} (to {max_refusals}) refusals"
+        ));
     }
     Ok(violations)
 }
@@ -152,12 +173,15 @@ mod tests {
 
     #[test]
     fn slow_or_failed_logins_under_flood_are_violations() {
-        let logins =
-            |ms| LoginResults { cached: vec![Ok(Duration::from_millis(ms))], first: vec![Ok(Duration::from_millis(50))] };
+        let logins = |ms| LoginResults {
+            cached: vec![Ok(Duration::from_millis(ms))],
+            first: vec![Ok(Duration::from_millis(50))],
+        };
         let max_slowdown = Duration::from_millis(100);
         assert!(check_login_latency(&logins(1), &logins(99), 3, max_slowdown).is_empty());
         assert_eq!(check_login_latency(&logins(1), &logins(102), 3, max_slowdown).len(), 1);
-        let refused = LoginResults { first: vec![Err(ConnectionError::Refused(0x86)), Ok(Duration::ZERO)], ..logins(1) };
+        let refused =
+            LoginResults { first: vec![Err(ConnectionError::Refused(0x86)), Ok(Duration::ZERO)], ..logins(1) };
         assert_eq!(check_login_latency(&logins(1), &refused, 3, max_slowdown).len(), 1);
     }
 }

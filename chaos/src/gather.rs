@@ -1,4 +1,4 @@
-//! What the healed cluster tells: every node's events, and every replica's state.
+//! Collects the events and replica states of all nodes at the end of a run, once the faults are healed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -8,11 +8,11 @@ use serde_json::Value;
 use crate::cluster::ChaosCluster;
 use crate::history::{LoggedEvent, event_digest};
 
-/// Until all ends of all connections are in the log: longer than a dead node's timeout and its reaping.
+/// How long the cluster may need to log all disconnects: longer than declaring a node dead and reaping its sessions.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(40);
 const PAGE_SIZE: usize = 1000;
 
-/// Waits until nobody is connected any more, as all clients have left.
+/// Waits until the cluster lists no online session. Call it after all clients have left.
 pub async fn wait_until_nobody_online(cluster: &ChaosCluster) -> Result<(), String> {
     let started = Instant::now();
     loop {
@@ -21,13 +21,17 @@ pub async fn wait_until_nobody_online(cluster: &ChaosCluster) -> Result<(), Stri
             return Ok(());
         }
         if started.elapsed() > CONVERGENCE_TIMEOUT {
-            return Err(format!("{CONVERGENCE_TIMEOUT:?} after the last client left, the cluster still counts {online}"));
+            return Err(format!(
+                "{CONVERGENCE_TIMEOUT:?} after the last client left, the cluster still counts {online}"
+            ));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// What every node tells of the events, once nothing happens any more.
+/// Returns the first node's events, and the `seq` and digest of every node's events.
+///
+/// It polls until all logs have the same length. After a timeout it returns them as they are, for P5 to report.
 pub async fn fetch_event_logs(cluster: &ChaosCluster) -> Result<(Vec<LoggedEvent>, Vec<Vec<(u64, u64)>>), String> {
     let started = Instant::now();
     let mut events = Vec::new();
@@ -50,13 +54,13 @@ pub async fn fetch_event_logs(cluster: &ChaosCluster) -> Result<(Vec<LoggedEvent
     }
 }
 
-/// What one node tells of the events up to now.
+/// Returns the `seq` and digest of all events that one node currently has.
 pub async fn fetch_event_digests(cluster: &ChaosCluster, index: usize) -> Result<Vec<(u64, u64)>, String> {
     let events = fetch_events_after(cluster, index, 0).await?;
     events.iter().map(|event| Ok((u64_field(event, "seq")?, event_digest(event)))).collect()
 }
 
-/// Those behind that position, up to now.
+/// Returns all events after `seq` that one node currently has.
 pub async fn fetch_events_after(cluster: &ChaosCluster, index: usize, mut seq: u64) -> Result<Vec<Value>, String> {
     let mut all = Vec::new();
     loop {
@@ -68,7 +72,8 @@ pub async fn fetch_events_after(cluster: &ChaosCluster, index: usize, mut seq: u
     }
 }
 
-/// Replicas are copies: every group has the same state on all its members at the same index of its log.
+/// Waits until all replicas of each Raft group have the same applied index and state hash. Returns the number of
+/// groups.
 pub async fn wait_for_identical_replicas(cluster: &ChaosCluster) -> Result<usize, String> {
     let started = Instant::now();
     loop {
@@ -93,7 +98,7 @@ pub async fn wait_for_identical_replicas(cluster: &ChaosCluster) -> Result<usize
     }
 }
 
-/// Per group the states that there are, each with the nodes that have it.
+/// For each Raft group, its distinct (applied index, state hash) pairs with the nodes that report them.
 type ReplicaStates = BTreeMap<String, BTreeMap<(u64, String), Vec<usize>>>;
 
 async fn fetch_replica_states(cluster: &ChaosCluster) -> Result<ReplicaStates, String> {

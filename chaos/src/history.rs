@@ -1,5 +1,6 @@
-//! What happened in a run: what was done to the cluster, what clients did and saw, and what the cluster tells of it. The
-//! checkers read nothing else. All times count from the beginning of the run.
+//! The record of a run: the injected faults, what the clients did and observed, and the cluster's event logs.
+//!
+//! It is the only input of the checkers. All times are relative to the start of the run.
 
 mod connection;
 mod event;
@@ -11,73 +12,73 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-pub use connection::{RunTime, ConnectionRecord, ObservedEnd};
+pub use connection::{ConnectionRecord, ObservedEnd, RunTime};
 pub use event::{LoggedEvent, LoggedEventKind, event_digest};
-pub use revocation::{RevocationLift, ClientCredentials, Revocation, RevokedAccess};
-pub use value::{ValueArrival, ValueComparison, GracefulDisconnect, ExpiryProbe, RejectedLimitChange, RetainedValue};
+pub use revocation::{ClientCredentials, Revocation, RevocationLift, RevokedAccess};
+pub use value::{ExpiryProbe, GracefulDisconnect, RejectedLimitChange, RetainedValue, ValueArrival, ValueComparison};
 
 use crate::durable::check::{ReceivedMessages, SentMessages};
 use crate::durable::plan::StreamPlan;
 use crate::run::schedule::FaultKind;
 
-/// One fault.
+/// One injected fault, with its target nodes and times.
 #[derive(Debug, Clone)]
 pub struct FaultSpan {
     pub fault: FaultKind,
-    /// Those it was done to.
+    /// The indexes of the target nodes.
     pub nodes: Vec<usize>,
     pub started_at: RunTime,
-    /// When what had been done was undone.
+    /// When the injection ended.
     pub healed_at: RunTime,
     /// When all nodes were ready again.
     pub recovered_at: RunTime,
 }
 
-/// What is promised of a message that is published at one node for a subscriber at another.
+/// What is promised for a message that is published on one node for a subscriber on another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeliveryExpectation {
-    /// It was published after the SUBACK.
+    /// It was published after the SUBACK, and must arrive.
     Live,
-    /// It was published at QoS 0, right before its publisher's DISCONNECT.
+    /// It was published at QoS 0, right before its publisher's DISCONNECT, and must arrive.
     BeforeDisconnect,
-    /// It was published for a shared subscription, one member of which was stuck, after the SUBACK of the other.
+    /// It was published to a shared subscription with one stuck member, and must reach the other member.
     SharedSubscription,
-    /// It was retained, and acknowledged, before the subscriber came.
+    /// It was retained and acknowledged before the subscriber subscribed, and must arrive.
     Retained,
-    /// It was published after the UNSUBACK and must not come.
+    /// It was published after the UNSUBACK, and must not arrive.
     AfterUnsubscribe,
 }
 
+/// One test of whether a published message reaches a subscriber (P3).
 #[derive(Debug, Clone)]
 pub struct DeliveryRound {
     pub expectation: DeliveryExpectation,
+    /// The topic, or a description of the messages, for reports.
     pub topic: String,
-    /// Node of the subscriber.
     pub subscriber_node: usize,
-    /// Node of the publisher.
     pub publisher_node: usize,
     pub published_at: RunTime,
-    /// When the round was over.
     pub ended_at: RunTime,
     pub arrived: bool,
-    /// A connection was lost, or an answer did not come: nothing was promised.
+    /// A connection was lost or a response timed out, so no delivery was promised.
     pub interrupted: bool,
 }
 
-/// How the connection of a client with a will ended.
+/// How the connection of a client with a will ended, which determines whether the will is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WillDisposition {
-    /// The client took the will back by its DISCONNECT; whether that arrived, only the events tell.
+    /// The client sent a normal DISCONNECT. Only the event log shows whether it reached the broker.
     Withdrawn,
-    /// Without a DISCONNECT, or with one that asks for the will; also when the broker or its death ended it.
+    /// The connection ended without a DISCONNECT, with one that requests the will, or through the broker or its crash.
     Ungraceful,
-    /// Without a DISCONNECT, and the session was taken up again well within the delay.
+    /// The connection ended without a DISCONNECT, and the session was resumed well within the will delay.
     Resumed,
-    /// Nobody can say: its CONNACK did not come, or the session was taken up again about when the delay ran out.
+    /// The will may or may not be due: the CONNACK never arrived, or the session was resumed close to the end of the
+    /// delay.
     Unknown,
 }
 
-/// A session taken up again long before it could have expired.
+/// A reconnect long before the session could have expired, so the session must be present (P8).
 #[derive(Debug, Clone)]
 pub struct SessionResumption {
     pub client_id: String,
@@ -86,9 +87,10 @@ pub struct SessionResumption {
     pub session_present: bool,
 }
 
+/// A will that a client registered, and how its connection ended (P7).
 #[derive(Debug, Clone)]
 pub struct WillRecord {
-    /// The payload of the will, which no other has.
+    /// The will's unique payload.
     pub token: String,
     pub client_id: String,
     pub peer: String,
@@ -96,28 +98,31 @@ pub struct WillRecord {
     pub ended_at: RunTime,
 }
 
-/// What one subscriber of `$events/#` or one reader of the stream saw.
+/// The events that one subscriber of `$events/#` or one reader of the HTTP event stream received.
 #[derive(Debug, Clone, Default)]
 pub struct EventWatch {
     pub name: String,
-    /// What it had asked to begin after.
+    /// The `seq` after which the watch started.
     pub after: u64,
-    /// It may have some again after a break: QoS 1.
+    /// Whether events may be redelivered after a reconnect, as at QoS 1.
     pub allows_duplicates: bool,
     /// `seq` and digest of each event.
     pub seen: Vec<(u64, u64)>,
 }
 
+/// One page of the list of online sessions.
 #[derive(Debug, Clone, Default)]
 pub struct SessionPage {
+    /// The position in the event log that the page reflects.
     pub seq: u64,
     /// Client id and epoch.
     pub items: Vec<(String, u64)>,
 }
 
-/// What one listing of all who are online told, from its first page to its last.
+/// All pages of one listing of the online sessions.
 pub type SessionListing = Vec<SessionPage>;
 
+/// One drain of a node, from the shutdown request to its exit.
 #[derive(Debug, Clone)]
 pub struct DrainRecord {
     pub node: usize,
@@ -125,7 +130,7 @@ pub struct DrainRecord {
     pub exited_at: RunTime,
 }
 
-/// One round of a client that does a little of everything at one node.
+/// The result of one health probe, which connects, subscribes, publishes and receives on one node.
 #[derive(Debug, Clone, Copy)]
 pub struct ProbeRecord {
     pub node: usize,
@@ -134,37 +139,40 @@ pub struct ProbeRecord {
     pub succeeded: bool,
 }
 
+/// The kinds of client operations whose latency is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OperationKind {
     Connect,
     Subscribe,
     Publish,
     Retain,
+    /// A publish to persistent sessions.
     Queue,
 }
 
+/// One client operation, for the latency report and the timeline.
 #[derive(Debug, Clone, Copy)]
 pub struct OperationRecord {
     pub kind: OperationKind,
     pub ended_at: RunTime,
-    /// From asking to the answer; `None` if none came.
+    /// The time from request to acknowledgement, or `None` if the operation failed.
     pub latency: Option<Duration>,
 }
 
-/// The streams between persistent sessions.
+/// What the publishers and subscribers with persistent sessions sent and received (P4).
 #[derive(Debug)]
 pub struct DurableHistory {
-    /// What the times of acknowledgements count from.
+    /// The origin of the acknowledgement times in `sent`.
     pub started_at: RunTime,
     pub plan: StreamPlan,
     pub sent: SentMessages,
     /// What each subscriber has received.
     pub received: Vec<ReceivedMessages>,
-    /// Messages that publishers waited for in vain, all nodes being there.
+    /// How many messages were still unacknowledged at the end, although all nodes were up.
     pub unacknowledged: usize,
 }
 
-/// What the cluster has promised to remember, and what it says of it in the end.
+/// A setting that the cluster acknowledged, with the value that it reports at the end of the run (P8).
 #[derive(Debug, Clone)]
 pub struct PersistedSetting {
     pub description: String,
@@ -172,6 +180,7 @@ pub struct PersistedSetting {
     pub actual: String,
 }
 
+/// Everything that was recorded during one run.
 #[derive(Debug, Default)]
 pub struct RunHistory {
     pub spans: Vec<FaultSpan>,
@@ -181,41 +190,45 @@ pub struct RunHistory {
     pub durable: Option<DurableHistory>,
     pub wills: Vec<WillRecord>,
     pub resumptions: Vec<SessionResumption>,
-    /// The payloads of the wills that came, in their order.
+    /// The payloads of the received wills, in order of arrival.
     pub will_arrivals: Vec<String>,
     pub watches: Vec<EventWatch>,
     pub listings: Vec<SessionListing>,
     pub drains: Vec<DrainRecord>,
     pub probes: Vec<ProbeRecord>,
-    /// The cluster's limit of connections.
+    /// The cluster-wide connection limit.
     pub connection_limit: u64,
+    /// How many connects were refused because of the connection limit.
     pub refused_by_limit: u64,
-    /// How often somebody had retained as much as the disks would take.
+    /// How many times a retained message was rejected because the disks were full.
     pub disk_full_count: u64,
     pub persisted_settings: Vec<PersistedSetting>,
     pub members: Vec<ClientCredentials>,
     pub revocations: Vec<Revocation>,
-    /// How soon a revocation has its effect on a node that is in touch with the leader.
+    /// How soon a revocation must take effect on a node that can reach the leader.
     pub max_revocation_delay: Duration,
     pub values: Vec<RetainedValue>,
-    /// What came to the subscribers that stay at their nodes.
+    /// The values that each node's observer received, in order of arrival.
     pub arrivals: Vec<ValueArrival>,
     pub comparisons: Vec<ValueComparison>,
     pub graceful_disconnects: Vec<GracefulDisconnect>,
     pub expiry_probes: Vec<ExpiryProbe>,
     pub rejected_limit_changes: Vec<RejectedLimitChange>,
-    /// The limits for each node that were seen in force, each with when and where it was first.
+    /// The per-node connection limits that were observed in force, each with the time and node of its first
+    /// observation.
     pub limits_seen: BTreeMap<u64, (RunTime, usize)>,
-    /// What clients saw that no broker may do, in words.
+    /// Descriptions of violations that clients detected on their own.
     pub findings: Vec<String>,
-    /// The log as the first node tells it.
+    /// The event log of the first node.
     pub events: Vec<LoggedEvent>,
-    /// `seq` and digest of each event, as each node tells them.
+    /// For each node, the `seq` and digest of every event in its log.
     pub logs: Vec<Vec<(u64, u64)>>,
 }
 
 impl RunHistory {
-    /// When so much time without a fault has passed. A wrong clock is nothing that a cluster needs time for.
+    /// Returns the time at which `allowed` has passed since `from`, not counting time under faults.
+    ///
+    /// Clock jumps do count, because the cluster needs no time to recover from them.
     pub fn deadline_excluding_faults(&self, from: RunTime, allowed: Duration) -> RunTime {
         let mut deadline = from + allowed;
         let mut spans: Vec<&FaultSpan> = self.spans.iter().filter(|span| span.fault != FaultKind::ClockJump).collect();
@@ -228,14 +241,15 @@ impl RunHistory {
         deadline
     }
 
-    /// Whether a fault of one of these kinds was done to the node in between.
+    /// Returns whether a fault that `is_relevant` accepts affected `node` between `from` and `to`.
     pub fn had_fault(&self, node: usize, from: RunTime, to: RunTime, is_relevant: impl Fn(FaultKind) -> bool) -> bool {
-        let overlaps = |span: &&FaultSpan| span.started_at <= to && span.recovered_at >= from && span.nodes.contains(&node);
+        let overlaps =
+            |span: &&FaultSpan| span.started_at <= to && span.recovered_at >= from && span.nodes.contains(&node);
         self.spans.iter().filter(overlaps).any(|span| is_relevant(span.fault))
     }
 }
 
-/// Where everybody writes down what happens.
+/// The shared, thread-safe [`RunHistory`] of a run in progress, with the run's clock.
 pub struct RunRecorder {
     started: Instant,
     history: Mutex<RunHistory>,
@@ -248,34 +262,40 @@ impl Default for RunRecorder {
 }
 
 impl RunRecorder {
+    /// Returns the time since the start of the run.
     pub fn now(&self) -> RunTime {
         self.started.elapsed()
     }
 
+    /// Converts an `Instant` to the time since the start of the run.
     pub fn to_run_time(&self, instant: Instant) -> RunTime {
         instant.saturating_duration_since(self.started)
     }
 
+    /// Modifies the history under its lock.
     pub fn update(&self, write: impl FnOnce(&mut RunHistory)) {
         write(&mut self.history.lock());
     }
 
+    /// Reads the history under its lock.
     pub fn read<T>(&self, read: impl FnOnce(&RunHistory) -> T) -> T {
         read(&self.history.lock())
     }
 
-    /// An operation that was begun then and has ended now.
+    /// Records an operation that has just ended.
     pub fn record_operation(&self, kind: OperationKind, started_at: RunTime, acknowledged: bool) {
         let ended_at = self.now();
         let latency = acknowledged.then(|| ended_at - started_at);
         self.update(|history| history.operations.push(OperationRecord { kind, ended_at, latency }));
     }
 
+    /// Prints and records a violation that a client detected.
     pub fn record_finding(&self, finding: String) {
         eprintln!("chaos: {finding}");
         self.update(|history| history.findings.push(finding));
     }
 
+    /// Returns the history, and leaves an empty one.
     pub fn take(&self) -> RunHistory {
         std::mem::take(&mut self.history.lock())
     }
@@ -288,16 +308,26 @@ mod tests {
     #[test]
     fn deadline_is_extended_by_time_under_faults() {
         let secs = Duration::from_secs;
-        let span =
-            |from, over| FaultSpan { fault: FaultKind::Kill, nodes: vec![1], started_at: secs(from), healed_at: secs(over), recovered_at: secs(over) };
+        let span = |from, over| FaultSpan {
+            fault: FaultKind::Kill,
+            nodes: vec![1],
+            started_at: secs(from),
+            healed_at: secs(over),
+            recovered_at: secs(over),
+        };
         let history = RunHistory { spans: vec![span(10, 20), span(22, 25)], ..RunHistory::default() };
         assert_eq!(history.deadline_excluding_faults(secs(1), secs(5)), secs(6));
         assert_eq!(history.deadline_excluding_faults(secs(8), secs(3)), secs(21));
         assert_eq!(history.deadline_excluding_faults(secs(8), secs(5)), secs(26));
         assert_eq!(history.deadline_excluding_faults(secs(15), secs(1)), secs(21));
         let clock_jump = FaultSpan { fault: FaultKind::ClockJump, ..span(10, 20) };
-        assert_eq!(RunHistory { spans: vec![clock_jump], ..RunHistory::default() }.deadline_excluding_faults(secs(8), secs(3)), secs(11));
+        assert_eq!(
+            RunHistory { spans: vec![clock_jump], ..RunHistory::default() }.deadline_excluding_faults(secs(8), secs(3)),
+            secs(11)
+        );
         assert!(history.had_fault(1, secs(0), secs(11), |fault| fault == FaultKind::Kill));
-        assert!(!history.had_fault(0, secs(0), secs(11), |_| true) && !history.had_fault(1, secs(0), secs(9), |_| true));
+        assert!(
+            !history.had_fault(0, secs(0), secs(11), |_| true) && !history.had_fault(1, secs(0), secs(9), |_| true)
+        );
     }
 }

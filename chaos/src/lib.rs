@@ -1,12 +1,13 @@
-//! What breaks processes under test from below, and what breaks whole clusters: the program of the same name is a command
-//! line around this. The checkers and the histories they judge serve simulations too.
+//! Fault injection, workloads and checkers for Rollcall clusters.
+//!
+//! The `rollcall-chaos` binary is a command line around this library. The integration tests reuse the disk, clock and
+//! network faults, and the cluster simulation reuses [`history`] and [`check`].
 
 pub mod access;
 pub mod check;
 pub mod client;
 pub mod clock;
 pub mod cluster;
-pub mod process_stats;
 pub mod disk;
 pub mod durable;
 pub mod failover;
@@ -18,6 +19,7 @@ pub mod mass;
 pub mod mqtt;
 pub mod net;
 pub mod options;
+pub mod process_stats;
 pub mod rolling;
 pub mod run;
 pub mod sinks;

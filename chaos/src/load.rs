@@ -1,14 +1,14 @@
-//! What clients do while the cluster is hurt. Each kind of work writes into the history what it did and saw.
+//! The simulated clients of the `run` command. Each submodule is one kind of client, and records what it does and
+//! observes in the history.
 
 pub mod appliance;
-pub mod value_writer;
 pub mod barrier;
 pub mod collector;
 pub mod comparison;
 pub mod crowd;
 pub mod devices;
+pub mod event_stream;
 pub mod filler;
-pub mod value_observer;
 pub mod limits;
 pub mod list;
 pub mod listener;
@@ -17,13 +17,14 @@ pub mod meter;
 pub mod one_shot;
 pub mod operator;
 pub mod probe;
+pub mod recorded;
 pub mod retained;
 pub mod rivals;
 pub mod shared;
 pub mod sleeper;
-pub mod event_stream;
 pub mod takeover;
-pub mod recorded;
+pub mod value_observer;
+pub mod value_writer;
 pub mod wills;
 
 use std::sync::Arc;
@@ -36,26 +37,27 @@ use tokio::sync::watch;
 
 use crate::history::RunRecorder;
 
-/// From a publish to its arrival, at most: a fault may hold it for as long as it lasts.
+/// How long a subscriber waits for a message. A fault may delay it for its whole duration.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What all clients share.
+/// The cluster addresses, history recorder and control signals that all simulated clients share.
 #[derive(Clone)]
 pub struct LoadContext {
     pub mqtt_ports: Arc<[u16]>,
     pub http_ports: Arc<[u16]>,
-    /// How many of these nodes are there, or should be.
+    /// How many nodes clients should use: the permanent ones, plus the spare node while it is joined.
     pub active_nodes: Arc<AtomicUsize>,
-    /// How many are always there, or should be.
+    /// The number of nodes without the spare node.
     pub permanent_nodes: usize,
     pub recorder: Arc<RunRecorder>,
-    /// The work is over.
+    /// Becomes `true` when the clients must finish.
     pub stop: watch::Receiver<bool>,
-    /// Counts the reconnect storms.
+    /// Increases with each reconnect storm.
     pub storm_count: watch::Receiver<u64>,
 }
 
 impl LoadContext {
+    /// Returns `false` once the clients must finish.
     pub fn is_running(&self) -> bool {
         !*self.stop.borrow()
     }
@@ -68,14 +70,14 @@ impl LoadContext {
         rng.random_range(0..self.active_node_count())
     }
 
-    /// A node, and another one.
+    /// Returns two different random nodes.
     pub fn random_node_pair(&self, rng: &mut SmallRng) -> (usize, usize) {
         let nodes = self.active_node_count();
         let first = rng.random_range(0..nodes);
         (first, (first + rng.random_range(1..nodes)) % nodes)
     }
 
-    /// Sleeps so many milliseconds, unless the work is over before.
+    /// Sleeps for a random time within `range_ms`, or until the clients must finish.
     pub async fn sleep_random(&self, rng: &mut SmallRng, range_ms: std::ops::Range<u64>) {
         let duration = Duration::from_millis(rng.random_range(range_ms));
         let mut stop = self.stop.clone();

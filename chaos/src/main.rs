@@ -1,6 +1,7 @@
-//! Chaos: starts a cluster, lets clients work on it while it is hurt, heals it, and checks what Rollcall promises. It
-//! speaks to the cluster as anybody would: with MQTT clients that share no code with the broker, by HTTP, by signals.
-//! Exits with 0 only if every promise held.
+//! The `rollcall-chaos` command: starts a cluster, injects faults while clients use it, and checks Rollcall's promises.
+//!
+//! It only uses the cluster's public interfaces: HTTP, signals, and MQTT clients that share no code with the broker. It
+//! exits with 0 only if every promise held.
 
 use std::process::ExitCode;
 
@@ -18,19 +19,22 @@ struct ChaosCli {
 enum ChaosCommand {
     /// Runs clients while faults are injected, and checks all promises. `--profile` selects the clients and faults.
     Run(run::RunArgs),
-    /// How soon clients are taken in elsewhere when the leader dies, measured many times.
+    /// Measures how soon clients can reconnect after the leader is killed.
     Failover(failover::FailoverArgs),
-    /// Node after node is restarted below thousands of clients: nothing is lost, and all of them are told.
+    /// Restarts one node after another under thousands of clients, and checks that all are notified and nothing is
+    /// lost.
     Rolling(rolling::RollingArgs),
-    /// Thousands of clients die, together with their node and without it: every end is told once, and nobody else waits.
+    /// Kills thousands of clients, with and without their node, and checks that each gets one event and no other client
+    /// is delayed.
     Mass(mass::MassArgs),
-    /// What connects and messages cost with many users and policies, beside a cluster that has none.
+    /// Measures the cost of connects and messages with many users and policies, compared with a cluster that has none.
     Access(access::AccessArgs),
-    /// Thousands of bad logins a second from one address: what others feel, and what the log gets.
+    /// Sends thousands of invalid logins per second from one address, and checks the effect on other clients and on the
+    /// event log.
     Flood(flood::FloodArgs),
-    /// Lifecycle events for a webhook that fails in every way, while the nodes that give them die.
+    /// Checks that lifecycle events reach a failing webhook while the delivering nodes are killed.
     Sinks(sinks::SinksArgs),
-    /// The clients of `mass`, as a process of their own that can be killed.
+    /// Runs the clients of `mass` in a separate process that can be killed.
     #[command(hide = true)]
     MassClients(mass::clients::MassClientsArgs),
 }

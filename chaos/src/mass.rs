@@ -1,8 +1,10 @@
-//! Thousands of clients die at once: together with the node that held them, and without it. Every end must be told once, in
-//! order, by who is left; no group that was not led there elects anybody; and who connects elsewhere meanwhile feels nothing.
+//! The `mass` command: kills thousands of clients at the same time, with and without their node.
+//!
+//! The surviving nodes must log each disconnect exactly once and in the same order. Only Raft groups that the dead node
+//! led may hold an election, and connects on other nodes must not be delayed.
 
-pub mod clients;
 mod check;
+pub mod clients;
 mod probe;
 
 use std::time::{Duration, Instant};
@@ -11,33 +13,36 @@ use clap::{Args, ValueEnum};
 
 use crate::cluster::ChaosCluster;
 use crate::gather;
+use crate::mass::check::{
+    ElectionSummary, EventSummary, GroupLeaders, check_disconnect_events, parse_group_leaders, summarize_elections,
+};
 use crate::mass::clients::ClientProcesses;
-use crate::mass::check::{ElectionSummary, EventSummary, GroupLeaders, summarize_elections, check_disconnect_events, parse_group_leaders};
 use crate::mass::probe::ConnectProbes;
 use crate::options::ClusterArgs;
-use crate::run::{percentile, format_percentiles};
+use crate::run::{format_percentiles, percentile};
 use crate::sockets;
 
 const NODE_SETTINGS: [&str; 1] = ["events.retention=100000000"];
-/// Files of a node beside its clients' sockets.
+/// The file descriptors that a node needs in addition to its client sockets.
 const EXTRA_OPEN_FILES: u64 = 1_000;
-/// Before and after a death, so that the probes see both.
+/// How long the probes run before the crash and after its last event.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
-/// From the death to the last event, at most: longer than a node's timeout and the reaping of all it held.
+/// How long all disconnects may take to be logged: longer than declaring a node dead and reaping its sessions.
 const DISCONNECT_EVENTS_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PAGE_SIZE: usize = 1_000;
 
-/// Who dies beside the clients.
+/// What is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum CrashScope {
-    /// Nobody: their node stays.
+    /// Only the clients.
     Clients,
-    /// Their node, with them.
+    /// The clients and their node.
     Node,
 }
 
 impl CrashScope {
+    /// Returns the reason that the disconnect events must give.
     fn reason(self) -> &'static str {
         match self {
             Self::Clients => "tcp_closed",
@@ -50,22 +55,24 @@ impl CrashScope {
 pub struct MassArgs {
     #[command(flatten)]
     options: ClusterArgs,
-    /// Clients that die.
+    /// Number of clients to kill.
     #[arg(long, default_value_t = 18_000, value_parser = clap::value_parser!(u32).range(1..=200_000))]
     connections: u32,
-    /// Processes that hold them.
+    /// Number of processes that run these clients.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=50))]
     processes: u8,
-    /// What dies, one after the other.
+    /// The scenarios to run, in order.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [CrashScope::Clients, CrashScope::Node])]
     deaths: Vec<CrashScope>,
-    /// Milliseconds that a connect at another node may take meanwhile.
+    /// Maximum latency of a connect on another node meanwhile, in milliseconds.
     #[arg(long, default_value_t = 200)]
     most_ms: u64,
 }
 
+/// Runs the `mass` command.
+///
 /// # Errors
-/// A bound that does not hold.
+/// Fails if an event is wrong or missing, a group holds an unnecessary election, or a connect is too slow.
 pub async fn run(arguments: &MassArgs) -> Result<(), String> {
     sockets::raise_open_file_limit(u64::from(arguments.connections) + EXTRA_OPEN_FILES)?;
     let settings = arguments.options.settings(&NODE_SETTINGS);
@@ -80,8 +87,12 @@ pub async fn run(arguments: &MassArgs) -> Result<(), String> {
     cluster.finish(if violations.is_empty() { Ok(()) } else { Err(violations.join("\n")) })
 }
 
-/// One death, and what it breaks.
-async fn crash_and_check(cluster: &mut ChaosCluster, arguments: &MassArgs, scope: CrashScope) -> Result<Vec<String>, String> {
+/// Connects the clients to one follower, kills them, and returns the violations.
+async fn crash_and_check(
+    cluster: &mut ChaosCluster,
+    arguments: &MassArgs,
+    scope: CrashScope,
+) -> Result<Vec<String>, String> {
     cluster.wait_until_all_ready().await?;
     let victim = find_follower(cluster).await?;
     let others: Vec<usize> = (0..cluster.size()).filter(|&node| node != victim).collect();
@@ -89,7 +100,8 @@ async fn crash_and_check(cluster: &mut ChaosCluster, arguments: &MassArgs, scope
     let witness = others[0];
     let started = Instant::now();
     let ports = cluster.mqtt_ports();
-    let mut clients = ClientProcesses::start(ports[victim], arguments.connections, arguments.processes, &prefix).await?;
+    let mut clients =
+        ClientProcesses::start(ports[victim], arguments.connections, arguments.processes, &prefix).await?;
     println!("\nmass: {} clients are at node-{victim} after {:.1?}", arguments.connections, started.elapsed());
     let probes = ConnectProbes::start(others.iter().map(|&node| (node, ports[node])));
     tokio::time::sleep(QUIET_PERIOD).await;
@@ -97,18 +109,21 @@ async fn crash_and_check(cluster: &mut ChaosCluster, arguments: &MassArgs, scope
     let before = parse_group_leaders(&view);
     let after = view["seq"].as_u64().ok_or("the cluster has no position")?;
     let crashed_at = Instant::now();
-    // The node first: it must see no client go before it.
+    // Kill the node first, so that it sees no client disconnect.
     if scope == CrashScope::Node {
         cluster.kill(victim)?;
     }
     clients.kill()?;
     println!("mass: killed {}", if scope == CrashScope::Node { "node and clients" } else { "the clients" });
-    let observed = wait_for_disconnect_events(cluster, witness, &prefix, after, crashed_at, arguments.connections as usize).await?;
+    let observed =
+        wait_for_disconnect_events(cluster, witness, &prefix, after, crashed_at, arguments.connections as usize)
+            .await?;
     tokio::time::sleep(QUIET_PERIOD).await;
     let probe_results = probes.finish().await?;
     let reporting_nodes = if scope == CrashScope::Node { others.clone() } else { vec![victim] };
     let addresses: Vec<String> = reporting_nodes.iter().map(|&node| format!("127.0.0.1:{}", ports[node])).collect();
-    let mut violations = check_disconnect_events(&observed.events, &prefix, arguments.connections, scope.reason(), &addresses);
+    let mut violations =
+        check_disconnect_events(&observed.events, &prefix, arguments.connections, scope.reason(), &addresses);
     violations.extend(compare_logs(cluster, &others, after, &observed.events).await?);
     print_event_delays(scope, &observed);
     violations.extend(check_elections(cluster, witness, &before, victim).await?);
@@ -121,19 +136,21 @@ async fn crash_and_check(cluster: &mut ChaosCluster, arguments: &MassArgs, scope
     Ok(violations)
 }
 
-/// A node that does not lead the roster.
+/// Returns a node that does not lead the roster.
 async fn find_follower(cluster: &ChaosCluster) -> Result<usize, String> {
     let leader = cluster.leader().await?.ok_or("the roster has no leader")?;
     (0..cluster.size()).rev().find(|node| *node != leader).ok_or_else(|| "there is no follower".to_owned())
 }
 
+/// The events after a crash, with the delays of the first and the last disconnect.
 struct ObservedDisconnects {
     events: Vec<EventSummary>,
     first: Duration,
     last: Duration,
 }
 
-/// Reads the log until all ends are in it; the times count from the death, as the reader saw them.
+/// Reads the event log until it has `count` disconnects of the killed clients. The delays are measured from
+/// `crashed_at`, as this reader observes them.
 async fn wait_for_disconnect_events(
     cluster: &ChaosCluster,
     witness: usize,
@@ -168,8 +185,13 @@ async fn wait_for_disconnect_events(
     Err(format!("{seen} of {count} ends are events {DISCONNECT_EVENTS_TIMEOUT:?} after the death"))
 }
 
-/// The same log at the others.
-async fn compare_logs(cluster: &ChaosCluster, others: &[usize], after: u64, events: &[EventSummary]) -> Result<Option<String>, String> {
+/// Checks that the other surviving nodes report the same events, and describes the first difference.
+async fn compare_logs(
+    cluster: &ChaosCluster,
+    others: &[usize],
+    after: u64,
+    events: &[EventSummary],
+) -> Result<Option<String>, String> {
     let mut differs = None;
     for &node in &others[1..] {
         let fetched = gather::fetch_events_after(cluster, node, after).await?;
@@ -192,7 +214,12 @@ fn print_event_delays(scope: CrashScope, observed: &ObservedDisconnects) {
     println!("ends told as {}: the first {first:.2} s after the death, the last {last:.2} s after it", scope.reason());
 }
 
-async fn check_elections(cluster: &ChaosCluster, witness: usize, before: &GroupLeaders, victim: usize) -> Result<Vec<String>, String> {
+async fn check_elections(
+    cluster: &ChaosCluster,
+    witness: usize,
+    before: &GroupLeaders,
+    victim: usize,
+) -> Result<Vec<String>, String> {
     let now = parse_group_leaders(&cluster.get(witness, "cluster").await?);
     let ElectionSummary { orphaned, unnecessary } = summarize_elections(before, &now, &format!("node-{victim}"));
     println!(

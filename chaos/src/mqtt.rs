@@ -1,4 +1,4 @@
-//! MQTT by hand: what a client does, byte by byte and connection by connection.
+//! A minimal MQTT client. It deliberately shares no code with the broker, so that a codec bug cannot hide itself.
 
 pub mod link;
 pub mod wire;

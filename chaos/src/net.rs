@@ -1,9 +1,11 @@
-//! The network between the nodes: each node is known to the others by an address of this program's own, which carries
-//! every byte on to it, or holds it up, one way between two nodes at a time. It needs no privileges, and nothing but the
-//! nodes' own traffic on 127.0.0.1 passes here: clients reach every node, whatever it is cut off from.
+//! Injects network faults between the nodes, without privileges.
 //!
-//! What is held up comes later and in order, as TCP makes of lost packets; what is closed meanwhile is closed when the way
-//! is open again. A connection that is begun while its way is cut stays silent, and is closed then.
+//! Each node advertises the port of a TCP relay in this process. The relay forwards or delays the bytes separately for
+//! each direction between two nodes. Only traffic between nodes passes through it, so clients can still reach a
+//! partitioned node.
+//!
+//! As with lost packets in TCP, delayed bytes arrive later and in order, and a close is delivered when the link
+//! reopens. A connection that is opened across a cut link stays silent, and is closed when the link reopens.
 
 mod source;
 
@@ -20,19 +22,20 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Chunks on their way at most; what comes beyond waits in the sender's kernel.
+/// Further data waits in the sender's socket buffer.
 const MAX_CHUNKS_IN_FLIGHT: usize = 64;
-/// How long a sender waits before it sends a lost packet again: Linux's least.
+/// The delay that one lost packet causes: the minimum retransmission timeout of Linux.
 const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
-/// Each further loss of the same packet doubles the wait, so many times at most.
+/// Each further loss of the same packet doubles the delay, up to this many losses.
 const MAX_CONSECUTIVE_LOSSES: u32 = 3;
 
-/// What the way from one node to another is like.
+/// The state of the one-way link from one node to another.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct LinkCondition {
+    /// While this is `false`, all data is held back.
     pub open: bool,
     pub delay: Duration,
-    /// The part of the chunks that have to be sent again.
+    /// The probability that a chunk is delayed by a simulated retransmission.
     pub loss: f64,
 }
 
@@ -41,16 +44,19 @@ impl LinkCondition {
     pub const CUT: Self = Self { open: false, ..Self::GOOD };
 }
 
+/// The relays between all nodes, with an adjustable [`LinkCondition`] for each direction. Dropping it stops accepting
+/// connections.
 pub struct FaultyNetwork {
     size: usize,
-    /// From each node to each other one.
+    /// The condition of each link, at index `from * size + to`.
     links: Arc<[watch::Sender<LinkCondition>]>,
     pids: Arc<Mutex<Vec<Option<u32>>>>,
     relays: Vec<JoinHandle<()>>,
 }
 
 impl FaultyNetwork {
-    /// `fronts` are the addresses that the nodes advertise, `backs` those that they listen on.
+    /// Starts a relay for each node. `relay_ports` are the ports that the nodes advertise, and `node_ports` those that
+    /// they listen on.
     pub async fn start(relay_ports: &[u16], node_ports: &[u16]) -> Result<Self, String> {
         let size = relay_ports.len();
         let links = (0..size * size).map(|_| watch::channel(LinkCondition::GOOD).0).collect();
@@ -63,28 +69,30 @@ impl FaultyNetwork {
         Ok(net)
     }
 
-    /// Says which process the node is now.
+    /// Sets the current process id of `node`, by which the relays recognize its connections.
     pub fn register_process(&self, node: usize, pid: u32) {
         self.pids.lock()[node] = Some(pid);
     }
 
+    /// Sets the condition of the one-way link from `from` to `to`.
     pub fn set(&self, from: usize, to: usize, condition: LinkCondition) {
         self.links[from * self.size + to].send_replace(condition);
     }
 
-    /// Both ways between two nodes.
+    /// Sets the condition of both directions between two nodes.
     pub fn set_pair(&self, one: usize, other: usize, condition: LinkCondition) {
         self.set(one, other, condition);
         self.set(other, one, condition);
     }
 
-    /// All ways to and from a node.
+    /// Sets the condition of all links to and from `node`.
     pub fn set_all_links_of(&self, node: usize, condition: LinkCondition) {
         for other in (0..self.size).filter(|&other| other != node) {
             self.set_pair(node, other, condition);
         }
     }
 
+    /// Restores all links to [`LinkCondition::GOOD`].
     pub fn heal(&self) {
         for link in self.links.iter() {
             link.send_replace(LinkCondition::GOOD);
@@ -100,7 +108,7 @@ impl Drop for FaultyNetwork {
     }
 }
 
-/// Where the other nodes reach one node.
+/// Accepts the connections from other nodes to one node.
 struct NodeRelay {
     node: usize,
     node_port: u16,
@@ -114,7 +122,7 @@ impl NodeRelay {
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => self.spawn_connection(stream),
-                // Out of file descriptors, most likely: some will be free again.
+                // Most likely the file descriptors have run out, so wait for some to be freed.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         }
@@ -135,8 +143,11 @@ impl NodeRelay {
     }
 }
 
-/// The node whose process holds the other end.
-async fn identify_source_node(stream: TcpStream, pids: Vec<Option<u32>>) -> std::io::Result<(TcpStream, Option<usize>)> {
+/// Finds the node whose process owns the other end of `stream`.
+async fn identify_source_node(
+    stream: TcpStream,
+    pids: Vec<Option<u32>>,
+) -> std::io::Result<(TcpStream, Option<usize>)> {
     let remote = stream.peer_addr()?;
     let local = stream.local_addr()?;
     let found = tokio::task::spawn_blocking(move || source::find_owner(remote, local, &pids)).await;
@@ -151,7 +162,7 @@ async fn relay_connection(
 ) {
     let is_cut = |link: &watch::Receiver<LinkCondition>| !link.borrow().open;
     if is_cut(&outbound) || is_cut(&inbound) {
-        // No handshake gets through: the first packet of it, or the answer, is lost.
+        // The TCP handshake would fail, because either the SYN or the SYN-ACK would be lost.
         wait_until_open(&mut outbound).await;
         wait_until_open(&mut inbound).await;
         return;
@@ -166,10 +177,11 @@ async fn relay_connection(
 }
 
 async fn wait_until_open(link: &mut watch::Receiver<LinkCondition>) {
-    // An error says that the net is gone: the nodes are, too.
+    // An error means that the network was dropped, and with it the nodes.
     let _ = link.wait_for(|condition| condition.open).await;
 }
 
+/// Copies one direction of a connection, subject to the condition of `link`.
 async fn pump(mut input: OwnedReadHalf, mut output: OwnedWriteHalf, mut link: watch::Receiver<LinkCondition>) {
     let (sender, mut arriving) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_CHUNKS_IN_FLIGHT);
     let current = link.clone();
@@ -180,7 +192,11 @@ async fn pump(mut input: OwnedReadHalf, mut output: OwnedWriteHalf, mut link: wa
                 return;
             }
             let condition = *current.borrow();
-            if sender.send((Instant::now() + condition.delay + retransmission_delay(condition.loss), chunk)).await.is_err() {
+            if sender
+                .send((Instant::now() + condition.delay + retransmission_delay(condition.loss), chunk))
+                .await
+                .is_err()
+            {
                 return;
             }
         }
@@ -194,7 +210,7 @@ async fn pump(mut input: OwnedReadHalf, mut output: OwnedWriteHalf, mut link: wa
             }
         }
         wait_until_open(&mut link).await;
-        // If the other end is gone it has nothing to be told.
+        // This only fails if the peer is already gone.
         let _ = output.shutdown().await;
     };
     tokio::pin!(writing);
@@ -204,7 +220,7 @@ async fn pump(mut input: OwnedReadHalf, mut output: OwnedWriteHalf, mut link: wa
     }
 }
 
-/// For how long a chunk is held up by being lost.
+/// Returns a random delay that simulates packet loss with probability `loss`.
 fn retransmission_delay(loss: f64) -> Duration {
     let mut rng = rand::rng();
     let losses = (0..MAX_CONSECUTIVE_LOSSES).take_while(|_| loss > 0.0 && rng.random_bool(loss)).count() as u32;

@@ -1,20 +1,20 @@
-//! What all runs are told alike that start a cluster and leave it as it is otherwise.
+//! The command-line options that all commands share for starting their cluster.
 
 use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::cluster::{DiskMode, ClusterSetup};
+use crate::cluster::{ClusterSetup, DiskMode};
 
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
-    /// The program to start the nodes with.
+    /// The broker binary.
     #[arg(long, env = "ROLLCALL_BIN", default_value = "target/debug/rollcall")]
     pub rollcall: PathBuf,
-    /// Nodes of the cluster.
+    /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..=9))]
     pub nodes: u16,
-    /// Keep the nodes' folders and logs; they are kept anyway when something does not hold.
+    /// Keep the nodes' directories and logs. They are always kept after a failure.
     #[arg(long)]
     pub keep: bool,
     /// A setting for every node.
@@ -23,12 +23,12 @@ pub struct ClusterArgs {
 }
 
 impl ClusterArgs {
-    /// The run's own and those asked for by name, which come last and win.
+    /// Returns the command's `own` settings followed by those from `--set`, which therefore win.
     pub fn settings(&self, own: &[&str]) -> Vec<String> {
         own.iter().map(|setting| (*setting).to_owned()).chain(self.settings.iter().cloned()).collect()
     }
 
-    /// Disks, clocks and network as they are.
+    /// Returns a cluster setup without disk, clock or network faults.
     pub fn setup<'a>(&'a self, settings: &'a [String]) -> ClusterSetup<'a> {
         let rollcall = &*self.rollcall;
         let size = self.nodes.into();

@@ -1,25 +1,27 @@
-//! CPU time and memory that processes use.
+//! Reads the CPU time and memory of a process from `/proc`.
 
 use std::fs;
 use std::time::Duration;
 
-/// `utime` and `stime`, counted behind the command's name, which may have spaces.
+/// The positions of `utime` and `stime` in `/proc/PID/stat`, counted after the command name, which may contain spaces.
 const CPU_TIME_FIELDS: std::ops::Range<usize> = 11..13;
-/// The kernel's tick, by which it tells times, whatever its own is.
+/// The unit of times in `/proc` (`USER_HZ`), which does not depend on the kernel's own tick.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
 
+/// Returns the user and system CPU time of a process.
+///
 /// # Errors
-/// There is no such process.
+/// Fails if there is no such process.
 pub fn cpu_time(pid: u32) -> Result<Duration, String> {
     let path = format!("/proc/{pid}/stat");
     let text = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
     parse_cpu_ticks(&text).map(|ticks| CLOCK_TICK * ticks).ok_or_else(|| format!("{path} has no times: {text}"))
 }
 
-/// What is resident of a process, in MiB.
+/// Returns the resident memory of a process, in MiB.
 ///
 /// # Errors
-/// There is no such process.
+/// Fails if there is no such process.
 pub fn resident_memory_mib(pid: u32) -> Result<u64, String> {
     let path = format!("/proc/{pid}/status");
     let text = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;

@@ -1,5 +1,6 @@
-//! A rolling restart below thousands of clients (P9): node after node gets SIGTERM, ends, and is started again. Every client
-//! is told, is back at once, and nothing that was acknowledged is lost.
+//! The `rolling` command: restarts one node after another with SIGTERM while thousands of clients are connected (P9).
+//!
+//! Every client must be notified and reconnect quickly, and no acknowledged message may be lost.
 
 mod device;
 mod report;
@@ -15,51 +16,52 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::cluster::ChaosCluster;
-use crate::durable::workload::DurableWorkload;
 use crate::durable::plan::StreamPlan;
+use crate::durable::workload::DurableWorkload;
 use crate::history::{DrainRecord, RunHistory, RunRecorder};
 use crate::load::LoadContext;
 use crate::options::ClusterArgs;
-use crate::rolling::device::{ReconnectingDevice, DeviceStats};
-use crate::run::{LARGE_INBOX_SETTINGS, BASE_SETTINGS};
+use crate::rolling::device::{DeviceStats, ReconnectingDevice};
+use crate::run::{BASE_SETTINGS, LARGE_INBOX_SETTINGS};
 use crate::{gather, sockets};
 
-/// Subscribers with queues: half of them are away until the end, as they are in other runs.
+/// The subscribers with persistent sessions. As in other runs, half of them are offline until the end.
 const SUBSCRIBER_COUNT: usize = 80;
 const PUBLISHER_COUNT: u16 = 4;
 const TOPICS_PER_PUBLISHER: u16 = 4;
 const MAX_IN_FLIGHT: usize = 16;
-/// Files of a process beside its clients' sockets.
+/// The file descriptors that a process needs in addition to its client sockets.
 const EXTRA_OPEN_FILES: u64 = 1_000;
-/// Clients that connect at the same moment in the beginning.
+/// Limits only the initial connects.
 const MAX_CONCURRENT_CONNECTS: usize = 200;
-/// Until all clients are there, in the beginning and after each restart.
+/// How long all clients may take to connect, initially and after each restart.
 const CONNECT_ALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Between two restarts, and before the first.
+/// The pause before each restart and after the last one.
 const RESTART_PAUSE: Duration = Duration::from_secs(3);
-/// Until all clients have left.
 const DISCONNECT_ALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 pub struct RollingArgs {
     #[command(flatten)]
     options: ClusterArgs,
-    /// Clients that are there all the time, two of five with persistent sessions, one of five speaking 3.1.1.
+    /// Number of permanently connected clients. Two in five have persistent sessions, and one in five uses MQTT 3.1.1.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     connections: u32,
     /// Messages per second for persistent sessions.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// Seconds within which 99 % of the clients must be back.
+    /// Seconds within which 99 % of the clients must have reconnected.
     #[arg(long, default_value_t = 2.0)]
     most: f64,
-    /// Chooses what each client of the queues does.
+    /// Random seed for the publishers and subscribers with persistent sessions.
     #[arg(long)]
     seed: Option<u64>,
 }
 
+/// Runs the `rolling` command.
+///
 /// # Errors
-/// Something that a rolling restart must not do.
+/// Fails if a promise is violated or the clients reconnect too slowly.
 pub async fn run(arguments: &RollingArgs) -> Result<(), String> {
     sockets::raise_open_file_limit(u64::from(arguments.connections) + EXTRA_OPEN_FILES)?;
     let settings = arguments.options.settings(&[&BASE_SETTINGS[..], &LARGE_INBOX_SETTINGS].concat());
@@ -71,6 +73,7 @@ pub async fn run(arguments: &RollingArgs) -> Result<(), String> {
     cluster.finish(result)
 }
 
+/// Runs the clients and the restarts. Returns the history and the time that each reconnect took.
 async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> Result<(RunHistory, Vec<Duration>), String> {
     let seed = arguments.seed.unwrap_or_else(rand::random);
     println!("rolling: seed {seed}, {} nodes, {} clients", cluster.size(), arguments.connections);
@@ -96,7 +99,12 @@ async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> Result<
     wait_until_all_connected(&stats, arguments).await?;
     eprintln!("rolling: {} clients are there after {:.1?}", arguments.connections, started.elapsed());
     let mut rng = SmallRng::seed_from_u64(seed);
-    let plan = StreamPlan { root: "queues".into(), publishers: PUBLISHER_COUNT, topics: TOPICS_PER_PUBLISHER, subscribers: SUBSCRIBER_COUNT };
+    let plan = StreamPlan {
+        root: "queues".into(),
+        publishers: PUBLISHER_COUNT,
+        topics: TOPICS_PER_PUBLISHER,
+        subscribers: SUBSCRIBER_COUNT,
+    };
     let mut workload = DurableWorkload::new(plan, Arc::clone(&context.mqtt_ports), &mut rng);
     workload.subscribe_all().await?;
     workload.start(f64::from(arguments.rate), MAX_IN_FLIGHT, &mut rng);
@@ -104,7 +112,9 @@ async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> Result<
     workload.finish(&recorder).await?;
     stop.send_replace(true);
     let leaving = async { while devices.join_next().await.is_some() {} };
-    tokio::time::timeout(DISCONNECT_ALL_TIMEOUT, leaving).await.map_err(|_| format!("clients have not left within {DISCONNECT_ALL_TIMEOUT:?}"))?;
+    tokio::time::timeout(DISCONNECT_ALL_TIMEOUT, leaving)
+        .await
+        .map_err(|_| format!("clients have not left within {DISCONNECT_ALL_TIMEOUT:?}"))?;
     gather::wait_until_nobody_online(cluster).await?;
     let (events, logs) = gather::fetch_event_logs(cluster).await?;
     gather::wait_for_identical_replicas(cluster).await?;

@@ -1,8 +1,10 @@
 //! The `run` command: clients use a cluster while faults are injected, then the recorded history is checked against every
 //! promise. A [`RunProfile`] selects the clients and the faults.
 
+mod client_pool;
 pub mod clients;
 mod clocks;
+mod disk_faults;
 mod inject;
 mod membership;
 mod presence;
@@ -10,8 +12,6 @@ mod profile;
 mod recovery;
 mod report;
 pub mod schedule;
-mod disk_faults;
-mod client_pool;
 mod svg;
 mod timeline;
 
@@ -24,24 +24,25 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 pub use profile::RunProfile;
-pub use recovery::{percentile, format_percentiles};
+pub use recovery::{format_percentiles, percentile};
 
-use crate::cluster::{ChaosCluster, DiskMode, ClusterSetup};
+use crate::cluster::{ChaosCluster, ClusterSetup, DiskMode};
 use crate::durable::workload::DurableWorkload;
 use crate::history::{RunHistory, RunRecorder};
 use crate::options::ClusterArgs;
+use crate::run::client_pool::ClientPool;
 use crate::run::clients::ClientKind;
 use crate::run::inject::ChaosInjector;
 use crate::run::presence::PresenceScript;
 use crate::run::profile::Scenario;
 use crate::run::schedule::{FaultKind, FaultSchedule};
-use crate::run::client_pool::ClientPool;
 use crate::{check, gather};
 
-/// Full inboxes may drop messages: those of the streams, half of which nobody reads until the end, have so much room that this
-/// explains nothing.
+/// Full inboxes may drop messages. These limits are so high that this cannot explain a loss, even for subscribers that
+/// are offline until the end.
 pub const LARGE_INBOX_SETTINGS: [&str; 2] = ["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"];
-/// Nor do old events that may go, or wrong passwords for which right ones from the same address may be refused.
+/// Raises the event retention and the rate limits, so that they cannot explain a missing event or a refused valid
+/// login.
 pub const BASE_SETTINGS: [&str; 5] = [
     "events.retention=100000000",
     "events.refusal_burst=1000000",
@@ -49,9 +50,9 @@ pub const BASE_SETTINGS: [&str; 5] = [
     "access.wrong_burst=1000000",
     "access.wrong_rate=1000000",
 ];
-/// How soon a revocation has its effect, as promised.
+/// How soon a revocation takes effect, according to P10.
 const PROMISED_REVOCATION_DELAY: Duration = Duration::from_secs(1);
-/// In a short run no fault takes more than this part of it.
+/// No fault lasts longer than the run's duration divided by this.
 const MAX_FAULT_SHARE_DIVISOR: u32 = 4;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -66,7 +67,7 @@ pub struct RunArgs {
     /// For how long faults are injected; fractions are allowed [full: 3, durable: 0.75]
     #[arg(long)]
     minutes: Option<f64>,
-    /// Chooses the faults and what each client does; who is faster than whom stays open.
+    /// Random seed for the faults and the clients' actions. Timing still varies between runs.
     #[arg(long)]
     seed: Option<u64>,
     /// Only these kinds of faults.
@@ -105,8 +106,10 @@ pub struct RunArgs {
     streams: profile::StreamArguments,
 }
 
+/// Runs the `run` command.
+///
 /// # Errors
-/// A promise was broken, a node panicked, or too little happened to prove anything.
+/// Fails if a promise is violated, a node panics, or too little happens to prove anything.
 pub async fn run(arguments: &RunArgs) -> Result<(), String> {
     let scenario = Scenario::new(arguments).map_err(|error| error.to_string())?;
     let seed = arguments.seed.unwrap_or_else(rand::random);
@@ -139,12 +142,16 @@ pub async fn run(arguments: &RunArgs) -> Result<(), String> {
     let result = execute(&mut cluster, arguments, &scenario, schedule, seed, &recorder).await;
     if matches!(scenario.disks, DiskMode::LosePower | DiskMode::NeverSync) {
         let discarded = cluster.discarded_changes();
-        println!("chaos: power cuts discarded {} writes and {} directory changes", discarded.writes, discarded.dir_changes);
+        println!(
+            "chaos: power cuts discarded {} writes and {} directory changes",
+            discarded.writes, discarded.dir_changes
+        );
     }
     let verdict = match result {
-        Ok(history) => check_and_report(arguments, &scenario, &history).and_then(|()| report::ensure_enough_activity(&history, duration)),
+        Ok(history) => check_and_report(arguments, &scenario, &history)
+            .and_then(|()| report::ensure_enough_activity(&history, duration)),
         Err(error) => {
-            // What was seen so far may say why.
+            // The findings so far may explain the error.
             let history = recorder.take();
             history.findings.iter().for_each(|finding| println!("chaos: {finding}"));
             Err(error)
@@ -177,6 +184,7 @@ fn print_omitted_faults(profile: RunProfile, scenario: &Scenario, schedule: &Fau
     }
 }
 
+/// Runs the clients and the faults, and returns the complete history.
 async fn execute(
     cluster: &mut ChaosCluster,
     arguments: &RunArgs,
@@ -201,7 +209,7 @@ async fn execute(
             () = progress => Ok(()),
         }
     };
-    // A cluster that did not heal has lost already; its clients would wait in vain.
+    // If the cluster did not recover, the run has already failed, and the clients would only wait for their timeouts.
     injected?;
     eprintln!("chaos: 100 %  the faults are over, clients finish");
     let watchers = clients.finish().await?;
@@ -218,7 +226,9 @@ async fn execute(
         let actual = cluster.get(node, "limits").await?["max_connections"].to_string();
         let description = format!("the limit of connections at node-{node}");
         let expected = limit.to_string();
-        recorder.update(|history| history.persisted_settings.push(crate::history::PersistedSetting { description, expected, actual }));
+        recorder.update(|history| {
+            history.persisted_settings.push(crate::history::PersistedSetting { description, expected, actual })
+        });
     }
     gather::wait_for_identical_replicas(cluster).await?;
     let mut history = recorder.take();

@@ -1,5 +1,5 @@
-//! Lifecycle events that are given to a webhook which fails in every way, while the nodes that give them die: each has to arrive, those
-//! of a client in order.
+//! The `sinks` command: delivers lifecycle events to a webhook that fails in every way, while the delivering nodes are
+//! killed. Every event must arrive, in order per client.
 
 mod receiver;
 
@@ -16,12 +16,12 @@ use tokio::task::JoinSet;
 use crate::cluster::ChaosCluster;
 use crate::gather;
 use crate::load::recorded::clean_connect;
-use crate::mqtt::link::{MqttConnection, ConnectionError};
+use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{self, InboundPacket, MqttVersion};
 use crate::options::ClusterArgs;
 use receiver::{FaultyReceiver, ReceiverMode};
 
-/// The schedule of attempts, a hundred times as fast; and nothing is given up for being late.
+/// Makes the retries a hundred times faster than the defaults, and keeps the sink from giving up on an event.
 const NODE_SETTINGS: [&str; 5] = [
     "sinks.retry=100ms,300ms,600ms,3s,6s",
     "sinks.timeout=1s",
@@ -30,9 +30,9 @@ const NODE_SETTINGS: [&str; 5] = [
     "cluster.snapshot_after=1GiB",
 ];
 const CLIENT_COUNT: u64 = 48;
-/// Filters of one SUBSCRIBE, each of which is an event.
+/// Each filter of a SUBSCRIBE produces one event.
 const FILTERS_PER_SUBSCRIBE: u16 = 500;
-/// Until nothing waits any more after the last fault.
+/// How long the sink may take to deliver everything after the last fault.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(300);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Long enough for another node to be elected.
@@ -42,22 +42,24 @@ const LEADER_DOWNTIME: Duration = Duration::from_secs(3);
 pub struct SinksArgs {
     #[command(flatten)]
     options: ClusterArgs,
-    /// Connects and disconnects, together.
+    /// Total number of connects and disconnects.
     #[arg(long, default_value_t = 50_000)]
     transitions: u64,
-    /// How often the node that gives is killed meanwhile.
+    /// How many times the delivering node is killed.
     #[arg(long, default_value_t = 3)]
     kills: u32,
-    /// Instead: so many events that have gathered while nobody listened.
+    /// Instead of injecting faults, let this many events accumulate while the webhook is offline.
     #[arg(long, default_value_t = 0, value_name = "EVENTS")]
     backlog: u64,
-    /// Chooses how the webhook fails.
+    /// Random seed for the webhook's failures.
     #[arg(long)]
     seed: Option<u64>,
 }
 
+/// Runs the `sinks` command.
+///
 /// # Errors
-/// An event is missing, or came before an earlier one of its client.
+/// Fails if an event is missing, or arrives before an earlier event of the same client.
 pub async fn run(arguments: &SinksArgs) -> Result<(), String> {
     let settings = arguments.options.settings(&NODE_SETTINGS);
     let mut cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
@@ -69,6 +71,7 @@ pub async fn run(arguments: &SinksArgs) -> Result<(), String> {
     cluster.finish(result)
 }
 
+/// Creates the webhook sink, and returns the `seq` after which it starts.
 async fn create_sink(cluster: &ChaosCluster, receiver: &FaultyReceiver, mode: &str) -> Result<u64, String> {
     let after = cluster.get(0, "cluster").await?["seq"].as_u64().ok_or("the cluster has no position")?;
     let url = format!("http://127.0.0.1:{}/", receiver.port());
@@ -122,7 +125,7 @@ async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> R
         }
     }
     receiver.set_mode(ReceiverMode::Accept).await;
-    // What was just answered 400 is not among the dead letters yet.
+    // Wait first, because an event that just got a 400 is not a dead letter yet.
     wait_until_zero(cluster, &["lag", "waiting"]).await?;
     let dead = fetch_dead_letters(cluster).await?;
     cluster.post(0, "sinks/hook/dead-letters/retry").await?;
@@ -130,6 +133,7 @@ async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> R
     check_deliveries(cluster, &receiver, after, &dead, started).await
 }
 
+/// Kills the roster's leader, which delivers the events, and restarts it after another node has taken over.
 async fn restart_leader(cluster: &mut ChaosCluster) -> Result<(), String> {
     let Some(leader) = cluster.leader().await? else { return Ok(()) };
     eprintln!("sinks: node-{leader} gives, and is killed");
@@ -139,7 +143,7 @@ async fn restart_leader(cluster: &mut ChaosCluster) -> Result<(), String> {
     cluster.wait_until_ready(leader).await
 }
 
-/// Whatever is refused or lost is tried again, at the next node.
+/// Connects and disconnects `times` times. A failed attempt is retried on the next node.
 async fn connect_repeatedly(number: u64, ports: Arc<[u16]>, times: u64, done: Arc<AtomicU64>) {
     let connect = clean_connect(format!("device-{number}"), MqttVersion::V5);
     let mut ports = ports.iter().cycle().skip(number as usize);
@@ -150,7 +154,7 @@ async fn connect_repeatedly(number: u64, ports: Arc<[u16]>, times: u64, done: Ar
                 let (mut link, _) = MqttConnection::open(stream, &connect).await?;
                 wire::disconnect(link.output());
                 link.flush().await?;
-                // Closing first could overtake the DISCONNECT.
+                // Wait for the broker to close: closing first could overtake the DISCONNECT.
                 while link.receive().await.is_ok() {}
                 Ok::<(), ConnectionError>(())
             };
@@ -163,7 +167,7 @@ async fn connect_repeatedly(number: u64, ports: Arc<[u16]>, times: u64, done: Ar
     }
 }
 
-/// Those that were answered 400: they come when they are sent again, behind what came meanwhile.
+/// Returns the `seq` of the events that got a 400. When they are retried, they arrive after newer events.
 async fn fetch_dead_letters(cluster: &ChaosCluster) -> Result<Vec<u64>, String> {
     let mut all = Vec::new();
     let mut cursor = String::new();
@@ -175,7 +179,7 @@ async fn fetch_dead_letters(cluster: &ChaosCluster) -> Result<Vec<u64>, String> 
     }
 }
 
-/// Waits until the sink has none of these.
+/// Waits until all these `counters` in the sink's status are zero.
 async fn wait_until_zero(cluster: &ChaosCluster, counters: &[&str]) -> Result<(), String> {
     let started = Instant::now();
     loop {
@@ -218,6 +222,7 @@ async fn check_deliveries(
     }
 }
 
+/// Accumulates `events` events while the webhook is offline, then measures their delivery and the nodes' memory.
 async fn run_with_backlog(cluster: &ChaosCluster, events: u64) -> Result<(), String> {
     let mut receiver = FaultyReceiver::start(ReceiverMode::Offline).await;
     let after = create_sink(cluster, &receiver, "batch").await?;
@@ -227,7 +232,7 @@ async fn run_with_backlog(cluster: &ChaosCluster, events: u64) -> Result<(), Str
     let (mut link, _) = opened.map_err(|error| format!("{error:?}"))?;
     let filters: Vec<String> = (0..FILTERS_PER_SUBSCRIBE).map(|number| format!("busy/{number}")).collect();
     for round in 0..events / u64::from(FILTERS_PER_SUBSCRIBE) {
-        // Another QoS makes it another subscription, and an event.
+        // Changing the QoS changes the subscriptions, so every round produces events.
         wire::subscribe_all(link.output(), MqttVersion::V5, 1, &filters, (round % 2) as u8);
         link.flush().await.map_err(|error| format!("{error:?}"))?;
         match link.receive().await {

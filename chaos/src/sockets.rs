@@ -1,19 +1,21 @@
-//! Sockets from other addresses than usual, and room for many of them, in this process and in those that it starts.
+//! Helpers for opening many client sockets: other source addresses, and a higher limit of open files.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::net::TcpSocket;
 
-/// One that connects from that address of this machine.
+/// Creates a TCP socket that is bound to the local address `source`.
 pub fn bind_to(source: Ipv4Addr) -> std::io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.bind(SocketAddr::from((source, 0)))?;
     Ok(socket)
 }
 
+/// Raises the soft limit of open files to the hard limit, for this process and its children.
+///
 /// # Errors
-/// The machine allows fewer.
+/// Fails if the hard limit is below `count`.
 pub fn raise_open_file_limit(count: u64) -> Result<(), String> {
     let mut limit = getrlimit(Resource::Nofile);
     if limit.maximum.is_some_and(|maximum| maximum < count) {

@@ -5,17 +5,17 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use serde_json::Value;
 
-use crate::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use crate::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use crate::cluster::TestCluster;
 use crate::events::{events_of_client, string_field};
 use crate::patience::until;
 
-/// The password of every [`user`].
+/// The password in every [`user_options`].
 pub const PASSWORD: &str = "secret";
 /// A bcrypt hash of [`PASSWORD`], made with Python's `crypt`.
 pub const BCRYPT_HASH: &str = "$2b$04$6pR11ENG7uX1Qhjf1IJUeOwngbmbl8npgyL2tdskSF19vzQRrGZfq";
 
-/// An MQTT 5.0 client whose client id and username are both `name`.
+/// Returns the options of an MQTT 5.0 client whose client id and username are both `name`.
 pub fn user_options(name: &str) -> ClientOptions {
     ClientOptions::v5(name).credentials(name, PASSWORD)
 }
@@ -42,7 +42,7 @@ pub async fn connack_reason(cluster: &TestCluster, node: usize, options: &Client
     RawClient::try_connect(cluster.nodes[node].mqtt(), options).await.expect("a CONNACK").1.reason
 }
 
-/// Waits until a node that has not taken the change itself lets the client in.
+/// Retries connecting until `node` accepts the client. Use it when the change was made through another node.
 pub async fn wait_until_accepted(cluster: &TestCluster, node: usize, options: &ClientOptions) {
     until("the client is let in", HANG_TIMEOUT, || async {
         let code = connack_reason(cluster, node, options).await;
@@ -51,7 +51,7 @@ pub async fn wait_until_accepted(cluster: &TestCluster, node: usize, options: &C
     .await;
 }
 
-/// The event of the client's end.
+/// Waits until the client's latest event is a disconnect, and returns that event.
 pub async fn wait_for_disconnect_event(cluster: &TestCluster, client_id: &str) -> Value {
     until(&format!("the end of {client_id}"), HANG_TIMEOUT, || async {
         let last = cluster.nodes.last().expect("a node");
@@ -62,18 +62,22 @@ pub async fn wait_for_disconnect_event(cluster: &TestCluster, client_id: &str) -
     .await
 }
 
-/// As an editor on Windows saves it.
+/// Converts `text` to what a Windows editor might save: a byte order mark, trailing whitespace and CRLF.
 pub fn with_windows_encoding(text: &str) -> String {
     format!("\u{feff}{}", text.replace('\n', " \t\r\n"))
 }
 
-/// Waits until there is one warning about files for each of these texts, and no other.
+/// Waits until the cluster has exactly one access file warning for each of `parts`, which contains that text.
 pub async fn wait_for_file_warnings(cluster: &TestCluster, parts: &[&str]) {
     until(&format!("warnings with {parts:?}"), HANG_TIMEOUT, || async {
         let status = cluster.nodes[0].api().get("cluster").await?;
         let all = status["warnings"].as_array().expect("a list").iter();
-        let texts: Vec<_> = all.filter(|warning| warning["about"] == "access_file").map(|warning| warning["text"].to_string()).collect();
-        let all_match = texts.len() == parts.len() && parts.iter().all(|part| texts.iter().any(|text| text.contains(part)));
+        let texts: Vec<_> = all
+            .filter(|warning| warning["about"] == "access_file")
+            .map(|warning| warning["text"].to_string())
+            .collect();
+        let all_match =
+            texts.len() == parts.len() && parts.iter().all(|part| texts.iter().any(|text| text.contains(part)));
         if all_match { Ok(()) } else { Err(format!("{texts:?}")) }
     })
     .await;

@@ -1,4 +1,4 @@
-//! An Alertmanager of the test's own, from the Debian package, with the configuration that is shipped.
+//! Runs Debian's Alertmanager with the configuration that the Helm chart ships.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -12,18 +12,20 @@ use crate::patience::until;
 use crate::ports;
 use crate::receiver::WebhookReceiver;
 
-/// Runs until it is dropped.
+/// An Alertmanager process, which is killed when this is dropped.
 pub struct Alertmanager {
     child: Child,
     port: u16,
-    /// Whoever must look now.
+    /// Receives the notifications that would page the on-call engineer.
     on_call: WebhookReceiver,
     _dir: TempDir,
 }
 
 impl Alertmanager {
-    /// Waits for more alerts of the same cause for five seconds instead of half a minute: rules may be judged faster than in
-    /// production, but leases and elections are not.
+    /// Starts Alertmanager and waits until it is ready.
+    ///
+    /// It groups alerts for five seconds instead of thirty, and no less: tests evaluate the rules faster than
+    /// production does, but leases and elections take just as long.
     pub async fn start() -> Self {
         let dir = tempfile::Builder::new().prefix("rollcall-alertmanager-").tempdir().expect("a temporary folder");
         let on_call = WebhookReceiver::start().await;
@@ -63,12 +65,12 @@ impl Alertmanager {
         alertmanager
     }
 
-    /// Where Prometheus sends its alerts.
+    /// Returns the address to which Prometheus sends its alerts.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// The notifications of whoever must look now: each with the names of its alerts, sorted.
+    /// Returns the notifications for the on-call engineer, each as the sorted names of its alerts.
     pub fn notifications(&self) -> Vec<Vec<String>> {
         let names = |notification: Value| {
             let alerts = notification["alerts"].as_array().cloned().unwrap_or_default();
@@ -83,7 +85,7 @@ impl Alertmanager {
 
 impl Drop for Alertmanager {
     fn drop(&mut self) {
-        // It has nothing to save.
+        // It has no state worth a graceful shutdown.
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }

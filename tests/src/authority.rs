@@ -1,4 +1,4 @@
-//! A certificate authority of the test's own.
+//! A throwaway certificate authority for TLS tests.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,13 +16,14 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+/// A self-signed CA that issues certificates as PEM files and builds matching TLS client configurations.
 pub struct TestCa {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateDer<'static>,
 }
 
-/// A certificate and its key, as PEM files.
+/// The paths of a certificate and its private key, both PEM files.
 #[derive(Debug, Clone)]
 pub struct IssuedCertificate {
     pub cert: PathBuf,
@@ -30,7 +31,7 @@ pub struct IssuedCertificate {
 }
 
 impl TestCa {
-    /// Writes its certificate and all it issues into `folder`.
+    /// Creates a CA. Its certificate (`{name}.pem`) and all that it issues are written to `dir`.
     pub fn new(dir: &Path, name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("no names are no wrong names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -43,23 +44,23 @@ impl TestCa {
         TestCa { dir: dir.into(), issuer: Issuer::new(params, key), certificate }
     }
 
-    /// The file with its certificate.
+    /// Returns the path of the CA's certificate, given the `name` that the CA was created with.
     pub fn certificate_path(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}.pem"))
     }
 
-    /// For `localhost` and 127.0.0.1.
+    /// Issues a certificate with the common name `name`, valid for `localhost` and 127.0.0.1.
     pub fn issue(&self, name: &str) -> IssuedCertificate {
         self.issue_with(name, |_| {})
     }
 
-    /// The same, good for so long from now on.
+    /// Like [`Self::issue`], for a certificate that expires after `validity`.
     pub fn issue_with_validity(&self, name: &str, validity: Duration) -> IssuedCertificate {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("it is later than 1970");
         self.issue_with(name, |params| params.not_after = date_time_ymd(1970, 1, 1) + now + validity)
     }
 
-    /// The list of what it has revoked, in PEM.
+    /// Returns a PEM revocation list with these certificates.
     pub fn revoke(&self, revoked: &[&IssuedCertificate]) -> String {
         let serial = |issued: &&IssuedCertificate| {
             let der = CertificateDer::from_pem_file(&issued.cert).expect("a certificate");
@@ -97,8 +98,13 @@ impl TestCa {
         issued
     }
 
-    /// A client that shows a certificate to which it has not the key.
-    pub fn client_config_with_wrong_key(&self, identity: &IssuedCertificate, key: &IssuedCertificate) -> Arc<ClientConfig> {
+    /// Returns a client configuration that presents the certificate of `identity` but signs with the private key of
+    /// `key`.
+    pub fn client_config_with_wrong_key(
+        &self,
+        identity: &IssuedCertificate,
+        key: &IssuedCertificate,
+    ) -> Arc<ClientConfig> {
         let cert = CertificateDer::from_pem_file(&identity.cert).expect("a certificate");
         let key = PrivateKeyDer::from_pem_file(&key.key).expect("a key");
         let signer = ring::sign::any_supported_type(&key).expect("it can sign");
@@ -107,8 +113,12 @@ impl TestCa {
         Arc::new(config)
     }
 
-    /// A client that trusts this authority alone, and shows `identity`.
-    pub fn client_config(&self, version: &'static SupportedProtocolVersion, identity: Option<&IssuedCertificate>) -> Arc<ClientConfig> {
+    /// Returns a client configuration that trusts only this CA, and presents `identity` if it is given.
+    pub fn client_config(
+        &self,
+        version: &'static SupportedProtocolVersion,
+        identity: Option<&IssuedCertificate>,
+    ) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.clone()).expect("a certificate");
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));

@@ -1,5 +1,5 @@
-//! Many sessions that are away, much that waits for them: whether it fits, whether all of it comes, in order, and whether
-//! the disk is given back.
+//! Queues a large backlog for offline sessions and drains it. It checks order and completeness, measures memory and
+//! disk usage, and checks that disk space is reclaimed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,39 +14,37 @@ use crate::cluster::TestCluster;
 use crate::footprint::{disk_usage_bytes, peak_memory_bytes};
 use crate::patience::until;
 
-/// Messages of one publisher on their way at once.
+/// The limit per publisher.
 const MAX_IN_FLIGHT: u32 = 200;
 const PUBLISHER_COUNT: usize = 8;
-/// Sessions that come back at one moment.
+/// How many sessions are connected at the same time.
 const MAX_CONCURRENT_SESSIONS: usize = 32;
 /// How long a message or an acknowledgement may take while the nodes work as fast as they can.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the log may take to be freed when nothing waits any more.
+/// How long the nodes may take to free the log after the backlog is drained.
 const DISK_RECLAIM_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What may stay on the disk: a file of the log, and snapshots too small to be worth writing again.
+/// What may remain on disk: one log file, and snapshots that are too small to be worth rewriting.
 const MAX_RESIDUAL_DISK_BYTES: u64 = 128 << 20;
 
-/// What waits for whom.
+/// The size of a backlog test.
 #[derive(Debug, Clone, Copy)]
 pub struct BacklogScenario {
     pub nodes: u16,
     pub sessions: u32,
-    /// For each session.
+    /// The number of messages per session.
     pub messages: u32,
-    /// Bytes of one message.
     pub payload_bytes: usize,
-    /// Bytes of messages that a node keeps in memory.
+    /// The value of `inbox.memory`: how much of the backlog a node keeps in memory.
     pub inbox_memory_bytes: u64,
 }
 
-/// What it took. Of the node that needed the most.
+/// The times and resources that a backlog test needed. Each size is the maximum over the nodes.
 #[derive(Debug)]
 pub struct BacklogReport {
     pub backlog: BacklogScenario,
     pub queue_time: Duration,
     pub drain_time: Duration,
-    /// Bytes, at any time.
     pub peak_memory_bytes: u64,
     pub disk_before_bytes: u64,
     pub disk_full_bytes: u64,
@@ -54,7 +52,8 @@ pub struct BacklogReport {
 }
 
 impl BacklogScenario {
-    /// Panics where a message is lost, comes twice or out of order, or where more than [`MAX_RESIDUAL_DISK_BYTES`] stays on the disk.
+    /// Starts a cluster and runs the test. Panics if a message is lost, duplicated or reordered, or if disk space is
+    /// not reclaimed.
     pub async fn run(self, log_progress: fn(&str)) -> BacklogReport {
         let settings = [
             format!("inbox.memory={}B", self.inbox_memory_bytes),
@@ -75,14 +74,23 @@ impl BacklogScenario {
         self.drain(&cluster).await;
         let drain_time = started.elapsed();
         log_progress(&format!("all of them came in {drain_time:.1?}"));
-        let peak_memory_bytes = cluster.nodes.iter().map(|node| peak_memory_bytes(node.pid())).max().unwrap_or_default();
+        let peak_memory_bytes =
+            cluster.nodes.iter().map(|node| peak_memory_bytes(node.pid())).max().unwrap_or_default();
         let disk_after_bytes = until("the disk is given back", DISK_RECLAIM_TIMEOUT, || {
             let now = max_disk_usage(&cluster);
             let is_reclaimed = now <= disk_before_bytes + MAX_RESIDUAL_DISK_BYTES;
             async move { if is_reclaimed { Ok(now) } else { Err(format_mib(now)) } }
         })
         .await;
-        BacklogReport { backlog: self, queue_time, drain_time, peak_memory_bytes, disk_before_bytes, disk_full_bytes, disk_after_bytes }
+        BacklogReport {
+            backlog: self,
+            queue_time,
+            drain_time,
+            peak_memory_bytes,
+            disk_before_bytes,
+            disk_full_bytes,
+            disk_after_bytes,
+        }
     }
 
     async fn create_offline_sessions(self, cluster: &TestCluster) {
@@ -142,7 +150,7 @@ impl BacklogScenario {
     }
 }
 
-/// Does the same for each session, some at a time; they come to a node other than the one before.
+/// Runs `act` for each session with limited concurrency, and spreads the sessions over the nodes.
 async fn for_each_session<F>(sessions: u32, cluster: &TestCluster, act: impl Fn(u32, std::net::SocketAddr) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
@@ -190,7 +198,12 @@ impl fmt::Display for BacklogReport {
         writeln!(out, "{total} messages of {payload_bytes} B for {sessions} absent sessions, {nodes} nodes")?;
         writeln!(out, "queued   {:>10.1?}  {:>8.0}/s", self.queue_time, total / self.queue_time.as_secs_f64())?;
         writeln!(out, "drained  {:>10.1?}  {:>8.0}/s", self.drain_time, total / self.drain_time.as_secs_f64())?;
-        writeln!(out, "memory   {:>10}  at most, inbox.memory {}", format_mib(self.peak_memory_bytes), format_mib(inbox_memory_bytes))?;
+        writeln!(
+            out,
+            "memory   {:>10}  at most, inbox.memory {}",
+            format_mib(self.peak_memory_bytes),
+            format_mib(inbox_memory_bytes)
+        )?;
         let before = format_mib(self.disk_before_bytes);
         let full = format_mib(self.disk_full_bytes);
         let after = format_mib(self.disk_after_bytes);

@@ -1,5 +1,7 @@
-//! Brokers under measurement, ours and others', side by side on this machine: each with its data in a folder of its own,
-//! listening on 127.0.0.1, its processes known so that their CPU time can be told from the clients'.
+//! Starts Rollcall and other brokers for benchmarks.
+//!
+//! Each broker listens on 127.0.0.1 and has its own data directory. Its process ids are known, so its CPU time and
+//! memory can be measured apart from the clients'.
 
 mod broker;
 mod flashmq;

@@ -1,8 +1,8 @@
-//! The numbered statements of MQTT, the tests that carry their ids, and the document that joins the two.
+//! Maps the numbered statements (clauses) of the MQTT specifications to their tests, and renders `docs/conformance.md`.
 //!
-//! A test carries a statement by its id in a comment above it or anywhere within it: `[MQTT-3.8.3-3]` for 5.0,
-//! `[MQTT-3.8.3-4/3.1.1]` for 3.1.1. The statements are in `tests/clauses`, in our own words; each has either a test or
-//! a reason why none does.
+//! A test covers a clause by naming its id in a comment above it or anywhere inside it: `[MQTT-3.8.3-3]` for 5.0,
+//! `[MQTT-3.8.3-4/3.1.1]` for 3.1.1. The clauses are paraphrased in `tests/clauses`. Each must have either a test or a
+//! reason for having none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -10,21 +10,21 @@ use std::path::Path;
 
 use crate::binary::{read_source, rust_files};
 
-/// What stands for a test that could be there and is not.
+/// The exemption of a clause that could be tested but is not.
 pub const NO_TEST_YET: &str = "no test yet";
 
-/// A version of the protocol: its file, and how its ids end in tests.
+/// For each protocol version: its name, its clause file, and the suffix of its ids in tests.
 const MQTT_VERSIONS: [(&str, &str, &str); 2] = [("5.0", "mqtt-5.0.tsv", ""), ("3.1.1", "mqtt-3.1.1.tsv", "/3.1.1")];
 
-/// One numbered statement.
+/// One numbered statement of an MQTT specification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Clause {
-    /// As tests write it: without brackets, with the version where that is not 5.0.
+    /// The id as tests write it, without brackets and with the version suffix for 3.1.1.
     pub id: String,
     /// `server`, `client` or `both`.
     pub applies_to: String,
     pub statement: String,
-    /// Why no test carries it; empty where one must.
+    /// Why the clause has no test. Empty if it must have one.
     pub exemption: String,
 }
 
@@ -34,17 +34,17 @@ impl Clause {
     }
 }
 
-/// Where a test that carries an id is.
+/// The file and function name of a test.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TestLocation {
     pub file: String,
     pub function: String,
 }
 
-/// By id, the tests that carry it.
+/// The tests that cover each clause id.
 pub type TestsByClause = BTreeMap<String, BTreeSet<TestLocation>>;
 
-/// All statements of each version, in the order of the specification.
+/// Loads the clauses of each protocol version, in the order of the specification.
 pub fn load_clauses() -> Vec<(&'static str, Vec<Clause>)> {
     MQTT_VERSIONS.into_iter().map(|(version, file, suffix)| (version, read_clause_file(file, suffix))).collect()
 }
@@ -55,12 +55,17 @@ fn read_clause_file(file: &str, suffix: &str) -> Vec<Clause> {
         let fields: Vec<&str> = line.split('\t').collect();
         let [id, applies_to, statement, exemption] = fields[..] else { panic!("{file}: four fields, not {line:?}") };
         assert!(["server", "client", "both"].contains(&applies_to), "{file}: {id} is about {applies_to:?}");
-        Clause { id: format!("{id}{suffix}"), applies_to: applies_to.into(), statement: statement.into(), exemption: exemption.into() }
+        Clause {
+            id: format!("{id}{suffix}"),
+            applies_to: applies_to.into(),
+            statement: statement.into(),
+            exemption: exemption.into(),
+        }
     };
     text.lines().skip(1).map(clause).collect()
 }
 
-/// The ids that tests anywhere in the workspace carry.
+/// Scans all Rust files of the workspace for tests that name clause ids.
 pub fn find_tests_by_clause() -> TestsByClause {
     let mut coverage = TestsByClause::new();
     for file in rust_files() {
@@ -75,17 +80,17 @@ pub fn find_tests_by_clause() -> TestsByClause {
     coverage
 }
 
-/// Whether the tests of a file are cases of the conformance suite, which have no attribute.
+/// Returns whether `file` belongs to the conformance suite, whose test functions have no `#[test]` attribute.
 fn is_case_file(file: &Path) -> bool {
     file.starts_with("tests/tests/conformance")
 }
 
-/// The test functions of a file, each with the ids in the comments above it and within it.
+/// Returns the test functions in `text`, each with the clause ids above and inside it.
 fn find_tests(text: &str, cases: bool) -> Vec<(String, BTreeSet<String>)> {
     let mut found: Vec<(String, BTreeSet<String>)> = Vec::new();
     let mut above = BTreeSet::new();
     let mut is_test = false;
-    // How far the function is indented whose lines these are, if it is a test.
+    // The indentation of the test function that contains the current line, if any.
     let mut within: Option<usize> = None;
     for line in text.lines() {
         let code = line.trim_start();
@@ -115,22 +120,23 @@ fn find_tests(text: &str, cases: bool) -> Vec<(String, BTreeSet<String>)> {
     found
 }
 
-/// The name of the function that begins on this line.
+/// Returns the name of the function that starts on this line.
 fn function_name(code: &str) -> Option<&str> {
     let code = code.strip_prefix("pub ").unwrap_or(code);
     let code = code.strip_prefix("async ").unwrap_or(code);
     code.strip_prefix("fn ")?.split(['(', '<']).next()
 }
 
-/// Every `[MQTT-…]` of a line, without its brackets.
+/// Returns every `[MQTT-…]` in `line`, without its brackets.
 fn ids_in(line: &str) -> impl Iterator<Item = String> {
     let behind = line.split("[MQTT-").skip(1);
     behind.filter_map(|rest| rest.split_once(']')).map(|(id, _)| format!("MQTT-{id}"))
 }
 
-/// What is wrong between statements and tests; nothing, if all is well.
+/// Returns the inconsistencies: duplicate or unknown ids, and clauses with neither or both of a test and an exemption.
 pub fn coverage_errors(clauses: &[(&str, Vec<Clause>)], coverage: &TestsByClause) -> Vec<String> {
-    let all: BTreeMap<&str, &Clause> = clauses.iter().flat_map(|(_, version_clauses)| version_clauses).map(|c| (&*c.id, c)).collect();
+    let all: BTreeMap<&str, &Clause> =
+        clauses.iter().flat_map(|(_, version_clauses)| version_clauses).map(|c| (&*c.id, c)).collect();
     let mut errors = Vec::new();
     if all.len() < clauses.iter().map(|(_, version_clauses)| version_clauses.len()).sum() {
         errors.push("an id is there twice".to_owned());
@@ -148,7 +154,7 @@ pub fn coverage_errors(clauses: &[(&str, Vec<Clause>)], coverage: &TestsByClause
     errors
 }
 
-/// `docs/conformance.md`.
+/// Renders `docs/conformance.md`.
 pub fn render_document(clauses: &[(&str, Vec<Clause>)], coverage: &TestsByClause) -> String {
     let mut out = String::from(INTRODUCTION);
     for (version, version_clauses) in clauses {
@@ -157,14 +163,21 @@ pub fn render_document(clauses: &[(&str, Vec<Clause>)], coverage: &TestsByClause
         let mut chapters: Vec<&str> = version_clauses.iter().map(Clause::chapter).collect();
         chapters.dedup();
         for chapter in &chapters {
-            let version_clauses: Vec<&Clause> = version_clauses.iter().filter(|clause| clause.chapter() == *chapter).collect();
+            let version_clauses: Vec<&Clause> =
+                version_clauses.iter().filter(|clause| clause.chapter() == *chapter).collect();
             let _ = writeln!(out, "| {chapter} | {} |", format_counts(&version_clauses));
         }
         let _ = writeln!(out, "| all | {} |", format_counts(&version_clauses.iter().collect::<Vec<_>>()));
         for chapter in chapters {
             let _ = write!(out, "\n### {version}, chapter {chapter}\n\n| | | tests |\n|---|---|---|\n");
             for clause in version_clauses.iter().filter(|clause| clause.chapter() == chapter) {
-                let _ = writeln!(out, "| {} | {} | {} |", short_id(&clause.id), clause.statement, format_evidence(clause, coverage));
+                let _ = writeln!(
+                    out,
+                    "| {} | {} | {} |",
+                    short_id(&clause.id),
+                    clause.statement,
+                    format_evidence(clause, coverage)
+                );
             }
         }
     }
@@ -197,13 +210,14 @@ A statement without a test has a reason instead: it is about clients alone, or a
 do. Where a test could be and is not, that is counted apart.
 ";
 
-const COUNTS_HEADER: &str = "| chapter | statements | with tests | with reasons | no test yet |\n|---|---|---|---|---|\n";
+const COUNTS_HEADER: &str =
+    "| chapter | statements | with tests | with reasons | no test yet |\n|---|---|---|---|---|\n";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// With other brackets, so that this file carries none of these itself.
+    /// Uses another id prefix, so that the scan of the workspace does not find these ids.
     const SAMPLE_SOURCE: &str = "
 /// [ID-9.9.9-9] is not in a test.
 fn helper() {}
@@ -254,7 +268,8 @@ async fn a_case(broker: Broker) {
         };
         let clauses = [("5.0", vec![clause("MQTT-1", ""), clause("MQTT-2", "declined"), clause("MQTT-3", "declined")])];
         let location = TestLocation { file: "f.rs".into(), function: "f".into() };
-        let coverage: TestsByClause = ["MQTT-2", "MQTT-4"].map(|id| (id.to_owned(), BTreeSet::from([location.clone()]))).into();
+        let coverage: TestsByClause =
+            ["MQTT-2", "MQTT-4"].map(|id| (id.to_owned(), BTreeSet::from([location.clone()]))).into();
         let errors = coverage_errors(&clauses, &coverage);
         assert_eq!(errors.len(), 3, "{errors:?}");
         for id in ["MQTT-1", "MQTT-2", "MQTT-4"] {

@@ -1,5 +1,7 @@
-//! One MQTT connection, packet by packet: it sends what it is told, shows everything it gets, and does nothing by
-//! itself but acknowledge the messages a test takes.
+//! A packet-level MQTT client for tests.
+//!
+//! It sends exactly what the test specifies and exposes every packet that it receives. The only thing that it does
+//! automatically is to acknowledge the messages that a test consumes.
 
 mod exchange;
 mod options;
@@ -26,33 +28,34 @@ use wire::PacketStream;
 /// How long to wait for something that nothing should delay. It only catches hangs, so it is generous.
 pub const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What came of waiting for a packet.
+/// The result of waiting for a packet.
 #[derive(Debug)]
 pub enum Received {
     Packet(Packet),
     /// The broker closed the connection.
     Closed,
-    /// Nothing came within the limit.
+    /// No packet arrived within the timeout.
     TimedOut,
 }
 
+/// One MQTT connection under a test's control. Most methods panic if the broker does not respond as expected.
 #[derive(Debug)]
 pub struct RawClient {
     wire: PacketStream,
-    /// For what a failed test says.
+    /// Identifies the client in panic messages.
     name: String,
     /// Empty unless [`Self::try_connect`] sent the CONNECT.
     client_id: String,
-    /// Read while something else was waited for.
+    /// Packets that arrived while another one was awaited.
     buffered: VecDeque<Packet>,
     last_packet_id: u16,
 }
 
 impl RawClient {
-    /// A TCP connection on which nothing has been sent.
+    /// Opens a TCP connection without sending anything.
     ///
     /// # Errors
-    /// The connection was refused or did not come about.
+    /// Fails if the TCP connection cannot be established.
     pub async fn open_tcp(node: SocketAddr, version: Version) -> io::Result<Self> {
         let wire = PacketStream::open(node, version).await?;
         Ok(Self {
@@ -64,10 +67,10 @@ impl RawClient {
         })
     }
 
-    /// Connects and answers with the CONNACK, whatever it says.
+    /// Sends the CONNECT and returns the CONNACK, even if it reports a failure.
     ///
     /// # Errors
-    /// No TCP connection, closed before the CONNACK, or no CONNACK within [`HANG_TIMEOUT`].
+    /// Fails if the connection cannot be opened, is closed before the CONNACK, or gets none within [`HANG_TIMEOUT`].
     pub async fn try_connect(node: SocketAddr, connect: impl Into<Connect>) -> io::Result<(Self, ConnAck)> {
         let connect = connect.into();
         let mut client = Self::open_tcp(node, connect.version).await?;
@@ -102,12 +105,12 @@ impl RawClient {
         self.wire.send(packet).await
     }
 
-    /// Sends bytes as they are, packets or not.
+    /// Sends arbitrary bytes, which need not be valid packets.
     pub async fn send_raw(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.wire.send_raw(bytes).await
     }
 
-    /// The next packet in the order of arrival.
+    /// Returns the next packet in order of arrival, starting with the buffered ones.
     pub async fn receive(&mut self, timeout: Duration) -> Received {
         match self.buffered.pop_front() {
             Some(packet) => Received::Packet(packet),
@@ -115,8 +118,14 @@ impl RawClient {
         }
     }
 
-    /// The first packet that `wanted` takes; the others stay for later. Panics when none comes within `limit`.
-    pub async fn wait_for<T>(&mut self, description: &str, timeout: Duration, select: impl Fn(&Packet) -> Option<T>) -> T {
+    /// Returns the result of `select` for the first packet that it accepts, and buffers the others. Panics if none
+    /// arrives within `timeout`.
+    pub async fn wait_for<T>(
+        &mut self,
+        description: &str,
+        timeout: Duration,
+        select: impl Fn(&Packet) -> Option<T>,
+    ) -> T {
         for index in 0..self.buffered.len() {
             if let Some(found) = select(&self.buffered[index]) {
                 self.buffered.remove(index);
@@ -145,6 +154,7 @@ impl RawClient {
         self.subscribe_within(filter, qos, HANG_TIMEOUT).await
     }
 
+    /// Like [`Self::subscribe`], with another timeout for the SUBACK.
     pub async fn subscribe_within(&mut self, filter: &str, qos: QoS, timeout: Duration) -> ReasonCode {
         let packet_id = self.next_packet_id();
         let filters = vec![(ByteString::from(filter), SubscribeOptions { qos, ..Default::default() })];
@@ -172,12 +182,12 @@ impl RawClient {
         .await;
     }
 
-    /// Publishes; at QoS 1 and 2 it returns when the broker has taken responsibility.
+    /// Publishes a message. At QoS 1 and 2, it waits until the acknowledgement flow is complete.
     pub async fn publish(&mut self, topic: &str, payload: &[u8], qos: QoS) {
         self.publish_with(new_publish(topic, payload, qos)).await;
     }
 
-    /// Publishes a retained message at QoS 1; returns at its PUBACK.
+    /// Publishes a retained message at QoS 1, and waits for its PUBACK.
     pub async fn retain(&mut self, topic: &str, payload: &[u8]) {
         self.publish_with(Publish { retain: true, ..new_publish(topic, payload, QoS::AtLeastOnce) }).await;
     }
@@ -188,7 +198,8 @@ impl RawClient {
         self.send(&Packet::Publish(packet)).await.expect("PUBLISH is sent");
     }
 
-    /// Publishes at QoS 1; whether the PUBACK came before the connection ended. Other packets stay for later.
+    /// Publishes at QoS 1, and returns whether a successful PUBACK arrived before the connection ended. Other packets
+    /// are buffered.
     pub async fn try_publish(&mut self, topic: &str, payload: &[u8]) -> bool {
         let packet = self.publish_packet(topic, payload, QoS::AtLeastOnce);
         if self.send(&Packet::Publish(packet)).await.is_err() {
@@ -204,13 +215,14 @@ impl RawClient {
         }
     }
 
-    /// The next message, acknowledged as its QoS asks. Panics when none comes within `limit`.
+    /// Waits for the next message and acknowledges it. Panics if none arrives within `timeout`.
     pub async fn next_message(&mut self, timeout: Duration) -> Publish {
         let message = self.wait_for("PUBLISH", timeout, as_publish).await;
         self.acknowledge(message).await
     }
 
-    /// As [`Self::next_message`], `None` when none comes within `limit`; anything else that comes is an error.
+    /// Like [`Self::next_message`], but returns `None` after `timeout`. Panics if another packet arrives or the
+    /// connection closes.
     pub async fn try_next_message(&mut self, timeout: Duration) -> Option<Publish> {
         match self.receive(timeout).await {
             Received::Packet(Packet::Publish(message)) => Some(self.acknowledge(message).await),
@@ -236,25 +248,25 @@ impl RawClient {
         message
     }
 
-    /// A PINGREQ goes out and its PINGRESP comes back; what the broker sent before it is set aside.
+    /// Sends a PINGREQ and waits for the PINGRESP. Packets that arrive before it are buffered.
     pub async fn ping(&mut self) {
         self.send(&Packet::PingReq).await.expect("PINGREQ is sent");
         self.wait_for("PINGRESP", HANG_TIMEOUT, |packet| matches!(packet, Packet::PingResp).then_some(())).await;
     }
 
-    /// The messages that have arrived and were not taken, without waiting.
+    /// Returns the buffered messages, without waiting or consuming them.
     pub fn buffered_messages(&self) -> impl Iterator<Item = &Publish> {
         self.buffered.iter().filter_map(|packet| if let Packet::Publish(p) = packet { Some(p) } else { None })
     }
 
-    /// The connection itself, for those who count bytes instead of packets. Nothing may have been set aside.
+    /// Returns the socket, for tests that work with bytes. Panics if any input is buffered.
     pub fn into_stream(self) -> TcpStream {
         let (stream, arrived) = self.into_parts();
         assert!(arrived.is_empty(), "bytes would be lost");
         stream
     }
 
-    /// As [`Self::into_stream`], with what has arrived behind the last packet.
+    /// Like [`Self::into_stream`], but also returns the bytes that were read after the last packet.
     pub fn into_parts(self) -> (TcpStream, BytesMut) {
         assert!(self.buffered.is_empty(), "packets would be lost: {:?}", self.buffered);
         self.wire.into_parts()
@@ -265,13 +277,14 @@ impl RawClient {
         self.disconnect_with(ReasonCode::Success).await;
     }
 
+    /// Like [`Self::disconnect`], with another reason code.
     pub async fn disconnect_with(mut self, reason: ReasonCode) {
         let packet = Disconnect { reason, properties: DisconnectProperties::default() };
         self.send(&Packet::Disconnect(Box::new(packet))).await.expect("DISCONNECT is sent");
         self.wait_for_close(HANG_TIMEOUT).await;
     }
 
-    /// Waits until the broker closes the connection and tells the DISCONNECT it sent before, if it did.
+    /// Waits until the broker closes the connection, and returns the DISCONNECT that it sent before, if any.
     pub async fn wait_for_close(&mut self, timeout: Duration) -> Option<Disconnect> {
         let started = Instant::now();
         let mut last = None;
@@ -285,7 +298,7 @@ impl RawClient {
         }
     }
 
-    /// Whether the broker has closed the connection, as far as has been heard within `limit`.
+    /// Returns whether the broker closes the connection within `timeout`. Packets that arrive meanwhile are buffered.
     pub async fn is_closed_within(&mut self, timeout: Duration) -> bool {
         let started = Instant::now();
         loop {

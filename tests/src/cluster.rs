@@ -1,4 +1,4 @@
-//! A whole cluster of processes on this machine, in a folder of its own.
+//! Starts a cluster of `rollcall` processes on loopback for one test, in a temporary directory.
 
 use std::process::{Output, Stdio};
 
@@ -11,7 +11,7 @@ use crate::binary::rollcall_binary;
 use crate::events;
 use crate::external::command;
 use crate::http::ApiClient;
-use crate::node::{TestNode, NodeSpec};
+use crate::node::{NodeSpec, TestNode};
 use crate::patience::until;
 use crate::ports::PortBlock;
 
@@ -32,19 +32,19 @@ impl TestCluster {
         Self::start_with(count, &[]).await
     }
 
-    /// As [`TestCluster::start`], each node with these `key=value` settings besides.
+    /// Like [`TestCluster::start`], with additional `key=value` settings for each node.
     pub async fn start_with(count: u16, settings: &[&str]) -> Self {
         Self::start_customized(count, settings, |_| {}).await
     }
 
-    /// As [`TestCluster::start_with`], but `change` can modify each node's spec first.
+    /// Like [`TestCluster::start_with`], but `customize` can modify each node's spec first.
     pub async fn start_customized(count: u16, settings: &[&str], customize: impl Fn(&mut NodeSpec)) -> Self {
         let mut cluster = Self::spawn_customized(count, settings, customize);
         cluster.wait_until_all_ready().await;
         cluster
     }
 
-    /// As [`TestCluster::start_customized`], without waiting for anything.
+    /// Like [`TestCluster::start_customized`], without waiting for the nodes to be ready.
     pub fn spawn_customized(count: u16, settings: &[&str], customize: impl Fn(&mut NodeSpec)) -> Self {
         let dir = tempfile::Builder::new().prefix("rollcall-test-").tempdir().expect("a temporary folder");
         let mut ports = PortBlock::reserve();
@@ -68,7 +68,7 @@ impl TestCluster {
         self.join_customized(settings, |_| {});
     }
 
-    /// As [`TestCluster::join`], but `change` can modify the node's spec first.
+    /// Like [`TestCluster::join`], but `customize` can modify the node's spec first.
     pub fn join_customized(&mut self, settings: &[&str], customize: impl FnOnce(&mut NodeSpec)) {
         let ports = NodePorts::allocate(&mut self.ports, 1)[0];
         let mut spec = NodeSpec::new(self.dir.path(), self.nodes.len(), ports);
@@ -80,7 +80,7 @@ impl TestCluster {
         self.nodes.push(TestNode::start(spec));
     }
 
-    /// Waits until every running node says it may serve.
+    /// Waits until every running node is ready.
     pub async fn wait_until_all_ready(&mut self) {
         for index in 0..self.nodes.len() {
             if self.nodes[index].is_running() {
@@ -89,12 +89,12 @@ impl TestCluster {
         }
     }
 
-    /// Waits until node `index` says it may serve.
+    /// Waits until node `index` is ready.
     pub async fn wait_until_ready(&mut self, index: usize) {
         self.nodes[index].wait_until_ready().await;
     }
 
-    /// The index of the node that leads the roster.
+    /// Waits until all reachable nodes agree on the roster's leader, and returns its index.
     pub async fn leader(&self) -> usize {
         let apis = self.reachable_apis();
         let name = until("all nodes name one leader", READY_TIMEOUT, || {
@@ -113,17 +113,17 @@ impl TestCluster {
         index.unwrap_or_else(|| panic!("the leader {name:?} is none of ours"))
     }
 
-    /// A node that does not lead the roster.
+    /// Returns the index of a node that does not lead the roster.
     pub async fn follower(&self) -> usize {
         (self.leader().await + 1) % self.nodes.len()
     }
 
-    /// The nodes other than `index`.
+    /// Returns the indexes of all nodes except `index`.
     pub fn others(&self, index: usize) -> Vec<usize> {
         (0..self.nodes.len()).filter(|&other| other != index).collect()
     }
 
-    /// Waits until all running nodes have applied the same events, and so everything before the last of them: its `seq`.
+    /// Waits until all reachable nodes have applied the log up to the same event, and returns its `seq`.
     pub async fn wait_for_same_seq(&self) -> u64 {
         let apis = self.reachable_apis();
         until("all nodes hold the same number of events", READY_TIMEOUT, || {
@@ -140,8 +140,9 @@ impl TestCluster {
         .await
     }
 
-    /// All events that the running nodes hold, after they agreed on how many there are: read from each node, found
-    /// gap-free and identical. Events that come while they are read are left out.
+    /// Returns the event log, after asserting that it is gap-free and identical on all reachable nodes.
+    ///
+    /// It first waits until the nodes are at the same `seq`. Events that are added later are left out.
     pub async fn agreed_events(&self) -> Vec<Value> {
         let last = self.wait_for_same_seq().await;
         let mut logs = Vec::new();
@@ -156,12 +157,13 @@ impl TestCluster {
         first
     }
 
-    /// What `rollcall ctl` says of that node when it has this as its standard input.
+    /// Runs `rollcall ctl` against `node` with `input` on stdin, and returns its output.
     pub async fn ctl(&self, node: usize, arguments: &[&str], input: &str) -> Output {
-        let mut ctl = command(&rollcall_binary().display().to_string(), &["ctl", "--url", self.nodes[node].api().base()]);
+        let mut ctl =
+            command(&rollcall_binary().display().to_string(), &["ctl", "--url", self.nodes[node].api().base()]);
         ctl.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut ctl = ctl.spawn().expect("it runs");
-        // It may have ended by then, without looking.
+        // The command may exit without reading its input.
         let _ = ctl.stdin.take().expect("a pipe").write_all(input.as_bytes()).await;
         ctl.wait_with_output().await.expect("it ends")
     }
@@ -170,12 +172,12 @@ impl TestCluster {
         self.nodes.iter().filter(|node| node.is_running() && !node.is_paused()).map(TestNode::api).collect()
     }
 
-    /// Kills whatever still runs, with SIGKILL.
+    /// Kills all running nodes with SIGKILL.
     pub fn kill_all(&mut self) {
         self.nodes.iter_mut().filter(|node| node.is_running()).for_each(TestNode::kill);
     }
 
-    /// A path for a file of the test's own, gone with the cluster.
+    /// Returns a path for a temporary file, which is removed with the cluster.
     pub fn scratch_path(&self, name: &str) -> std::path::PathBuf {
         self.dir.path().join(name)
     }

@@ -1,10 +1,10 @@
-//! Parts of documents that programs write: each between `<!-- NAME -->` and the next `<!-- end -->`, on lines of their own.
+//! Rewrites generated sections of documents. A section lies between the lines `<!-- NAME -->` and `<!-- end -->`.
 
 use std::path::Path;
 
 const END_MARKER: &str = "<!-- end -->";
 
-/// Puts `text`, which ends with a line's end, in the place of what was there.
+/// Replaces the section `name` of `document` with `text`, which must end with a newline.
 pub fn rewrite(document: &Path, name: &str, text: &str) {
     let whole = std::fs::read_to_string(document).expect("the document is there");
     let begin = format!("<!-- {name} -->\n");

@@ -1,24 +1,25 @@
-//! What must hold of a stream of lifecycle events, whoever reads it and wherever.
+//! Accessors for lifecycle events, and assertions that must hold for every event stream.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// A field that every event has as text, or that only some have: then it reads as empty.
+/// Returns a string field of an event, or an empty string if it is missing.
 pub fn string_field<'a>(event: &'a Value, field: &str) -> &'a str {
     event[field].as_str().unwrap_or_default()
 }
 
+/// Returns a numeric field of an event. Panics if it is missing.
 pub fn u64_field(event: &Value, field: &str) -> u64 {
     event[field].as_u64().unwrap_or_else(|| panic!("{field} is no number in {event}"))
 }
 
-/// The events of one client id, in order.
+/// Returns the events of one client id, in order.
 pub fn events_of_client(events: &[Value], client_id: &str) -> Vec<Value> {
     events.iter().filter(|event| string_field(event, "clientid") == client_id).cloned().collect()
 }
 
-/// `client.connected` or `client.disconnected(reason)`: what a test compares sequences of.
+/// Formats an event as `client.connected` or `client.disconnected(reason)`, for comparing sequences of events.
 pub fn event_summary(event: &Value) -> String {
     match event["reason"].as_str() {
         Some(reason) => format!("{}({reason})", string_field(event, "event")),
@@ -43,9 +44,11 @@ pub fn assert_identical(one: &[Value], other: &[Value]) {
     assert_eq!(one.len(), other.len(), "two nodes tell different numbers of events");
 }
 
-/// Panics unless the events of each client id alternate connected, disconnected, connected, …, both of one connection
-/// carry one epoch and one node, and epochs rise: by one at a takeover, and after a session was forgotten to any higher
-/// one. Events that refuse a connection are left aside.
+/// Panics unless each client's connect and disconnect events alternate, each pair has the same epoch and node, and
+/// epochs rise.
+///
+/// An epoch rises by exactly one at a takeover, and by any amount after a session was removed. Events of refused
+/// connections are ignored.
 pub fn assert_alternating(events: &[Value]) {
     let mut histories: BTreeMap<&str, ClientEventHistory<'_>> = BTreeMap::new();
     for event in events {
@@ -58,7 +61,7 @@ pub fn assert_alternating(events: &[Value]) {
     }
 }
 
-/// What one client id's events told so far.
+/// The state of one client id after the events so far.
 #[derive(Debug, Default)]
 struct ClientEventHistory<'a> {
     /// The epoch and node of the connection that is open.
@@ -83,7 +86,7 @@ impl<'a> ClientEventHistory<'a> {
         let (epoch, node) = self.open.take().unwrap_or_else(|| panic!("disconnected without connected: {event}"));
         assert_eq!(u64_field(event, "epoch"), epoch, "a disconnected has its connected's epoch: {event}");
         let reason = string_field(event, "reason");
-        // Of a node that died a survivor tells.
+        // If the node died, a surviving node reports the disconnect.
         if reason != "server_internal_error" {
             assert_eq!(string_field(event, "node"), node, "a disconnected names its connected's node: {event}");
         }
@@ -91,7 +94,7 @@ impl<'a> ClientEventHistory<'a> {
     }
 }
 
-/// The event of a connection that was refused: it never was one, and has no epoch.
+/// Returns whether `event` reports a refused connection, which has epoch 0.
 fn is_refusal(event: &Value) -> bool {
     u64_field(event, "epoch") == 0
 }

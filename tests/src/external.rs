@@ -1,4 +1,4 @@
-//! Other people's programs, run as a user would run them.
+//! Runs external programs from tests, as a user would run them.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -14,10 +14,10 @@ use crate::cluster::TestCluster;
 
 /// Longer than any of these programs needs on a busy machine.
 pub const PROGRAM_TIMEOUT: Duration = Duration::from_secs(90);
-/// Lines of a running program that are shown when a test gives up on it.
+/// How many lines of a running program's output a panic shows.
 const RECENT_LINES: usize = 20;
 
-/// A program with its arguments, looked for on the PATH and where Debian puts servers.
+/// Creates a command for a program in `/usr/sbin` or on the `PATH`. It has no stdin, and is killed when dropped.
 pub fn command(program: &str, arguments: &[&str]) -> Command {
     let in_sbin = PathBuf::from("/usr/sbin").join(program);
     let mut command = if in_sbin.exists() { Command::new(in_sbin) } else { Command::new(program) };
@@ -25,22 +25,22 @@ pub fn command(program: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// As [`command`], with each line of its output written at once although nobody watches on a terminal.
+/// Like [`command`], but the program's output is line-buffered although it is not a terminal.
 pub fn line_buffered_command(program: &str, arguments: &[&str]) -> Command {
     command("stdbuf", &[&["-oL", program], arguments].concat())
 }
 
-/// The Python that has the pinned clients of `tests/clients/requirements.txt`.
+/// Returns the Python interpreter that has the pinned clients of `tests/clients/requirements.txt`.
 pub fn python() -> PathBuf {
     clients_dir().join(".venv/bin/python")
 }
 
-/// Where the real clients' scripts and what they are installed from lie.
+/// Returns the directory with the scripts and lock files of the third-party clients.
 pub fn clients_dir() -> PathBuf {
     workspace_root().join("tests/clients")
 }
 
-/// Runs it to its end and panics with what it printed unless it succeeded.
+/// Runs a command to completion and returns its output. Panics with that output if it fails.
 pub async fn run_successfully(mut command: Command) -> Output {
     let output = timeout(PROGRAM_TIMEOUT, command.output()).await;
     let output = output.unwrap_or_else(|_| panic!("{command:?} has not ended within {PROGRAM_TIMEOUT:?}"));
@@ -53,7 +53,7 @@ pub async fn run_successfully(mut command: Command) -> Output {
     output
 }
 
-/// A program that goes on running while its output is read line by line. Dropping it kills it.
+/// A running program whose output is read line by line. Dropping it kills the program.
 pub struct RunningProgram {
     lines: Lines<BufReader<ChildStdout>>,
     recent: VecDeque<String>,
@@ -71,12 +71,12 @@ impl RunningProgram {
         Self { lines: BufReader::new(output).lines(), recent: VecDeque::new(), child, description }
     }
 
-    /// The next line it prints; panics when it ends or none comes within `limit`.
+    /// Returns the next line of output. Panics if the program exits, or prints none within `max_wait`.
     pub async fn next_line(&mut self, max_wait: Duration) -> String {
         self.wait_for_line("", max_wait).await
     }
 
-    /// Reads on until a line contains `part`, and answers with that line. A panic shows the last lines before it.
+    /// Skips output until a line contains `part`, and returns that line. Otherwise it panics and shows the last lines.
     pub async fn wait_for_line(&mut self, part: &str, max_wait: Duration) -> String {
         let deadline = Instant::now() + max_wait;
         let failure = loop {

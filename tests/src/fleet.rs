@@ -1,4 +1,4 @@
-//! Devices of one product, and a cluster that speaks their dialect on listeners of their own.
+//! A cluster with listeners for Alibaba Cloud's device dialect, and simulated devices of one product.
 
 use std::net::SocketAddr;
 
@@ -15,29 +15,31 @@ use crate::ports;
 
 pub const PRODUCT_KEY: &str = "a1B2c3D4e5F";
 
+/// Three nodes with device listeners and the product [`PRODUCT_KEY`].
 pub struct DeviceFleet {
     pub cluster: TestCluster,
-    /// Node *i* has the ones behind it for MQTT and HTTP.
+    /// Node *i* has its MQTT device listener on this port + 2*i*, and its HTTP one on the next.
     first_port: u16,
 }
 
-/// Where devices reach each node.
+/// The addresses of each node's device listeners.
 #[derive(Debug, Clone, Copy)]
 pub struct FleetAddresses {
     pub mqtt: [SocketAddr; 3],
     pub http: [SocketAddr; 3],
 }
 
-/// One whose secret follows from its name.
+/// A device, identified by its name. Its secret is derived from the name.
 #[derive(Debug, Clone)]
 pub struct FleetDevice(pub String);
 
 impl DeviceFleet {
-    /// Three nodes, and the product.
+    /// Starts three nodes, and creates the product.
     pub async fn start(settings: &[&str]) -> Self {
         Self::start_customized(settings, |_| {}).await
     }
 
+    /// Like [`DeviceFleet::start`], but `customize` can modify each node's spec first.
     pub async fn start_customized(settings: &[&str], customize: impl Fn(&mut NodeSpec)) -> Self {
         let first_port = ports::reserve_consecutive(6);
         let cluster = TestCluster::start_customized(3, settings, |spec| {
@@ -55,25 +57,28 @@ impl DeviceFleet {
         fleet
     }
 
+    /// Returns the admin API of the first node.
     pub fn api(&self) -> ApiClient {
         self.cluster.nodes[0].api()
     }
 
+    /// Sends a PUT to `/api/v1/{path}` on the first node.
     pub async fn put(&self, path: &str, body: &Value) -> StatusCode {
         let response = self.api().request(Method::PUT, &format!("/api/v1/{path}"), Some(body)).await;
         response.expect("an answer").status()
     }
 
-    /// Where devices connect.
+    /// Returns the address of a node's MQTT listener for devices.
     pub fn mqtt(&self, node: usize) -> SocketAddr {
         ([127, 0, 0, 1], self.first_port + 2 * node as u16).into()
     }
 
+    /// Returns the address of a node's HTTP listener for devices.
     pub fn http(&self, node: usize) -> SocketAddr {
         ([127, 0, 0, 1], self.first_port + 2 * node as u16 + 1).into()
     }
 
-    /// Enters devices by a file, as operators do.
+    /// Registers devices through the CSV import, as operators do.
     pub async fn register(&self, devices: &[FleetDevice]) {
         let lines = devices.iter().map(|device| format!("{},{}\n", device.0, device.secret()));
         let url = format!("{}/api/v1/products/{PRODUCT_KEY}/devices/import", self.api().base());
@@ -99,12 +104,12 @@ impl FleetDevice {
         format!("secret-of-{}", self.0)
     }
 
-    /// As the platform's own software connects.
+    /// Returns the signed CONNECT options that Alibaba's device SDK would use.
     pub fn options(&self) -> ClientOptions {
         self.options_with_id(&format!("{PRODUCT_KEY}&{}", self.0))
     }
 
-    /// Under an id of its own.
+    /// Like [`FleetDevice::options`], with a custom client id.
     pub fn options_with_id(&self, id: &str) -> ClientOptions {
         let content = format!("clientId{id}deviceName{}productKey{PRODUCT_KEY}timestamp789", self.0);
         let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, self.secret().as_bytes());
@@ -114,12 +119,12 @@ impl FleetDevice {
         ClientOptions::v311(client_id).credentials(&format!("{}&{PRODUCT_KEY}", self.0), &sign).keep_alive(60)
     }
 
-    /// `/sys/…`, `/ota/device/inform/…` and the like end, or begin, with it.
+    /// Returns `{product key}/{device name}`, which is part of topics such as `/sys/…` and `/ota/device/inform/…`.
     pub fn path(&self) -> String {
         format!("{PRODUCT_KEY}/{}", self.0)
     }
 
-    /// At QoS 1.
+    /// Builds a QoS 1 message with `params` for the device's topic `/ota/device/{kind}/…`.
     pub fn ota_message(&self, kind: &str, params: &Value) -> Publish {
         let payload = json!({ "id": 1, "params": params }).to_string();
         new_publish(format!("/ota/device/{kind}/{}", self.path()), payload, QoS::AtLeastOnce)

@@ -1,28 +1,28 @@
-//! What a node takes of the machine: memory of its process, space of its folder.
+//! Measures a node's resource usage: CPU time and memory from `/proc`, and disk space.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-/// `st_blocks` counts these, whatever the file system's own blocks are.
+/// The unit of `st_blocks`, regardless of the file system's block size.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// Bytes: the most memory the process ever had resident.
+/// Returns the peak resident memory of a process.
 pub fn peak_memory_bytes(pid: u32) -> u64 {
     read_status_bytes(pid, "VmHWM:")
 }
 
-/// The processor time that the threads of the process have had which it has now.
+/// Returns the CPU time of a process's current threads. Threads that have exited do not count.
 pub fn cpu_time(pid: u32) -> Duration {
     Duration::from_nanos(sum_schedstat_field(pid, 0))
 }
 
-/// How often these threads have got a processor.
+/// Returns how many times a process's current threads were scheduled onto a CPU.
 pub fn wake_up_count(pid: u32) -> u64 {
     sum_schedstat_field(pid, 2)
 }
 
-/// The sum of one field of the scheduler's statistics, over all threads.
+/// Sums one field of `schedstat` over all threads of a process.
 fn sum_schedstat_field(pid: u32, field: usize) -> u64 {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process runs");
     let of_thread = |thread: std::io::Result<std::fs::DirEntry>| {
@@ -33,7 +33,7 @@ fn sum_schedstat_field(pid: u32, field: usize) -> u64 {
     threads.filter_map(of_thread).sum()
 }
 
-/// Bytes: the memory the process has resident.
+/// Returns the current resident memory of a process.
 pub fn resident_memory_bytes(pid: u32) -> u64 {
     read_status_bytes(pid, "VmRSS:")
 }
@@ -45,7 +45,7 @@ fn read_status_bytes(pid: u32, key: &str) -> u64 {
     kilobytes.parse::<u64>().expect("a number") << 10
 }
 
-/// Bytes on disk of everything below the folder. Files that go while they are counted count nothing.
+/// Returns the disk space used below `dir`. Files that are deleted during the scan count as zero.
 pub fn disk_usage_bytes(dir: &Path) -> u64 {
     let Ok(items) = std::fs::read_dir(dir) else { return 0 };
     let size = |path: &Path| match std::fs::symlink_metadata(path) {

@@ -1,4 +1,5 @@
-//! The other ends of sinks, and numbered messages that show whether one was lost, repeated or overtaken.
+//! Helpers for tests of sinks: Kafka and PostgreSQL servers, a faulty proxy, and numbered messages that reveal loss,
+//! duplicates and reordering.
 
 mod kafka;
 mod numbered;
@@ -20,17 +21,18 @@ pub use proxy::{FaultProxy, ProxyMode};
 /// Longer than a sink needs to come back after an outage.
 pub const SINK_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A request about a sink. The error is what the node has answered.
+/// Sends a request to `/api/v1/sinks/{path}` on the first node. An error contains the node's response.
 pub async fn sink_request(cluster: &TestCluster, method: Method, path: &str, body: Value) -> Result<(), String> {
     let response = cluster.nodes[0].api().request(method, &format!("/api/v1/sinks/{path}"), Some(&body)).await?;
     if response.status().is_success() { Ok(()) } else { Err(response.text().await.unwrap_or_default()) }
 }
 
+/// Creates or replaces a sink. Panics if the node rejects it.
 pub async fn set_sink(cluster: &TestCluster, name: &str, sink: Value) {
     sink_request(cluster, Method::PUT, name, sink).await.expect("the sink is entered");
 }
 
-/// Waits until the sink is as `is_wanted` says, and returns it.
+/// Waits until the sink's status satisfies `predicate`, and returns it.
 pub async fn wait_for_sink(cluster: &TestCluster, name: &str, predicate: impl Fn(&Value) -> bool) -> Value {
     let api = cluster.nodes[0].api();
     until(&format!("the sink {name} is as expected"), SINK_TIMEOUT, || async {

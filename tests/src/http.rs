@@ -1,4 +1,4 @@
-//! The admin HTTP of one node, as a program uses it.
+//! A test client for one node's admin HTTP API.
 
 use reqwest::{Client, Method, Response};
 use serde_json::Value;
@@ -9,7 +9,7 @@ use crate::patience::until;
 /// How many events one request asks for.
 const EVENTS_PER_PAGE: usize = 1000;
 
-/// One node's HTTP address. Cloning is cheap.
+/// A client for one node's admin API. Cloning is cheap.
 #[derive(Debug, Clone)]
 pub struct ApiClient {
     http: Client,
@@ -23,7 +23,7 @@ impl ApiClient {
         Self { http, base: format!("http://127.0.0.1:{port}"), token: None }
     }
 
-    /// The same, as somebody who shows that token.
+    /// Returns a client that sends `token` as a bearer token.
     pub fn with_token(self, token: &str) -> Self {
         Self { token: Some(token.to_owned()), ..self }
     }
@@ -40,7 +40,7 @@ impl ApiClient {
         request.send().await.map_err(|error| error.to_string())
     }
 
-    /// The JSON that a GET of `/api/v1/{path}` answers; anything but success is an error.
+    /// Sends a GET for `/api/v1/{path}` and returns the JSON response. Any status other than success is an error.
     pub async fn get(&self, path: &str) -> Result<Value, String> {
         let response = self.request(Method::GET, &format!("/api/v1/{path}"), None).await?;
         let status = response.status();
@@ -51,13 +51,14 @@ impl ApiClient {
         serde_json::from_str(&text).map_err(|error| format!("GET {path}: {error}: {text}"))
     }
 
+    /// Fails unless `/readyz` reports that the node is ready.
     pub async fn check_ready(&self) -> Result<(), String> {
         let response = self.request(Method::GET, "/readyz", None).await?;
         let status = response.status();
         if status.is_success() { Ok(()) } else { Err(response.text().await.unwrap_or_else(|_| status.to_string())) }
     }
 
-    /// The name of the node that leads the roster, as this node believes.
+    /// Returns the name of the roster's leader, according to this node.
     pub async fn leader(&self) -> Result<String, String> {
         let cluster = self.get("cluster").await?;
         let roster = cluster["groups"].as_array().and_then(|groups| groups.iter().find(|g| g["group"] == "roster"));
@@ -65,7 +66,7 @@ impl ApiClient {
         leader.as_str().map(str::to_owned).ok_or_else(|| format!("no leader in {cluster}"))
     }
 
-    /// The `seq` up to which this node has applied the log; 0 when there is no event.
+    /// Returns the `seq` up to which this node has applied the log, or 0 if there is no event.
     pub async fn last_seq(&self) -> Result<u64, String> {
         let page = self.get("sessions?limit=1").await?;
         page["seq"].as_u64().ok_or_else(|| format!("sessions without seq: {page}"))
@@ -80,7 +81,7 @@ impl ApiClient {
         .await;
     }
 
-    /// Every event after `seq`, page by page.
+    /// Returns all events after `seq`, from all pages.
     pub async fn events_after(&self, mut seq: u64) -> Vec<Value> {
         let mut all = Vec::new();
         loop {
@@ -93,7 +94,7 @@ impl ApiClient {
         }
     }
 
-    /// One session as JSON, `None` when this node knows no such session.
+    /// Returns a session as JSON, or `None` if this node does not know it.
     pub async fn session(&self, client_id: &str) -> Option<Value> {
         let path = format!("/api/v1/sessions/{}", percent_encoded(client_id));
         let response = self.request(Method::GET, &path, None).await.expect("the session is asked for");
@@ -103,7 +104,7 @@ impl ApiClient {
         Some(response.error_for_status().expect("a session or 404").json().await.expect("a session is JSON"))
     }
 
-    /// All sessions with this prefix, page by page.
+    /// Returns all sessions whose client id starts with `prefix`, from all pages.
     pub async fn sessions(&self, prefix: &str) -> Vec<Value> {
         let mut all = Vec::new();
         let mut cursor = String::new();
@@ -118,13 +119,13 @@ impl ApiClient {
         }
     }
 
-    /// Closes the client's connection as an operator does.
+    /// Disconnects a client through the API, as an operator would.
     pub async fn kick(&self, client_id: &str) -> Response {
         let path = format!("/api/v1/sessions/{}", percent_encoded(client_id));
         self.request(Method::DELETE, &path, None).await.expect("the kick is answered")
     }
 
-    /// A metric without labels; 0 where it is not there.
+    /// Returns the value of an unlabelled metric, or 0 if it is not exported.
     pub async fn metric(&self, name: &str) -> f64 {
         let response = self.request(Method::GET, "/metrics", None).await.expect("metrics");
         let text = response.text().await.expect("text");
@@ -132,7 +133,7 @@ impl ApiClient {
         value.map_or(0.0, |value| value.parse().expect("a number"))
     }
 
-    /// The base address, without a slash at its end.
+    /// Returns the base URL, without a trailing slash.
     pub fn base(&self) -> &str {
         &self.base
     }

@@ -18,9 +18,10 @@ use crate::external::{PROGRAM_TIMEOUT, command};
 use crate::ports;
 use crate::profile::TestProfile;
 
+/// The admin token with which the commands of a [`LegacyHost`] run.
 pub const ADMIN_TOKEN: &str = "the-token-of-the-administrator";
 
-/// The files of the machine on which the old broker runs.
+/// A temporary directory that stands for the file system of the old broker's host.
 pub struct LegacyHost(TempDir);
 
 impl Default for LegacyHost {
@@ -38,7 +39,7 @@ impl LegacyHost {
         self.0.path().join(path)
     }
 
-    /// `ROOT_INDEX` in the text stands for the machine's folder.
+    /// Writes a file and creates its parent directories. `ROOT` in `text` is replaced by the host's directory.
     pub fn write(&self, path: &str, text: &str) {
         let path = self.path(path);
         fs::create_dir_all(path.parent().expect("a folder")).expect("it is made");
@@ -49,6 +50,7 @@ impl LegacyHost {
         fs::read_to_string(self.path(path)).expect("a text file")
     }
 
+    /// Creates a command from a space-separated `line`, which runs in the host's directory.
     pub fn command(&self, line: &str) -> Command {
         let words: Vec<_> = line.split(' ').collect();
         let program = if words[0] == "rollcall" { rollcall_binary() } else { Path::new(words[0]) };
@@ -57,6 +59,7 @@ impl LegacyHost {
         command
     }
 
+    /// Runs a command that must succeed, and returns its stdout.
     pub async fn run(&self, line: &str) -> String {
         // An import also waits for its cluster to start.
         let output = tokio::time::timeout(PROGRAM_TIMEOUT, self.command(line).output()).await;
@@ -65,7 +68,7 @@ impl LegacyHost {
         String::from_utf8(output.stdout).expect("text")
     }
 
-    /// The error of a command that must fail.
+    /// Runs a command that must exit with 1, and returns its stderr.
     pub async fn run_expecting_error(&self, line: &str) -> String {
         let output = self.command(line).output().await.expect("it runs");
         let error = String::from_utf8(output.stderr).expect("text");
@@ -73,7 +76,7 @@ impl LegacyHost {
         error
     }
 
-    /// Nodes with the written configuration, each with its own ports. They are not ready yet.
+    /// Spawns nodes with the imported configuration, each with its own ports. It does not wait until they are ready.
     pub fn start(&self, count: u16, more_listeners: &[&str], settings: &[&str]) -> TestCluster {
         TestCluster::spawn_customized(count, settings, |spec| {
             spec.file = Some(self.path("etc/rollcall/imported/rollcall.toml"));
@@ -82,7 +85,7 @@ impl LegacyHost {
         })
     }
 
-    /// A ready node with the configuration in `out`, which listens on the ports of the old broker.
+    /// Starts one node with the configuration in `out`, on the ports of the old broker, and waits until it is ready.
     pub async fn start_in_place(&self, settings: &[&str]) -> TestCluster {
         let file = self.path("out/rollcall.toml");
         let has_tcp_listener = self.read("out/rollcall.toml").contains("[listeners.tcp]");
@@ -95,7 +98,8 @@ impl LegacyHost {
             .await
     }
 
-    /// Runs the first command of the guide with an empty folder: what it prints, and the files that it writes.
+    /// Runs the first command of the migration guide into an empty directory. Returns its output and the files that it
+    /// wrote.
     pub async fn write_configuration(&self, broker: &str) -> (String, BTreeMap<PathBuf, String>) {
         let dir = self.path("etc/rollcall/imported");
         let _ = fs::remove_dir_all(&dir);
@@ -108,7 +112,7 @@ impl LegacyHost {
         (printed, files.collect())
     }
 
-    /// Writes `settings` into `folder` and packs the folder as `emqx-export.tar.gz`.
+    /// Writes `settings` into `dir` and packs that directory as `emqx-export.tar.gz`.
     pub fn export_emqx(&self, dir: &str, settings: &str) {
         self.write(&format!("{dir}/META.hocon"), "edition = ce\nversion = \"5.8.6\"\n");
         self.write(&format!("{dir}/cluster.hocon"), settings);
@@ -118,7 +122,7 @@ impl LegacyHost {
         archive.into_inner().and_then(GzEncoder::finish).expect("the archive is written");
     }
 
-    /// Saves files as editors on Windows do: in turn as UTF-8 and as UTF-16.
+    /// Rewrites files as Windows editors save them, alternating between UTF-8 and UTF-16.
     pub fn save_on_windows(&self, paths: &[&str]) {
         for (index, path) in paths.iter().enumerate() {
             let text = format!("\u{feff}{}\r\n", self.read(path).replace('\n', " \t\r\n"));
@@ -128,14 +132,14 @@ impl LegacyHost {
     }
 }
 
-/// The two commands of the guide, with paths below the working directory.
+/// Returns the two commands for `broker` from the migration guide, with paths relative to the working directory.
 pub fn documented_commands(broker: &str) -> [String; 2] {
     let guide = fs::read_to_string(workspace_root().join("docs/migration.md")).expect("the guide");
     let lines = guide.lines().map(str::trim).filter(|line| line.starts_with(&format!("rollcall import {broker} ")));
     lines.map(|line| line.replace(" /", " ")).collect::<Vec<_>>().try_into().expect("two commands")
 }
 
-/// The second command of the guide, for this node.
+/// Returns the guide's second command, which uploads the data, with the URL of `node`.
 pub fn upload_command(broker: &str, cluster: &TestCluster, node: usize) -> String {
     let [_, line] = documented_commands(broker);
     assert!(line.ends_with("--url http://127.0.0.1:8080"), "{line}");
@@ -147,16 +151,17 @@ pub fn assert_contains_all(text: &str, parts: &[&str]) {
     parts.iter().for_each(|part| assert!(text.contains(part), "{part:?} is not in:\n{text}"));
 }
 
-/// The part of the table below a heading.
+/// Returns the paragraph of `printed` that starts with `heading`, or an empty string.
 pub fn section_under<'a>(printed: &'a str, heading: &str) -> &'a str {
     printed.split("\n\n").find(|part| part.starts_with(heading)).unwrap_or_default()
 }
 
-/// A free port on 127.0.0.1.
+/// Reserves a port on 127.0.0.1.
 pub fn free_address() -> SocketAddr {
     ([127, 0, 0, 1], ports::reserve_consecutive(1)).into()
 }
 
+/// Returns whether `broker` accepts a client with these options.
 pub async fn can_connect(broker: SocketAddr, options: &ClientOptions) -> bool {
     RawClient::try_connect(broker, options).await.is_ok_and(|(_, connack)| !connack.reason.is_error())
 }

@@ -1,4 +1,4 @@
-//! Figures over many measured rounds.
+//! Collects latency samples and computes their percentiles.
 
 use std::fmt;
 use std::time::Duration;
@@ -24,7 +24,7 @@ impl Latencies {
         self.0.is_empty()
     }
 
-    /// The duration that `share` (0 to 1) of the rounds stayed within. Zero when nothing was measured.
+    /// Returns the nearest-rank percentile for a `quantile` between 0 and 1, or zero if there are no samples.
     pub fn quantile(&self, quantile: f64) -> Duration {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();

@@ -1,21 +1,20 @@
-//! The harness of the tests against real clusters: nodes as processes on loopback, an MQTT client that sees every
-//! packet, the HTTP API as a program uses it, and the checks that more than one test makes.
+//! The support library of the integration tests, which run against real `rollcall` processes on loopback.
 //!
 //! - [`cluster`], [`node`], [`ports`], [`binary`]: the broker's processes, their faults and their logs
-//! - [`client`]: one MQTT connection, packet by packet
-//! - [`fleet`]: devices of a product, which sign as those of Alibaba Cloud's IoT platform
-//! - [`authority`], [`tunnel`]: certificates of our own, and the way to a listener that speaks TLS
-//! - [`http`], [`events`]: what the admin HTTP answers, and what must hold of an event stream
-//! - [`profile`]: the small and the full form of a test
+//! - [`client`]: a packet-level MQTT client
+//! - [`fleet`]: devices that authenticate like those of Alibaba Cloud's IoT platform
+//! - [`authority`], [`tunnel`], [`scram`]: test certificates, TLS and WebSocket tunnels, and a SCRAM client
+//! - [`http`], [`events`]: a client for the admin API, and assertions on event streams
+//! - [`profile`]: the functional and the timing form of a test
 //! - [`access`], [`import`]: helpers for tests of permissions and of `rollcall import`
-//! - [`clauses`]: the statements of MQTT, and the tests that carry their ids
-//! - [`external`]: other people's programs and clients; [`receiver`]: the other end of a webhook
+//! - [`clauses`]: the statements of the MQTT specifications, and the tests that cover them
+//! - [`external`], [`receiver`]: third-party programs, and a fake webhook endpoint
 //! - [`forwarding`]: Kafka, PostgreSQL, and numbered messages for them
-//! - [`backlog`]: much that waits for sessions that are away
-//! - [`bench`]: our broker and others' under measurement
-//! - [`samples`], [`prometheus`], [`alertmanager`]: metrics as a node tells them, who watches them, and who calls people
-//! - [`latency`], [`footprint`], [`patience`]: figures, and bounded waiting for a condition
-//! - [`doc_section`]: figures in documents
+//! - [`backlog`]: large queues for offline sessions
+//! - [`mod@bench`]: Rollcall and other brokers under benchmark
+//! - [`samples`], [`prometheus`], [`alertmanager`]: a node's metrics, and the servers that scrape them and send alerts
+//! - [`latency`], [`footprint`], [`wait`]: measurements, and polling for a condition
+//! - [`doc_section`]: generated sections of documents
 
 pub mod access;
 pub mod alertmanager;
@@ -26,6 +25,7 @@ pub mod binary;
 pub mod clauses;
 pub mod client;
 pub mod cluster;
+pub mod doc_section;
 pub mod events;
 pub mod external;
 pub mod fleet;
@@ -35,7 +35,6 @@ pub mod http;
 pub mod import;
 pub mod latency;
 pub mod node;
-pub mod doc_section;
 pub mod profile;
 pub mod prometheus;
 pub mod samples;

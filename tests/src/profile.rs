@@ -29,6 +29,7 @@ pub fn use_short_leases(spec: &mut NodeSpec) {
     spec.settings.extend(SHORT_LEASES.map(str::to_owned));
 }
 
+/// Whether a test checks only behaviour, or speed too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TestProfile {
     /// Checks behaviour only. Many tests run at the same time, and timeouts only catch hangs.
@@ -68,7 +69,12 @@ impl TestProfile {
     }
 
     /// [`TestCluster::start_customized`] with this profile's settings.
-    pub async fn start_customized(self, count: u16, settings: &[&str], customize: impl Fn(&mut NodeSpec)) -> TestCluster {
+    pub async fn start_customized(
+        self,
+        count: u16,
+        settings: &[&str],
+        customize: impl Fn(&mut NodeSpec),
+    ) -> TestCluster {
         TestCluster::start_customized(count, &self.prepare(settings), |spec| {
             customize(spec);
             ignore_system_certificates(spec);

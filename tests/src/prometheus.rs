@@ -1,4 +1,4 @@
-//! A Prometheus of the test's own, from the Debian package, that scrapes nodes and judges alert rules.
+//! Runs Debian's Prometheus, which scrapes a test cluster and evaluates alert rules.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,13 +17,15 @@ use crate::node::TestNode;
 use crate::patience::until;
 use crate::ports;
 
-/// The rule file that is shipped.
+/// Returns the path of the alert rules that the Helm chart ships.
 pub fn alerts_file() -> PathBuf {
     workspace_root().join("helm/rollcall/files/alerts.yaml")
 }
 
-/// The same rules with seconds for minutes, in `for: 5m` and in ranges such as `[5m]`; nothing else is changed, thresholds
-/// least of all. Scraped every half second, they see what the real ones see that are scraped every half minute.
+/// Speeds up alert rules sixty times, by replacing minutes with seconds in `for: 5m` and in ranges such as `[5m]`.
+///
+/// Thresholds stay unchanged. With a scrape every half second, the rules see as many samples as the real ones do with a
+/// scrape every half minute.
 pub fn minutes_to_seconds(rules: &str) -> String {
     let line = |line: &str| {
         let mut parts = line.split('[');
@@ -39,7 +41,7 @@ pub fn minutes_to_seconds(rules: &str) -> String {
     rules.lines().map(line).collect()
 }
 
-/// Runs until it is dropped.
+/// A Prometheus process, which is killed when this is dropped.
 pub struct Prometheus {
     child: Child,
     port: u16,
@@ -47,8 +49,8 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Scrapes all nodes of the cluster as one job, twice a second, and judges these rules as often. Its alerts go to the
-    /// Alertmanager, if there is one.
+    /// Starts Prometheus and waits until it has scraped all nodes. It scrapes them as one job and evaluates `rules`,
+    /// both twice a second. Alerts go to `alertmanager`, if given.
     pub async fn start(cluster: &TestCluster, rules: &str, alertmanager: Option<&Alertmanager>) -> Self {
         let dir = tempfile::Builder::new().prefix("rollcall-prometheus-").tempdir().expect("a temporary folder");
         let alertmanagers: Vec<String> = alertmanager.map(Alertmanager::address).into_iter().collect();
@@ -82,15 +84,15 @@ impl Prometheus {
         prometheus
     }
 
-    /// From now on, it finds only these nodes.
+    /// Replaces the scrape targets with these nodes.
     pub fn set_targets(&self, nodes: &[TestNode]) {
         write_targets(self.dir.path(), nodes);
     }
 
-    /// The samples of an instant query.
+    /// Runs an instant query and returns its samples.
     ///
     /// # Errors
-    /// What went wrong, with the end of its log.
+    /// Fails if the query is rejected, or with Prometheus's log if it is unreachable.
     pub async fn query(&self, expression: &str) -> Result<Vec<Value>, String> {
         let url = format!("http://127.0.0.1:{}/api/v1/query?query={}", self.port, percent_encoded(expression));
         let response = reqwest::get(url).await.map_err(|error| format!("{error}; it logged {}", self.log()))?;
@@ -98,10 +100,10 @@ impl Prometheus {
         response["data"]["result"].as_array().cloned().ok_or_else(|| response.to_string())
     }
 
-    /// The names of the alerts that have fired since it was started.
+    /// Returns the names of the alerts that have fired since Prometheus started.
     ///
     /// # Errors
-    /// As [`Self::query`].
+    /// Fails like [`Self::query`].
     pub async fn fired_alerts(&self) -> Result<BTreeSet<String>, String> {
         let found = self.query("group by (alertname) (last_over_time(ALERTS{alertstate=\"firing\"}[1h]))").await?;
         Ok(found.iter().filter_map(|sample| sample["metric"]["alertname"].as_str()).map(str::to_owned).collect())
@@ -114,19 +116,19 @@ impl Prometheus {
 
 impl Drop for Prometheus {
     fn drop(&mut self) {
-        // It has nothing to save.
+        // It has no state worth a graceful shutdown.
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }
 
-/// Prometheus watches this file.
+/// Writes the file from which Prometheus discovers its targets.
 fn write_targets(dir: &Path, nodes: &[TestNode]) {
     let addresses: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.spec.http_port)).collect();
     let targets = json!([{ "targets": addresses }]).to_string();
     fs::write(dir.join("targets.json"), targets).expect("the targets are written");
 }
 
-/// Runs `promtool` and panics with what it says unless it is content.
+/// Runs `promtool` on `file` and returns its output. Panics with that output if it fails.
 pub fn promtool(arguments: &[&str], file: &Path) -> String {
     let output = Command::new("promtool").args(arguments).arg(file).output();
     let output =

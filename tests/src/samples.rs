@@ -1,4 +1,4 @@
-//! What a node's `/metrics` says, sample by sample.
+//! Parses a node's `/metrics` into samples.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use reqwest::Method;
 
 use crate::http::ApiClient;
 
-/// One sample of a series.
+/// One line of the Prometheus text format: a metric's name, labels and value.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MetricSample {
     pub name: String,
@@ -18,13 +18,15 @@ impl MetricSample {
     fn parse(line: &str) -> Option<Self> {
         let (series, value) = line.rsplit_once(' ')?;
         let (name, labels) = match series.split_once('{') {
-            Some((name, labels)) => (name, labels.strip_suffix("\"}")?.split("\",").map(parse_label).collect::<Option<_>>()?),
+            Some((name, labels)) => {
+                (name, labels.strip_suffix("\"}")?.split("\",").map(parse_label).collect::<Option<_>>()?)
+            }
             None => (series, BTreeMap::new()),
         };
         Some(MetricSample { name: name.to_owned(), labels, value: value.parse().ok()? })
     }
 
-    /// The series that it is of.
+    /// Returns a string that identifies the sample's series: its name and labels.
     pub fn series(&self) -> String {
         format!("{}{:?}", self.name, self.labels)
     }
@@ -35,7 +37,7 @@ fn parse_label(text: &str) -> Option<(String, String)> {
     Some((name.to_owned(), value.to_owned()))
 }
 
-/// All that the node tells now; panics at a line that is not understood.
+/// Scrapes a node and returns all samples. Panics on a line that cannot be parsed.
 pub async fn fetch_samples(api: &ApiClient) -> Vec<MetricSample> {
     let response = api.request(Method::GET, "/metrics", None).await.expect("an answer");
     let text = response.text().await.expect("text");
@@ -43,8 +45,9 @@ pub async fn fetch_samples(api: &ApiClient) -> Vec<MetricSample> {
     lines.map(|line| MetricSample::parse(line).unwrap_or_else(|| panic!("no sample: {line}"))).collect()
 }
 
-/// The sum of those of that name whose labels are among others these; 0 where there are none.
+/// Sums the samples with this name that have at least these labels. Returns 0 if there are none.
 pub fn sum_samples(samples: &[MetricSample], name: &str, labels: &[(&str, &str)]) -> f64 {
-    let has = |sample: &&MetricSample| labels.iter().all(|(key, value)| sample.labels.get(*key).is_some_and(|v| v == value));
+    let has =
+        |sample: &&MetricSample| labels.iter().all(|(key, value)| sample.labels.get(*key).is_some_and(|v| v == value));
     samples.iter().filter(|sample| sample.name == name).filter(has).map(|sample| sample.value).sum()
 }

@@ -1,4 +1,4 @@
-//! A client's side of SCRAM-SHA-256 [RFC 5802, RFC 7677], without channel binding.
+//! The client side of SCRAM-SHA-256 (RFC 5802, RFC 7677), without channel binding.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -7,9 +7,10 @@ use ring::digest::{SHA256, digest};
 use ring::hmac::{self, HMAC_SHA256};
 use ring::pbkdf2::{self, PBKDF2_HMAC_SHA256};
 
+/// The MQTT Authentication Method.
 pub const AUTH_METHOD: &str = "SCRAM-SHA-256";
 
-/// One exchange, begun by [`ScramClient::client_first`].
+/// The client's state in one SCRAM exchange, which starts with [`ScramClient::client_first`].
 pub struct ScramClient {
     /// `n,,`, or `y,,` for a client that supports channel binding and believes that the server does not.
     pub header: &'static str,
@@ -17,7 +18,7 @@ pub struct ScramClient {
     password: String,
 }
 
-/// The client's last word, and what the server must say to it.
+/// The client-final message, and the server-final message that must follow it.
 pub struct ClientFinal {
     pub proof: Bytes,
     pub expected_server_final: Bytes,
@@ -36,11 +37,12 @@ impl ScramClient {
         Self { header: "n,,", client_first_bare: format!("n={username},r={nonce}"), password: password.to_owned() }
     }
 
+    /// Returns the client-first message.
     pub fn client_first(&self) -> Bytes {
         format!("{}{}", self.header, self.client_first_bare).into()
     }
 
-    /// Answers the server's challenge.
+    /// Computes the response to the server-first message `challenge`.
     pub fn client_final(&self, challenge: &[u8]) -> ClientFinal {
         let challenge = std::str::from_utf8(challenge).expect("text");
         let part = |name: &str| challenge.split(',').find_map(|part| part.strip_prefix(name)).expect("it has one");

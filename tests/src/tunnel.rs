@@ -1,4 +1,4 @@
-//! The way of a client that knows plain TCP alone to a listener that speaks TLS, and of one that speaks it to one that does not.
+//! Local tunnels that connect plain TCP clients to TLS and WebSocket listeners, and TLS clients to plain servers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,8 +20,11 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
 use crate::authority::IssuedCertificate;
 
+/// Opens a TLS connection with the server name `localhost`.
+///
 /// # Errors
-/// No connection, or a handshake that fails. With TLS 1.3 the server's no may come only after it.
+/// Fails if the connection or the handshake fails. With TLS 1.3, a rejected client certificate may only show at the
+/// first read.
 pub async fn connect_tls(node: SocketAddr, config: Arc<ClientConfig>) -> io::Result<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(node).await?;
     stream.set_nodelay(true)?;
@@ -29,7 +32,7 @@ pub async fn connect_tls(node: SocketAddr, config: Arc<ClientConfig>) -> io::Res
     TlsConnector::from(config).connect(name, stream).await
 }
 
-/// An address that leads one connection through TLS to the node; it ends when either side does.
+/// Returns a local address that forwards one plain connection to `node` over TLS, until either side closes.
 pub async fn tls(node: SocketAddr, config: Arc<ClientConfig>) -> SocketAddr {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
     let address = listener.local_addr().expect("it is bound");
@@ -37,14 +40,15 @@ pub async fn tls(node: SocketAddr, config: Arc<ClientConfig>) -> SocketAddr {
         let (mut inner, _) = listener.accept().await.expect("a client comes");
         inner.set_nodelay(true).expect("it is connected");
         if let Ok(mut outer) = connect_tls(node, config).await {
-            // Whichever end closes first, the other learns it by the end of its stream.
+            // When one side closes, the other sees the end of its stream.
             let _ = copy_bidirectional(&mut inner, &mut outer).await;
         }
     });
     address
 }
 
-/// An address that leads one connection through WebSocket frames to `path` of a server, over TLS if `tls` is given.
+/// Returns a local address that forwards one plain connection to `path` on `server` over WebSocket, and over TLS if
+/// `tls` is given.
 pub async fn websocket(server: SocketAddr, path: &str, tls: Option<Arc<ClientConfig>>) -> SocketAddr {
     let server = match tls {
         Some(config) => self::tls(server, config).await,
@@ -76,7 +80,7 @@ pub async fn websocket(server: SocketAddr, path: &str, tls: Option<Arc<ClientCon
     address
 }
 
-/// An address that speaks TLS as who `identity` is, and leads to one that does not.
+/// Returns a local address that accepts TLS connections with the certificate `identity`, and forwards them to `plain`.
 pub async fn terminate_tls(plain: SocketAddr, identity: &IssuedCertificate) -> SocketAddr {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
     let address = listener.local_addr().expect("it is bound");

@@ -1,4 +1,4 @@
-//! One MQTT client: it sends and receives packets, and does nothing on its own.
+//! The minimal MQTT client of the benchmarks. It has no background task: it only sends and receives when it is called.
 
 use std::io;
 use std::time::Duration;
@@ -17,11 +17,10 @@ use super::error::BenchError;
 use super::target::TargetBroker;
 
 const MQTT_VERSION: Version = Version::V311;
-/// Bytes.
 const MAX_PACKET_BYTES: usize = 16 << 20;
-/// Bytes per read.
 const READ_BUFFER_BYTES: usize = 16 << 10;
 
+/// One MQTT 3.1.1 connection with buffered reads and writes.
 pub struct BenchClient {
     pub client_id: String,
     stream: Box<dyn OutboundStream>,
@@ -67,12 +66,13 @@ impl BenchClient {
         }
     }
 
-    /// Sent by the next [`Self::flush`].
+    /// Appends a packet to the write buffer. The next [`Self::flush`] sends it.
     pub fn enqueue(&mut self, packet: &Packet) {
         // Only invalid packets cannot be encoded, and this program makes none.
         let _ = codec::encode(packet, MQTT_VERSION, &mut self.outbound);
     }
 
+    /// Sends all buffered packets.
     pub async fn flush(&mut self) -> Result<(), BenchError> {
         let mut written = self.stream.write_all_buf(&mut self.outbound).await;
         if written.is_ok() {
@@ -81,12 +81,12 @@ impl BenchClient {
         written.map_err(|cause| self.disconnected_error(cause))
     }
 
-    /// The next packet, if it has arrived already.
+    /// Returns the next packet if it is already in the read buffer, without waiting.
     pub fn try_next_packet(&mut self) -> Result<Option<Packet>, BenchError> {
         self.decoder.decode(&mut self.inbound).map_err(|cause| self.disconnected_error(io::Error::other(cause)))
     }
 
-    /// Waits for more data. The future may be dropped.
+    /// Waits for more bytes and appends them to the read buffer. This is cancel safe.
     pub async fn read_more(&mut self) -> Result<(), BenchError> {
         self.inbound.reserve(READ_BUFFER_BYTES);
         match self.stream.read_buf(&mut self.inbound).await {
@@ -96,18 +96,21 @@ impl BenchClient {
         }
     }
 
+    /// Waits for the next packet. `expected` describes it in the timeout error.
     pub async fn next_packet(&mut self, expected: &'static str) -> Result<Packet, BenchError> {
         loop {
             if let Some(packet) = self.try_next_packet()? {
                 return Ok(packet);
             }
             let response_timeout = self.response_timeout;
-            let timeout_error = || BenchError::Timeout { client_id: self.client_id.clone(), expected, timeout: response_timeout };
+            let timeout_error =
+                || BenchError::Timeout { client_id: self.client_id.clone(), expected, timeout: response_timeout };
             let timeout_error = timeout_error();
             timeout(response_timeout, self.read_more()).await.map_err(|_| timeout_error)??;
         }
     }
 
+    /// Subscribes to one filter and waits for a successful SUBACK.
     pub async fn subscribe(&mut self, filter: &str, qos: QoS) -> Result<(), BenchError> {
         let packet_id = PacketId::MIN;
         let properties = SubscribeProperties::default();
@@ -121,17 +124,18 @@ impl BenchClient {
         }
     }
 
-    /// Returns when the broker has closed the connection.
+    /// Sends DISCONNECT and waits until the broker closes the connection.
     pub async fn disconnect(mut self) -> Result<(), BenchError> {
         let reason = ReasonCode::Success;
         let properties = DisconnectProperties::default();
         self.enqueue(&Packet::Disconnect(Box::new(Disconnect { reason, properties })));
         self.flush().await?;
-        // It may send more packets first, and may close the connection in any way.
+        // The broker may send more packets first, and may close the connection with a reset.
         let _ = timeout(self.response_timeout, async { while self.read_more().await.is_ok() {} }).await;
         Ok(())
     }
 
+    /// Builds the error for an unexpected end of this connection.
     pub fn disconnected_error(&self, cause: io::Error) -> BenchError {
         BenchError::Disconnected { client_id: self.client_id.clone(), cause }
     }

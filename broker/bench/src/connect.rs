@@ -1,11 +1,12 @@
-//! Connecting many clients, and clients that replace others with the same id.
+//! The `connect` and `takeover` benchmarks: how fast a broker accepts new clients, and clients that reuse a connected
+//! client's id.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use rollcall_terminal::{progress_bar, parse_duration_arg};
+use rollcall_terminal::{parse_duration_arg, progress_bar};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -40,7 +41,9 @@ pub struct TakeoverBenchmark {
     at_once: usize,
 }
 
-/// The clients if they `stay`, how long each took to connect, and how long all took.
+/// Connects `clients` clients, at most `concurrency` at a time.
+///
+/// Returns the open connections (none unless `keep_connected`), the latency of each connect, and the total time.
 async fn connect_clients(
     target: &TargetBroker,
     clients: u32,
@@ -79,9 +82,12 @@ fn build_report(clients: u32, latencies: LatencySamples, elapsed: Duration) -> V
 }
 
 impl ConnectBenchmark {
+    /// Connects the clients and prints the report before they disconnect, so that the broker can be inspected
+    /// meanwhile.
     pub async fn run(&self, target: &TargetBroker, print: impl Fn(&Value)) -> Result<(), BenchError> {
         let ConnectBenchmark { clients, at_once: concurrency, stay, leave_sessions } = *self;
-        let (connected, latencies, elapsed) = connect_clients(target, clients, concurrency, !leave_sessions, !leave_sessions).await?;
+        let (connected, latencies, elapsed) =
+            connect_clients(target, clients, concurrency, !leave_sessions, !leave_sessions).await?;
         print(&build_report(clients, latencies, elapsed));
         sleep(stay).await;
         stream::iter(connected).map(BenchClient::disconnect).buffer_unordered(concurrency.max(1)).try_collect().await
@@ -89,21 +95,28 @@ impl ConnectBenchmark {
 }
 
 impl TakeoverBenchmark {
+    /// Connects the clients, then connects all of them again at the same time, and reports on the second round.
     pub async fn run(&self, target: &Arc<TargetBroker>) -> Result<Value, BenchError> {
         let (older, ..) = connect_clients(target, self.clients, self.at_once, true, true).await?;
         target.start_second_round();
         let closed = older.into_iter().map(|mut client| async move { while client.read_more().await.is_ok() {} });
         let closed =
             tokio::spawn(async move { stream::iter(closed).buffer_unordered(usize::MAX).collect::<()>().await });
-        let (newer, latencies, elapsed) = connect_clients(target, self.clients, self.clients as usize, true, true).await?;
+        let (newer, latencies, elapsed) =
+            connect_clients(target, self.clients, self.clients as usize, true, true).await?;
         let started = Instant::now();
         let expected = "the older connections' end";
-        let timeout_error = || BenchError::Timeout { client_id: target.prefix.clone(), expected, timeout: target.patience };
+        let timeout_error =
+            || BenchError::Timeout { client_id: target.prefix.clone(), expected, timeout: target.patience };
         // The task neither panics nor is aborted.
         let _ = tokio::time::timeout(target.patience, closed).await.map_err(|_| timeout_error())?;
         let mut report = build_report(self.clients, latencies, elapsed);
         report["all_older_closed_s"] = rounded_seconds(elapsed + started.elapsed());
-        stream::iter(newer).map(BenchClient::disconnect).buffer_unordered(self.at_once.max(1)).try_collect::<()>().await?;
+        stream::iter(newer)
+            .map(BenchClient::disconnect)
+            .buffer_unordered(self.at_once.max(1))
+            .try_collect::<()>()
+            .await?;
         Ok(report)
     }
 }

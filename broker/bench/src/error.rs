@@ -1,10 +1,11 @@
-//! Everything that can go wrong during a measurement.
+//! The errors of `rollcall bench`.
 
 use std::io;
 use std::time::Duration;
 
 use rollcall_util::pem::PemError;
 
+/// Why a benchmark failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
     #[error("{address} does not take the connection: {cause}; is a broker there (--to)?")]

@@ -3,10 +3,10 @@
 mod client;
 mod connect;
 mod error;
-mod stats;
 mod payload;
 mod publish;
 mod queue;
+mod stats;
 mod target;
 
 use std::sync::Arc;
@@ -40,10 +40,10 @@ enum BenchCommand {
     Queue(queue::QueueBenchmark),
 }
 
-/// Runs a measurement and prints the results.
+/// Runs the selected benchmark and prints its report.
 ///
 /// # Errors
-/// [`BenchError`]; also if messages were lost.
+/// Returns [`BenchError`] if a client fails, or if messages were lost, repeated or reordered.
 pub fn run(options: BenchArgs) -> Result<(), BenchError> {
     raise_open_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(BenchError::Runtime)?;
@@ -69,7 +69,7 @@ fn print_report(report: &Value) {
     }
 }
 
-/// Each client needs a file descriptor.
+/// Raises the soft limit of open files to the hard limit, because each client needs a file descriptor.
 fn raise_open_file_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);

@@ -1,4 +1,5 @@
-//! The payload of a message: its publisher, its number, and when it was sent. Subscribers check the numbers.
+//! The benchmark's message payload: publisher, sequence number and send time. Subscribers use it to measure latency and
+//! detect duplicates and reordering.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -7,9 +8,10 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 
 use super::stats::LatencySamples;
 
-/// The fewest bytes that a payload can have.
+/// The size of the header, and so of the smallest payload.
 pub const MIN_PAYLOAD_BYTES: usize = 20;
 
+/// Builds a payload that is stamped with the time since `started` and padded to `size_bytes`.
 pub fn encode_payload(publisher: u32, number: u64, started: Instant, size_bytes: usize) -> Bytes {
     let mut bytes = BytesMut::with_capacity(size_bytes.max(MIN_PAYLOAD_BYTES));
     bytes.put_u32(publisher);
@@ -19,7 +21,7 @@ pub fn encode_payload(publisher: u32, number: u64, started: Instant, size_bytes:
     bytes.freeze()
 }
 
-/// What subscribers have received.
+/// Counts and latencies of the messages that subscribers have received.
 #[derive(Default)]
 pub struct ReceiveStats {
     /// The expected number of each publisher's next message.
@@ -31,11 +33,15 @@ pub struct ReceiveStats {
 }
 
 impl ReceiveStats {
+    /// Counts one received message. A payload that is too short for the header is ignored.
     pub fn record(&mut self, payload: &[u8], started: Instant) {
         let read_field = |at: usize, len: usize| {
             payload.get(at..at + len).map(|bytes| bytes.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
         };
-        let (Some(publisher), Some(number), Some(sent_ns)) = (read_field(0, 4), read_field(4, 8), read_field(12, 8)) else { return };
+        let (Some(publisher), Some(number), Some(sent_ns)) = (read_field(0, 4), read_field(4, 8), read_field(12, 8))
+        else {
+            return;
+        };
         let next = self.next_by_publisher.entry(publisher as u32).or_default();
         if number < *next {
             self.disordered += 1;
@@ -46,7 +52,7 @@ impl ReceiveStats {
         self.latencies.add(started.elapsed().saturating_sub(Duration::from_nanos(sent_ns)));
     }
 
-    /// The expected next number of each publisher.
+    /// Returns each publisher with the next sequence number that is expected from it.
     pub fn progress(&self) -> impl Iterator<Item = (u32, u64)> {
         self.next_by_publisher.iter().map(|(publisher, next)| (*publisher, *next))
     }

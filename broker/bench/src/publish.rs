@@ -1,4 +1,4 @@
-//! Sending messages from publishers to subscribers.
+//! The `publish` benchmark: throughput and latency from publishers to connected subscribers.
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -10,7 +10,7 @@ use bytestring::ByteString;
 use clap::{Args, ValueEnum};
 use rollcall_proto::packet::{Ack, Packet, PacketId, Publish, QoS};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_terminal::{progress_bar, parse_duration_arg};
+use rollcall_terminal::{parse_duration_arg, progress_bar};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -18,8 +18,8 @@ use tokio::time::{sleep, timeout};
 
 use super::client::BenchClient;
 use super::error::BenchError;
-use super::stats::{rate_per_second, rounded_seconds};
 use super::payload::{MIN_PAYLOAD_BYTES, ReceiveStats, encode_payload};
+use super::stats::{rate_per_second, rounded_seconds};
 use super::target::TargetBroker;
 
 #[derive(Debug, Args)]
@@ -56,21 +56,21 @@ enum Topology {
     FanOut,
 }
 
-/// Packets per write.
 const MAX_PACKETS_PER_WRITE: u64 = 200;
-/// A subscriber that gets no message for so long after publishing has ended has got them all.
+/// After publishing has ended, a subscriber stops once no message has arrived for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many messages of one publisher have arrived. The broker does not tell the publisher that.
+/// Counts the delivered messages of one publisher, for end-to-end flow control, which MQTT does not provide.
 #[derive(Default)]
 pub struct ArrivalCounter {
-    /// At all subscribers together.
+    /// The sum over all subscribers.
     count: AtomicU64,
     /// Wakes the publisher when more have arrived.
     changed: Notify,
 }
 
 impl PublishBenchmark {
+    /// Returns the report, and the number of messages that were lost, repeated or reordered.
     pub async fn run(&self, target: &Arc<TargetBroker>) -> Result<(Value, u64), BenchError> {
         let (publishers, subscribers) = match self.shape {
             Topology::Pairs => (self.clients, self.clients),
@@ -101,7 +101,8 @@ impl PublishBenchmark {
             let arrivals = arrivals.clone();
             let copies = u64::from(subscribers.div_ceil(publishers));
             publishing.spawn(async move {
-                // Without a rate, no faster than messages arrive: otherwise brokers that may drop messages would.
+                // Without a rate limit, publish no faster than messages arrive. Otherwise brokers that are allowed to
+                // drop messages would drop them.
                 let arrivals = (rate == 0).then(|| (&arrivals[number as usize], copies));
                 publisher.publish(client, deadline, arrivals).await
             });
@@ -171,7 +172,11 @@ async fn receive_until_idle(
 }
 
 /// Reads the messages that have arrived already, and acknowledges them.
-pub async fn receive_buffered(client: &mut BenchClient, stats: &mut ReceiveStats, run_started: Instant) -> Result<(), BenchError> {
+pub async fn receive_buffered(
+    client: &mut BenchClient,
+    stats: &mut ReceiveStats,
+    run_started: Instant,
+) -> Result<(), BenchError> {
     while let Some(packet) = client.try_next_packet()? {
         if let Packet::Publish(message) = &packet {
             stats.record(&message.payload, run_started);
@@ -195,24 +200,28 @@ fn acknowledge(client: &mut BenchClient, packet: &Packet) {
     }
 }
 
-/// The messages of one publisher.
+/// The settings of one publishing client.
 pub struct BenchPublisher {
     pub number: u32,
     pub topic: ByteString,
     pub qos: QoS,
     /// Messages per second; 0 is as many as possible.
     pub rate: u64,
-    /// The most messages in total.
+    /// The publisher stops after this many messages.
     pub max_messages: u64,
+    /// The maximum number of outstanding messages.
     pub inflight: u64,
     pub size: usize,
+    /// The origin of the timestamps in the payloads.
     pub run_started: Instant,
 }
 
 impl BenchPublisher {
-    /// Publishes until the time `until`, or until the last message. Returns how many were sent; above QoS 0 all of them were
-    /// acknowledged. `arrivals` comes with the number of subscribers of each message; with it, messages are sent no faster
-    /// than they arrive.
+    /// Publishes until `deadline` or `max_messages`, and returns how many messages were sent. Above QoS 0, all of them
+    /// have been acknowledged by then.
+    ///
+    /// `arrivals` holds this publisher's counter and the number of subscribers of each message. If it is given,
+    /// messages are sent no faster than they arrive.
     pub async fn publish(
         self,
         mut client: BenchClient,
@@ -238,11 +247,11 @@ impl BenchPublisher {
                 client.flush().await?;
                 sent += batch_size;
                 unacknowledged += if self.qos == QoS::AtMostOnce { 0 } else { batch_size };
-                // Gives other publishers a turn even if the socket accepts everything.
+                // Lets other publishers run even if the socket never blocks.
                 tokio::task::yield_now().await;
                 continue;
             }
-            // Either it waits for an acknowledgement, or until the next message is due.
+            // Wait for an acknowledgement if the window is full, and otherwise until the next message is due.
             let wake_at = if due > sent {
                 deadline
             } else {
@@ -285,6 +294,7 @@ impl BenchPublisher {
     }
 }
 
+/// Waits until more messages have arrived. Never completes without a counter.
 async fn wait_for_arrivals(arrivals: Option<(&ArrivalCounter, u64)>) {
     match arrivals {
         Some((arrived, _)) => arrived.changed.notified().await,
@@ -292,6 +302,7 @@ async fn wait_for_arrivals(arrivals: Option<(&ArrivalCounter, u64)>) {
     }
 }
 
+/// Returns whether `packet` completes a QoS 1 or QoS 2 publish.
 fn is_final_ack(packet: &Packet) -> bool {
     matches!(packet, Packet::PubAck(_) | Packet::PubComp(_))
 }

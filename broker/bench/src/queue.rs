@@ -1,4 +1,4 @@
-//! Messages that wait for offline clients.
+//! The `queue` benchmark: how fast a broker queues messages for offline sessions and delivers them afterwards.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,9 +13,9 @@ use tokio::time::timeout;
 
 use super::client::BenchClient;
 use super::error::BenchError;
-use super::stats::{rate_per_second, rounded_seconds};
 use super::payload::{MIN_PAYLOAD_BYTES, ReceiveStats};
 use super::publish::{BenchPublisher, receive_buffered};
+use super::stats::{rate_per_second, rounded_seconds};
 use super::target::TargetBroker;
 
 const NO_TIME_LIMIT: Duration = Duration::from_secs(1 << 32);
@@ -37,13 +37,18 @@ pub struct QueueBenchmark {
 }
 
 impl QueueBenchmark {
-    /// Everything is at QoS 1.
+    /// Returns the report, and the number of messages that were lost, repeated or reordered. All messages use QoS 1.
     pub async fn run(&self, target: &Arc<TargetBroker>) -> Result<(Value, u64), BenchError> {
         let total_messages = u64::from(self.sessions) * self.messages;
         let sessions = || stream::iter(0..self.sessions);
         // This also removes what an earlier run has left.
-        sessions().map(|number| self.create_offline_session(target, number)).buffer_unordered(100).try_collect::<()>().await?;
-        let bar = progress_bar(2 * total_messages, "{wide_bar} {pos} of {len} messages are queued, and received, {elapsed}");
+        sessions()
+            .map(|number| self.create_offline_session(target, number))
+            .buffer_unordered(100)
+            .try_collect::<()>()
+            .await?;
+        let bar =
+            progress_bar(2 * total_messages, "{wide_bar} {pos} of {len} messages are queued, and received, {elapsed}");
         let run_started = Instant::now();
         let publishing = sessions().map(|number| self.publish(target, number, run_started, &bar));
         publishing.buffer_unordered(self.sessions as usize).try_collect::<()>().await?;
@@ -75,7 +80,7 @@ impl QueueBenchmark {
         format!("{}/queue/{number}", target.prefix)
     }
 
-    /// Leaves a new session with a subscription, and no client connected.
+    /// Creates a new persistent session with a subscription, and disconnects from it.
     async fn create_offline_session(&self, target: &TargetBroker, number: u32) -> Result<(), BenchError> {
         BenchClient::connect(target, &Self::session_name(number), true).await?.disconnect().await?;
         let mut client = BenchClient::connect(target, &Self::session_name(number), false).await?;
@@ -94,14 +99,22 @@ impl QueueBenchmark {
         let topic = ByteString::from(Self::topic(target, number));
         let qos = QoS::AtLeastOnce;
         let size = self.size.max(MIN_PAYLOAD_BYTES);
-        let publisher =
-            BenchPublisher { number, topic, qos, rate: 0, max_messages: self.messages, inflight: self.inflight.into(), size, run_started };
-        // No time limit here: each acknowledgement has its own.
+        let publisher = BenchPublisher {
+            number,
+            topic,
+            qos,
+            rate: 0,
+            max_messages: self.messages,
+            inflight: self.inflight.into(),
+            size,
+            run_started,
+        };
+        // No overall deadline is needed, because each acknowledgement has a timeout.
         bar.inc(publisher.publish(client, run_started + NO_TIME_LIMIT, None).await?);
         Ok(())
     }
 
-    /// Receives all messages that wait, then ends the session.
+    /// Resumes a session, receives all its queued messages, and then deletes the session.
     async fn drain_session(
         &self,
         target: &TargetBroker,

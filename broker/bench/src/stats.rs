@@ -1,10 +1,10 @@
-//! Results: latencies and rates.
+//! Latency percentiles and rates for the JSON report of a benchmark.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-/// In microseconds.
+/// Measured latencies, in microseconds.
 #[derive(Default)]
 pub struct LatencySamples(Vec<u32>);
 
@@ -17,7 +17,7 @@ impl LatencySamples {
         self.0.extend(other.0);
     }
 
-    /// Adds the median, the 99th percentile and the maximum, in milliseconds.
+    /// Adds the median, the 99th percentile and the maximum to `report`, in milliseconds.
     pub fn write_to(mut self, report: &mut Value) {
         self.0.sort_unstable();
         let quantile_us = |quantile: f64| {
@@ -30,12 +30,12 @@ impl LatencySamples {
     }
 }
 
-/// Per second.
+/// Returns `count` per second of `elapsed`, rounded to a whole number.
 pub fn rate_per_second(count: u64, elapsed: Duration) -> Value {
     json!((count as f64 / elapsed.as_secs_f64().max(1e-9)).round() as u64)
 }
 
-/// With three decimals.
+/// Returns a duration in seconds, with three decimals.
 pub fn rounded_seconds(elapsed: Duration) -> Value {
     json!(elapsed.as_millis() as f64 / 1_000.0)
 }

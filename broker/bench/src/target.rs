@@ -1,4 +1,4 @@
-//! The broker that is measured.
+//! The command-line options that describe the broker under test.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use rollcall_terminal::parse_duration_arg;
-use rollcall_util::pem::{PemFile, PemError};
+use rollcall_util::pem::{PemError, PemFile};
 use rustls::ClientConfig;
 
 /// The broker, and how clients connect to it.
@@ -39,13 +39,14 @@ pub struct TargetBroker {
 }
 
 impl TargetBroker {
-    /// The address for the next client.
+    /// Returns the address for the next client, in round-robin order.
     pub fn next_address(&self) -> &str {
         let index = self.turn.fetch_add(1, Ordering::Relaxed);
         &self.to[index % self.to.len()]
     }
 
-    /// Starts a second round, in which each client gets another node than the client at its place in the first round.
+    /// Restarts the round robin, shifted by one, so that the n-th client of the second round uses another node than the
+    /// n-th client of the first.
     pub fn start_second_round(&self) {
         self.turn.store(1, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! The clients whose connects and messages are measured.
+//! The load of the `access` command: anonymous and authenticated clients that connect and publish.
 
 use std::time::{Duration, Instant};
 
@@ -7,11 +7,11 @@ use tokio::task::JoinSet;
 
 use crate::access::registry::{connect_packet, topic};
 use crate::cluster::ChaosCluster;
-use crate::mqtt::link::{MqttConnection, ConnectionError};
-use crate::mqtt::wire::{self, InboundPacket, PublishPacket, MqttVersion};
+use crate::mqtt::link::{ConnectionError, MqttConnection};
+use crate::mqtt::wire::{self, InboundPacket, MqttVersion, PublishPacket};
 use crate::run::percentile;
 
-/// What is measured in one round; CPU time is that of all nodes together.
+/// The metrics of one round. CPU time is the sum over all nodes.
 pub const METRIC_NAMES: [&str; 6] = [
     "connect, anonymous: CPU, µs",
     "connect, anonymous: p99, ms",
@@ -20,28 +20,31 @@ pub const METRIC_NAMES: [&str; 6] = [
     "connect, logged in: p99, ms",
     "publish, logged in: CPU, µs",
 ];
+/// The values of one round, in the order of [`METRIC_NAMES`].
 pub type RoundMetrics = [f64; METRIC_NAMES.len()];
 
-/// Clients at once of each kind.
+/// How many anonymous or authenticated clients run at the same time.
 const CONCURRENT_CLIENTS: u32 = 24;
-/// The first of them: those before are named by policies with wildcards.
+/// Client numbers start here, because the policies with lower numbers are the wildcard policies.
 const FIRST_CLIENT_NUMBER: u32 = 100;
-/// Messages that a client sends before it waits for them to come back.
+/// How many messages a client sends before it waits to receive them back.
 const PUBLISH_BATCH_SIZE: u32 = 50;
 
 #[derive(Debug, Clone, Copy, Args)]
 pub struct AccessLoad {
-    /// Connects of each kind in a round.
+    /// Connects per round, for anonymous and for authenticated clients each.
     #[arg(long, default_value_t = 9_000)]
     connects: u32,
-    /// Messages of each kind in a round, at QoS 0.
+    /// QoS 0 messages per round, for anonymous and for authenticated clients each.
     #[arg(long, default_value_t = 1_500_000)]
     publishes: u32,
 }
 
 impl AccessLoad {
+    /// Runs one round against `cluster`.
+    ///
     /// # Errors
-    /// A client was refused or lost.
+    /// Fails if a client is refused or loses its connection.
     pub async fn measure(&self, cluster: &ChaosCluster) -> Result<RoundMetrics, String> {
         let mut metrics = Vec::new();
         for logged_in in [false, true] {
@@ -52,14 +55,19 @@ impl AccessLoad {
         metrics.try_into().map_err(|metrics| format!("{metrics:?} are not {} figures", METRIC_NAMES.len()))
     }
 
+    /// Returns the CPU time per connect in microseconds, and the latency of each connect.
     async fn measure_connects(&self, cluster: &ChaosCluster, logged_in: bool) -> Result<(f64, Vec<Duration>), String> {
         let connects_per_client = self.connects / CONCURRENT_CLIENTS;
         let before = cluster.cpu_time()?;
-        let latencies = run_clients(cluster, logged_in, move |number, ports| connect_repeatedly(number, ports, connects_per_client)).await?;
+        let latencies = run_clients(cluster, logged_in, move |number, ports| {
+            connect_repeatedly(number, ports, connects_per_client)
+        })
+        .await?;
         let latencies = latencies.concat();
         Ok((cpu_us_per_operation(cluster.cpu_time()? - before, latencies.len() as u32), latencies))
     }
 
+    /// Returns the CPU time per message in microseconds.
     async fn measure_publishes(&self, cluster: &ChaosCluster, logged_in: bool) -> Result<f64, String> {
         let batches = self.publishes / CONCURRENT_CLIENTS / PUBLISH_BATCH_SIZE;
         let links = run_clients(cluster, logged_in, connect_and_subscribe).await?;
@@ -79,7 +87,7 @@ fn cpu_us_per_operation(cpu: Duration, operations: u32) -> f64 {
     cpu.as_secs_f64() * 1e6 / f64::from(operations)
 }
 
-/// What all clients of a kind come to.
+/// Runs all anonymous or all authenticated clients concurrently, and collects their results.
 async fn run_clients<T: Send + 'static, F: Future<Output = Result<T, ConnectionError>> + Send + 'static>(
     cluster: &ChaosCluster,
     logged_in: bool,
@@ -97,7 +105,7 @@ async fn run_clients<T: Send + 'static, F: Future<Output = Result<T, ConnectionE
     Ok(results)
 }
 
-/// Node after node; how long each connect took.
+/// Connects to the nodes in turn and disconnects again. Returns the latency of each connect.
 async fn connect_repeatedly(number: u32, ports: Vec<u16>, times: u32) -> Result<Vec<Duration>, ConnectionError> {
     let connect = connect_packet(number);
     let mut latencies = Vec::new();
@@ -108,7 +116,7 @@ async fn connect_repeatedly(number: u32, ports: Vec<u16>, times: u32) -> Result<
         latencies.push(started.elapsed());
         wire::disconnect(link.output());
         link.flush().await?;
-        // Closing first could overtake the DISCONNECT.
+        // Wait for the broker to close: closing first could overtake the DISCONNECT.
         while link.receive().await.is_ok() {}
     }
     Ok(latencies)
@@ -125,10 +133,11 @@ async fn connect_and_subscribe(number: u32, ports: Vec<u16>) -> Result<(u32, Mqt
     }
 }
 
-/// Publishes to itself.
+/// Publishes batches to the client's own topic, and waits for each batch to come back.
 async fn publish_to_self(number: u32, mut link: MqttConnection, batches: u32) -> Result<(), ConnectionError> {
     let payload = vec![b'x'; 64];
-    let message = PublishPacket { qos: 0, duplicate: false, retain: false, packet_id: 0, topic: topic(number), payload };
+    let message =
+        PublishPacket { qos: 0, duplicate: false, retain: false, packet_id: 0, topic: topic(number), payload };
     for _ in 0..batches {
         (0..PUBLISH_BATCH_SIZE).for_each(|_| wire::publish(link.output(), MqttVersion::V5, &message));
         link.flush().await?;

@@ -1,4 +1,4 @@
-//! Many users and policies, and the clients that they are about.
+//! Generates the users and policies of the `access` command, and the clients that they apply to.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -11,22 +11,22 @@ use crate::cluster::ChaosCluster;
 use crate::load::recorded::clean_connect;
 use crate::mqtt::wire::{ConnectPacket, Login, MqttVersion};
 
-/// Policies with wildcards; each client is named by one of them and by one that names it alone.
+/// Each client matches one of these wildcard policies, and one policy that names only that client.
 const WILDCARD_POLICY_COUNT: u32 = 50;
 const PASSWORD: &str = "password";
-/// The password's hash, by argon2id with the least memory and time that there can be: hashing is not what is measured.
+/// The argon2id hash of the password, with the lowest cost parameters, because hashing is not what is measured.
 const PASSWORD_HASH: &str = "$argon2id$v=19$m=8,t=1,p=1$cm9sbGNhbGw$iv20eeHj4edF4eY4I01uOLPEVdV97qHMjp7oKfr9THg";
-/// Requests under way.
 const MAX_CONCURRENT_REQUESTS: usize = 64;
 const PROGRESS_EVERY_ENTRIES: u32 = 10_000;
 
-/// Number `number` of all clients; those with an even one log in.
+/// Returns the CONNECT of client `number`. Clients with even numbers authenticate.
 pub fn connect_packet(number: u32) -> ConnectPacket {
     let login = Login { username: username(number), password: PASSWORD.into() };
     let login = number.is_multiple_of(2).then_some(login);
     ConnectPacket { login, ..clean_connect(client_id(number), MqttVersion::V5) }
 }
 
+/// Returns the topic that client `number` may publish and subscribe to.
 pub fn topic(number: u32) -> String {
     format!("plant/{}/temperature", client_id(number))
 }
@@ -44,7 +44,8 @@ fn policy(number: u32) -> Value {
         json!({ "priority": 20, "effect": "allow", "actions": ["pub", "sub"], "resources": ["plant/${ClientId}/#"] });
     let (mut policy, field, name) = match number {
         ..WILDCARD_POLICY_COUNT => {
-            let deny_closed_topics = json!({ "priority": 10, "effect": "deny", "actions": ["pub"], "resources": ["closed/#"] });
+            let deny_closed_topics =
+                json!({ "priority": 10, "effect": "deny", "actions": ["pub"], "resources": ["closed/#"] });
             (deny_closed_topics, "client_id", format!("device-*-{number}"))
         }
         _ if number.is_multiple_of(2) => (allow_own_topics, "username", username(number)),
@@ -54,8 +55,10 @@ fn policy(number: u32) -> Value {
     policy
 }
 
+/// Creates the given numbers of users and policies through the HTTP API.
+///
 /// # Errors
-/// Something was refused.
+/// Fails if a request fails or is rejected.
 pub async fn populate(cluster: &ChaosCluster, users: u32, policies: u32) -> Result<(), String> {
     let next = Arc::new(AtomicU32::new(0));
     let ports = cluster.http_ports();

@@ -1,21 +1,22 @@
-//! Small pieces of histories for the checkers' tests.
+//! Constructors of history records for the checkers' unit tests.
 
 use std::time::Duration;
 
-use crate::history::{ConnectionRecord, ObservedEnd, LoggedEvent, LoggedEventKind, FaultSpan};
+use crate::history::{ConnectionRecord, FaultSpan, LoggedEvent, LoggedEventKind, ObservedEnd};
 use crate::run::schedule::FaultKind;
 
 pub fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// The address of a client is its id, unless a test says otherwise.
+/// Builds an event whose peer address equals its client id.
 pub fn event(seq: u64, kind: LoggedEventKind, client: &str, epoch: u64) -> LoggedEvent {
     let reason = if kind == LoggedEventKind::Disconnected { "normal" } else { "" };
     let (client, peer, reason) = (client.to_owned(), client.to_owned(), reason.to_owned());
     LoggedEvent { seq, kind, client, epoch, reason, peer, topic: String::new() }
 }
 
+/// Builds an MQTT 5.0 connection to node 0 that ends with a DISCONNECT. Times are in seconds.
 pub fn connection(client: &str, granted: u64, ended: u64) -> ConnectionRecord {
     ConnectionRecord {
         client_id: client.into(),
@@ -33,6 +34,7 @@ pub fn connection(client: &str, granted: u64, ended: u64) -> ConnectionRecord {
     }
 }
 
+/// Builds a fault from which the cluster recovers as soon as it is healed. Times are in seconds.
 pub fn span(fault: FaultKind, nodes: &[usize], from: u64, over: u64) -> FaultSpan {
     FaultSpan { fault, nodes: nodes.to_vec(), started_at: secs(from), healed_at: secs(over), recovered_at: secs(over) }
 }

@@ -1,21 +1,27 @@
-//! P10: once a change is answered, whom it concerns is closed within a second on every node that is in touch with the leader,
-//! at its fence elsewhere, with an event that says why, and is not let in any more; and nobody else is sent away.
+//! Checks P10: revoking access disconnects the affected clients, and only those.
+//!
+//! Once a change is acknowledged, an affected connection is closed within a second on every node that can reach the
+//! leader, and when the node fences itself otherwise. Its event names the reason, and the client is not accepted again.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use crate::check::verdict::Verdict;
-use crate::history::{RunTime, ConnectionRecord, ObservedEnd, RunHistory, LoggedEventKind, ClientCredentials, Revocation, FaultSpan};
+use crate::history::{
+    ClientCredentials, ConnectionRecord, FaultSpan, LoggedEventKind, ObservedEnd, Revocation, RunHistory, RunTime,
+};
 use crate::run::schedule::FaultKind;
 
-/// `cluster.lease`: a node that is cut off keeps its connections for so long.
+/// The default of `cluster.lease`: a partitioned node keeps its connections for this long.
 const NODE_LEASE: Duration = Duration::from_secs(7);
-/// An end may wait for a leader before it is an event; where its node dies meanwhile, that event says so.
+/// How long a disconnect may wait for a leader before it is logged. If its node dies meanwhile, the event names that
+/// death instead.
 const MAX_EVENT_DELAY: Duration = Duration::from_secs(5);
-/// What clients of a node that closes all of them are told.
+/// The DISCONNECT reason code that a node sends to all its clients when it fences itself.
 const FENCED_REASON_CODE: u8 = 0x80;
 const REVOCATION_REASONS: [&str; 2] = ["not_authenticated", "not_authorized"];
 
+/// Checks the deadline and the reason of every revocation, and that no client is disconnected without one.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P10 revocation is live");
     let cases = collect_cases(history);
@@ -23,9 +29,10 @@ pub fn check(history: &RunHistory) -> Verdict {
         case.check_disconnect_deadline(&mut verdict);
         case.check_event_reason(&mut verdict);
     }
-    let by_client: HashMap<&str, &RevocationCase<'_>> = cases.iter().map(|case| (case.connection.client_id.as_str(), case)).collect();
+    let by_client: HashMap<&str, &RevocationCase<'_>> =
+        cases.iter().map(|case| (case.connection.client_id.as_str(), case)).collect();
     for event in history.events.iter().filter(|event| REVOCATION_REASONS.contains(&event.reason.as_str())) {
-        // Whoever is no member has nothing that could be revoked.
+        // A client without recorded credentials has no access that could be revoked.
         let case = by_client.get(event.client.as_str());
         verdict.expect(case.is_some_and(|case| case.has_cause(&event.reason)), || {
             let known = case.map(|case| case.describe()).unwrap_or_default();
@@ -35,7 +42,8 @@ pub fn check(history: &RunHistory) -> Verdict {
     verdict
 }
 
-/// How long after the answer those ended that had to: on nodes that were in touch with the leader, and on others.
+/// Returns the times from the acknowledgement of a revocation to the resulting disconnects: first on nodes that could
+/// reach the leader, then on all others.
 pub fn disconnect_latencies(history: &RunHistory) -> [Vec<Duration>; 2] {
     let mut disconnect_latencies = [Vec::new(), Vec::new()];
     for case in collect_cases(history) {
@@ -48,13 +56,13 @@ pub fn disconnect_latencies(history: &RunHistory) -> [Vec<Duration>; 2] {
     disconnect_latencies
 }
 
-/// One connection, and what was entered of the user that it named.
+/// One connection, with all revocations of the user that it logged in as.
 struct RevocationCase<'a> {
     history: &'a RunHistory,
     connection: &'a ConnectionRecord,
     member: &'a ClientCredentials,
     revocations: Vec<&'a Revocation>,
-    /// Why it ended, as the log has it.
+    /// The disconnect reason in the event log.
     reason: Option<&'a str>,
 }
 
@@ -64,13 +72,21 @@ fn collect_cases(history: &RunHistory) -> Vec<RevocationCase<'_>> {
         revocations_by_user.entry(&revocation.username).or_default().push(revocation);
     }
     let disconnects = history.events.iter().filter(|event| event.kind == LoggedEventKind::Disconnected);
-    let reasons: HashMap<&str, &str> = disconnects.map(|event| (event.client.as_str(), event.reason.as_str())).collect();
-    let members: HashMap<&str, &ClientCredentials> = history.members.iter().map(|member| (member.client_id.as_str(), member)).collect();
+    let reasons: HashMap<&str, &str> =
+        disconnects.map(|event| (event.client.as_str(), event.reason.as_str())).collect();
+    let members: HashMap<&str, &ClientCredentials> =
+        history.members.iter().map(|member| (member.client_id.as_str(), member)).collect();
     let mut cases = Vec::new();
     for connection in &history.connections {
         if let Some(&member) = members.get(connection.client_id.as_str()) {
             let revocations = revocations_by_user.get(member.username.as_str()).cloned().unwrap_or_default();
-            cases.push(RevocationCase { history, connection, member, revocations, reason: reasons.get(connection.client_id.as_str()).copied() });
+            cases.push(RevocationCase {
+                history,
+                connection,
+                member,
+                revocations,
+                reason: reasons.get(connection.client_id.as_str()).copied(),
+            });
         }
     }
     cases
@@ -80,8 +96,14 @@ impl RevocationCase<'_> {
     fn check_disconnect_deadline(&self, verdict: &mut Verdict) {
         let connection = self.connection;
         let Some(granted_at) = connection.granted_at else { return };
-        for revocation in self.revocations.iter().filter(|revocation| revocation.must_disconnect(connection, self.member)) {
-            let Some(acknowledged_at) = revocation.acknowledged_at.filter(|acknowledged_at| *acknowledged_at <= connection.ended_at) else { continue };
+        for revocation in
+            self.revocations.iter().filter(|revocation| revocation.must_disconnect(connection, self.member))
+        {
+            let Some(acknowledged_at) =
+                revocation.acknowledged_at.filter(|acknowledged_at| *acknowledged_at <= connection.ended_at)
+            else {
+                continue;
+            };
             let lifted = revocation.lifted.map(|lifted| lifted.requested_at);
             let is_in_force_at = |at: RunTime| lifted.is_none_or(|lifted| lifted > at);
             if connection.requested_at > self.deadline(acknowledged_at) {
@@ -102,49 +124,66 @@ impl RevocationCase<'_> {
     fn check_event_reason(&self, verdict: &mut Verdict) {
         let by_broker = matches!(self.connection.end, ObservedEnd::BrokerClosed | ObservedEnd::BrokerDisconnect(_));
         let Some(revocation) = self.revocation_in_force().filter(|_| by_broker) else { return };
-        if self.had_leader_contact(revocation.requested_at, self.connection.ended_at + MAX_EVENT_DELAY) && !self.was_fenced() {
+        if self.had_leader_contact(revocation.requested_at, self.connection.ended_at + MAX_EVENT_DELAY)
+            && !self.was_fenced()
+        {
             verdict.expect(self.reason.is_some_and(|reason| REVOCATION_REASONS.contains(&reason)), || {
                 format!("{} was sent away by {revocation:?}, its event says {:?}", self.describe(), self.reason)
             });
         }
     }
 
-    /// Whether its node had lost touch with the leader, which may have been the one that was hurt: then all its clients go, and the
-    /// events say no more than that.
+    /// Returns whether the node fenced itself, possibly because the leader was the faulty node. It then closes all
+    /// connections, and their events name no revocation.
     fn was_fenced(&self) -> bool {
-        let overlaps_end = |span: &FaultSpan| !span.fault.is_harmless_to_nodes() && span.started_at <= self.connection.ended_at && span.recovered_at >= self.connection.ended_at;
-        self.connection.end == ObservedEnd::BrokerDisconnect(FENCED_REASON_CODE) && self.history.spans.iter().any(overlaps_end)
+        let overlaps_end = |span: &FaultSpan| {
+            !span.fault.is_harmless_to_nodes()
+                && span.started_at <= self.connection.ended_at
+                && span.recovered_at >= self.connection.ended_at
+        };
+        self.connection.end == ObservedEnd::BrokerDisconnect(FENCED_REASON_CODE)
+            && self.history.spans.iter().any(overlaps_end)
     }
 
-    /// What was in force against it when it ended.
+    /// Returns the revocation that applied to this connection when it ended.
     fn revocation_in_force(&self) -> Option<&Revocation> {
         let connection = self.connection;
         let granted_at = self.connection.granted_at?;
         let in_force = |revocation: &&&Revocation| {
             let was_connected = granted_at.max(revocation.requested_at) <= connection.ended_at;
-            was_connected && revocation.must_disconnect(connection, self.member) && revocation.lifted.is_none_or(|lifted| lifted.requested_at > connection.ended_at)
+            was_connected
+                && revocation.must_disconnect(connection, self.member)
+                && revocation.lifted.is_none_or(|lifted| lifted.requested_at > connection.ended_at)
         };
         self.revocations.iter().find(in_force).copied()
     }
 
+    /// Returns whether some revocation justifies a disconnect or refusal with `reason`.
     fn has_cause(&self, reason: &str) -> bool {
         let connection = self.connection;
         self.revocations.iter().filter(|revocation| revocation.revoked.reason() == reason).any(|revocation| {
             let lifted_at = revocation.lifted.and_then(|lifted| lifted.acknowledged_at);
             revocation.requested_at <= connection.ended_at
-                && lifted_at.is_none_or(|lifted_at| connection.requested_at <= lifted_at + self.history.max_revocation_delay)
+                && lifted_at
+                    .is_none_or(|lifted_at| connection.requested_at <= lifted_at + self.history.max_revocation_delay)
                 && revocation.may_disconnect(connection, self.member)
         })
     }
 
-    /// When the node must have carried out what was answered then.
+    /// Returns the time by which this connection's node must have enforced a change that was acknowledged at
+    /// `acknowledged_at`.
     fn deadline(&self, acknowledged_at: RunTime) -> RunTime {
         let within = self.history.max_revocation_delay;
         let mut deadline = acknowledged_at + within;
-        for span in self.history.spans.iter().filter(|span| span.recovered_at > acknowledged_at && affects_node(span, self.connection.node)) {
+        for span in self
+            .history
+            .spans
+            .iter()
+            .filter(|span| span.recovered_at > acknowledged_at && affects_node(span, self.connection.node))
+        {
             if span.started_at < deadline {
                 deadline = deadline.max(acknowledged_at + NODE_LEASE + within);
-                // Until it goes on it cannot know that its lease has run out.
+                // A paused node cannot notice that its lease has expired until it resumes.
                 let is_paused = matches!(span.fault, FaultKind::Pause | FaultKind::LongPause);
                 deadline = deadline.max(if is_paused { span.healed_at + within } else { RunTime::ZERO });
             }
@@ -152,6 +191,7 @@ impl RevocationCase<'_> {
         deadline
     }
 
+    /// Returns whether no fault affected this connection's node between `from` and `to`.
     fn had_leader_contact(&self, from: RunTime, to: RunTime) -> bool {
         let overlaps = |span: &FaultSpan| span.started_at <= to && span.recovered_at >= from;
         !self.history.spans.iter().any(|span| overlaps(span) && affects_node(span, self.connection.node))
@@ -199,16 +239,25 @@ mod tests {
     use crate::check::fixtures::{connection, event, secs, span};
     use crate::history::{LoggedEvent, RevocationLift, RevokedAccess};
 
-    /// A change that was asked for at 10 s and answered at 11 s, and a client that was there from 5 s on.
+    /// Builds a history with a revocation that was requested at 10 s and acknowledged at 11 s, and a client that
+    /// connected at 5 s.
     fn history(revoked: RevokedAccess, ended_at: u64, reason: &str) -> RunHistory {
-        let revocation =
-            Revocation { username: "u".into(), revoked, requested_at: secs(10), acknowledged_at: Some(secs(11)), lifted: None };
+        let revocation = Revocation {
+            username: "u".into(),
+            revoked,
+            requested_at: secs(10),
+            acknowledged_at: Some(secs(11)),
+            lifted: None,
+        };
         let member = ClientCredentials { client_id: "a".into(), username: "u".into(), password: "old".into() };
         let disconnect = LoggedEvent { reason: reason.into(), ..event(1, LoggedEventKind::Disconnected, "a", 1) };
         RunHistory {
             revocations: vec![revocation],
             members: vec![member],
-            connections: vec![ConnectionRecord { end: ObservedEnd::BrokerDisconnect(0x87), ..connection("a", 5, ended_at) }],
+            connections: vec![ConnectionRecord {
+                end: ObservedEnd::BrokerDisconnect(0x87),
+                ..connection("a", 5, ended_at)
+            }],
             events: vec![disconnect],
             max_revocation_delay: secs(1),
             ..RunHistory::default()
@@ -223,7 +272,10 @@ mod tests {
     fn timely_disconnect_with_matching_reason_passes() {
         assert_eq!(check(&history(new_password(), 12, "not_authenticated")).violations, 0);
         assert_eq!(check(&history(RevokedAccess::Connect, 12, "not_authorized")).violations, 0);
-        assert_eq!(disconnect_latencies(&history(RevokedAccess::Connect, 12, "not_authorized")), [vec![secs(1)], vec![]]);
+        assert_eq!(
+            disconnect_latencies(&history(RevokedAccess::Connect, 12, "not_authorized")),
+            [vec![secs(1)], vec![]]
+        );
         assert_eq!(check(&history(RevokedAccess::Subscriptions, 30, "normal")).violations, 0, "it follows nothing");
     }
 
@@ -281,7 +333,11 @@ mod tests {
             let spans = vec![span(FaultKind::Slow, &[1], from, 20)];
             check(&RunHistory { spans, ..history }).violations
         };
-        assert_eq!((violations(FENCED_REASON_CODE, 5), violations(0x87, 5), violations(FENCED_REASON_CODE, 15)), (0, 1, 1), "only while some node is hurt");
+        assert_eq!(
+            (violations(FENCED_REASON_CODE, 5), violations(0x87, 5), violations(FENCED_REASON_CODE, 15)),
+            (0, 1, 1),
+            "only while some node is hurt"
+        );
     }
 
     #[test]

@@ -1,22 +1,34 @@
-//! P11: the last word stands. The end of a connection is decided before the next one's CONNACK, old values never follow newer ones,
-//! and what everybody received last is what is retained, on every node. What was refused never comes into force.
+//! Checks P11: the last write wins.
+//!
+//! - A connection's end is decided before the client's next CONNACK.
+//! - An older value never follows a newer one.
+//! - On every node, the retained value is the one that subscribers received last.
+//! - A rejected change never takes effect.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use crate::check::p9_rolling_restart::disconnect_reasons;
 use crate::check::verdict::Verdict;
-use crate::history::{RunTime, ValueComparison, GracefulDisconnect, RunHistory};
+use crate::history::{GracefulDisconnect, RunHistory, RunTime, ValueComparison};
 use crate::run::schedule::FaultKind;
 
-/// Until a value that was acknowledged has come to everybody, time under faults not counted.
+/// How long an acknowledged value may take to reach every subscriber, excluding time under faults.
 const MAX_PROPAGATION_DELAY: Duration = Duration::from_secs(5);
-/// Violations of one kind that are told in words, so that there is room for the other kinds.
+/// Limits the examples of each sub-check, so that one kind of violation does not crowd out the others.
 const MAX_EXAMPLES_PER_CHECK: usize = 3;
 
+/// Runs all sub-checks of P11 and merges their results.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P11 the last word stands");
-    for sub_check in [check_disconnect_reasons, check_wills_withdrawn, check_sessions_ended, check_value_order, check_final_values, check_rejected_limits] {
+    for sub_check in [
+        check_disconnect_reasons,
+        check_wills_withdrawn,
+        check_sessions_ended,
+        check_value_order,
+        check_final_values,
+        check_rejected_limits,
+    ] {
         let mut partial = Verdict::new(verdict.promise);
         sub_check(history, &mut partial);
         partial.examples.truncate(MAX_EXAMPLES_PER_CHECK);
@@ -27,29 +39,39 @@ pub fn check(history: &RunHistory) -> Verdict {
     verdict
 }
 
-/// Those whose DISCONNECT must have been heard, also by the node of the next connection.
+/// Returns the graceful disconnects that no fault could have hidden from the old or the new node.
 fn undisturbed_disconnects(history: &RunHistory) -> impl Iterator<Item = &GracefulDisconnect> {
-    let had_fault = |disconnect: &GracefulDisconnect, node| history.had_fault(node, disconnect.disconnected_at, disconnect.reconnected_at, FaultKind::may_lose_client_packets);
-    history.graceful_disconnects.iter().filter(move |disconnect| !had_fault(disconnect, disconnect.node) && !had_fault(disconnect, disconnect.next_node))
+    let had_fault = |disconnect: &GracefulDisconnect, node| {
+        history.had_fault(
+            node,
+            disconnect.disconnected_at,
+            disconnect.reconnected_at,
+            FaultKind::may_lose_client_packets,
+        )
+    };
+    history.graceful_disconnects.iter().filter(move |disconnect| {
+        !had_fault(disconnect, disconnect.node) && !had_fault(disconnect, disconnect.next_node)
+    })
 }
 
 fn describe(GracefulDisconnect { client_id, peer, node, disconnected_at, .. }: &GracefulDisconnect) -> String {
     format!("{client_id} from {peer} said DISCONNECT to node-{node} at {disconnected_at:.2?}")
 }
 
-/// A DISCONNECT is no death, however soon the client is back.
+/// Checks that a DISCONNECT is logged as `normal`, however soon the client reconnects.
 fn check_disconnect_reasons(history: &RunHistory, verdict: &mut Verdict) {
     let reasons = disconnect_reasons(history);
     for disconnect in undisturbed_disconnects(history) {
         let logged = reasons.get(&(disconnect.client_id.as_str(), disconnect.peer.as_str()));
-        // A client may come from the same address again.
+        // A client may reuse an address, so it can have several reasons.
         let is_normal = logged.is_some_and(|reasons| reasons.contains(&"normal"));
         verdict.expect(is_normal, || format!("{}, its events say {logged:?}", describe(disconnect)));
     }
 }
 
 fn check_wills_withdrawn(history: &RunHistory, verdict: &mut Verdict) {
-    let seen: HashSet<(&str, &str)> = history.arrivals.iter().map(|arrival| (&*arrival.topic, &*arrival.text)).collect();
+    let seen: HashSet<(&str, &str)> =
+        history.arrivals.iter().map(|arrival| (&*arrival.topic, &*arrival.text)).collect();
     for disconnect in undisturbed_disconnects(history) {
         let was_published = seen.contains(&(&*disconnect.topic, &*disconnect.will));
         verdict.expect(!was_published, || format!("{}, and its will «{}» came", describe(disconnect), disconnect.will));
@@ -58,11 +80,13 @@ fn check_wills_withdrawn(history: &RunHistory, verdict: &mut Verdict) {
 
 fn check_sessions_ended(history: &RunHistory, verdict: &mut Verdict) {
     for disconnect in undisturbed_disconnects(history) {
-        verdict.expect(!disconnect.session_survived, || format!("{} with expiry 0, and its session was there afterwards", describe(disconnect)));
+        verdict.expect(!disconnect.session_survived, || {
+            format!("{} with expiry 0, and its session was there afterwards", describe(disconnect))
+        });
     }
 }
 
-/// What came to the subscriber at each node never goes back behind a value that was sent when the older one was settled already.
+/// Checks that no subscriber receives a value after another one that was sent when the first had already settled.
 fn check_value_order(history: &RunHistory, verdict: &mut Verdict) {
     let values: HashMap<(&str, &str), (RunTime, Option<RunTime>)> =
         history.values.iter().map(|value| ((&*value.topic, &*value.text), (value.sent_at, value.settled_at))).collect();
@@ -97,7 +121,7 @@ fn check_final_values(history: &RunHistory, verdict: &mut Verdict) {
             format!("{topic}: acknowledged at {from:.2?}, and silent until {to:.2?}: «{wanted}», but {what} {actual}")
         };
         verdict.expect(!differ(retained), || describe("retained is", retained));
-        // Who stays at a node may have to hear of it yet, as long as there was a fault.
+        // A fault may have delayed the delivery to the subscribers, so a difference only counts after the deadline.
         if !differ(received) || *to >= history.deadline_excluding_faults(*from, MAX_PROPAGATION_DELAY) {
             verdict.expect(!differ(received), || describe("last received was", received));
         }
@@ -120,18 +144,33 @@ fn check_rejected_limits(history: &RunHistory, verdict: &mut Verdict) {
 mod tests {
     use super::*;
     use crate::check::fixtures::{event, secs, span};
-    use crate::history::{ValueArrival, LoggedEvent, LoggedEventKind, RejectedLimitChange, RetainedValue};
+    use crate::history::{LoggedEvent, LoggedEventKind, RejectedLimitChange, RetainedValue, ValueArrival};
 
-    /// Broken by what the log says of a goodbye, by its will, and by its session.
-    fn disconnect_violations(reason: &str, will_published: bool, session_survived: bool, fault: Option<FaultKind>) -> u64 {
+    /// Counts the violations for one graceful disconnect, given its logged reason and what became of its will and
+    /// session.
+    fn disconnect_violations(
+        reason: &str,
+        will_published: bool,
+        session_survived: bool,
+        fault: Option<FaultKind>,
+    ) -> u64 {
         let client_id = "a".to_owned();
         let peer = "a".to_owned();
         let topic = "t".to_owned();
         let will = "offline 1".to_owned();
         let values = vec![value("offline 1", 5, Some(11))];
         let arrivals = if will_published { vec![arrival(0, "offline 1", 11)] } else { Vec::new() };
-        let graceful_disconnects =
-            vec![GracefulDisconnect { client_id, peer, node: 0, disconnected_at: secs(10), next_node: 1, reconnected_at: secs(11), topic, will, session_survived }];
+        let graceful_disconnects = vec![GracefulDisconnect {
+            client_id,
+            peer,
+            node: 0,
+            disconnected_at: secs(10),
+            next_node: 1,
+            reconnected_at: secs(11),
+            topic,
+            will,
+            session_survived,
+        }];
         let events = vec![LoggedEvent { reason: reason.into(), ..event(1, LoggedEventKind::Disconnected, "a", 1) }];
         let spans = fault.map(|fault| span(fault, &[0], 9, 12)).into_iter().collect();
         check(&RunHistory { graceful_disconnects, values, arrivals, events, spans, ..RunHistory::default() }).violations
@@ -152,7 +191,11 @@ mod tests {
         assert_eq!(disconnect_violations("normal", true, false, None), 1);
         assert_eq!(disconnect_violations("normal", false, true, None), 1);
         assert_eq!(disconnect_violations("tcp_closed", true, true, Some(FaultKind::ClockJump)), 3);
-        assert_eq!(disconnect_violations("tcp_closed", true, false, Some(FaultKind::Kill)), 0, "nobody may have heard it");
+        assert_eq!(
+            disconnect_violations("tcp_closed", true, false, Some(FaultKind::Kill)),
+            0,
+            "nobody may have heard it"
+        );
     }
 
     fn order_violations(arrivals: &[(usize, &str)]) -> u64 {
@@ -193,7 +236,11 @@ mod tests {
         assert_eq!(comparison_violations(Some("2"), ["2", "1"], ["2", "2"], false), 1);
         assert_eq!(comparison_violations(Some("2"), ["2", "2"], ["2", "1"], false), 1);
         assert_eq!(comparison_violations(Some("2"), ["2", "2"], ["2", "1"], true), 0, "it may not have come yet");
-        assert_eq!(comparison_violations(Some("2"), ["2", "1"], ["2", "2"], true), 1, "what is retained was decided before");
+        assert_eq!(
+            comparison_violations(Some("2"), ["2", "1"], ["2", "2"], true),
+            1,
+            "what is retained was decided before"
+        );
         assert_eq!(comparison_violations(None, ["1", "1"], ["1", "1"], false), 0);
         assert_eq!(comparison_violations(None, ["1", "1"], ["1", "2"], false), 1);
         assert_eq!(comparison_violations(None, ["1", "2"], ["1", "1"], false), 1);
@@ -203,7 +250,12 @@ mod tests {
     fn rejected_change_that_takes_effect_is_a_violation() {
         let refused = |limit| {
             let rejected_limit_changes = vec![RejectedLimitChange { node: 0, responded_at: secs(5), limit: 7 }];
-            check(&RunHistory { rejected_limit_changes, limits_seen: [(limit, (secs(9), 1))].into(), ..RunHistory::default() }).violations
+            check(&RunHistory {
+                rejected_limit_changes,
+                limits_seen: [(limit, (secs(9), 1))].into(),
+                ..RunHistory::default()
+            })
+            .violations
         };
         assert_eq!((refused(8), refused(7)), (0, 1));
     }

@@ -1,21 +1,24 @@
-//! P12: sessions and messages live for the seconds that they were given, whatever the nodes' wall clocks say: none ends early, and
-//! none stays.
+//! Checks P12: sessions and messages expire after their configured time, neither earlier nor much later, whatever the
+//! nodes' wall clocks show.
 
 use std::time::Duration;
 
 use crate::check::verdict::Verdict;
-use crate::history::{RunHistory, ExpiryProbe};
+use crate::history::{ExpiryProbe, RunHistory};
 
-/// Time that the cluster counts may run this much faster.
+/// The cluster's log time may run ahead of the test's clock by this much.
 const EARLY_EXPIRY_TOLERANCE: Duration = Duration::from_millis(300);
-/// A busy machine may notice so late that a connection has ended.
+/// A busy machine may take this long to notice that a connection has ended.
 const LATE_EXPIRY_TOLERANCE: Duration = Duration::from_secs(2);
 
+/// Checks every expiry probe that was taken clearly before or clearly after the expiry.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P12 no clock is trusted");
     for probe in &history.expiry_probes {
         let ExpiryProbe { description, ttl, started_between, requested_at, responded_at, present } = probe;
-        let describe = |state: &str| format!("{description}, {ttl:?} from {:.2?} on, was {state} at {responded_at:.2?}", started_between.0);
+        let describe = |state: &str| {
+            format!("{description}, {ttl:?} from {:.2?} on, was {state} at {responded_at:.2?}", started_between.0)
+        };
         if *responded_at + EARLY_EXPIRY_TOLERANCE < started_between.0 + *ttl {
             verdict.expect(*present, || describe("gone"));
         } else if *requested_at > history.deadline_excluding_faults(started_between.1, *ttl + LATE_EXPIRY_TOLERANCE) {
@@ -31,10 +34,18 @@ mod tests {
     use crate::check::fixtures::{secs, span};
     use crate::run::schedule::FaultKind;
 
-    /// Something that lives for 5 s from 10 s on.
+    /// Returns the numbers of checks and violations for something that expires 5 s after second 10.
     fn check_counts(requested_at: u64, present: bool, fault: Option<FaultKind>) -> (u64, u64) {
-        let (started_between, requested_at, responded_at) = ((secs(10), secs(10)), secs(requested_at), secs(requested_at));
-        let expiry_probes = vec![ExpiryProbe { description: "it".into(), ttl: secs(5), started_between, requested_at, responded_at, present }];
+        let (started_between, requested_at, responded_at) =
+            ((secs(10), secs(10)), secs(requested_at), secs(requested_at));
+        let expiry_probes = vec![ExpiryProbe {
+            description: "it".into(),
+            ttl: secs(5),
+            started_between,
+            requested_at,
+            responded_at,
+            present,
+        }];
         let spans = fault.map(|fault| span(fault, &[0], 11, 14)).into_iter().collect();
         let verdict = check(&RunHistory { expiry_probes, spans, ..RunHistory::default() });
         (verdict.checked, verdict.violations)
@@ -44,7 +55,11 @@ mod tests {
     fn early_or_missing_expiry_is_a_violation() {
         assert_eq!((check_counts(12, true, None), check_counts(12, false, None)), ((1, 0), (1, 1)));
         assert_eq!((check_counts(18, false, None), check_counts(18, true, None)), ((1, 0), (1, 1)));
-        assert_eq!((check_counts(15, false, None), check_counts(15, true, None)), ((0, 0), (0, 0)), "about when it ends");
+        assert_eq!(
+            (check_counts(15, false, None), check_counts(15, true, None)),
+            ((0, 0), (0, 0)),
+            "about when it ends"
+        );
     }
 
     #[test]

@@ -1,17 +1,18 @@
-//! P14: while a minority of the nodes has slow, hanging, failing, damaged or rolled-back disks, the clients of the other nodes
-//! are delayed by a few seconds at most.
+//! Checks P14: while a minority of the nodes has slow, hanging, failing, damaged or rolled-back disks, the clients of
+//! the other nodes are delayed by a few seconds at most.
 //!
-//! P4 and P8 check that nothing acknowledged is lost. A run fails if the sick node neither repairs itself nor exits.
+//! P4 and P8 check that nothing acknowledged is lost. A run fails if the faulty node neither repairs itself nor exits.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::check::verdict::Verdict;
-use crate::history::{RunHistory, ProbeRecord, FaultSpan};
+use crate::history::{FaultSpan, ProbeRecord, RunHistory};
 
 /// How long the probes of a healthy node may fail in a row.
 const MAX_OUTAGE: Duration = Duration::from_secs(5);
 
+/// Checks the outages of the healthy nodes during every fault that must be contained.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P14 one sick node");
     let nodes: BTreeSet<usize> = history.probes.iter().map(|probe| probe.node).collect();
@@ -30,8 +31,11 @@ pub fn check(history: &RunHistory) -> Verdict {
     verdict
 }
 
+/// Returns the longest run of failed probes on `node` during `span`.
 fn max_outage(history: &RunHistory, span: &FaultSpan, node: usize) -> Duration {
-    let is_during = |probe: &&ProbeRecord| probe.node == node && probe.ended_at >= span.started_at && probe.started_at <= span.recovered_at;
+    let is_during = |probe: &&ProbeRecord| {
+        probe.node == node && probe.ended_at >= span.started_at && probe.started_at <= span.recovered_at
+    };
     let probes: Vec<&ProbeRecord> = history.probes.iter().filter(is_during).collect();
     let failures = probes.split(|probe| probe.succeeded);
     failures.filter_map(|failed| Some(failed.last()?.ended_at - failed.first()?.started_at)).max().unwrap_or_default()
@@ -43,9 +47,15 @@ mod tests {
     use crate::check::fixtures::{secs, span};
     use crate::run::schedule::FaultKind;
 
-    /// Node 0 is sick from 10 s to 30 s. The probes of `node` fail from 12 s on, for so many seconds.
+    /// Counts the violations when node 0 is faulty from 10 s to 30 s, and the probes of `node` fail for `seconds` from
+    /// 12 s on.
     fn violations(fault: FaultKind, node: usize, seconds: u64) -> u64 {
-        let probe = |at| ProbeRecord { node, started_at: secs(at), ended_at: secs(at + 1), succeeded: !(12..12 + seconds).contains(&at) };
+        let probe = |at| ProbeRecord {
+            node,
+            started_at: secs(at),
+            ended_at: secs(at + 1),
+            succeeded: !(12..12 + seconds).contains(&at),
+        };
         let spans = vec![span(fault, &[0], 10, 30)];
         check(&RunHistory { probes: (0..40).map(probe).collect(), spans, ..RunHistory::default() }).violations
     }

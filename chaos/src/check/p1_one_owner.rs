@@ -1,15 +1,16 @@
-//! P1: at every position of the log a client id has at most one owner, and an older connection changes nothing any more
-//! once the newer one has its CONNACK.
+//! Checks P1: a client id has at most one owner at every position of the log, and an old connection cannot change the
+//! session once the new one has its CONNACK.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::check::verdict::Verdict;
-use crate::history::{LoggedEvent, RunHistory, LoggedEventKind};
+use crate::history::{LoggedEvent, LoggedEventKind, RunHistory};
 
-/// How long a connection that was taken over may stay open, time under faults not counted.
+/// How long a connection may stay open after a takeover, excluding time under faults.
 const MAX_CLOSE_DELAY: Duration = Duration::from_secs(5);
 
+/// Checks the event log, and what superseded connections were still able to do.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P1 one owner");
     check_event_log(&history.events, &mut verdict);
@@ -36,8 +37,8 @@ pub fn check(history: &RunHistory) -> Verdict {
     verdict
 }
 
-/// Connected and disconnected of each client id alternate, both with one epoch, each next one higher, at a takeover by
-/// one; in the end nobody is left connected.
+/// Checks that each client's connect and disconnect events alternate and share an epoch, that epochs rise (by exactly
+/// one at a takeover), and that no client is left connected.
 fn check_event_log(events: &[LoggedEvent], verdict: &mut Verdict) {
     let mut open: BTreeMap<&str, u64> = BTreeMap::new();
     // The epoch of the last connection, and whether it was taken over.
@@ -52,7 +53,7 @@ fn check_event_log(events: &[LoggedEvent], verdict: &mut Verdict) {
                 let follows = event.epoch > previous_epoch && (!taken_over || event.epoch == previous_epoch + 1);
                 verdict.expect(follows, || format!("the epoch does not follow {previous_epoch}: {event:?}"));
             }
-            // A refused connection never was one.
+            // A refused connection never owned the session.
             LoggedEventKind::Disconnected if event.epoch == 0 => {}
             LoggedEventKind::Disconnected => {
                 let ended = open.remove(client);
@@ -141,7 +142,10 @@ mod tests {
     #[test]
     fn superseded_connection_left_open_is_a_violation_unless_partitioned() {
         let mut history = RunHistory {
-            connections: vec![crate::history::ConnectionRecord { superseded_at: Some(secs(10)), ..connection("a", 5, 17) }],
+            connections: vec![crate::history::ConnectionRecord {
+                superseded_at: Some(secs(10)),
+                ..connection("a", 5, 17)
+            }],
             ..RunHistory::default()
         };
         assert_eq!(check(&history).violations, 1);

@@ -1,12 +1,13 @@
-//! P2: at no position of the log does the cluster hold more connections than its limit, and no clients ever see more of
-//! them answered at one moment.
+//! Checks P2: the cluster never exceeds its connection limit, neither at any position of the log nor as observed by the
+//! clients.
 
 use std::collections::BTreeSet;
 
 use crate::check::verdict::Verdict;
-use crate::history::{RunTime, ConnectionRecord, RunHistory, LoggedEventKind};
+use crate::history::{ConnectionRecord, LoggedEventKind, RunHistory, RunTime};
 use crate::run::schedule::FaultKind;
 
+/// Checks the number of connections after every connect event, and the peak that the clients observed.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P2 exact limits");
     let mut online = BTreeSet::new();
@@ -29,11 +30,16 @@ pub fn check(history: &RunHistory) -> Verdict {
     verdict
 }
 
-/// Each connection was there from its CONNACK to the last ping that was answered. One that was taken over holds no slot;
-/// one whose node stood still longer than its lease may answer before it closes.
+/// Checks the peak number of connections that were provably open, each from its CONNACK to its last successful ping.
+///
+/// Superseded connections hold no slot. Connections on a node that was paused for longer than its lease are left out
+/// too, because the node may respond once before it closes them.
 fn check_client_view(history: &RunHistory, verdict: &mut Verdict) {
     let holds_slot = |connection: &&ConnectionRecord| {
-        connection.superseded_at.is_none() && !history.had_fault(connection.node, connection.requested_at, connection.ended_at, |fault| fault == FaultKind::LongPause)
+        connection.superseded_at.is_none()
+            && !history.had_fault(connection.node, connection.requested_at, connection.ended_at, |fault| {
+                fault == FaultKind::LongPause
+            })
     };
     let mut changes: Vec<(RunTime, i64)> = Vec::new();
     for connection in history.connections.iter().filter(holds_slot) {
@@ -41,7 +47,7 @@ fn check_client_view(history: &RunHistory, verdict: &mut Verdict) {
             changes.extend([(granted, 1), (connection.last_alive_at, -1)]);
         }
     }
-    // At the same moment the ends come first.
+    // At equal times, disconnects sort before connects.
     changes.sort_unstable();
     let mut connected = 0;
     let mut peak = (0, RunTime::ZERO);
@@ -69,7 +75,8 @@ mod tests {
             event(4, Disconnected, "a", 1),
             event(5, Connected, "c", 1),
         ];
-        let history = |events: &[_]| RunHistory { connection_limit: 2, events: events.to_vec(), ..RunHistory::default() };
+        let history =
+            |events: &[_]| RunHistory { connection_limit: 2, events: events.to_vec(), ..RunHistory::default() };
         assert_eq!(check(&history(&events)).violations, 0);
         events.remove(3);
         assert_eq!(check(&history(&events)).violations, 1);

@@ -1,10 +1,11 @@
-//! P3: what is published on any node after the SUBACK reaches the subscriber, after the UNSUBACK nothing does, and a
-//! retained message is there for everybody after its PUBACK.
+//! Checks P3: a message published on any node after the SUBACK reaches the subscriber, none does after the UNSUBACK,
+//! and a retained message is available on every node after its PUBACK.
 
 use crate::check::verdict::Verdict;
-use crate::history::{RunHistory, DeliveryRound, DeliveryExpectation};
+use crate::history::{DeliveryExpectation, DeliveryRound, RunHistory};
 use crate::run::schedule::FaultKind;
 
+/// Checks every recorded delivery round against its expectation.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P3 SUBACK means everywhere");
     for round in &history.rounds {
@@ -18,12 +19,13 @@ pub fn check(history: &RunHistory) -> Verdict {
                     "{topic} from node-{publisher_node} came to node-{subscriber_node}, published at {published_at:.1?} after the UNSUBACK"
                 )
             }),
-            // What a node had taken for clean sessions dies with it; what was retained is kept by a majority.
+            // Messages for clean sessions are lost with the node that accepted them. Retained messages are on a
+            // majority.
             DeliveryExpectation::Live if !round.arrived && history.had_fault(publisher_node, published_at, round.ended_at, FaultKind::ends_processes) => {}
             DeliveryExpectation::Live | DeliveryExpectation::Retained | DeliveryExpectation::BeforeDisconnect | DeliveryExpectation::SharedSubscription if round.interrupted => {}
-            // At QoS 0 a fault anywhere may lose it; the DISCONNECT behind it may not.
+            // A fault on any node may lose a QoS 0 message, but the DISCONNECT that follows it must not.
             DeliveryExpectation::BeforeDisconnect if !round.arrived && overlaps_fault(history, round) => {}
-            // What waits for a member at a node that is hurt may come to another one later, or die with the node.
+            // Messages queued for a member on a faulty node may reach another member late, or be lost with the node.
             DeliveryExpectation::SharedSubscription if !round.arrived && overlaps_fault(history, round) => {}
             DeliveryExpectation::SharedSubscription => verdict.expect(round.arrived, || {
                 format!("{topic} from node-{publisher_node}, published from {published_at:.1?} on, did not come to the member at node-{subscriber_node} that is not stuck")
@@ -42,6 +44,7 @@ pub fn check(history: &RunHistory) -> Verdict {
     verdict
 }
 
+/// Returns whether any node had a fault during `round`.
 fn overlaps_fault(history: &RunHistory, round: &DeliveryRound) -> bool {
     let mut faults = history.spans.iter().filter(|span| !span.fault.is_harmless_to_nodes());
     faults.any(|span| span.started_at <= round.ended_at && span.recovered_at >= round.published_at)
@@ -52,10 +55,24 @@ mod tests {
     use super::*;
     use crate::check::fixtures::{secs, span};
 
-    fn check_counts(expectation: DeliveryExpectation, arrived: bool, interrupted: bool, fault: Option<(FaultKind, usize)>) -> (u64, u64) {
+    fn check_counts(
+        expectation: DeliveryExpectation,
+        arrived: bool,
+        interrupted: bool,
+        fault: Option<(FaultKind, usize)>,
+    ) -> (u64, u64) {
         let published_at = secs(10);
         let ended_at = secs(40);
-        let round = DeliveryRound { expectation, topic: "t".into(), subscriber_node: 0, publisher_node: 1, published_at, ended_at, arrived, interrupted };
+        let round = DeliveryRound {
+            expectation,
+            topic: "t".into(),
+            subscriber_node: 0,
+            publisher_node: 1,
+            published_at,
+            ended_at,
+            arrived,
+            interrupted,
+        };
         let spans = fault.map(|(fault, node)| span(fault, &[node], 20, 22)).into_iter().collect();
         let verdict = check(&RunHistory { rounds: vec![round], spans, ..RunHistory::default() });
         (verdict.checked, verdict.violations)
@@ -65,7 +82,11 @@ mod tests {
     fn missed_publish_after_suback_is_a_violation() {
         assert_eq!(check_counts(DeliveryExpectation::Live, true, false, None), (1, 0));
         assert_eq!(check_counts(DeliveryExpectation::Live, false, false, None), (1, 1));
-        assert_eq!(check_counts(DeliveryExpectation::Live, false, true, None), (0, 0), "the subscriber had lost its connection");
+        assert_eq!(
+            check_counts(DeliveryExpectation::Live, false, true, None),
+            (0, 0),
+            "the subscriber had lost its connection"
+        );
     }
 
     #[test]
@@ -80,15 +101,24 @@ mod tests {
     fn publish_before_disconnect_must_arrive_without_faults() {
         assert_eq!(check_counts(DeliveryExpectation::BeforeDisconnect, true, false, None), (1, 0));
         assert_eq!(check_counts(DeliveryExpectation::BeforeDisconnect, false, false, None), (1, 1));
-        assert_eq!(check_counts(DeliveryExpectation::BeforeDisconnect, false, false, Some((FaultKind::ClockJump, 1))), (1, 1));
-        assert_eq!(check_counts(DeliveryExpectation::BeforeDisconnect, false, false, Some((FaultKind::Partition, 2))), (0, 0));
+        assert_eq!(
+            check_counts(DeliveryExpectation::BeforeDisconnect, false, false, Some((FaultKind::ClockJump, 1))),
+            (1, 1)
+        );
+        assert_eq!(
+            check_counts(DeliveryExpectation::BeforeDisconnect, false, false, Some((FaultKind::Partition, 2))),
+            (0, 0)
+        );
     }
 
     #[test]
     fn shared_message_lost_to_stuck_member_is_a_violation_without_faults() {
         assert_eq!(check_counts(DeliveryExpectation::SharedSubscription, true, false, None), (1, 0));
         assert_eq!(check_counts(DeliveryExpectation::SharedSubscription, false, false, None), (1, 1));
-        assert_eq!(check_counts(DeliveryExpectation::SharedSubscription, false, false, Some((FaultKind::LongPause, 2))), (0, 0));
+        assert_eq!(
+            check_counts(DeliveryExpectation::SharedSubscription, false, false, Some((FaultKind::LongPause, 2))),
+            (0, 0)
+        );
     }
 
     #[test]

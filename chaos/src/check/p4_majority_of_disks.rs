@@ -1,19 +1,25 @@
-//! P4: what was acknowledged at QoS 1 or 2 comes to every persistent session that subscribed: at least once, at QoS 2
-//! exactly once, in its publisher's order per topic and QoS.
+//! Checks P4: a message acknowledged at QoS 1 or 2 reaches every subscribed persistent session at least once, at QoS 2
+//! exactly once, and in its publisher's order per topic and QoS.
 
 use crate::check::verdict::Verdict;
 use crate::durable::check::DeliveryAudit;
-use crate::history::{RunHistory, DurableHistory};
+use crate::history::{DurableHistory, RunHistory};
 
+/// Checks the deliveries to persistent sessions. Findings that belong to neither P6 nor P8 also count as violations of
+/// P4.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P4 PUBACK means disks");
     if let Some(durable) = &history.durable {
         let audit = audit_deliveries(durable);
         verdict.checked = audit.expected;
         for (violations, label) in audit.violations() {
-            verdict.add_violations(violations.count, || format!("{} {label}: {}", violations.count, violations.examples().join("; ")));
+            verdict.add_violations(violations.count, || {
+                format!("{} {label}: {}", violations.count, violations.examples().join("; "))
+            });
         }
-        verdict.add_violations(durable.unacknowledged as u64, || format!("{} messages were never answered", durable.unacknowledged));
+        verdict.add_violations(durable.unacknowledged as u64, || {
+            format!("{} messages were never answered", durable.unacknowledged)
+        });
     }
     for finding in
         history.findings.iter().filter(|finding| !["P6", "P8"].iter().any(|other| finding.starts_with(other)))
@@ -23,6 +29,7 @@ pub fn check(history: &RunHistory) -> Verdict {
     verdict
 }
 
+/// Compares what the persistent sessions received with what was acknowledged to the publishers.
 pub fn audit_deliveries(durable: &DurableHistory) -> DeliveryAudit {
     DeliveryAudit::compute(&durable.plan, &durable.sent, durable.received.iter())
 }
@@ -32,7 +39,7 @@ mod tests {
     use super::*;
     use crate::check::fixtures::secs;
     use crate::durable::check::{ReceivedMessages, SentMessages};
-    use crate::durable::plan::{StreamPlan, StreamId};
+    use crate::durable::plan::{StreamId, StreamPlan};
 
     const STREAM: StreamId = StreamId { publisher: 0, topic: 0, qos: 2 };
 

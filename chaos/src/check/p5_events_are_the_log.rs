@@ -1,10 +1,12 @@
-//! P5: each change yields exactly one event, in one order with a gap-free `seq`, the same on every node.
+//! Checks P5: each change yields exactly one event, and all nodes report the same events in the same order, with a
+//! gap-free `seq`.
 
 use std::collections::{BTreeMap, HashMap};
 
 use crate::check::verdict::Verdict;
-use crate::history::{ConnectionRecord, LoggedEvent, RunHistory, LoggedEventKind};
+use crate::history::{ConnectionRecord, LoggedEvent, LoggedEventKind, RunHistory};
 
+/// Compares the nodes' event logs with each other and with what the clients recorded.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P5 events are the log");
     check_logs_identical(&history.logs, &mut verdict);
@@ -29,14 +31,14 @@ fn check_logs_identical(logs: &[Vec<(u64, u64)>], verdict: &mut Verdict) {
     }
 }
 
-/// Each connection that a client was granted is in the log once, and the log has none that no client asked for.
+/// Checks that each client has at least one connect event per accepted CONNECT, and at most one per attempt.
 fn check_connections(history: &RunHistory, verdict: &mut Verdict) {
     let connected = |event: &&LoggedEvent| event.kind == LoggedEventKind::Connected;
     let mut logged: HashMap<(&str, &str), u64> = HashMap::new();
     for event in history.events.iter().filter(connected) {
         *logged.entry((&event.client, &event.peer)).or_default() += 1;
     }
-    // An address may come again in a long run.
+    // Count per client and address, because a long run may reuse an address.
     let mut requested: HashMap<(&str, &str), (u64, u64)> = HashMap::new();
     for connection in &history.connections {
         let counts = requested.entry((&connection.client_id, &connection.peer)).or_default();
@@ -52,7 +54,7 @@ fn check_connections(history: &RunHistory, verdict: &mut Verdict) {
     }
 }
 
-/// Each filter that had its SUBACK is in the log once per connection.
+/// Checks that each filter has at least one subscribe event per successful SUBACK, and at most one per request.
 fn check_subscriptions(history: &RunHistory, verdict: &mut Verdict) {
     let mut peers: BTreeMap<(&str, u64), &str> = BTreeMap::new();
     let mut logged: HashMap<(&str, &str, &str), u64> = HashMap::new();
@@ -68,7 +70,7 @@ fn check_subscriptions(history: &RunHistory, verdict: &mut Verdict) {
             LoggedEventKind::Disconnected | LoggedEventKind::Unsubscribed => {}
         }
     }
-    // The same address may come again, and ask for the same.
+    // A later connection may reuse the address and subscribe to the same filter.
     let mut requested: HashMap<(&str, &str, &str), (u64, u64)> = HashMap::new();
     for ConnectionRecord { client_id, peer, subscribed, .. } in &history.connections {
         for (filter, granted) in subscribed {
@@ -114,14 +116,19 @@ mod tests {
         let filter = LoggedEvent { topic: "t".into(), ..event(2, Subscribed, "a", 1) };
         let mut subscriber = connection("a", 1, 2);
         subscriber.subscribed = vec![("t".into(), true)];
-        RunHistory { events: vec![event(1, Connected, "a", 1), filter], connections: vec![subscriber], ..RunHistory::default() }
+        RunHistory {
+            events: vec![event(1, Connected, "a", 1), filter],
+            connections: vec![subscriber],
+            ..RunHistory::default()
+        }
     }
 
     #[test]
     fn connection_and_subscription_logged_once_pass() {
         assert_eq!(check(&history()).violations, 0);
         let mut without_connack = history();
-        without_connack.connections[0] = ConnectionRecord { granted_at: None, subscribed: Vec::new(), ..connection("a", 1, 2) };
+        without_connack.connections[0] =
+            ConnectionRecord { granted_at: None, subscribed: Vec::new(), ..connection("a", 1, 2) };
         assert_eq!(check(&without_connack).violations, 0, "its CONNACK may have got lost");
     }
 

@@ -1,11 +1,12 @@
-//! P6: each page of a list is true at its `seq`, the pages have everybody who was there all the time, and who follows from
-//! some `seq` misses nothing.
+//! Checks P6: each page of a session listing is correct at its `seq`, the pages include every client that was online
+//! throughout, and a watcher misses no event after its starting `seq`.
 
 use std::collections::HashMap;
 
 use crate::check::verdict::Verdict;
-use crate::history::{RunHistory, LoggedEventKind, SessionListing, EventWatch};
+use crate::history::{EventWatch, LoggedEventKind, RunHistory, SessionListing};
 
+/// Checks all recorded watches and listings, and counts the findings that are marked `P6`.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P6 watchable");
     for watch in &history.watches {
@@ -25,12 +26,13 @@ fn check_watch(watch: &EventWatch, verdict: &mut Verdict) {
     let mut last = watch.after;
     for &(seq, _) in &watch.seen {
         let is_redelivery = watch.allows_duplicates && seq <= last;
-        verdict.expect(seq == last + 1 || is_redelivery, || format!("{} saw event {seq} after event {last}", watch.name));
+        verdict
+            .expect(seq == last + 1 || is_redelivery, || format!("{} saw event {seq} after event {last}", watch.name));
         last = last.max(seq);
     }
 }
 
-/// By client id: from which event up to before which one it was connected, and by which epoch.
+/// For each client id, its connections as (`seq` of the connect, `seq` of the disconnect, epoch).
 type OnlineIntervals<'a> = HashMap<&'a str, Vec<(u64, u64, u64)>>;
 
 fn online_intervals(history: &RunHistory) -> OnlineIntervals<'_> {
@@ -55,8 +57,11 @@ fn check_listing(listing: &SessionListing, intervals: &OnlineIntervals<'_>, verd
     for page in listing {
         for (client, epoch) in &page.items {
             *listed.entry(client).or_default() += 1;
-            let covers_page = |(from, to, interval_epoch): &(u64, u64, u64)| *from <= page.seq && page.seq < *to && interval_epoch == epoch;
-            let was_online = intervals.get(client.as_str()).is_some_and(|client_intervals| client_intervals.iter().any(covers_page));
+            let covers_page = |(from, to, interval_epoch): &(u64, u64, u64)| {
+                *from <= page.seq && page.seq < *to && interval_epoch == epoch
+            };
+            let was_online =
+                intervals.get(client.as_str()).is_some_and(|client_intervals| client_intervals.iter().any(covers_page));
             verdict.expect(was_online, || format!("the page at {} lists {client} with epoch {epoch}", page.seq));
         }
     }

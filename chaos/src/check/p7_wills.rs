@@ -1,10 +1,11 @@
-//! P7: a will is published exactly once per ungraceful end, and never otherwise.
+//! Checks P7: a will is published exactly once per ungraceful disconnect, and never otherwise.
 
 use std::collections::{HashMap, HashSet};
 
 use crate::check::verdict::Verdict;
-use crate::history::{RunHistory, LoggedEventKind, WillDisposition};
+use crate::history::{LoggedEventKind, RunHistory, WillDisposition};
 
+/// Compares how often each will arrived with how its connection ended.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P7 wills survive");
     let mut arrived: HashMap<&str, u64> = HashMap::new();
@@ -20,7 +21,7 @@ pub fn check(history: &RunHistory) -> Verdict {
     for will in &history.wills {
         let times = arrived.remove(will.token.as_str()).unwrap_or_default();
         let (min, max) = match will.disposition {
-            // If its DISCONNECT did not arrive the end was ungraceful, and the log says so.
+            // If the DISCONNECT did not reach the broker, the log shows an ungraceful end and the will is due.
             WillDisposition::Withdrawn if graceful.contains(&(&will.client_id, &will.peer)) => (0, 0),
             WillDisposition::Withdrawn | WillDisposition::Ungraceful => (1, 1),
             WillDisposition::Resumed => (0, 0),
@@ -54,9 +55,17 @@ mod tests {
     fn one_will_per_ungraceful_end_passes() {
         assert_eq!(violations(WillDisposition::Ungraceful, "tcp_closed", 1), 0);
         assert_eq!(violations(WillDisposition::Withdrawn, "normal", 0), 0);
-        assert_eq!(violations(WillDisposition::Withdrawn, "server_internal_error", 1), 0, "its DISCONNECT did not arrive");
+        assert_eq!(
+            violations(WillDisposition::Withdrawn, "server_internal_error", 1),
+            0,
+            "its DISCONNECT did not arrive"
+        );
         assert_eq!(violations(WillDisposition::Resumed, "tcp_closed", 0), 0);
-        assert_eq!(violations(WillDisposition::Unknown, "tcp_closed", 0) + violations(WillDisposition::Unknown, "tcp_closed", 1), 0);
+        assert_eq!(
+            violations(WillDisposition::Unknown, "tcp_closed", 0)
+                + violations(WillDisposition::Unknown, "tcp_closed", 1),
+            0
+        );
     }
 
     #[test]

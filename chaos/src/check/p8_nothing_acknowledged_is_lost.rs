@@ -1,17 +1,21 @@
-//! P8: what was acknowledged is there after any crash: sessions with their subscriptions, limits, retained messages, and
-//! events once anybody has seen them.
+//! Checks P8: acknowledged state survives any crash. This covers sessions with their subscriptions, limits, retained
+//! messages, and every event that a watcher has seen.
 
 use crate::check::verdict::Verdict;
 use crate::history::RunHistory;
 
+/// Checks settings, resumed sessions and observed events, and counts the findings that are marked `P8`.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P8 nothing acknowledged lost");
     for setting in &history.persisted_settings {
-        verdict
-            .expect(setting.expected == setting.actual, || format!("{}: {} was promised, now {}", setting.description, setting.expected, setting.actual));
+        verdict.expect(setting.expected == setting.actual, || {
+            format!("{}: {} was promised, now {}", setting.description, setting.expected, setting.actual)
+        });
     }
     for resumption in &history.resumptions {
-        verdict.expect(resumption.session_present, || format!("the session of {} was gone at {:.1?}", resumption.client_id, resumption.resumed_at));
+        verdict.expect(resumption.session_present, || {
+            format!("the session of {} was gone at {:.1?}", resumption.client_id, resumption.resumed_at)
+        });
     }
     for finding in history.findings.iter().filter(|finding| finding.starts_with("P8")) {
         verdict.add_violations(1, || finding.clone());
@@ -19,7 +23,7 @@ pub fn check(history: &RunHistory) -> Verdict {
     let Some(log) = history.logs.first() else { return verdict };
     for watch in &history.watches {
         for &(seq, digest) in &watch.seen {
-            // Where the log has gaps P5 says so.
+            // Indexing by `seq` assumes a gap-free log, which P5 checks.
             let kept = log.get((seq as usize).wrapping_sub(1)) == Some(&(seq, digest));
             verdict.expect(kept, || format!("event {seq} as {} saw it is not in the log", watch.name));
         }
@@ -31,7 +35,7 @@ pub fn check(history: &RunHistory) -> Verdict {
 mod tests {
     use super::*;
     use crate::check::fixtures::{secs, span};
-    use crate::history::{PersistedSetting, SessionResumption, EventWatch};
+    use crate::history::{EventWatch, PersistedSetting, SessionResumption};
     use crate::run::schedule::FaultKind;
 
     fn watch_violations(seen: &[(u64, u64)]) -> u64 {
@@ -49,11 +53,17 @@ mod tests {
     #[test]
     fn lost_limit_or_session_is_a_violation() {
         let actual = |actual: &str| {
-            let persisted_settings = vec![PersistedSetting { description: "limit".into(), expected: "7".into(), actual: actual.into() }];
+            let persisted_settings =
+                vec![PersistedSetting { description: "limit".into(), expected: "7".into(), actual: actual.into() }];
             check(&RunHistory { persisted_settings, ..RunHistory::default() }).violations
         };
         assert_eq!((actual("7"), actual("none")), (0, 1));
-        let resumptions = vec![SessionResumption { client_id: "a".into(), disconnected_at: secs(1), resumed_at: secs(2), session_present: false }];
+        let resumptions = vec![SessionResumption {
+            client_id: "a".into(),
+            disconnected_at: secs(1),
+            resumed_at: secs(2),
+            session_present: false,
+        }];
         let mut gone = RunHistory { resumptions, ..RunHistory::default() };
         assert_eq!(check(&gone).violations, 1);
         gone.spans = vec![span(FaultKind::ClockJump, &[0], 1, 3)];

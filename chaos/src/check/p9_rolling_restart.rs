@@ -1,21 +1,24 @@
-//! P9: a drain tells every client of the node that it is going away, in words where the client speaks 5.0, and each has its
-//! event; and nothing is lost that was acknowledged meanwhile.
+//! Checks P9: a drain disconnects every client of the node with a `go_away` event, and with a matching reason code on
+//! MQTT 5.0. No message acknowledged during the drain is lost.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use crate::check::verdict::Verdict;
-use crate::history::{RunTime, ConnectionRecord, DrainRecord, ObservedEnd, LoggedEvent, RunHistory, LoggedEventKind, DurableHistory};
+use crate::history::{
+    ConnectionRecord, DrainRecord, DurableHistory, LoggedEvent, LoggedEventKind, ObservedEnd, RunHistory, RunTime,
+};
 
-/// Server shutting down, use another server.
+/// The DISCONNECT reason codes of a drain: Server shutting down, and Use another server.
 pub const GO_AWAY_CODES: [u8; 2] = [0x8B, 0x9C];
-/// What a client may be told instead, if it was taken over or lost its rights just then.
+/// Session taken over, and Not authorized: either may coincide with a drain.
 const OTHER_ALLOWED_CODES: [u8; 2] = [0x8E, 0x87];
-/// The node's process may have ended before a client notices.
+/// How long after a node's exit a client may notice that its connection is closed.
 pub const CLOSE_DETECTION_DELAY: Duration = Duration::from_secs(1);
-/// How long after a drain its sessions and leaderships are still being taken up by other nodes.
+/// How long after a drain the other nodes may still be taking over its sessions and leaderships.
 const HANDOFF_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
+/// Checks the connections that each drain closed, and the messages acknowledged meanwhile.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P9 rolling restart");
     let reasons = disconnect_reasons(history);
@@ -25,7 +28,9 @@ pub fn check(history: &RunHistory) -> Verdict {
             let peer = &connection.peer;
             let node = drain.node;
             let was_notified = match connection.end {
-                ObservedEnd::BrokerDisconnect(code) => GO_AWAY_CODES.contains(&code) || OTHER_ALLOWED_CODES.contains(&code),
+                ObservedEnd::BrokerDisconnect(code) => {
+                    GO_AWAY_CODES.contains(&code) || OTHER_ALLOWED_CODES.contains(&code)
+                }
                 ObservedEnd::BrokerClosed => !connection.is_v5,
                 ObservedEnd::ClientDisconnect | ObservedEnd::ClientClosed => continue,
             };
@@ -35,11 +40,16 @@ pub fn check(history: &RunHistory) -> Verdict {
                     connection.ended_at, connection.end
                 )
             });
-            if connection.superseded_at.is_none() && matches!(connection.end, ObservedEnd::BrokerDisconnect(code) if GO_AWAY_CODES.contains(&code)) {
+            if connection.superseded_at.is_none()
+                && matches!(connection.end, ObservedEnd::BrokerDisconnect(code) if GO_AWAY_CODES.contains(&code))
+            {
                 let logged = reasons.get(&(client.as_str(), peer.as_str()));
                 let drained = logged.is_some_and(|reasons| reasons.contains(&"go_away"));
                 verdict.expect(drained || was_taken_over_by_abandoned_attempt(history, connection), || {
-                    format!("{client} from {peer} was told go_away at {:.1?}, its events say {logged:?}", connection.ended_at)
+                    format!(
+                        "{client} from {peer} was told go_away at {:.1?}, its events say {logged:?}",
+                        connection.ended_at
+                    )
                 });
             }
         }
@@ -50,19 +60,22 @@ pub fn check(history: &RunHistory) -> Verdict {
     verdict
 }
 
-/// A client may have given up an attempt whose claim is carried out later, and then takes over from its own next one.
+/// Returns whether `connection` was taken over by an earlier attempt of the same client, which the client had abandoned
+/// but whose claim was committed late.
 fn was_taken_over_by_abandoned_attempt(history: &RunHistory, connection: &ConnectionRecord) -> bool {
     let of_client = || history.events.iter().filter(|event| event.client == connection.client_id);
     let taken = |event: &&LoggedEvent| event.peer == connection.peer && event.reason == "takeovered";
     let Some(taken) = of_client().find(taken) else { return false };
     let taker = of_client().find(|event| event.kind == LoggedEventKind::Connected && event.epoch == taken.epoch + 1);
-    let was_abandoned = |peer: &str| history.connections.iter().any(|other| other.peer == peer && other.granted_at.is_none());
+    let was_abandoned =
+        |peer: &str| history.connections.iter().any(|other| other.peer == peer && other.granted_at.is_none());
     taker.is_some_and(|taker| was_abandoned(&taker.peer))
 }
 
-/// Why connections ended as the log has it, by client id and address.
+/// The logged disconnect reasons, by client id and peer address.
 pub type LoggedReasons<'a> = HashMap<(&'a str, &'a str), Vec<&'a str>>;
 
+/// Collects the reasons of all disconnect events.
 pub fn disconnect_reasons(history: &RunHistory) -> LoggedReasons<'_> {
     let mut reasons = LoggedReasons::new();
     for end in history.events.iter().filter(|event| event.kind == LoggedEventKind::Disconnected) {
@@ -72,7 +85,9 @@ pub fn disconnect_reasons(history: &RunHistory) -> LoggedReasons<'_> {
 }
 
 fn check_no_messages_lost(durable: &DurableHistory, drains: &[DrainRecord], verdict: &mut Verdict) {
-    let is_during_drain = |at: RunTime| drains.iter().any(|drain| (drain.started_at..=drain.exited_at + HANDOFF_GRACE_PERIOD).contains(&at));
+    let is_during_drain = |at: RunTime| {
+        drains.iter().any(|drain| (drain.started_at..=drain.exited_at + HANDOFF_GRACE_PERIOD).contains(&at))
+    };
     for (subscriber, received) in durable.received.iter().enumerate() {
         let filter = durable.plan.filter(subscriber);
         for (stream, published) in durable.sent.0.iter().filter(|(stream, _)| filter.matches(**stream)) {
@@ -91,7 +106,10 @@ fn check_no_messages_lost(durable: &DurableHistory, drains: &[DrainRecord], verd
 
 fn was_closed_by(drain: &DrainRecord, connection: &ConnectionRecord) -> bool {
     let was_connected = connection.granted_at.is_some_and(|granted| granted < drain.started_at);
-    connection.node == drain.node && was_connected && connection.ended_at >= drain.started_at && connection.ended_at <= drain.exited_at + CLOSE_DETECTION_DELAY
+    connection.node == drain.node
+        && was_connected
+        && connection.ended_at >= drain.started_at
+        && connection.ended_at <= drain.exited_at + CLOSE_DETECTION_DELAY
 }
 
 #[cfg(test)]
@@ -99,7 +117,7 @@ mod tests {
     use super::*;
     use crate::check::fixtures::{connection, event, secs};
     use crate::durable::check::{ReceivedMessages, SentMessages};
-    use crate::durable::plan::{StreamPlan, StreamId};
+    use crate::durable::plan::{StreamId, StreamPlan};
 
     fn violations(is_v5: bool, end: ObservedEnd, reason: &str) -> u64 {
         let connections = vec![ConnectionRecord { is_v5, end, ..connection("a", 5, 11) }];
@@ -119,8 +137,18 @@ mod tests {
     #[test]
     fn takeover_event_after_go_away_is_allowed_only_for_abandoned_attempt() {
         for (granted_at, expected_violations) in [(None, 0), (Some(secs(11)), 1)] {
-            let gone = ConnectionRecord { node: 0, ended_at: secs(11), end: ObservedEnd::BrokerDisconnect(0x9C), ..connection("a", 1, 10) };
-            let taker = ConnectionRecord { peer: "b".into(), granted_at, end: ObservedEnd::ClientDisconnect, ..connection("a", 1, 10) };
+            let gone = ConnectionRecord {
+                node: 0,
+                ended_at: secs(11),
+                end: ObservedEnd::BrokerDisconnect(0x9C),
+                ..connection("a", 1, 10)
+            };
+            let taker = ConnectionRecord {
+                peer: "b".into(),
+                granted_at,
+                end: ObservedEnd::ClientDisconnect,
+                ..connection("a", 1, 10)
+            };
             let events = vec![
                 LoggedEvent { reason: "takeovered".into(), ..event(1, LoggedEventKind::Disconnected, "a", 1) },
                 LoggedEvent { peer: "b".into(), ..event(2, LoggedEventKind::Connected, "a", 2) },

@@ -1,15 +1,17 @@
-//! What a checker has to say.
+//! The result type of the promise checkers.
 
-/// How many violations of one promise are told in words; all are counted.
+/// How many violations of one promise are described. All of them are counted.
 const MAX_EXAMPLES: usize = 10;
 
-/// What one checker found.
+/// The result of checking one promise against a history.
 #[derive(Debug)]
 pub struct Verdict {
+    /// The promise's number and title, as shown in the report.
     pub promise: &'static str,
-    /// How often the promise could have been broken.
+    /// How many times the promise was checked.
     pub checked: u64,
     pub violations: u64,
+    /// Descriptions of the first violations.
     pub examples: Vec<String>,
 }
 
@@ -18,7 +20,7 @@ impl Verdict {
         Self { promise, checked: 0, violations: 0, examples: Vec::new() }
     }
 
-    /// One occasion on which the promise was to hold.
+    /// Counts one check, and records a violation unless it `holds`.
     pub fn expect(&mut self, holds: bool, describe: impl FnOnce() -> String) {
         self.checked += 1;
         if !holds {
@@ -26,6 +28,7 @@ impl Verdict {
         }
     }
 
+    /// Adds `count` violations with one shared description. Does nothing if `count` is 0.
     pub fn add_violations(&mut self, count: u64, describe: impl FnOnce() -> String) {
         self.violations += count;
         if count > 0 && self.examples.len() < MAX_EXAMPLES {

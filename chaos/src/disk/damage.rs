@@ -5,10 +5,10 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-/// The folders of a data directory whose content the other nodes have too.
+/// The subdirectories of a data directory whose content is replicated on other nodes.
 pub const REPLICATED_DIRS: [&str; 3] = ["raft-log", "snapshots", "events"];
 
-/// Flips a bit in the middle of the largest file in the folder. Returns whether there is a file.
+/// Flips a bit in the middle of the largest file in `dir`. Returns whether there is a file.
 pub fn flip_bit(dir: &Path) -> io::Result<bool> {
     let Some((length, path)) = used_lengths(dir)?.into_iter().max() else { return Ok(false) };
     let file = File::options().read(true).write(true).open(path)?;
@@ -40,7 +40,7 @@ pub fn copy_replicated(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The data files of a folder, each with its length without the zeros that are reserved at its end.
+/// Lists the data files in `dir`, each with its length excluding the preallocated zeros at its end.
 fn used_lengths(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {

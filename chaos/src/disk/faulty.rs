@@ -1,5 +1,6 @@
-//! A disk whose writes and syncs fail, or take long, from some moment on: a library preloaded into the processes under test
-//! (`chaos/disk/trouble.c`) looks at each of them for a file that says so.
+//! Makes the writes and syncs of processes under test fail, slow down or hang.
+//!
+//! A preloaded library (`chaos/disk/trouble.c`) reads a control file at each of these calls.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,14 +9,14 @@ use std::time::Duration;
 
 use crate::disk::{compile_shared_library, path_to_string};
 
-/// What fails.
+/// The kind of file operation that is made to fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskOperation {
     Write,
     Sync,
 }
 
-/// With which error.
+/// The error that failing operations return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InjectedErrno {
     /// An input or output error.
@@ -24,7 +25,7 @@ pub enum InjectedErrno {
     Full = 28,
 }
 
-/// The disk below a directory.
+/// Injects faults into the file operations below one directory.
 #[derive(Debug, Clone)]
 pub struct FaultyDisk {
     dir: PathBuf,
@@ -32,13 +33,13 @@ pub struct FaultyDisk {
 }
 
 impl FaultyDisk {
-    /// The file that says what fails lies beside the directory.
+    /// Creates a healthy disk for `dir`. The control file is kept next to the directory.
     pub fn for_data_dir(dir: &Path) -> Self {
         assert!(dir.is_absolute(), "{}", dir.display());
         Self { dir: dir.into(), control_file: PathBuf::from(format!("{}.trouble", dir.display())) }
     }
 
-    /// The environment of a process whose disk can be made to fail.
+    /// Returns the environment variables that subject a process to this disk's faults.
     pub fn env(&self) -> Vec<(String, String)> {
         vec![
             ("LD_PRELOAD".into(), path_to_string(preload_library())),
@@ -47,7 +48,7 @@ impl FaultyDisk {
         ]
     }
 
-    /// From now on, until [`FaultyDisk::heal`].
+    /// Makes every `operation` fail with `errno` until [`FaultyDisk::heal`].
     pub fn inject_error(&self, operation: DiskOperation, errno: InjectedErrno) {
         let letter = match operation {
             DiskOperation::Write => 'w',
@@ -56,23 +57,24 @@ impl FaultyDisk {
         self.write_command(letter, errno as u64);
     }
 
-    /// Each sync takes so much longer from now on, until [`FaultyDisk::heal`] or [`FaultyDisk::inject_error`].
+    /// Delays every sync until the disk is healed or another fault is injected.
     pub fn slow_down(&self, delay: Duration) {
         self.write_command('d', delay.as_millis() as u64);
     }
 
-    /// Syncs do not return until [`FaultyDisk::heal`] or another order.
+    /// Blocks every sync until the disk is healed or another fault is injected.
     pub fn hang(&self) {
         self.write_command('h', 1);
     }
 
     fn write_command(&self, letter: char, number: u64) {
-        // Whole at once, as the other side reads it at any time.
+        // Replace the file atomically, because the library may read it at any time.
         let temp_path = self.control_file.with_extension("fresh");
         fs::write(&temp_path, format!("{letter} {number}")).expect("the order can be written");
         fs::rename(temp_path, &self.control_file).expect("the order can be put in place");
     }
 
+    /// Ends the current fault. Panics if there is none.
     pub fn heal(&self) {
         fs::remove_file(&self.control_file).expect("there was trouble");
     }

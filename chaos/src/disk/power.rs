@@ -1,5 +1,7 @@
-//! Power cuts for processes under test: a library preloaded into them (`chaos/disk/powercut.c`) notes how to undo what is
-//! not yet durable, and [`PowerCut::cut`] undoes it once they are dead.
+//! Simulates power cuts for processes under test.
+//!
+//! A preloaded library (`chaos/disk/powercut.c`) journals how to undo every change that is not durable yet.
+//! [`PowerCut::cut`] applies that journal once the processes are dead.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -9,7 +11,7 @@ use std::sync::OnceLock;
 
 use crate::disk::{compile_shared_library, path_to_string};
 
-/// Bytes before the payload of a note: six integers, as in `powercut.c`.
+/// The size of a journal record before its payload: six integers, as in `powercut.c`.
 const RECORD_HEADER_BYTES: usize = 48;
 
 const KIND_WRITE: u64 = 1;
@@ -20,17 +22,17 @@ const KIND_UNLINK: u64 = 5;
 const KIND_MKDIR: u64 = 6;
 const KIND_RMDIR: u64 = 7;
 
-/// Where spilled messages are, which nobody ever syncs.
+/// The subdirectory for spilled message bodies, which are never synced.
 const SPILL_DIR: &str = "bodies";
 
-/// A directory whose un-synced changes can be lost, and where they are noted.
+/// A directory whose unsynced changes can be discarded, as in a power cut.
 #[derive(Debug, Clone)]
 pub struct PowerCut {
     dir: PathBuf,
     journal: PathBuf,
 }
 
-/// What a power cut took away.
+/// The number of changes that a power cut has undone.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct DiscardedChanges {
     /// Writes, extensions and truncations of files.
@@ -47,7 +49,7 @@ impl DiscardedChanges {
 }
 
 impl PowerCut {
-    /// `dir` may not exist yet. The notes are kept beside it, in a folder of the same name and `.journal`.
+    /// Creates the simulation for `dir`, which need not exist yet. The journal is kept in `{dir}.journal`.
     pub fn for_data_dir(dir: &Path) -> Self {
         assert!(dir.is_absolute(), "{}", dir.display());
         let journal = PathBuf::from(format!("{}.journal", dir.display()));
@@ -55,7 +57,7 @@ impl PowerCut {
         Self { dir: dir.into(), journal }
     }
 
-    /// The environment of a process whose un-synced changes can be lost.
+    /// Returns the environment variables that make a process journal its unsynced changes.
     pub fn env(&self) -> Vec<(String, String)> {
         vec![
             ("LD_PRELOAD".into(), path_to_string(preload_library())),
@@ -65,15 +67,18 @@ impl PowerCut {
         ]
     }
 
-    /// As [`PowerCut::env`], on a disk that does not sync although it says so: with it a test shows that it can fail.
+    /// Like [`PowerCut::env`], but syncs succeed without making anything durable. Tests use it to prove that they can
+    /// fail.
     pub fn env_ignoring_syncs(&self) -> Vec<(String, String)> {
         let mut env = self.env();
         env.push(("POWERCUT_IGNORE_SYNC".into(), "1".into()));
         env
     }
 
-    /// Undoes what was not durable when the processes died: all of them must be dead, and not ended by themselves. Spilled
-    /// messages are no promise, and the layer passes them over: nothing of them is left.
+    /// Undoes every change that was not durable when the processes died. All of them must have been killed, rather than
+    /// have exited.
+    ///
+    /// Spilled message bodies are not journaled and promise no durability, so all of them are removed.
     pub fn cut(&self) -> DiscardedChanges {
         let mut discarded = DiscardedChanges::default();
         let bodies = self.dir.join(SPILL_DIR);
@@ -96,7 +101,7 @@ impl PowerCut {
     }
 }
 
-/// One change and how it is undone.
+/// A journal record that describes how to undo one change.
 struct UndoRecord {
     kind: u64,
     offset: u64,
@@ -107,21 +112,25 @@ struct UndoRecord {
 }
 
 impl UndoRecord {
-    /// The names in it: of the changed thing, and what else its kind needs.
+    /// Returns the paths in the payload: the changed entry, followed by the others that its kind needs.
     fn paths(&self) -> Vec<PathBuf> {
         let text = std::str::from_utf8(&self.payload).expect("the paths of tests are UTF-8");
         text.split_terminator('\0').map(PathBuf::from).collect()
     }
 }
 
-/// The notes in a journal that are not void. One that is not whole is of a change that was not made.
+/// Returns the records of a journal that no later sync has made obsolete. An incomplete last record is dropped, because
+/// its change was never made.
 fn read_journal(path: &Path) -> Vec<UndoRecord> {
     let bytes = fs::read(path).expect("the journal can be read");
     let mut found: Vec<(u64, UndoRecord)> = Vec::new();
     let mut offset = 0;
     while let Some(header) = bytes.get(offset..offset + RECORD_HEADER_BYTES) {
         let fields: Vec<u64> = header.chunks_exact(8).map(|field| field.iter().rev().fold(0, shift_in)).collect();
-        let Some(payload) = bytes.get(offset + RECORD_HEADER_BYTES..offset + RECORD_HEADER_BYTES + fields[5] as usize) else { break };
+        let Some(payload) = bytes.get(offset + RECORD_HEADER_BYTES..offset + RECORD_HEADER_BYTES + fields[5] as usize)
+        else {
+            break;
+        };
         if fields[0] == KIND_SYNCED {
             found.retain(|(record_offset, _)| *record_offset >= fields[1]);
         } else {
@@ -144,7 +153,7 @@ fn shift_in(sum: u64, byte: &u8) -> u64 {
     sum << 8 | u64::from(*byte)
 }
 
-/// Brings a file's content back; returns how many changes were undone.
+/// Restores a file's content, and returns how many changes were undone.
 fn undo_data(records: &[UndoRecord], path: &Path) -> usize {
     if records.is_empty() {
         return 0;
@@ -160,7 +169,7 @@ fn undo_data(records: &[UndoRecord], path: &Path) -> usize {
     records.len()
 }
 
-/// Undoes a change of names, if it was made.
+/// Undoes a creation, rename or removal. Returns `false` if the change had not been made.
 fn undo_dir_change(record: &UndoRecord) -> bool {
     let paths = record.paths();
     let path = &paths[0];
@@ -185,7 +194,7 @@ fn undo_dir_change(record: &UndoRecord) -> bool {
     }
 }
 
-/// `None` if there was nothing to remove.
+/// Maps a `NotFound` error to `None`.
 fn ignore_not_found(result: std::io::Result<()>) -> Option<std::io::Result<()>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => None,

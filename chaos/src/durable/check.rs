@@ -1,32 +1,34 @@
-//! Whether what came is what was owed (P4): a pure judgement of two histories.
+//! Compares the messages that subscribers received with those that were acknowledged to the publishers (P4). It does no
+//! I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::durable::plan::{StreamPlan, StreamId};
+use crate::durable::plan::{StreamId, StreamPlan};
 
-/// How many findings of a kind are told in words, in all and of one subscriber; all are counted.
+/// How many violations of one kind are described, in total and per subscriber. All of them are counted.
 const MAX_EXAMPLES: usize = 10;
 const MAX_EXAMPLES_PER_SUBSCRIBER: usize = 2;
 
-/// One stream as its publisher knows it: for each message, by its number, when it was acknowledged, if it was.
+/// For each message of a stream, by number, when it was acknowledged to the publisher, if at all.
 pub type AckTimes = Vec<Option<Duration>>;
 
-/// What was published.
+/// All published messages, by stream.
 #[derive(Debug, Default)]
 pub struct SentMessages(pub BTreeMap<StreamId, AckTimes>);
 
-/// What one subscriber received: the numbers of each stream's messages in the order they came in.
+/// The message numbers that one subscriber received, by stream and in order of arrival.
 #[derive(Debug, Default)]
 pub struct ReceivedMessages(pub BTreeMap<StreamId, Vec<u32>>);
 
 impl ReceivedMessages {
+    /// Returns the number of deliveries, including duplicates.
     pub fn count(&self) -> u64 {
         self.0.values().map(|numbers| numbers.len() as u64).sum()
     }
 }
 
-/// One way to break the promise, how often it happened, and to whom.
+/// The count of one kind of violation, with a few examples.
 #[derive(Debug, Default)]
 pub struct Violations {
     pub count: u64,
@@ -44,33 +46,38 @@ impl Violations {
 }
 
 impl Violations {
-    /// Some of them in words.
+    /// Returns the examples, each prefixed with its subscriber.
     pub fn examples(&self) -> Vec<String> {
         self.examples.iter().map(|(subscriber, describe)| format!("subscriber {subscriber}, {describe}")).collect()
     }
 }
 
-/// What one look at the histories found.
+/// The result of comparing the sent with the received messages.
 #[derive(Debug, Default)]
 pub struct DeliveryAudit {
     pub acknowledged: u64,
-    /// Acknowledged messages, each as often as it has subscribers.
+    /// The number of required deliveries: each acknowledged message counts once per matching subscriber.
     pub expected: u64,
     pub delivered: u64,
-    /// QoS 1 messages that came again, as they may.
+    /// Redeliveries at QoS 1, which are allowed.
     pub duplicates: u64,
-    /// Owed, and did not come.
+    /// Required deliveries that did not happen.
     pub lost: Violations,
-    /// QoS 2 messages that came again.
+    /// Redeliveries at QoS 2.
     pub repeated: Violations,
-    /// First came after a later one of its stream.
+    /// Messages that first arrived after a later message of their stream.
     pub reordered: Violations,
-    /// Came without having been sent, or to whom it was not meant.
+    /// Messages that were never sent, or that do not match the subscriber's filter.
     pub unexpected: Violations,
 }
 
 impl DeliveryAudit {
-    pub fn compute<'a>(plan: &StreamPlan, sent: &SentMessages, received: impl Iterator<Item = &'a ReceivedMessages>) -> Self {
+    /// Audits all subscribers. `received` has one item per subscriber of `plan`, in order.
+    pub fn compute<'a>(
+        plan: &StreamPlan,
+        sent: &SentMessages,
+        received: impl Iterator<Item = &'a ReceivedMessages>,
+    ) -> Self {
         let mut audit = Self::default();
         for published in sent.0.values() {
             audit.acknowledged += published.iter().flatten().count() as u64;
@@ -94,7 +101,7 @@ impl DeliveryAudit {
 
     fn check_stream(&mut self, subscriber: usize, check_stream: StreamId, published: &AckTimes, arrived: &[u32]) {
         let mut seen = vec![false; published.len()];
-        // One above the highest number that has come.
+        // One above the highest number received so far.
         let mut next = 0;
         for &number in arrived {
             match seen.get_mut(number as usize) {
@@ -135,7 +142,7 @@ impl DeliveryAudit {
         }
     }
 
-    /// What went wrong, and what that is called.
+    /// Returns each kind of violation with its label for the report.
     pub fn violations(&self) -> [(&Violations, &'static str); 4] {
         [
             (&self.lost, "acknowledged messages lost"),
@@ -159,7 +166,7 @@ mod tests {
         }
     }
 
-    /// One subscriber, which hears everything.
+    /// A plan with one subscriber, which matches every stream.
     fn plan() -> StreamPlan {
         StreamPlan { root: "d".into(), publishers: 1, topics: 1, subscribers: 1 }
     }
@@ -243,7 +250,9 @@ mod tests {
         let sent = SentMessages([(other, published(&[true]))].into());
         let is_subscribed = |subscriber: usize| plan.filter(subscriber).matches(other);
         assert!(!is_subscribed(22), "it listens to publisher 0 only");
-        let got = |subscriber: usize| ReceivedMessages([(other, vec![0])].into_iter().filter(|_| is_subscribed(subscriber)).collect());
+        let got = |subscriber: usize| {
+            ReceivedMessages([(other, vec![0])].into_iter().filter(|_| is_subscribed(subscriber)).collect())
+        };
         let mut all: Vec<ReceivedMessages> = (0..24).map(got).collect();
         assert!(DeliveryAudit::compute(&plan, &sent, all.iter()).passes());
         all[22].0.insert(other, vec![0]);

@@ -1,4 +1,4 @@
-//! How a client with a persistent session gets a connection: from any node, again and again.
+//! Reconnects a client with a persistent session to random nodes, and detects lost sessions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,50 +7,60 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use crate::durable::stats::WorkloadStats;
-use crate::mqtt::link::{KEEP_ALIVE_SECS, MqttConnection, ConnectionError};
-use crate::mqtt::wire::{ConnAckPacket, ConnectPacket, NEVER_EXPIRES, MqttVersion};
+use crate::mqtt::link::{ConnectionError, KEEP_ALIVE_SECS, MqttConnection};
+use crate::mqtt::wire::{ConnAckPacket, ConnectPacket, MqttVersion, NEVER_EXPIRES};
 
-/// Milliseconds before the next attempt.
+/// The range of the random delay before the next attempt.
 const RECONNECT_DELAY_MS: std::ops::Range<u64> = 50..250;
-/// What 5.0 clients announce: small enough that the broker meets the bound, large enough for the drain.
+/// The range of the Receive Maximum of MQTT 5.0 clients: small enough that the broker reaches it, and large enough for
+/// the final drain.
 const RECEIVE_MAXIMUM: std::ops::Range<u16> = 8..64;
 
-/// What the broker said of the session.
+/// The state of the session according to a CONNACK.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SessionStatus {
     New,
     Resumed,
-    /// There must be one, and there is not (P8).
+    /// The session existed before, but the broker no longer has it. This violates P8.
     Lost,
 }
 
+/// A new connection with the relevant fields of its CONNACK.
 pub struct DialedConnection {
     pub link: MqttConnection,
     pub session: SessionStatus,
     pub receive_maximum: u16,
 }
 
+/// Opens the successive connections of one persistent session.
 pub struct SessionDialer {
     client_id: String,
     version: MqttVersion,
-    /// How many QoS 1 and 2 messages the broker may have in flight to this client, if it speaks 5.0.
+    /// How many QoS 1 and 2 messages the broker may have in flight to this client (MQTT 5.0 only).
     receive_maximum: u16,
     ports: Arc<[u16]>,
     rng: SmallRng,
     stats: Arc<WorkloadStats>,
-    /// A CONNACK has said yes: from then on the session exists, as it never expires and nobody ends it.
+    /// Set by the first successful CONNACK. From then on the session must exist, because it never expires and nothing
+    /// deletes it.
     session_exists: bool,
 }
 
 impl SessionDialer {
-    pub fn new(client_id: String, version: MqttVersion, ports: &Arc<[u16]>, stats: &Arc<WorkloadStats>, mut rng: SmallRng) -> Self {
+    pub fn new(
+        client_id: String,
+        version: MqttVersion,
+        ports: &Arc<[u16]>,
+        stats: &Arc<WorkloadStats>,
+        mut rng: SmallRng,
+    ) -> Self {
         let receive_maximum = rng.random_range(RECEIVE_MAXIMUM);
         let ports = Arc::clone(ports);
         let stats = Arc::clone(stats);
         Self { client_id, version, receive_maximum, ports, rng, stats, session_exists: false }
     }
 
-    /// Tries random nodes until one says yes; who calls sets the bound.
+    /// Tries random nodes until one accepts the connection. The caller must set a timeout.
     pub async fn dial(&mut self) -> DialedConnection {
         loop {
             let port = self.ports[self.rng.random_range(0..self.ports.len())];
@@ -66,7 +76,7 @@ impl SessionDialer {
         }
     }
 
-    /// Connects to the session, which is begun if there is none.
+    /// Connects without Clean Start, which resumes the session or creates it.
     async fn open(&self, port: u16) -> Result<(MqttConnection, ConnAckPacket), ConnectionError> {
         let (stream, _) = MqttConnection::dial(port).await?;
         let connect = ConnectPacket {
@@ -82,7 +92,9 @@ impl SessionDialer {
         MqttConnection::open(stream, &connect).await
     }
 
-    /// A session may also be there unexpectedly: the CONNACK of an earlier attempt got lost.
+    /// Interprets Session Present, and records a finding if the session was lost.
+    ///
+    /// A session may be present on the first successful connect, if the CONNACK of an earlier attempt was lost.
     fn classify_session(&mut self, present: bool) -> SessionStatus {
         match (std::mem::replace(&mut self.session_exists, true), present) {
             (_, true) => SessionStatus::Resumed,
@@ -94,11 +106,13 @@ impl SessionDialer {
         }
     }
 
-    /// The end of a connection is nothing unusual here, unless the broker sent nonsense.
+    /// Records a finding if the broker violated the protocol. All other connection errors are expected under faults.
     pub fn report_protocol_error(&self, error: &ConnectionError) {
         match error {
             ConnectionError::Closed(_) | ConnectionError::Refused(_) | ConnectionError::Disconnected(_) => {}
-            ConnectionError::Malformed(violation) => self.stats.record_finding(&format!("{} received {violation}", self.client_id)),
+            ConnectionError::Malformed(violation) => {
+                self.stats.record_finding(&format!("{} received {violation}", self.client_id))
+            }
         }
     }
 

@@ -1,13 +1,14 @@
-//! The times of a run.
+//! The phases of the workload of persistent sessions.
 
-/// What clients do at one time of the run.
+/// The current phase, which is broadcast to all publishers and subscribers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WorkloadPhase {
-    /// Publishers publish; subscribers come and go.
+    /// Publishers publish, while subscribers connect and disconnect.
     Publishing,
     /// Publishers wait for their last acknowledgements.
     AwaitingAcks,
-    /// All subscribers are there and receive what is left.
+    /// All subscribers are online and receive the remaining messages.
     Draining,
+    /// All clients disconnect.
     Done,
 }

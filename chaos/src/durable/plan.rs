@@ -1,10 +1,10 @@
-//! Who publishes what and who is to receive it. Pure: the same numbers give the same plan.
+//! Assigns topics to publishers and filters to subscribers. The assignment is deterministic.
 
 use std::fmt;
 
 use crate::mqtt::wire::MqttVersion;
 
-/// What is in order: the messages of one publisher to one topic at one QoS, numbered from 0.
+/// Identifies an ordered stream: the messages of one publisher to one topic at one QoS, numbered from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId {
     pub publisher: u16,
@@ -18,11 +18,12 @@ impl fmt::Display for StreamId {
     }
 }
 
-/// A message says in its payload which it is.
+/// Returns the payload that identifies message `number` of `stream`.
 pub fn encode_payload(stream: StreamId, number: u32) -> Vec<u8> {
     format!("{}.{}.{}.{number}", stream.publisher, stream.topic, stream.qos).into_bytes()
 }
 
+/// Parses a payload from [`encode_payload`] into its stream and message number.
 pub fn parse_payload(payload: &[u8]) -> Option<(StreamId, u32)> {
     let mut parts = std::str::from_utf8(payload).ok()?.split('.');
     let publisher = parts.next()?.parse().ok()?;
@@ -32,7 +33,8 @@ pub fn parse_payload(payload: &[u8]) -> Option<(StreamId, u32)> {
     parts.next().is_none().then_some((StreamId { publisher, topic, qos }, number))
 }
 
-/// What one subscriber subscribes to; one filter each, as a broker may deliver a message once per matching filter.
+/// The streams that one subscriber receives. Each subscriber has a single filter, because a broker may deliver a
+/// message once per matching filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamFilter {
     All,
@@ -40,6 +42,7 @@ pub enum StreamFilter {
     Topic(u16),
     /// Every topic of one publisher.
     Publisher(u16),
+    /// One topic (second field) of one publisher (first field).
     Exact(u16, u16),
 }
 
@@ -54,24 +57,26 @@ impl StreamFilter {
     }
 }
 
-/// When a subscriber is there while faults are injected; in the end all are.
+/// When a subscriber is online while faults are injected. All are online for the final drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnlinePattern {
-    /// But for its own and its nodes' breaks.
+    /// Online except while it reconnects.
     Always,
     Never,
-    /// For short visits.
+    /// Online for short periods.
     Intermittent,
 }
 
-/// One in this many of the subscribers that are away comes by in between.
+/// One in this many offline subscribers connects intermittently.
 const INTERMITTENT_RATIO: usize = 8;
 
+/// The numbers of publishers, topics and subscribers, from which every client's role is derived.
 #[derive(Debug, Clone)]
 pub struct StreamPlan {
-    /// What topics and client ids begin with, so that runs against the same broker do not meet.
+    /// The prefix of all topics and client ids, which separates runs against the same broker.
     pub root: String,
     pub publishers: u16,
+    /// The number of topics per publisher.
     pub topics: u16,
     pub subscribers: usize,
 }
@@ -81,9 +86,11 @@ impl StreamPlan {
         format!("{}/{publisher}/{topic}", self.root)
     }
 
-    /// Subscribers come in pairs with the same filter, one that is there and one that is away. Of 50 pairs one hears all,
-    /// four a topic of every publisher, six a publisher, the others an exact topic: about nine subscribers per message
-    /// when there are 200 of them, 8 publishers and 8 topics.
+    /// Returns the filter of a subscriber.
+    ///
+    /// Subscribers form pairs with the same filter, one online and one offline. Of 50 pairs, one matches all streams,
+    /// four a topic of every publisher, six a publisher, and the others an exact topic. With 200 subscribers, 8
+    /// publishers and 8 topics, a message has about nine subscribers.
     pub fn filter(&self, subscriber: usize) -> StreamFilter {
         let round = subscriber / 2 / 50;
         let kind = subscriber / 2 % 50;
@@ -94,11 +101,15 @@ impl StreamPlan {
             5..=10 => StreamFilter::Publisher(wrap(self.publishers, 6 * round + kind - 5)),
             _ => {
                 let index = 39 * round + kind - 11;
-                StreamFilter::Exact(wrap(self.publishers, index), wrap(self.topics, index / usize::from(self.publishers)))
+                StreamFilter::Exact(
+                    wrap(self.publishers, index),
+                    wrap(self.topics, index / usize::from(self.publishers)),
+                )
             }
         }
     }
 
+    /// Returns a subscriber's filter as an MQTT topic filter.
     pub fn filter_text(&self, subscriber: usize) -> String {
         match self.filter(subscriber) {
             StreamFilter::All => format!("{}/#", self.root),
@@ -116,10 +127,14 @@ impl StreamPlan {
         }
     }
 
-    /// Half of the clients of each kind speak 5.0.
+    /// Returns a subscriber's MQTT version. Half of the subscribers of each kind use 5.0.
     pub fn version(&self, subscriber: usize) -> MqttVersion {
         let pair = subscriber / 2;
-        if (pair + pair / 50 + pair / INTERMITTENT_RATIO).is_multiple_of(2) { MqttVersion::V5 } else { MqttVersion::V311 }
+        if (pair + pair / 50 + pair / INTERMITTENT_RATIO).is_multiple_of(2) {
+            MqttVersion::V5
+        } else {
+            MqttVersion::V311
+        }
     }
 }
 
@@ -146,7 +161,9 @@ mod tests {
         let plan = plan();
         let mut copies = 0;
         for stream in streams(&plan) {
-            let online = matching(&plan, stream).filter(|&subscriber| plan.online_pattern(subscriber) == OnlinePattern::Always).count();
+            let online = matching(&plan, stream)
+                .filter(|&subscriber| plan.online_pattern(subscriber) == OnlinePattern::Always)
+                .count();
             let offline = matching(&plan, stream).count() - online;
             assert!(online >= 2 && offline == online, "{stream}: {online} there, {offline} away");
             copies += online + offline;
@@ -173,7 +190,9 @@ mod tests {
         let plan = plan();
         for online_pattern in [OnlinePattern::Always, OnlinePattern::Never, OnlinePattern::Intermittent] {
             for version in [MqttVersion::V311, MqttVersion::V5] {
-                let some = |subscriber: &usize| plan.online_pattern(*subscriber) == online_pattern && plan.version(*subscriber) == version;
+                let some = |subscriber: &usize| {
+                    plan.online_pattern(*subscriber) == online_pattern && plan.version(*subscriber) == version
+                };
                 assert!((0..plan.subscribers).filter(some).count() >= 5, "{online_pattern:?} {version:?}");
             }
         }

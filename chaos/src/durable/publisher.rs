@@ -1,4 +1,5 @@
-//! One publisher with a persistent session: publishes at a bounded rate, in bursts, and sees every message through.
+//! A publisher with a persistent session. It publishes in bursts at a limited rate, and resends until every message is
+//! acknowledged.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,21 +10,22 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
 
 use crate::durable::dial::{DialedConnection, SessionDialer, SessionStatus};
-use crate::durable::publisher_session::{AckOutcome, InFlightMessage, PublisherSession};
 use crate::durable::phase::WorkloadPhase;
-use crate::durable::plan::{StreamPlan, StreamId, encode_payload};
+use crate::durable::plan::{StreamId, StreamPlan, encode_payload};
+use crate::durable::publisher_session::{AckOutcome, InFlightMessage, PublisherSession};
 use crate::durable::stats::WorkloadStats;
-use crate::mqtt::link::{MqttConnection, ConnectionError, PING_INTERVAL};
-use crate::mqtt::wire::{self, InboundPacket, PublishPacket, AckReply};
+use crate::mqtt::link::{ConnectionError, MqttConnection, PING_INTERVAL};
+use crate::mqtt::wire::{self, AckReply, InboundPacket, PublishPacket};
 
-/// Messages that are sent at once: order matters among those that are on their way together.
+/// Messages are sent in bursts, because ordering bugs only show among messages that are in flight together.
 const BURST_SIZE: std::ops::RangeInclusive<usize> = 1..=7;
 const MEAN_BURST_SIZE: f64 = 4.0;
-/// Milliseconds until a publisher breaks its own connection.
+/// The range of the time after which a publisher drops its own connection.
 const CONNECTION_LIFETIME_MS: std::ops::Range<u64> = 500..12_000;
-/// For the last acknowledgements, once all nodes are there again.
+/// How long to wait for the last acknowledgements once all faults are healed.
 const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The task that publishes the streams of one publisher.
 pub struct StreamPublisher {
     pub number: u16,
     pub plan: Arc<StreamPlan>,
@@ -34,12 +36,12 @@ pub struct StreamPublisher {
     pub rng: SmallRng,
     /// Messages per second.
     pub rate: f64,
-    /// Messages in flight, at most.
     pub max_in_flight: usize,
 }
 
 impl StreamPublisher {
-    /// Publishes until told to finish, then waits for what is still open; what is left in the outbox was not answered.
+    /// Publishes until the phase changes, then waits for the outstanding acknowledgements. Messages still in flight in
+    /// the returned session were never acknowledged.
     pub async fn run(mut self) -> PublisherSession {
         let mut finish = self.phase.clone();
         let deadline = async move {
@@ -77,8 +79,12 @@ impl StreamPublisher {
         }
     }
 
-    /// Sends again what the last connection left open, in its order.
-    async fn resend_in_flight(&mut self, link: &mut MqttConnection, session: SessionStatus) -> Result<(), ConnectionError> {
+    /// Resends the in-flight messages of the previous connection, in their original order.
+    async fn resend_in_flight(
+        &mut self,
+        link: &mut MqttConnection,
+        session: SessionStatus,
+    ) -> Result<(), ConnectionError> {
         for in_flight in self.state.in_flight() {
             if in_flight.released {
                 wire::reply(link.output(), AckReply::PubRel(in_flight.packet_id));
@@ -89,7 +95,7 @@ impl StreamPublisher {
         link.flush().await
     }
 
-    /// Works on one connection until it is over; `Ok` when it was ended from here.
+    /// Publishes on one connection until it ends. Returns `Ok` if the publisher ended it on purpose.
     async fn serve(&mut self, link: &mut MqttConnection) -> Result<(), ConnectionError> {
         let period = Duration::from_secs_f64(MEAN_BURST_SIZE / self.rate);
         let mut bursts = interval_at(Instant::now() + period, period);
@@ -113,7 +119,7 @@ impl StreamPublisher {
                     self.publish_burst(link);
                     link.flush().await?;
                     if Instant::now() > drop_at {
-                        // It vanishes with messages on their way, whose answers it will not see.
+                        // Drop the connection with messages in flight, so that their acknowledgements are lost.
                         return Ok(());
                     }
                 }
@@ -123,7 +129,7 @@ impl StreamPublisher {
         }
     }
 
-    /// Mostly on one topic, at either QoS, as far as the window allows.
+    /// Publishes a burst, mostly to one topic and at QoS 1 or 2, as far as the in-flight limit allows.
     fn publish_burst(&mut self, link: &mut MqttConnection) {
         let favourite = self.rng.random_range(0..self.plan.topics);
         for _ in 0..self.rng.random_range(BURST_SIZE) {

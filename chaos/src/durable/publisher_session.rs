@@ -1,44 +1,46 @@
-//! The session state of one publisher: what it has sent and not yet seen through [MQTT-4.4.0-1]. Pure.
+//! The client-side session state of one publisher: its unacknowledged messages [MQTT-4.4.0-1]. It does no I/O.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::durable::check::SentMessages;
 use crate::durable::plan::StreamId;
-use crate::mqtt::wire::{AckPacket, MIN_FAILURE_CODE, InboundPacket};
+use crate::mqtt::wire::{AckPacket, InboundPacket, MIN_FAILURE_CODE};
 
-/// A message on its way.
+/// A published message whose acknowledgement flow is not complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InFlightMessage {
     pub packet_id: u16,
     pub stream: StreamId,
     pub number: u32,
-    /// PUBREC has come: from now on PUBREL is sent, never the message.
+    /// Set by the PUBREC. From then on, the PUBREL is retransmitted instead of the message.
     pub released: bool,
     sent_at: Instant,
 }
 
-/// What became of a message.
+/// The effect of an acknowledgement packet on its message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AckOutcome {
-    /// By PUBACK: owed from now on, and done.
+    /// A successful PUBACK: the message must be delivered, and its flow is complete.
     Acknowledged,
-    /// By PUBREC: owed from now on, PUBREL is to follow.
+    /// A successful PUBREC: the message must be delivered, and a PUBREL has to be sent.
     Received,
-    /// By PUBCOMP.
+    /// A PUBCOMP.
     Completed,
+    /// A PUBACK or PUBREC with a failure code: the message need not be delivered.
     Rejected,
 }
 
+/// A publisher's in-flight messages and the record of all messages that it has sent.
 #[derive(Debug)]
 pub struct PublisherSession {
-    /// What the times of acknowledgements count from.
+    /// The origin of the acknowledgement times in `sent`.
     started: Instant,
     /// In the order they were first sent.
     in_flight: VecDeque<InFlightMessage>,
     last_id: u16,
     pub sent: SentMessages,
-    /// When each acknowledgement came, and how long it had taken.
+    /// The arrival time and latency of each PUBACK and PUBREC.
     pub ack_latencies: Vec<(Instant, Duration)>,
 }
 
@@ -49,12 +51,13 @@ impl PublisherSession {
         Self { started, in_flight, last_id: 0, sent, ack_latencies: Vec::new() }
     }
 
-    /// A new message, which counts as sent from now on.
+    /// Assigns the next number of `stream` and a packet id to a new message, and records it as sent.
     pub fn start_message(&mut self, stream: StreamId, now: Instant) -> InFlightMessage {
         let published = self.sent.0.entry(stream).or_default();
         let number = published.len() as u32;
         published.push(None);
-        let message = InFlightMessage { packet_id: self.next_packet_id(), stream, number, released: false, sent_at: now };
+        let message =
+            InFlightMessage { packet_id: self.next_packet_id(), stream, number, released: false, sent_at: now };
         self.in_flight.push_back(message);
         message
     }
@@ -69,8 +72,10 @@ impl PublisherSession {
         }
     }
 
+    /// Applies a PUBACK, PUBREC or PUBCOMP to its message.
+    ///
     /// # Errors
-    /// The packet answers nothing that was asked.
+    /// Fails if no in-flight message expects this packet.
     pub fn handle_ack(&mut self, packet: &InboundPacket, now: Instant) -> Result<AckOutcome, String> {
         match packet {
             InboundPacket::PubAck(ack) => {
@@ -90,7 +95,7 @@ impl PublisherSession {
                     Ok(AckOutcome::Rejected)
                 }
             }
-            // A failure here says that the broker had completed it before.
+            // A failure code here means that the broker had already completed the message.
             InboundPacket::PubComp(ack) => {
                 let index = self.find_in_flight(ack, packet, |message| message.released)?;
                 self.in_flight.remove(index);
@@ -100,7 +105,12 @@ impl PublisherSession {
         }
     }
 
-    fn find_in_flight(&self, ack: &AckPacket, packet: &InboundPacket, expects_ack: impl Fn(&InFlightMessage) -> bool) -> Result<usize, String> {
+    fn find_in_flight(
+        &self,
+        ack: &AckPacket,
+        packet: &InboundPacket,
+        expects_ack: impl Fn(&InFlightMessage) -> bool,
+    ) -> Result<usize, String> {
         let is_match = |message: &InFlightMessage| message.packet_id == ack.packet_id && expects_ack(message);
         self.in_flight.iter().position(is_match).ok_or_else(|| format!("{packet:?}, for which nothing waits"))
     }
@@ -116,7 +126,7 @@ impl PublisherSession {
         }
     }
 
-    /// What a new connection has to send again, in this order: [MQTT-4.6.0-1].
+    /// Returns the messages that a new connection must resend, in the required order [MQTT-4.6.0-1].
     pub fn in_flight(&self) -> impl Iterator<Item = &InFlightMessage> {
         self.in_flight.iter()
     }
@@ -129,7 +139,7 @@ impl PublisherSession {
         self.in_flight.is_empty()
     }
 
-    /// The broker has no session any more: nothing is left to release there.
+    /// Drops the messages that only await a PUBCOMP, because the broker has lost the session.
     pub fn discard_released(&mut self) {
         self.in_flight.retain(|message| !message.released);
     }
@@ -159,7 +169,10 @@ mod tests {
         let later = now + Duration::from_secs(3);
         assert_eq!(session.handle_ack(&InboundPacket::PubRec(ack(two.packet_id, 0)), later), Ok(AckOutcome::Received));
         assert_eq!((&session.sent.0[&QOS_1], &session.sent.0[&QOS_2]), (&vec![None], &vec![Some(later - now)]));
-        assert_eq!(session.handle_ack(&InboundPacket::PubAck(ack(one.packet_id, 0x10)), now), Ok(AckOutcome::Acknowledged));
+        assert_eq!(
+            session.handle_ack(&InboundPacket::PubAck(ack(one.packet_id, 0x10)), now),
+            Ok(AckOutcome::Acknowledged)
+        );
         assert_eq!(session.sent.0[&QOS_1], [Some(Duration::ZERO)]);
         assert_eq!(session.handle_ack(&InboundPacket::PubComp(ack(two.packet_id, 0)), now), Ok(AckOutcome::Completed));
         assert!(session.is_empty());

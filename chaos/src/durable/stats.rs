@@ -1,12 +1,13 @@
-//! What all clients count while they work, and what they find broken at once.
+//! Progress counters and findings that all clients of the workload share.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// How many findings are told in words; all are counted.
+/// How many findings are printed and kept. All of them are counted.
 const MAX_FINDINGS: u64 = 20;
 
+/// The number of acknowledged messages, and the violations that clients detected on their own.
 #[derive(Debug, Default)]
 pub struct WorkloadStats {
     pub acknowledged: AtomicU64,
@@ -19,7 +20,7 @@ impl WorkloadStats {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A promise that one client saw broken; the run goes on to find the others.
+    /// Prints and records a violation that a client observed. The run continues, so that it can find others.
     pub fn record_finding(&self, finding: &str) {
         if self.finding_count.fetch_add(1, Ordering::Relaxed) < MAX_FINDINGS {
             eprintln!("chaos: {finding}");
@@ -27,7 +28,7 @@ impl WorkloadStats {
         }
     }
 
-    /// The findings that were told.
+    /// Returns the findings that were kept.
     pub fn findings(&self) -> Vec<String> {
         self.findings.lock().clone()
     }

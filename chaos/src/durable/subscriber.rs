@@ -1,4 +1,5 @@
-//! One subscriber with a persistent session: connects again whenever its connection ends, records what comes, answers.
+//! A subscriber with a persistent session. It reconnects whenever its connection ends, and records and acknowledges
+//! every message.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,41 +11,42 @@ use tokio::sync::watch;
 use tokio::time::{Instant, interval, sleep_until};
 
 use crate::durable::dial::{SessionDialer, SessionStatus};
-use crate::durable::subscriber_session::SubscriberSession;
 use crate::durable::phase::WorkloadPhase;
-use crate::durable::plan::{StreamPlan, OnlinePattern};
+use crate::durable::plan::{OnlinePattern, StreamPlan};
 use crate::durable::stats::WorkloadStats;
-use crate::mqtt::link::{MqttConnection, ConnectionError, PING_INTERVAL};
-use crate::mqtt::wire::{self, InboundPacket, AckReply};
+use crate::durable::subscriber_session::SubscriberSession;
+use crate::mqtt::link::{ConnectionError, MqttConnection, PING_INTERVAL};
+use crate::mqtt::wire::{self, AckReply, InboundPacket};
 
-/// Milliseconds that a subscriber that is there keeps one connection.
+/// The range of the time for which an always-online subscriber keeps one connection.
 const CONNECTION_LIFETIME_MS: std::ops::Range<u64> = 1_000..25_000;
-/// Milliseconds that a visitor stays, and stays away.
+/// The ranges of the times for which an intermittent subscriber is online and offline.
 const INTERMITTENT_ONLINE_MS: std::ops::Range<u64> = 100..3_000;
 const INTERMITTENT_OFFLINE_MS: std::ops::Range<u64> = 1_000..12_000;
-/// How long a connection that is due waits for a last message, to break right behind it.
+/// How long a connection that is due to end waits for one more message, so that it can be dropped right after it.
 const LAST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than any run.
 const NO_TIME_LIMIT: Duration = Duration::from_secs(1 << 30);
 
+/// The task that receives the streams for one subscriber.
 pub struct StreamSubscriber {
     pub number: usize,
     pub plan: Arc<StreamPlan>,
     pub dialer: SessionDialer,
-    /// Shared with who judges.
+    /// Shared with the workload, which audits it during the drain.
     pub state: Arc<Mutex<SubscriberSession>>,
     pub phase: watch::Receiver<WorkloadPhase>,
     pub stats: Arc<WorkloadStats>,
     pub rng: SmallRng,
-    /// Open from its introduction on, if it is to be there.
+    /// The connection that is carried over from [`Self::create_session`] or from the previous phase.
     pub link: Option<MqttConnection>,
 }
 
 impl StreamSubscriber {
-    /// Begins the session: connects, subscribes, and leaves again unless it is to be there.
+    /// Connects and subscribes. The connection stays open only if this subscriber is always online.
     ///
     /// # Errors
-    /// The subscription was refused, or granted at a lower QoS.
+    /// Fails if the subscription is rejected or granted at a lower QoS.
     pub async fn create_session(&mut self) -> Result<(), String> {
         loop {
             let mut link = self.connect().await;
@@ -62,7 +64,7 @@ impl StreamSubscriber {
         }
     }
 
-    /// Waits for the SUBACK, before which messages may come.
+    /// Subscribes and returns the codes of the SUBACK. Messages may arrive before it.
     async fn subscribe(&mut self, link: &mut MqttConnection) -> Result<Vec<u8>, ConnectionError> {
         let version = link.version();
         let filter = self.plan.filter_text(self.number);
@@ -76,6 +78,7 @@ impl StreamSubscriber {
         }
     }
 
+    /// Connects to the session, and subscribes again if the broker has lost it.
     async fn connect(&mut self) -> MqttConnection {
         loop {
             let mut dialed = self.dialer.dial().await;
@@ -90,7 +93,7 @@ impl StreamSubscriber {
         }
     }
 
-    /// Comes and goes until the run is over.
+    /// Connects and disconnects according to the subscriber's pattern until the workload is done.
     pub async fn run(mut self) {
         let pattern = self.plan.online_pattern(self.number);
         loop {
@@ -98,10 +101,13 @@ impl StreamSubscriber {
             let (online_time, offline_time) = match (phase, pattern) {
                 (WorkloadPhase::Done, _) => break,
                 (WorkloadPhase::Draining, _) => (None, None),
-                (WorkloadPhase::Publishing | WorkloadPhase::AwaitingAcks, OnlinePattern::Always) => (Some(self.random_duration(CONNECTION_LIFETIME_MS)), None),
-                (WorkloadPhase::Publishing | WorkloadPhase::AwaitingAcks, OnlinePattern::Intermittent) => {
-                    (Some(self.random_duration(INTERMITTENT_ONLINE_MS)), Some(self.random_duration(INTERMITTENT_OFFLINE_MS)))
+                (WorkloadPhase::Publishing | WorkloadPhase::AwaitingAcks, OnlinePattern::Always) => {
+                    (Some(self.random_duration(CONNECTION_LIFETIME_MS)), None)
                 }
+                (WorkloadPhase::Publishing | WorkloadPhase::AwaitingAcks, OnlinePattern::Intermittent) => (
+                    Some(self.random_duration(INTERMITTENT_ONLINE_MS)),
+                    Some(self.random_duration(INTERMITTENT_OFFLINE_MS)),
+                ),
                 (WorkloadPhase::Publishing | WorkloadPhase::AwaitingAcks, OnlinePattern::Never) => {
                     self.wait_for_phase_change(NO_TIME_LIMIT).await;
                     continue;
@@ -124,13 +130,13 @@ impl StreamSubscriber {
         Duration::from_millis(self.rng.random_range(range))
     }
 
-    /// Until the phase changes, at most so long.
+    /// Waits until the phase changes or `timeout` passes.
     async fn wait_for_phase_change(&mut self, timeout: Duration) {
         // Either end of the wait is fine; the sender outlives all subscribers.
         let _ = tokio::time::timeout(timeout, self.phase.changed()).await;
     }
 
-    /// One connection, from its CONNACK to its end, or until the phase changes: then it stays open for the next.
+    /// Receives on one connection until it ends. If the phase changes first, the connection is kept for the next call.
     async fn run_connection(&mut self, online_time: Duration) -> Result<(), ConnectionError> {
         let mut phase_changes = self.phase.clone();
         let link = match self.link.take() {
@@ -155,7 +161,7 @@ impl StreamSubscriber {
                         next = link.try_receive()?;
                     }
                     if Instant::now() > drop_at {
-                        // It vanishes between recording and answering, where a delivery is most in doubt.
+                        // Drop the connection between recording and acknowledging, where a delivery is most in doubt.
                         return Ok(());
                     }
                     link.flush().await?;
@@ -173,7 +179,7 @@ impl StreamSubscriber {
         }
     }
 
-    /// Records what came and writes the answer, which the next flush sends.
+    /// Records a packet and buffers its acknowledgement, which the next flush sends.
     fn handle_packet(&mut self, link: &mut MqttConnection, packet: &InboundPacket) -> Result<(), ConnectionError> {
         let reply = match packet {
             InboundPacket::Publish(publish) => {

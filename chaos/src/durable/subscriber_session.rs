@@ -1,29 +1,34 @@
-//! The session state of one subscriber, kept across its connections, and what it has received. Pure.
+//! The client-side session state of one subscriber, which outlives its connections. It does no I/O.
 
 use std::collections::BTreeMap;
 
 use crate::durable::check::ReceivedMessages;
-use crate::durable::plan::{StreamPlan, StreamId, parse_payload};
-use crate::mqtt::wire::{PublishPacket, AckReply};
+use crate::durable::plan::{StreamId, StreamPlan, parse_payload};
+use crate::mqtt::wire::{AckReply, PublishPacket};
 
+/// A subscriber's QoS 2 state and the record of all messages that it has received.
 #[derive(Debug, Default)]
 pub struct SubscriberSession {
-    /// QoS 2 messages recorded and not yet released, by packet id: one that comes again under its id is the same one.
+    /// QoS 2 messages that are recorded but not yet released, by packet id. A PUBLISH that repeats such an id is a
+    /// retransmission.
     awaiting_pubrel: BTreeMap<u16, (StreamId, u32)>,
     pub received: ReceivedMessages,
 }
 
 impl SubscriberSession {
-    /// Records a message, and tells what to answer once that is done.
+    /// Records a message, and returns the acknowledgement to send.
     ///
     /// # Errors
-    /// No message that the workload sends, so that nobody can say what was delivered.
+    /// Fails if the workload cannot have sent this message, or if its packet id is still in use.
     pub fn handle_publish(&mut self, plan: &StreamPlan, handle_publish: &PublishPacket) -> Result<AckReply, String> {
         let Some((stream, number)) = parse_payload(&handle_publish.payload) else {
             return Err(format!("a message that nobody sent: {handle_publish:02x?}"));
         };
         if handle_publish.qos != stream.qos || handle_publish.topic != plan.topic(stream.publisher, stream.topic) {
-            return Err(format!("number {number} of {stream} at QoS {} on {}", handle_publish.qos, handle_publish.topic));
+            return Err(format!(
+                "number {number} of {stream} at QoS {} on {}",
+                handle_publish.qos, handle_publish.topic
+            ));
         }
         if handle_publish.qos == 1 {
             self.record(stream, number);
@@ -46,13 +51,13 @@ impl SubscriberSession {
         self.received.0.entry(stream).or_default().push(number);
     }
 
-    /// PUBREL. One for an id that is not held was answered before, on a connection that broke.
+    /// Releases a packet id and returns the PUBCOMP. An unknown id was already completed on a connection that broke.
     pub fn handle_pubrel(&mut self, packet_id: u16) -> AckReply {
         self.awaiting_pubrel.remove(&packet_id);
         AckReply::PubComp(packet_id)
     }
 
-    /// The broker has begun a new session: its packet ids mean other messages.
+    /// Forgets all unreleased packet ids, because the broker has started a new session and will reuse them.
     pub fn reset_packet_ids(&mut self) {
         self.awaiting_pubrel.clear();
     }

@@ -11,26 +11,29 @@ use tokio::task::JoinSet;
 
 use crate::durable::check::{DeliveryAudit, SentMessages};
 use crate::durable::dial::SessionDialer;
-use crate::durable::subscriber_session::SubscriberSession;
-use crate::durable::publisher_session::PublisherSession;
 use crate::durable::phase::WorkloadPhase;
 use crate::durable::plan::StreamPlan;
 use crate::durable::publisher::StreamPublisher;
-use crate::durable::subscriber::StreamSubscriber;
+use crate::durable::publisher_session::PublisherSession;
 use crate::durable::stats::WorkloadStats;
-use crate::history::{OperationKind, OperationRecord, DurableHistory, RunRecorder};
+use crate::durable::subscriber::StreamSubscriber;
+use crate::durable::subscriber_session::SubscriberSession;
+use crate::history::{DurableHistory, OperationKind, OperationRecord, RunRecorder};
 use crate::mqtt::wire::MqttVersion;
 
-/// Until every subscriber has its SUBACK.
+/// How long all subscribers together may take to get their SUBACKs.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long nothing new has come before what is missing counts as lost, at least.
+/// Missing messages count as lost once none of them has arrived for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// For the whole drain, or as long as the faults lasted if that is longer.
+/// The timeout of the final drain. If the workload ran for longer, its run time is used instead.
 const MIN_DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long nothing has come at all before the run is over: a late duplicate is still seen.
+/// The drain only ends after this long without any delivery, so that late duplicates are detected.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The publishers and subscribers with persistent sessions of one run.
+///
+/// Call [`Self::subscribe_all`], [`Self::start`] and [`Self::finish`] in this order.
 pub struct DurableWorkload {
     plan: Arc<StreamPlan>,
     ports: Arc<[u16]>,
@@ -44,6 +47,7 @@ pub struct DurableWorkload {
 }
 
 impl DurableWorkload {
+    /// Creates the subscribers of `plan` without connecting them.
     pub fn new(plan: StreamPlan, ports: Arc<[u16]>, rng: &mut SmallRng) -> Self {
         let plan = Arc::new(plan);
         let stats = Arc::new(WorkloadStats::default());
@@ -81,10 +85,10 @@ impl DurableWorkload {
         &self.stats
     }
 
-    /// Every subscriber begins its session and subscribes.
+    /// Creates every subscriber's session and subscription.
     ///
     /// # Errors
-    /// One could not.
+    /// Fails if a subscription is rejected or takes too long.
     pub async fn subscribe_all(&mut self) -> Result<(), String> {
         let mut tasks = JoinSet::new();
         for mut subscriber in self.subscribers.drain(..) {
@@ -100,7 +104,8 @@ impl DurableWorkload {
         tokio::time::timeout(SUBSCRIBE_TIMEOUT, all).await.unwrap_or_else(timed_out)
     }
 
-    /// Lets subscribers come and go, and publishers publish.
+    /// Starts the subscribers, and publishers that send `rate` messages per second in total, each with at most `window`
+    /// in flight.
     pub fn start(&mut self, rate: f64, max_in_flight: usize, rng: &mut SmallRng) {
         self.started = Instant::now();
         for subscriber in self.subscribers.drain(..) {
@@ -139,7 +144,11 @@ impl DurableWorkload {
             unacknowledged += outbox.len();
             sent.0.extend(outbox.sent.0);
             for (at, latency) in outbox.ack_latencies {
-                operations.push(OperationRecord { kind: OperationKind::Queue, ended_at: recorder.to_run_time(at), latency: Some(latency) });
+                operations.push(OperationRecord {
+                    kind: OperationKind::Queue,
+                    ended_at: recorder.to_run_time(at),
+                    latency: Some(latency),
+                });
             }
         }
         eprintln!("chaos: all publishers are done, all subscribers come");
@@ -150,7 +159,13 @@ impl DurableWorkload {
             result.map_err(|error| error.to_string())?;
         }
         let received = self.inboxes.iter().map(|inbox| std::mem::take(&mut inbox.lock().received)).collect();
-        let durable = DurableHistory { started_at: recorder.to_run_time(self.started), plan: (*self.plan).clone(), sent, received, unacknowledged };
+        let durable = DurableHistory {
+            started_at: recorder.to_run_time(self.started),
+            plan: (*self.plan).clone(),
+            sent,
+            received,
+            unacknowledged,
+        };
         recorder.update(|history| {
             history.durable = Some(durable);
             history.operations.extend(operations);
@@ -159,7 +174,8 @@ impl DurableWorkload {
         Ok(())
     }
 
-    /// Waits until nothing is owed any more, or nothing new has come for too long; then until nothing comes at all.
+    /// Waits until all acknowledged messages have arrived and deliveries have stopped, or until progress stalls or
+    /// `timeout` passes.
     async fn drain(&self, sent: &SentMessages, timeout: Duration) {
         let started = Instant::now();
         let mut missing = u64::MAX;

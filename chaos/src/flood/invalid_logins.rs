@@ -1,4 +1,4 @@
-//! The flood: connections that show a wrong password of a user that there is.
+//! Generates the flood: connections that log in as an existing user with a wrong password.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -10,25 +10,28 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use crate::flood::valid_logins::KNOWN_USERNAME;
 use crate::load::recorded::clean_connect;
-use crate::mqtt::link::{MqttConnection, ConnectionError};
+use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{ConnectPacket, Login, MqttVersion};
 use crate::sockets;
 
-/// Where all of it comes from.
+/// The loopback address from which all invalid logins come.
 pub const FLOOD_SOURCE_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
-/// Attempts under way at once.
+/// Each of these clients has one attempt in progress at a time.
 const FLOOD_CLIENT_COUNT: u32 = 250;
 
+/// How the broker responded to the invalid logins.
 #[derive(Debug, Default)]
 pub struct FloodCounts {
     pub refused: u64,
     pub accepted: u64,
-    /// Those that broke before their answer.
+    /// Attempts whose connection failed before a CONNACK.
     pub unknown: u64,
 }
 
+/// Sends `rate` invalid logins per second for `duration`, spread over the nodes.
+///
 /// # Errors
-/// An attacker panicked.
+/// Fails if a client task panics.
 pub async fn flood(ports: Arc<[u16]>, rate: u32, duration: Duration) -> Result<FloodCounts, String> {
     let started = Instant::now();
     let period = Duration::from_secs(1) * FLOOD_CLIENT_COUNT / rate;
@@ -47,7 +50,9 @@ pub async fn flood(ports: Arc<[u16]>, rate: u32, duration: Duration) -> Result<F
                 match log_in(*port, attacker).await {
                     Ok(()) => counts.accepted += 1,
                     Err(ConnectionError::Refused(_)) => counts.refused += 1,
-                    Err(ConnectionError::Closed(_) | ConnectionError::Disconnected(_) | ConnectionError::Malformed(_)) => counts.unknown += 1,
+                    Err(
+                        ConnectionError::Closed(_) | ConnectionError::Disconnected(_) | ConnectionError::Malformed(_),
+                    ) => counts.unknown += 1,
                 }
             }
             counts
@@ -71,7 +76,7 @@ async fn log_in(port: u16, attacker: u32) -> Result<(), ConnectionError> {
 
 async fn dial(port: u16) -> std::io::Result<TcpStream> {
     let socket = sockets::bind_to(FLOOD_SOURCE_ADDRESS)?;
-    // Else the address is out of ports within seconds, each waiting for late packets.
+    // Without this, sockets in TIME_WAIT would use up the address's ports within seconds.
     socket.set_zero_linger()?;
     let stream = socket.connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await?;
     stream.set_nodelay(true)?;

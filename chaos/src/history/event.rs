@@ -1,9 +1,10 @@
-//! One lifecycle event as the broker tells it.
+//! Lifecycle events, parsed from the broker's JSON.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde_json::Value;
 
+/// The type of a client lifecycle event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoggedEventKind {
     Connected,
@@ -12,6 +13,7 @@ pub enum LoggedEventKind {
     Unsubscribed,
 }
 
+/// The fields of a lifecycle event that the checkers use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoggedEvent {
     pub seq: u64,
@@ -19,7 +21,7 @@ pub struct LoggedEvent {
     pub client: String,
     /// 0 for a connection that was refused.
     pub epoch: u64,
-    /// Why a connection ended.
+    /// The disconnect reason, or empty for other events.
     pub reason: String,
     /// The client's address.
     pub peer: String,
@@ -28,8 +30,10 @@ pub struct LoggedEvent {
 }
 
 impl LoggedEvent {
+    /// Parses an event of the HTTP API.
+    ///
     /// # Errors
-    /// It lacks what every event of its kind has.
+    /// Fails if the event type is unknown, or `seq` or `epoch` is missing.
     pub fn from_json(value: &Value) -> Result<Self, String> {
         let text = |field: &str| value[field].as_str().unwrap_or_default().to_owned();
         let number = |field: &str| value[field].as_u64().ok_or_else(|| format!("{field} is no number in {value}"));
@@ -53,7 +57,7 @@ impl LoggedEvent {
     }
 }
 
-/// The same for the same event, whoever tells it.
+/// Hashes an event's JSON, so that the copies from different nodes and watchers can be compared.
 pub fn event_digest(value: &Value) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.to_string().hash(&mut hasher);

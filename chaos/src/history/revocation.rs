@@ -1,8 +1,8 @@
-//! What operators entered against clients, and whom that concerned.
+//! Records of access revocations and of the credentials that they may affect (P10).
 
-use crate::history::connection::{RunTime, ConnectionRecord};
+use crate::history::connection::{ConnectionRecord, RunTime};
 
-/// What one client showed of itself. It connects once, so its client id names the connection.
+/// The credentials that one client used. It connects only once, so its client id identifies the connection.
 #[derive(Debug, Clone)]
 pub struct ClientCredentials {
     pub client_id: String,
@@ -10,19 +10,20 @@ pub struct ClientCredentials {
     pub password: String,
 }
 
-/// Whom a change sends away, among those who name its user.
+/// Which of a user's connections a change must close.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RevokedAccess {
-    /// Who was there before it, and from then on who shows another password than this one; without one, any will do.
+    /// The password was changed or the user removed. This closes all existing connections, and refuses later ones that
+    /// use another password. With `None`, any password is accepted afterwards.
     Login { password: Option<String> },
-    /// Everybody.
+    /// The user may not connect at all.
     Connect,
-    /// Who has subscribed to something.
+    /// The user may not subscribe, which closes the connections that have a subscription.
     Subscriptions,
 }
 
 impl RevokedAccess {
-    /// The reason that the disconnected event gives.
+    /// Returns the reason that the disconnect event must give.
     pub fn reason(&self) -> &'static str {
         match self {
             Self::Login { .. } => "not_authenticated",
@@ -31,41 +32,44 @@ impl RevokedAccess {
     }
 }
 
-/// The change that took another one back.
+/// The change that undid a revocation.
 #[derive(Debug, Clone, Copy)]
 pub struct RevocationLift {
     pub requested_at: RunTime,
-    /// As in [`Revocation`].
+    /// `None` if the request failed or timed out, so that it may take effect at any time or never.
     pub acknowledged_at: Option<RunTime>,
 }
 
+/// One change that restricts a user's access.
 #[derive(Debug, Clone)]
 pub struct Revocation {
     pub username: String,
     pub revoked: RevokedAccess,
     pub requested_at: RunTime,
-    /// `None` where the answer was an error, or did not come: it may be carried out at any time, or never.
+    /// `None` if the request failed or timed out, so that it may take effect at any time or never.
     pub acknowledged_at: Option<RunTime>,
     pub lifted: Option<RevocationLift>,
 }
 
 impl Revocation {
-    /// Whether this connection has to end.
+    /// Returns whether this revocation requires `connection` to be closed.
     pub fn must_disconnect(&self, connection: &ConnectionRecord, credentials: &ClientCredentials) -> bool {
         match &self.revoked {
             RevokedAccess::Login { password } => {
-                connection.granted_at.is_some_and(|granted_at| granted_at < self.requested_at) || uses_other_password(password.as_ref(), credentials)
+                connection.granted_at.is_some_and(|granted_at| granted_at < self.requested_at)
+                    || uses_other_password(password.as_ref(), credentials)
             }
             RevokedAccess::Connect => true,
             RevokedAccess::Subscriptions => connection.subscribed.iter().any(|(_, granted)| *granted),
         }
     }
 
-    /// Whether this connection may end, or be refused.
+    /// Returns whether this revocation allows `connection` to be closed or refused.
     pub fn may_disconnect(&self, connection: &ConnectionRecord, credentials: &ClientCredentials) -> bool {
         match &self.revoked {
             RevokedAccess::Login { password } => {
-                self.acknowledged_at.is_none_or(|acknowledged_at| connection.requested_at <= acknowledged_at) || uses_other_password(password.as_ref(), credentials)
+                self.acknowledged_at.is_none_or(|acknowledged_at| connection.requested_at <= acknowledged_at)
+                    || uses_other_password(password.as_ref(), credentials)
             }
             RevokedAccess::Connect => true,
             RevokedAccess::Subscriptions => !connection.subscribed.is_empty(),

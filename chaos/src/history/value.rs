@@ -1,22 +1,23 @@
-//! Values that topics keep: who published what, and what others received and found of it.
+//! Records for the checks of write order (P11) and expiry (P12).
 
 use std::time::Duration;
 
 use crate::history::connection::RunTime;
 
-/// A value that a client published with RETAIN, or left as its will.
+/// A value that a client published with RETAIN, or registered as its retained will.
 #[derive(Debug, Clone)]
 pub struct RetainedValue {
     pub topic: String,
-    /// No other value of this topic has the same.
+    /// The payload, which is unique within the topic.
     pub text: String,
-    /// Before that it cannot come.
+    /// The earliest time at which the value can be delivered.
     pub sent_at: RunTime,
-    /// From then on it can take no other value's place: it was acknowledged, or its client had its next CONNACK.
+    /// When the value was acknowledged, or its client got its next CONNACK. It must not overwrite a value that was sent
+    /// after that.
     pub settled_at: Option<RunTime>,
 }
 
-/// A value that came to the subscriber that stays at this node. They are written down in the order in which they came.
+/// A value that the observer on one node received.
 #[derive(Debug, Clone)]
 pub struct ValueArrival {
     pub node: usize,
@@ -25,57 +26,58 @@ pub struct ValueArrival {
     pub at: RunTime,
 }
 
-/// What the nodes had of one topic that nobody was writing to.
+/// A snapshot of one topic on all nodes, taken while nothing was written to it.
 #[derive(Debug, Clone)]
 pub struct ValueComparison {
     pub topic: String,
-    /// What has to be there. `None` where two clients wrote at the same time: whichever was the last.
+    /// The value that all nodes must have. `None` after concurrent writes, when any of them may be the last.
     pub expected: Option<String>,
-    /// When everything that was published had been acknowledged.
+    /// When all writes had been acknowledged.
     pub from: RunTime,
+    /// When the snapshot was complete.
     pub to: RunTime,
-    /// What a new subscriber got, for each node that answered.
+    /// The retained value that a new subscriber got, for each node that responded.
     pub retained: Vec<(usize, Option<String>)>,
-    /// What the subscriber that stays at each node received last.
+    /// The value that each node's observer received last.
     pub received: Vec<(usize, Option<String>)>,
 }
 
-/// A client with a will that said DISCONNECT, closed its socket at once, and connected again.
+/// A client with a will that sent DISCONNECT, closed its socket immediately, and reconnected.
 #[derive(Debug, Clone)]
 pub struct GracefulDisconnect {
     pub client_id: String,
     pub peer: String,
     pub node: usize,
     pub disconnected_at: RunTime,
-    /// Where it connected again.
+    /// The node to which the client reconnected.
     pub next_node: usize,
     /// When the next connection had its CONNACK.
     pub reconnected_at: RunTime,
     pub topic: String,
-    /// The text of the will, which nobody may ever see.
+    /// The will's payload, which must never be delivered.
     pub will: String,
-    /// The DISCONNECT asked for the end of the session, and yet the next connection was told that it was there.
+    /// Whether the next CONNACK reported a present session although the session should have ended with the DISCONNECT.
     pub session_survived: bool,
 }
 
-/// A session or a message that lives for some seconds, and whether it was there when its client came back.
+/// An observation of whether a session or message with a time to live still existed when its client returned.
 #[derive(Debug, Clone)]
 pub struct ExpiryProbe {
     pub description: String,
     pub ttl: Duration,
-    /// Its time began to run between these two.
+    /// The earliest and the latest time at which the time to live may have started.
     pub started_between: (RunTime, RunTime),
-    /// When its client asked for it, and had the answer.
+    /// When the client reconnected. The observation was made between this and `responded_at`.
     pub requested_at: RunTime,
     pub responded_at: RunTime,
     pub present: bool,
 }
 
-/// A change of the limits that was answered with an error which did not say that it is not decided yet.
+/// A limit change that was rejected definitively, and so must never take effect.
 #[derive(Debug, Clone)]
 pub struct RejectedLimitChange {
     pub node: usize,
     pub responded_at: RunTime,
-    /// The limit for each node that it asked for; no other change asks for the same.
+    /// The requested per-node connection limit, which is unique to this change.
     pub limit: u64,
 }

@@ -1,5 +1,7 @@
-//! For P11 and P12: an appliance as people have them at home. It says `online` on the topic on which its will says `offline`, and
-//! whatever ends its connection, it connects again at once, on any node.
+//! Simulates a home appliance, for P11 and P12.
+//!
+//! It retains `online` on the topic on which its will retains `offline`. However its connection ends, it reconnects
+//! immediately to a random node.
 
 use std::time::Duration;
 
@@ -7,28 +9,30 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
 
-use crate::history::{RunTime, GracefulDisconnect, ExpiryProbe};
+use crate::history::{ExpiryProbe, GracefulDisconnect, RunTime};
 use crate::load::LoadContext;
-use crate::load::value_writer::ValueWriter;
 use crate::load::comparison::compare_nodes;
-use crate::load::value_observer::VALUE_TOPIC_PREFIX;
 use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::load::value_observer::VALUE_TOPIC_PREFIX;
+use crate::load::value_writer::ValueWriter;
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::{ConnectPacket, MqttVersion, WillMessage};
 
-/// Seconds that a session outlives its connection.
+/// The range of the Session Expiry Interval.
 const SESSION_EXPIRY_SECS: std::ops::Range<u32> = 3..8;
-/// Seconds; the next connection comes sooner, or the will does.
+/// Short enough that either the next connection or the will may come first.
 const MAX_WILL_DELAY_SECS: u32 = 2;
-/// How long an older connection is watched: longer than a fence and a fault.
+/// How long a superseded connection is watched: longer than a fault and the fence that follows it.
 const SUPERSEDED_WATCH_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECTION_LIFETIME_MS: std::ops::Range<u64> = 0..500;
-/// A node that stood still may answer once before it closes its connections.
+/// A node that was paused may respond to one ping before it closes its connections, so a second one follows after this
+/// delay.
 const LIVENESS_RECHECK_DELAY: Duration = Duration::from_millis(500);
-/// To be there in the end: the crowd may have taken all connections for a moment.
+/// The final connect is retried, because the crowd may hold all connection slots for a moment.
 const MAX_FINAL_ATTEMPTS: usize = 20;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Runs one appliance until the workload stops.
 pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
     let mut appliance = Appliance {
         writer: ValueWriter::new(&context, format!("{VALUE_TOPIC_PREFIX}appliance-{number}")),
@@ -51,16 +55,17 @@ struct Appliance {
     client_id: String,
     writer: ValueWriter,
     connections: u64,
-    /// A proper end of the last connection; the next CONNACK completes it.
+    /// The graceful end of the last connection. The next CONNACK completes this record.
     disconnect: Option<GracefulDisconnect>,
-    /// When the last connection ended, and for how many seconds its session lives on.
+    /// When the last connection ended, and the Session Expiry Interval in seconds.
     session: Option<(RunTime, u32)>,
-    /// A connection that the next one takes over from.
+    /// A connection that is left open for the next one to take over.
     to_supersede: Option<RecordedConnection>,
     superseded_tasks: JoinSet<()>,
 }
 
 impl Appliance {
+    /// Connects, publishes `online`, and ends the connection in a random way.
     async fn run_connection(&mut self, rng: &mut SmallRng) {
         let Ok((mut connection, expiry)) = self.connect(rng).await else {
             return self.context.sleep_random(rng, 20..150).await;
@@ -78,15 +83,15 @@ impl Appliance {
                 return;
             }
             _ => {
-                // If it is gone already, the next connection takes over from nobody.
+                // If the connection is already lost, there is nothing to take over.
                 self.to_supersede = result.is_ok().then_some(connection);
                 return;
             }
         };
-        // Nobody may have heard of the change if the node dies.
+        // The changed expiry may be lost if the node dies, so only the shorter one is certain.
         let expiry = changed.map_or(expiry, |changed| changed.min(expiry));
         let disconnected_at = connection.disconnect_and_close(changed).await;
-        // What is said on a broken connection may be lost.
+        // A DISCONNECT on a broken connection may be lost, so nothing is promised for it.
         if result.is_ok() {
             self.session = Some((disconnected_at, expiry));
             let client_id = self.client_id.clone();
@@ -94,7 +99,17 @@ impl Appliance {
             let will = self.will_text();
             let next_node = node;
             let reconnected_at = disconnected_at;
-            self.disconnect = Some(GracefulDisconnect { client_id, peer, node, disconnected_at, next_node, reconnected_at, topic, will, session_survived: false });
+            self.disconnect = Some(GracefulDisconnect {
+                client_id,
+                peer,
+                node,
+                disconnected_at,
+                next_node,
+                reconnected_at,
+                topic,
+                will,
+                session_survived: false,
+            });
         }
     }
 
@@ -110,13 +125,19 @@ impl Appliance {
         let payload = self.will_text().into_bytes();
         let will = Some(WillMessage { qos: 1, retain: true, topic, payload, delay_secs });
         let clean_start = rng.random_bool(0.2);
-        let connect = ConnectPacket { clean_start, session_expiry_secs, will, ..clean_connect(self.client_id.clone(), MqttVersion::V5) };
+        let connect = ConnectPacket {
+            clean_start,
+            session_expiry_secs,
+            will,
+            ..clean_connect(self.client_id.clone(), MqttVersion::V5)
+        };
         let session = self.session.take();
         let requested_at = self.context.recorder.now();
         let connection = match RecordedConnection::open(&self.context, self.context.random_node(rng), &connect).await {
             Ok(connection) => connection,
             Err(error) => {
-                // Its claim may have been granted all the same, until the next one is.
+                // The claim may have been committed anyway, so this will may be published until the next connect
+                // succeeds.
                 self.writer.record_will(&self.will_text(), requested_at);
                 return Err(error);
             }
@@ -129,21 +150,36 @@ impl Appliance {
         while self.superseded_tasks.try_join_next().is_some() {}
         let ended = session.is_some_and(|(_, expiry)| expiry == 0);
         if let Some(disconnect) = self.disconnect.take() {
-            let disconnect =
-                GracefulDisconnect { next_node: connection.node(), reconnected_at: granted_at, session_survived: ended && connection.session_present, ..disconnect };
+            let disconnect = GracefulDisconnect {
+                next_node: connection.node(),
+                reconnected_at: granted_at,
+                session_survived: ended && connection.session_present,
+                ..disconnect
+            };
             self.context.recorder.update(|history| history.graceful_disconnects.push(disconnect));
         }
         if let Some((disconnected_at, expiry)) = session.filter(|_| !clean_start && !ended) {
             let description = format!("the session of {}", self.client_id);
             let ttl = Duration::from_secs(expiry.into());
             let present = connection.session_present;
-            let probe = ExpiryProbe { description, ttl, started_between: (disconnected_at, disconnected_at), requested_at, responded_at: granted_at, present };
+            let probe = ExpiryProbe {
+                description,
+                ttl,
+                started_between: (disconnected_at, disconnected_at),
+                requested_at,
+                responded_at: granted_at,
+                present,
+            };
             self.context.recorder.update(|history| history.expiry_probes.push(probe));
         }
         Ok((connection, session_expiry_secs))
     }
 
-    async fn stay_online(&mut self, connection: &mut RecordedConnection, rng: &mut SmallRng) -> Result<(), ConnectionError> {
+    async fn stay_online(
+        &mut self,
+        connection: &mut RecordedConnection,
+        rng: &mut SmallRng,
+    ) -> Result<(), ConnectionError> {
         let online = format!("online {}", self.connections);
         self.writer.publish(connection, &online).await?;
         if rng.random_bool(0.2) {
@@ -154,8 +190,14 @@ impl Appliance {
         connection.ping().await
     }
 
-    /// Says nothing if the connection is lost meanwhile, for then the will is due.
-    async fn compare_while_connected(&self, connection: &mut RecordedConnection, online: &str, rng: &mut SmallRng) -> Result<(), ConnectionError> {
+    /// Compares the topic on all nodes. Records nothing if the connection is lost meanwhile, because the will is then
+    /// due.
+    async fn compare_while_connected(
+        &self,
+        connection: &mut RecordedConnection,
+        online: &str,
+        rng: &mut SmallRng,
+    ) -> Result<(), ConnectionError> {
         let comparison = tokio::select! {
             comparison = compare_nodes(&self.context, self.writer.topic(), Some(online), rng) => comparison,
             error = connection.stay_until_closed() => return Err(error),
@@ -167,7 +209,7 @@ impl Appliance {
         Ok(())
     }
 
-    /// Once more when all is healed.
+    /// Connects and compares once more after all faults are healed.
     async fn run_final_comparison(mut self, rng: &mut SmallRng) {
         for _ in 0..MAX_FINAL_ATTEMPTS {
             let Ok((mut connection, _)) = self.connect(rng).await else {

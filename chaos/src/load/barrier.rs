@@ -1,5 +1,7 @@
-//! For P3: subscribe on one node, publish on another at the SUBACK, and the message must come; unsubscribe, publish, and it
-//! must not. By `rumqttc`.
+//! Tests the SUBACK and UNSUBACK barriers with `rumqttc`, for P3.
+//!
+//! A message that is published on another node right after the SUBACK must arrive. One that is published after the
+//! UNSUBACK must not.
 
 use std::time::Duration;
 
@@ -7,12 +9,13 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use crate::client::{RumqttClient, RumqttError};
-use crate::history::{OperationKind, DeliveryRound, DeliveryExpectation};
+use crate::history::{DeliveryExpectation, DeliveryRound, OperationKind};
 use crate::load::{DELIVERY_TIMEOUT, LoadContext};
 
-/// How long a message that must not come is waited for.
+/// How long to wait for a message that must not arrive.
 const NO_DELIVERY_WAIT: Duration = Duration::from_millis(150);
 
+/// Runs rounds between random pairs of nodes until the workload stops.
 pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     let mut number = 0u64;
     while context.is_running() {
@@ -38,22 +41,40 @@ impl BarrierRound<'_> {
     async fn run(&self, check_unsubscribe: bool) -> Result<(), RumqttError> {
         let ports = &self.context.mqtt_ports;
         let worker = self.worker;
-        let mut publisher =
-            self.timed(OperationKind::Connect, RumqttClient::connect(&format!("publisher-{worker}"), ports[self.publisher_node])).await?;
-        let mut subscriber =
-            self.timed(OperationKind::Connect, RumqttClient::connect(&format!("subscriber-{worker}"), ports[self.subscriber_node])).await?;
+        let mut publisher = self
+            .timed(
+                OperationKind::Connect,
+                RumqttClient::connect(&format!("publisher-{worker}"), ports[self.publisher_node]),
+            )
+            .await?;
+        let mut subscriber = self
+            .timed(
+                OperationKind::Connect,
+                RumqttClient::connect(&format!("subscriber-{worker}"), ports[self.subscriber_node]),
+            )
+            .await?;
         self.timed(OperationKind::Subscribe, subscriber.subscribe(&self.topic)).await?;
         self.publish_and_record(DeliveryExpectation::Live, &mut publisher, &mut subscriber, DELIVERY_TIMEOUT).await?;
         if check_unsubscribe {
             subscriber.unsubscribe(&self.topic).await?;
-            self.publish_and_record(DeliveryExpectation::AfterUnsubscribe, &mut publisher, &mut subscriber, NO_DELIVERY_WAIT).await?;
+            self.publish_and_record(
+                DeliveryExpectation::AfterUnsubscribe,
+                &mut publisher,
+                &mut subscriber,
+                NO_DELIVERY_WAIT,
+            )
+            .await?;
         }
         subscriber.disconnect().await;
         publisher.disconnect().await;
         Ok(())
     }
 
-    async fn timed<T>(&self, kind: OperationKind, operation: impl Future<Output = Result<T, RumqttError>>) -> Result<T, RumqttError> {
+    async fn timed<T>(
+        &self,
+        kind: OperationKind,
+        operation: impl Future<Output = Result<T, RumqttError>>,
+    ) -> Result<T, RumqttError> {
         let started_at = self.context.recorder.now();
         let result = operation.await;
         self.context.recorder.record_operation(kind, started_at, result.is_ok());

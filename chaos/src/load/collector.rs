@@ -1,5 +1,5 @@
-//! For P3: thousands of retained messages, and somebody who subscribes to all of them at once, with a session that ends with its
-//! connection or with one that outlives it. Each of them comes.
+//! Retains thousands of messages and subscribes to all of them with one filter, for P3. Every message must arrive, with
+//! clean and with persistent sessions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,23 +8,22 @@ use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::history::{DeliveryRound, DeliveryExpectation};
+use crate::history::{DeliveryExpectation, DeliveryRound};
 use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::load::{DELIVERY_TIMEOUT, LoadContext};
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 
-/// More than one session's inbox holds, if nothing else is set and the broker is small.
+/// More than one session's inbox holds on a small broker with default settings.
 const RETAINED_MESSAGE_COUNT: usize = 3_000;
-/// So many are sent before an answer is waited for.
 const PUBLISH_BATCH_SIZE: usize = 50;
-/// Seconds for which a session that outlives its connection does so.
 const SESSION_EXPIRY_SECS: u32 = 60;
-/// Between two looks, in milliseconds: other clients need the machine, too.
+/// The pause between rounds, which leaves CPU time for the other clients.
 const ROUND_PAUSE_MS: std::ops::Range<u64> = 1_000..8_000;
-/// What a client waits for in one go; then it may go away and come back.
+/// A persistent subscriber reconnects after this long, in the middle of the delivery.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(700);
 
+/// Publishes the retained messages once, then collects them repeatedly until the workload stops.
 pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     let topic_and_payload = |index| (format!("collection/{worker}/{index}"), format!("{index}"));
     let messages: Vec<(String, String)> = (0..RETAINED_MESSAGE_COUNT).map(topic_and_payload).collect();
@@ -41,7 +40,12 @@ pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     }
 }
 
-async fn publish_retained(context: &LoadContext, worker: usize, messages: &[(String, String)], rng: &mut SmallRng) -> Result<(), ConnectionError> {
+async fn publish_retained(
+    context: &LoadContext,
+    worker: usize,
+    messages: &[(String, String)],
+    rng: &mut SmallRng,
+) -> Result<(), ConnectionError> {
     let client = clean_connect(format!("curator-{worker}"), MqttVersion::V5);
     let mut connection = RecordedConnection::open(context, context.random_node(rng), &client).await?;
     for batch in messages.chunks(PUBLISH_BATCH_SIZE) {
@@ -61,7 +65,10 @@ async fn collect_retained(
     let node = context.random_node(rng);
     let is_persistent = rng.random_bool(0.5);
     let client_id = format!("collector-{worker}.{number}");
-    let first = ConnectPacket { session_expiry_secs: if is_persistent { SESSION_EXPIRY_SECS } else { 0 }, ..clean_connect(client_id, MqttVersion::V5) };
+    let first = ConnectPacket {
+        session_expiry_secs: if is_persistent { SESSION_EXPIRY_SECS } else { 0 },
+        ..clean_connect(client_id, MqttVersion::V5)
+    };
     let mut connection = RecordedConnection::open(context, node, &first).await?;
     let published_at = context.recorder.now();
     connection.subscribe(&format!("collection/{worker}/#"), 1).await?;
@@ -77,9 +84,14 @@ async fn collect_retained(
         if received == Ok(Some(())) || !is_persistent || !in_time {
             break received;
         }
-        // The rest is waited for by the next connection.
+        // The next connection of the session must receive the rest.
         connection.abort();
-        connection = RecordedConnection::open(context, context.random_node(rng), &ConnectPacket { clean_start: false, ..first.clone() }).await?;
+        connection = RecordedConnection::open(
+            context,
+            context.random_node(rng),
+            &ConnectPacket { clean_start: false, ..first.clone() },
+        )
+        .await?;
     };
     let round = DeliveryRound {
         expectation: DeliveryExpectation::Retained,

@@ -1,29 +1,35 @@
-//! For P11: what every node has of a topic that nobody writes to for a while, as a new subscriber gets it and as the one that stays
-//! there received it last.
+//! Compares the retained and the last delivered value of a topic across all nodes while nothing writes to it, for P11.
 
 use std::time::Duration;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::history::{ValueComparison, RunHistory};
+use crate::history::{RunHistory, ValueComparison};
 use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::load::{DELIVERY_TIMEOUT, LoadContext};
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::MqttVersion;
 
-/// Until the last value has come to everybody; the checker counts no time under faults.
+/// How long to wait for the last value to reach every observer. The checker excludes time under faults.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(12);
-/// How long a value that comes too late is waited for, in milliseconds.
+/// An extra wait that gives a stale value the chance to arrive.
 const LATE_VALUE_WAIT_MS: std::ops::Range<u64> = 50..400;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Quota exceeded: the crowd is there, which goes again soon.
+/// Connects refused with this code are retried, because the crowd holds the connection slots only briefly.
 const QUOTA_EXCEEDED: u8 = 0x97;
 const MAX_CONNECT_RETRIES: usize = 30;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// All that was published on the topic has been acknowledged; `promised` is the last value where that is known.
-pub async fn compare_nodes(context: &LoadContext, topic: &str, expected: Option<&str>, rng: &mut SmallRng) -> ValueComparison {
+/// Takes a snapshot of `topic` on all nodes, once they agree or the timeout has passed.
+///
+/// All writes to the topic must have been acknowledged. `expected` is the last value, if it is known.
+pub async fn compare_nodes(
+    context: &LoadContext,
+    topic: &str,
+    expected: Option<&str>,
+    rng: &mut SmallRng,
+) -> ValueComparison {
     let from = context.recorder.now();
     loop {
         let in_time = context.recorder.now() < from + CONVERGENCE_TIMEOUT;
@@ -37,12 +43,13 @@ pub async fn compare_nodes(context: &LoadContext, topic: &str, expected: Option<
             let Ok(value) = fetch_retained(context, topic, node).await else { continue };
             retained.push((node, value));
             if retained.last().is_some_and(|(_, value)| value.is_none()) {
-                // One such node says enough, and has taken long enough.
+                // One node without the value proves a violation, and it has already cost a full delivery timeout.
                 break;
             }
         }
         let received = last_received(context, topic);
-        // What is retained was decided before the question; who stays at a node may still have to hear of it.
+        // The retained value was committed before this comparison began, so a mismatch is final. The observers may
+        // still catch up.
         let is_mismatch = expected.is_some() && !all_agree(&retained, expected);
         if !in_time || is_mismatch || all_agree(&[retained.as_slice(), &received].concat(), expected) {
             let topic = topic.to_owned();
@@ -78,7 +85,9 @@ async fn fetch_retained(context: &LoadContext, topic: &str, node: usize) -> Resu
     }
     let mut connection = opened?;
     connection.subscribe(topic, 1).await?;
-    let found = connection.find_message(DELIVERY_TIMEOUT, |message| Some(String::from_utf8_lossy(&message.payload).into_owned())).await?;
+    let found = connection
+        .find_message(DELIVERY_TIMEOUT, |message| Some(String::from_utf8_lossy(&message.payload).into_owned()))
+        .await?;
     connection.disconnect().await;
     Ok(found)
 }

@@ -1,4 +1,4 @@
-//! For P2: more clients than the limit leaves room for, on all nodes at once, now and then.
+//! Periodically opens more connections than the limit allows, on all nodes at the same time, for P2.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::MqttVersion;
 
-/// The crowd comes for the first part of each period.
+/// The crowd connects during the first `CROWDED_MS` of each period.
 const PERIOD_MS: u128 = 10_000;
 const CROWDED_MS: u128 = 3_000;
-/// Quota exceeded.
 const QUOTA_EXCEEDED: u8 = 0x97;
 
+/// Runs one client of the crowd until the workload stops.
 pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
     while context.is_running() {
         let period = context.recorder.now().as_millis() / PERIOD_MS;
@@ -24,7 +24,13 @@ pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
             continue;
         }
         let node = context.random_node(&mut rng);
-        match RecordedConnection::open(&context, node, &clean_connect(format!("crowd-{number}-{period}"), MqttVersion::V5)).await {
+        match RecordedConnection::open(
+            &context,
+            node,
+            &clean_connect(format!("crowd-{number}-{period}"), MqttVersion::V5),
+        )
+        .await
+        {
             Err(error) => {
                 if error == ConnectionError::Refused(QUOTA_EXCEEDED) {
                     context.recorder.update(|history| history.refused_by_limit += 1);

@@ -1,4 +1,5 @@
-//! Clean devices: they connect to any node, subscribe, publish, and leave in every way; in a storm all at once.
+//! Simulates devices with clean sessions, which connect to random nodes, subscribe, publish, and disconnect gracefully
+//! or abruptly. In a reconnect storm, all drop their connections at the same time.
 
 use std::time::Duration;
 
@@ -10,10 +11,11 @@ use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::MqttVersion;
 
-/// Milliseconds that most connections last, and the others.
+/// Most connections are short, and the others long.
 const SHORT_CONNECTION_MS: std::ops::Range<u64> = 50..800;
 const LONG_CONNECTION_MS: std::ops::Range<u64> = 2_000..20_000;
 
+/// Runs one device until the workload stops.
 pub async fn run(context: LoadContext, device: usize, mut rng: SmallRng) {
     let mut connection_count = 0u64;
     while context.is_running() {
@@ -25,7 +27,7 @@ pub async fn run(context: LoadContext, device: usize, mut rng: SmallRng) {
             Err(_) => context.sleep_random(&mut rng, 50..250).await,
             Ok(mut connection) => {
                 let result = stay_online(&mut connection, device, connection_count, &mut rng).await;
-                // In a storm nobody says goodbye.
+                // In a storm, connections are dropped without a DISCONNECT.
                 if result.is_ok() && *context.storm_count.borrow() == storms && rng.random_bool(0.6) {
                     connection.disconnect().await;
                 }
@@ -34,7 +36,12 @@ pub async fn run(context: LoadContext, device: usize, mut rng: SmallRng) {
     }
 }
 
-async fn stay_online(connection: &mut RecordedConnection, device: usize, number: u64, rng: &mut SmallRng) -> Result<(), ConnectionError> {
+async fn stay_online(
+    connection: &mut RecordedConnection,
+    device: usize,
+    number: u64,
+    rng: &mut SmallRng,
+) -> Result<(), ConnectionError> {
     if rng.random_bool(0.3) {
         connection.subscribe(&format!("device/{device}/{number}"), 1).await?;
     }

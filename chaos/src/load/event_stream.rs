@@ -1,4 +1,5 @@
-//! For P5, P6 and P8: readers of the event stream over HTTP, which go on where they stopped, on another node after a break.
+//! Reads the HTTP event stream, for P5, P6 and P8. After an error, a reader resumes on the next node from its last
+//! `seq`.
 
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use crate::load::LoadContext;
 use crate::mqtt::wire::PublishPacket;
 
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// A comment comes at least every so often from a node that lives.
+/// A healthy node sends at least a comment line within this time.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Follows from the very first event until told that it is over.
+/// Reads all events from the first one on, until `stopping` becomes `true`.
 pub async fn follow(context: LoadContext, first_node: usize, stopping: watch::Receiver<bool>) -> EventWatch {
     let mut watch = EventWatch { name: format!("the stream that began at node-{first_node}"), ..EventWatch::default() };
     let mut stop = stopping.clone();
@@ -21,7 +22,7 @@ pub async fn follow(context: LoadContext, first_node: usize, stopping: watch::Re
     let mut node = first_node;
     while !*stopping.borrow() {
         tokio::select! {
-            // However it ended, it goes on from what it has.
+            // Whatever the error was, the next request resumes after the last event.
             _ = read_stream(&http, context.http_ports[node], &mut watch) => {}
             _ = stop.wait_for(|stopping| *stopping) => break,
         }
@@ -55,7 +56,7 @@ fn parse_event(json: &[u8]) -> Option<(u64, u64)> {
     Some((event["seq"].as_u64()?, event_digest(&event)))
 }
 
-/// What a subscriber of `$events/#` saw: it begins with the first event that came.
+/// Adds an event from a subscription to `$events/#` to `watch`, which starts at the first event received.
 pub fn record_mqtt_event(watch: &mut EventWatch, message: &PublishPacket) {
     if let Some((seq, digest)) = parse_event(&message.payload) {
         if watch.seen.is_empty() {

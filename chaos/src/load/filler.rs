@@ -1,5 +1,6 @@
-//! Retains more than the nodes' disks hold, and deletes it again. It is refused in time, no node ends by it, and then there is
-//! room again.
+//! Fills the nodes' disks with retained messages and deletes them again.
+//!
+//! The broker must reject messages before a disk is full, keep running, and accept messages again after the deletion.
 
 use std::time::Duration;
 
@@ -10,14 +11,14 @@ use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::MqttVersion;
 
-/// Bytes of one message.
 const PAYLOAD_BYTES: usize = 200_000;
-/// How long the disks stay full, and then empty, in milliseconds.
+/// How long the disks stay full, and then empty.
 const DISK_FULL_MS: std::ops::Range<u64> = 1_000..8_000;
 const DISK_EMPTY_MS: std::ops::Range<u64> = 2_000..20_000;
-/// Until there is room for one message again: snapshots have to take the place of what was deleted.
+/// How long it may take until a message is accepted again: snapshots must first replace the deleted data.
 const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Fills and empties the disks until the workload stops, then checks that space is reclaimed.
 pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
     let mut filler = RetainedFiller { context: &context, number, connection: None, retained_count: 0 };
     let payload = "z".repeat(PAYLOAD_BYTES);
@@ -36,7 +37,9 @@ pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
     filler.delete_all(&mut rng).await;
     let retry = async { while !matches!(filler.retain(0, &payload, &mut rng).await, Ok(true)) {} };
     if tokio::time::timeout(SPACE_RECLAIM_TIMEOUT, retry).await.is_err() {
-        context.recorder.record_finding(format!("there is no room {SPACE_RECLAIM_TIMEOUT:?} after everything was deleted"));
+        context
+            .recorder
+            .record_finding(format!("there is no room {SPACE_RECLAIM_TIMEOUT:?} after everything was deleted"));
     }
     filler.retained_count = 1;
     filler.delete_all(&mut rng).await;
@@ -46,12 +49,12 @@ struct RetainedFiller<'a> {
     context: &'a LoadContext,
     number: usize,
     connection: Option<RecordedConnection>,
-    /// On so many topics there may be a message.
+    /// The number of topics with an acknowledged message.
     retained_count: usize,
 }
 
 impl RetainedFiller<'_> {
-    /// Whether it was taken.
+    /// Retains `payload` on topic `index`, and returns whether the broker accepted it.
     async fn retain(&mut self, index: usize, payload: &str, rng: &mut SmallRng) -> Result<bool, ConnectionError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
@@ -70,7 +73,7 @@ impl RetainedFiller<'_> {
     }
 
     async fn delete_all(&mut self, rng: &mut SmallRng) {
-        // One that was not acknowledged may have been kept.
+        // Delete one more, because an unacknowledged message may have been stored too.
         let mut remaining = self.retained_count + 1;
         while remaining > 0 {
             if matches!(self.retain(remaining - 1, "", rng).await, Ok(true)) {

@@ -1,5 +1,6 @@
-//! For P11: an operator at each node who changes the limit of connections for each node, to values that are never reached. What was
-//! answered with an error must not come into force, unless the answer says that it is not decided yet.
+//! Changes the per-node connection limit through every node, for P11.
+//!
+//! The values are never reached. A rejected change must not take effect, unless the response says that it is undecided.
 
 use std::time::Duration;
 
@@ -10,15 +11,16 @@ use serde_json::{Value, json};
 use crate::history::RejectedLimitChange;
 use crate::load::LoadContext;
 
-/// Longer than a node tries to decide.
+/// Longer than a node tries to commit a change.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// Far above what any node ever holds; each node's operator counts from another one of them.
+/// Far above any real number of connections. Each node's writer counts up from a different multiple of it.
 const UNREACHABLE_LIMIT: u64 = 1_000_000;
-/// Milliseconds that an operator waits after a refusal: longer than most cuts go on.
+/// Longer than most partitions last.
 const PAUSE_AFTER_REJECTION_MS: std::ops::Range<u64> = 8_000..12_000;
-/// In an answer that leaves open what becomes of the change.
+/// Appears in an error response if the change may still take effect.
 const UNDECIDED_MARKER: &str = "undecided";
 
+/// Sets new limits through `node` and records the rejections, until the workload stops.
 pub async fn run_writer(context: LoadContext, node: usize, mut rng: SmallRng) {
     let Ok(http) = Client::builder().timeout(REQUEST_TIMEOUT).build() else { return };
     let connections = context.recorder.read(|history| history.connection_limit);
@@ -27,21 +29,21 @@ pub async fn run_writer(context: LoadContext, node: usize, mut rng: SmallRng) {
         limit += 1;
         let body = json!({ "max_connections": connections, "max_connections_per_node": limit });
         let response = http.put(limits_url(&context, node)).json(&body).send().await;
-        // Without an answer nobody knows.
+        // Without a response, the outcome is unknown.
         if let Ok(response) = response
             && !response.status().is_success()
             && response.text().await.is_ok_and(|text| !text.contains(UNDECIDED_MARKER))
         {
             let rejection = RejectedLimitChange { node, responded_at: context.recorder.now(), limit };
             context.recorder.update(|history| history.rejected_limit_changes.push(rejection));
-            // Its next change would hide at once what becomes of this one.
+            // The next change would immediately hide whether this one takes effect.
             context.sleep_random(&mut rng, PAUSE_AFTER_REJECTION_MS).await;
         }
         context.sleep_random(&mut rng, 300..1_500).await;
     }
 }
 
-/// Writes down which limits are in force at that node.
+/// Records which limits are in force on `node`, until the workload stops.
 pub async fn run_observer(context: LoadContext, node: usize, mut rng: SmallRng) {
     let Ok(http) = Client::builder().timeout(REQUEST_TIMEOUT).build() else { return };
     while context.is_running() {

@@ -1,4 +1,4 @@
-//! For P6: lists all who are online, page by page, on any node.
+//! Pages through the online sessions on random nodes, for P6.
 
 use std::time::Duration;
 
@@ -8,14 +8,15 @@ use serde_json::Value;
 use crate::history::{SessionListing, SessionPage};
 use crate::load::LoadContext;
 
-/// Small, so that much happens between the first page and the last.
+/// Small, so that many sessions change between the first page and the last.
 const PAGE_SIZE: usize = 10;
 
+/// Records complete listings until the workload stops.
 pub async fn run(context: LoadContext, mut rng: SmallRng) {
     let Ok(http) = reqwest::Client::builder().timeout(Duration::from_secs(10)).build() else { return };
     while context.is_running() {
         let port = context.http_ports[context.random_node(&mut rng)];
-        // A listing that a fault broke off says nothing.
+        // A listing that a fault interrupted proves nothing.
         if let Some(listing) = list_online_sessions(&http, port).await {
             context.recorder.update(|history| history.listings.push(listing));
         }

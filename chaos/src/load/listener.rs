@@ -1,4 +1,5 @@
-//! A client with a persistent session that is always there, on whatever node will have it, and takes what comes.
+//! A subscriber with a persistent session that stays online by reconnecting to any node. It receives the wills and the
+//! lifecycle events of a run.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,26 +10,27 @@ use tokio::sync::watch;
 use tokio::time::interval;
 
 use crate::load::LoadContext;
-use crate::mqtt::link::{KEEP_ALIVE_SECS, MqttConnection, ConnectionError, PING_INTERVAL};
-use crate::mqtt::wire::{self, ConnectPacket, NEVER_EXPIRES, InboundPacket, PublishPacket, AckReply, MqttVersion};
+use crate::mqtt::link::{ConnectionError, KEEP_ALIVE_SECS, MqttConnection, PING_INTERVAL};
+use crate::mqtt::wire::{self, AckReply, ConnectPacket, InboundPacket, MqttVersion, NEVER_EXPIRES, PublishPacket};
 
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A persistent subscription that passes each message to a callback, QoS 2 messages exactly once.
 pub struct PersistentSubscriber {
     context: LoadContext,
     connect: ConnectPacket,
     filter: &'static str,
     link: MqttConnection,
-    /// QoS 2 messages that were taken and not yet released.
+    /// The packet ids of QoS 2 messages that were delivered but not yet released.
     awaiting_pubrel: BTreeSet<u16>,
     rng: SmallRng,
 }
 
 impl PersistentSubscriber {
-    /// Begins the session and subscribes.
+    /// Creates the session and subscribes.
     ///
     /// # Errors
-    /// It could not.
+    /// Fails if the subscription is not granted at `qos` in time.
     pub async fn start(
         context: &LoadContext,
         name: &str,
@@ -61,7 +63,7 @@ impl PersistentSubscriber {
         Ok(Self { context: context.clone(), connect, filter, link, awaiting_pubrel: BTreeSet::new(), rng })
     }
 
-    /// Until told that it is over.
+    /// Calls `on_message` for every message until `stop` becomes `true`. A lost session is recorded as a finding.
     pub async fn run(mut self, mut stop: watch::Receiver<bool>, mut on_message: impl FnMut(&PublishPacket)) {
         loop {
             let result = tokio::select! {
@@ -96,7 +98,11 @@ impl PersistentSubscriber {
         }
     }
 
-    fn handle_packet(&mut self, packet: &InboundPacket, on_message: &mut impl FnMut(&PublishPacket)) -> Result<(), ConnectionError> {
+    fn handle_packet(
+        &mut self,
+        packet: &InboundPacket,
+        on_message: &mut impl FnMut(&PublishPacket),
+    ) -> Result<(), ConnectionError> {
         let reply = match packet {
             InboundPacket::Publish(message) => {
                 let is_duplicate = message.qos == 2 && !self.awaiting_pubrel.insert(message.packet_id);
@@ -122,7 +128,7 @@ impl PersistentSubscriber {
     }
 }
 
-/// Tries random nodes until one says yes; tells whether the session was there.
+/// Tries random nodes until one accepts. Returns the connection and Session Present.
 async fn dial(context: &LoadContext, connect: &ConnectPacket, rng: &mut SmallRng) -> (MqttConnection, bool) {
     loop {
         let node = context.random_node(rng);

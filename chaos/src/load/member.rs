@@ -1,4 +1,4 @@
-//! For P10: clients who name a user, and show its password as they know it.
+//! Clients that log in as a user whose access an operator keeps changing, for P10.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,16 +12,17 @@ use crate::load::LoadContext;
 use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::wire::{ConnectPacket, Login, MqttVersion};
 
-/// How often a client shows what was never right.
+/// How often a client uses a password that was never valid.
 const BAD_PASSWORD_PROBABILITY: f64 = 0.05;
-/// Longer than a fence, now and then.
+/// Short connections, and occasional ones that outlast a fence.
 const CONNECTION_LIFETIME_MS: [std::ops::Range<u64>; 2] = [200..4_000, 8_000..25_000];
 
+/// Returns the topic to which the clients of `username` subscribe.
 pub fn topic(username: &str) -> String {
     format!("members/{username}")
 }
 
-/// `login` is what is right as far as the operator knows.
+/// Connects repeatedly until the workload stops. `login` holds the credentials that the operator set last.
 pub async fn run(context: LoadContext, name: String, login: Arc<Mutex<Login>>, mut rng: SmallRng) {
     let mut connection_count = 0u64;
     while context.is_running() {
@@ -46,9 +47,9 @@ pub async fn run(context: LoadContext, name: String, login: Arc<Mutex<Login>>, m
     }
 }
 
-/// Whether the connection is still there.
+/// Stays connected for a random time, and returns whether the connection is still open.
 async fn stay_online(connection: &mut RecordedConnection, topic: &str, rng: &mut SmallRng) -> bool {
-    // It may be forbidden: then the client stays without.
+    // The subscription may be denied. The client then stays connected without it.
     if rng.random_bool(0.5) && connection.subscribe(topic, 0).await.is_err() && connection.ping().await.is_err() {
         return false;
     }

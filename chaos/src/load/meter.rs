@@ -1,5 +1,7 @@
-//! For P11: a meter that retains one reading after the other. When a node does not answer it goes to another one and goes on with
-//! newer readings there; the older ones may still lie where it was.
+//! Simulates a meter that retains increasing readings, for P11.
+//!
+//! When a node stops responding, the meter moves to another one and publishes newer readings there. Older ones may
+//! still be pending on the first node.
 
 use std::time::Duration;
 
@@ -7,30 +9,34 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use crate::load::LoadContext;
-use crate::load::value_writer::ValueWriter;
 use crate::load::comparison::compare_nodes;
-use crate::load::value_observer::VALUE_TOPIC_PREFIX;
 use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::load::value_observer::VALUE_TOPIC_PREFIX;
+use crate::load::value_writer::ValueWriter;
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 
-/// Between two readings.
 const READING_INTERVAL_MS: std::ops::Range<u64> = 50..250;
-/// How long it is silent after it has moved, so that what comes back stays to be seen: longer than most cuts.
+/// The meter pauses after a move for longer than most partitions last, so that a stale reading would stay visible.
 const PAUSE_AFTER_MOVE_MS: std::ops::Range<u64> = 500..9_000;
-/// Seconds; some sessions end with their connection.
+/// Half of the sessions end with their connection.
 const SESSION_EXPIRY_SECS: [u32; 2] = [0, 3_600];
 
+/// Runs one meter until the workload stops.
 pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
     let mut writer = ValueWriter::new(&context, format!("{VALUE_TOPIC_PREFIX}meter-{number}"));
     let mut reading = 0u64;
     let mut node = context.random_node(&mut rng);
     while context.is_running() {
         let session_expiry_secs = SESSION_EXPIRY_SECS[usize::from(rng.random_bool(0.5))];
-        let connect = ConnectPacket { clean_start: false, session_expiry_secs, ..clean_connect(format!("meter-{number}"), MqttVersion::V5) };
+        let connect = ConnectPacket {
+            clean_start: false,
+            session_expiry_secs,
+            ..clean_connect(format!("meter-{number}"), MqttVersion::V5)
+        };
         if let Ok(mut connection) = RecordedConnection::open(&context, node, &connect).await {
             writer.settle_on_connack(connection.granted_at());
-            // It ends by a loss, or by the end of all work.
+            // This returns when the connection fails or the workload stops.
             let _ = publish_readings(&context, &mut writer, &mut connection, &mut reading, &mut rng).await;
             connection.abort();
         } else {
@@ -57,7 +63,7 @@ async fn publish_readings(
             if !is_stopping {
                 context.sleep_random(rng, PAUSE_AFTER_MOVE_MS).await;
             }
-            // Nobody else writes there, whatever becomes of this connection.
+            // Nothing else writes to this topic, so the comparison is valid even if this connection fails.
             let comparison = compare_nodes(context, writer.topic(), Some(&text), rng).await;
             context.recorder.update(|history| history.comparisons.push(comparison));
         }

@@ -1,5 +1,5 @@
-//! For P3: what a publisher at a command line does. It connects, says all it has at QoS 0, says DISCONNECT and closes; and whoever is
-//! subscribed gets all of it.
+//! Simulates command-line publishers, for P3. Each connects, publishes at QoS 0, sends DISCONNECT and closes
+//! immediately. The subscriber must receive every message.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,19 +8,20 @@ use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::history::{DeliveryRound, DeliveryExpectation};
+use crate::history::{DeliveryExpectation, DeliveryRound};
 use crate::load::LoadContext;
 use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::MqttVersion;
 
-/// Messages of one publisher; the first is retained.
+/// The first message of each publisher is retained.
 const MESSAGES_PER_PUBLISHER: usize = 5;
-/// Publishers that one subscriber hears before it goes to another node.
+/// The subscriber moves to another node after this many publishers.
 const PUBLISHERS_PER_SUBSCRIBER: usize = 8;
-/// Where there is no fault nothing holds them up but a busy machine.
+/// Without a fault, only a busy machine delays the messages.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Runs one subscriber and its publishers until the workload stops.
 pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     let mut number = 0u64;
     while context.is_running() {
@@ -31,7 +32,13 @@ pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     }
 }
 
-async fn run_rounds(context: &LoadContext, worker: usize, number: &mut u64, subscriber_node: usize, rng: &mut SmallRng) -> Result<(), ConnectionError> {
+async fn run_rounds(
+    context: &LoadContext,
+    worker: usize,
+    number: &mut u64,
+    subscriber_node: usize,
+    rng: &mut SmallRng,
+) -> Result<(), ConnectionError> {
     let subscriber = clean_connect(format!("one-shot-subscriber-{worker}"), MqttVersion::V5);
     let mut subscriber = RecordedConnection::open(context, subscriber_node, &subscriber).await?;
     subscriber.subscribe(&format!("one-shot/{worker}/#"), 0).await?;
@@ -45,7 +52,9 @@ async fn run_rounds(context: &LoadContext, worker: usize, number: &mut u64, subs
             (0..MESSAGES_PER_PUBLISHER).map(|index| (topic(index), format!("{number}.{index}"))).collect();
         let publisher_node = context.random_node(rng);
         let version = if rng.random_bool(0.5) { MqttVersion::V5 } else { MqttVersion::V311 };
-        let publisher = RecordedConnection::open(context, publisher_node, &clean_connect(format!("one-shot-{worker}"), version)).await?;
+        let publisher =
+            RecordedConnection::open(context, publisher_node, &clean_connect(format!("one-shot-{worker}"), version))
+                .await?;
         let published_at = context.recorder.now();
         publisher.publish_and_close(&messages).await;
         let missing: Mutex<BTreeSet<&str>> = Mutex::new(messages.iter().map(|(_, payload)| payload.as_str()).collect());
@@ -59,7 +68,16 @@ async fn run_rounds(context: &LoadContext, worker: usize, number: &mut u64, subs
         let ended_at = context.recorder.now();
         let missing: Vec<&str> = missing.into_inner().into_iter().collect();
         let topic = format!("{} of one-shot-{worker}", missing.join(", "));
-        let round = DeliveryRound { expectation: DeliveryExpectation::BeforeDisconnect, topic, subscriber_node, publisher_node, published_at, ended_at, arrived, interrupted };
+        let round = DeliveryRound {
+            expectation: DeliveryExpectation::BeforeDisconnect,
+            topic,
+            subscriber_node,
+            publisher_node,
+            published_at,
+            ended_at,
+            arrived,
+            interrupted,
+        };
         context.recorder.update(|history| history.rounds.push(round));
         received?;
         context.sleep_random(rng, 20..200).await;

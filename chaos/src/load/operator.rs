@@ -1,4 +1,5 @@
-//! For P10: an operator who changes at any node who may be here and what it may do, and the clients that this concerns.
+//! Simulates an operator who changes passwords, block rules and policies through random nodes, and runs the affected
+//! clients, for P10.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,17 +11,18 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::history::{RunTime, RevocationLift, Revocation, RevokedAccess};
+use crate::history::{Revocation, RevocationLift, RevokedAccess, RunTime};
 use crate::load::{LoadContext, member};
 use crate::mqtt::wire::Login;
 
-/// Clients of each operator.
+/// How many clients log in as each operator's user.
 pub const CLIENTS_PER_OPERATOR: usize = 3;
-/// How long a change is left as it is; the longer ones, so that a node that is cut off must fence itself meanwhile.
+/// How long a revocation stays in force. The longer range makes a partitioned node fence itself meanwhile.
 const HOLD_MS: [std::ops::Range<u64>; 2] = [200..4_000, 10_000..15_000];
-/// Longer than a node tries to decide.
+/// Longer than a node tries to commit a change.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Runs one operator and its clients until the workload stops.
 pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
     let Ok(http) = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).build() else { return };
     let unknown_user = Login { username: format!("member-{number}.0"), password: "none".into() };
@@ -42,11 +44,19 @@ pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
         let login = Arc::clone(&login);
         let revocations = Vec::new();
         let password_count = 0;
-        let mut operator = AccessOperator { context: &context, http: &http, rng: own_rng, login, username, revocations, password_count };
+        let mut operator = AccessOperator {
+            context: &context,
+            http: &http,
+            rng: own_rng,
+            login,
+            username,
+            revocations,
+            password_count,
+        };
         let result = operator.change_access_repeatedly().await;
         let revocations = operator.revocations;
         context.recorder.update(|history| history.revocations.extend(revocations));
-        // What was not answered may be carried out at any time: nobody uses that name again.
+        // A change with an unknown outcome may take effect at any time, so the next round uses a new user.
         if let Err(UnknownOutcome) = result {
             context.sleep_random(&mut rng, 100..1_000).await;
         }
@@ -54,14 +64,15 @@ pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
     members.join_all().await;
 }
 
-/// A change was not answered, or by an error.
+/// A request failed or timed out, so its change may or may not take effect.
 struct UnknownOutcome;
 
+/// Changes the access of one user, and records each change.
 struct AccessOperator<'a> {
     context: &'a LoadContext,
     http: &'a reqwest::Client,
     rng: SmallRng,
-    /// What the clients are told to show.
+    /// The current credentials, shared with the user's clients.
     login: Arc<Mutex<Login>>,
     username: String,
     revocations: Vec<Revocation>,
@@ -82,8 +93,14 @@ impl AccessOperator<'_> {
                     self.hold().await;
                     account = self.set_password(Some(account)).await?;
                 }
-                2 => self.apply_temporary_rule("block-rules", json!({ "client_id": client_ids }), RevokedAccess::Connect).await?,
-                3 => self.apply_temporary_rule("block-rules", json!({ "username": username }), RevokedAccess::Connect).await?,
+                2 => {
+                    self.apply_temporary_rule("block-rules", json!({ "client_id": client_ids }), RevokedAccess::Connect)
+                        .await?
+                }
+                3 => {
+                    self.apply_temporary_rule("block-rules", json!({ "username": username }), RevokedAccess::Connect)
+                        .await?
+                }
                 4 => {
                     let policy = json!({ "effect": "deny", "actions": ["connect"], "username": username });
                     self.apply_temporary_rule("policies", policy, RevokedAccess::Connect).await?;
@@ -104,7 +121,8 @@ impl AccessOperator<'_> {
         self.context.sleep_random(&mut self.rng, range).await;
     }
 
-    /// A password that was never there before; in the place of `before`, if the user has one or had one.
+    /// Sets a new, unique password, and returns the index of its revocation. `previous` is the user change that it
+    /// replaces.
     async fn set_password(&mut self, previous: Option<usize>) -> Result<usize, UnknownOutcome> {
         self.password_count += 1;
         let password = format!("{}-{}", self.username, self.password_count);
@@ -118,7 +136,7 @@ impl AccessOperator<'_> {
         self.change_user(Some(previous), Method::DELETE, None, RevokedAccess::Login { password: None }).await
     }
 
-    /// Where in `entered` it stands.
+    /// Sends a request for the user, marks `previous` as lifted, and returns the index of the new revocation.
     async fn change_user(
         &mut self,
         previous: Option<usize>,
@@ -134,8 +152,13 @@ impl AccessOperator<'_> {
         self.record_revocation(revoked, requested_at, acknowledged_at)
     }
 
-    /// Enters a rule, and removes it after a while.
-    async fn apply_temporary_rule(&mut self, section: &str, body: Value, revoked: RevokedAccess) -> Result<(), UnknownOutcome> {
+    /// Creates a block rule or policy, and deletes it after a while.
+    async fn apply_temporary_rule(
+        &mut self,
+        section: &str,
+        body: Value,
+        revoked: RevokedAccess,
+    ) -> Result<(), UnknownOutcome> {
         let path = format!("{section}/{}", self.username);
         let (requested_at, acknowledged_at) = self.send_request(Method::PUT, &path, Some(body)).await;
         let index = self.record_revocation(revoked, requested_at, acknowledged_at)?;
@@ -145,12 +168,23 @@ impl AccessOperator<'_> {
         acknowledged_at.map(drop).ok_or(UnknownOutcome)
     }
 
-    fn record_revocation(&mut self, revoked: RevokedAccess, requested_at: RunTime, acknowledged_at: Option<RunTime>) -> Result<usize, UnknownOutcome> {
-        self.revocations.push(Revocation { username: self.username.clone(), revoked, requested_at, acknowledged_at, lifted: None });
+    fn record_revocation(
+        &mut self,
+        revoked: RevokedAccess,
+        requested_at: RunTime,
+        acknowledged_at: Option<RunTime>,
+    ) -> Result<usize, UnknownOutcome> {
+        self.revocations.push(Revocation {
+            username: self.username.clone(),
+            revoked,
+            requested_at,
+            acknowledged_at,
+            lifted: None,
+        });
         if acknowledged_at.is_some() { Ok(self.revocations.len() - 1) } else { Err(UnknownOutcome) }
     }
 
-    /// When it was asked and, if it was done, answered.
+    /// Sends a request to a random node. Returns when it was sent and, if it succeeded, when it was acknowledged.
     async fn send_request(&mut self, method: Method, path: &str, body: Option<Value>) -> (RunTime, Option<RunTime>) {
         let recorder = &self.context.recorder;
         let node = self.context.random_node(&mut self.rng);

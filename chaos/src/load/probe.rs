@@ -1,5 +1,5 @@
-//! One client per node that does a little of everything there, again and again: how soon it succeeds after a fault is the
-//! time to recover.
+//! Health probes: one client per node that repeatedly connects, subscribes, publishes and receives. The first success
+//! after a fault marks the node's recovery.
 
 use std::time::Duration;
 
@@ -11,11 +11,12 @@ use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::MqttVersion;
 
-/// For a whole round.
+/// The timeout of a whole probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Quota exceeded: the crowd was there first, and that is no failure.
+/// A connect refused with this code is not a failed probe: the crowd holds all connection slots.
 const QUOTA_EXCEEDED: u8 = 0x97;
 
+/// Probes `node` until the workload stops.
 pub async fn run(context: LoadContext, node: usize, mut rng: SmallRng) {
     while context.is_running() {
         let started_at = context.recorder.now();
@@ -23,14 +24,17 @@ pub async fn run(context: LoadContext, node: usize, mut rng: SmallRng) {
         let ended_at = context.recorder.now();
         if !matches!(result, Ok(Err(ConnectionError::Refused(QUOTA_EXCEEDED)))) {
             let succeeded = matches!(result, Ok(Ok(true)));
-            context.recorder.update(|history| history.probes.push(ProbeRecord { node, started_at, ended_at, succeeded }));
+            context
+                .recorder
+                .update(|history| history.probes.push(ProbeRecord { node, started_at, ended_at, succeeded }));
         }
         context.sleep_random(&mut rng, 50..150).await;
     }
 }
 
 async fn probe_once(context: &LoadContext, node: usize) -> Result<bool, ConnectionError> {
-    let mut connection = RecordedConnection::open(context, node, &clean_connect(format!("probe-{node}"), MqttVersion::V5)).await?;
+    let mut connection =
+        RecordedConnection::open(context, node, &clean_connect(format!("probe-{node}"), MqttVersion::V5)).await?;
     let topic = format!("probe/{node}");
     connection.subscribe(&topic, 1).await?;
     connection.publish(&topic, "x", false).await?;

@@ -1,4 +1,4 @@
-//! One connection of a client that is written down in the history, whatever becomes of it.
+//! An MQTT connection that records itself and its operations in the history, however it ends.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,41 +6,54 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-use crate::history::{OperationKind, RunTime, ConnectionRecord, ObservedEnd};
+use crate::history::{ConnectionRecord, ObservedEnd, OperationKind, RunTime};
 use crate::load::LoadContext;
-use crate::mqtt::link::{KEEP_ALIVE_SECS, MqttConnection, ConnectionError};
-use crate::mqtt::wire::{self, ConnectPacket, InboundPacket, PublishPacket, AckReply, MqttVersion};
+use crate::mqtt::link::{ConnectionError, KEEP_ALIVE_SECS, MqttConnection};
+use crate::mqtt::wire::{self, AckReply, ConnectPacket, InboundPacket, MqttVersion, PublishPacket};
 
-/// How long an answer may take: longer than a leader's death and an election.
+/// Longer than a leader failure and an election.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long to wait for the broker's DISCONNECT after a write has failed.
 const DISCONNECT_READ_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A CONNECT for a session that ends with its connection.
+/// Returns a CONNECT for a session that ends with its connection.
 pub fn clean_connect(client_id: String, version: MqttVersion) -> ConnectPacket {
     let session_expiry_secs = 0;
     let will = None;
     let login = None;
-    ConnectPacket { version, client_id, clean_start: true, session_expiry_secs, keep_alive_secs: KEEP_ALIVE_SECS, receive_maximum: 100, will, login }
+    ConnectPacket {
+        version,
+        client_id,
+        clean_start: true,
+        session_expiry_secs,
+        keep_alive_secs: KEEP_ALIVE_SECS,
+        receive_maximum: 100,
+        will,
+        login,
+    }
 }
 
+/// A client connection that adds its [`ConnectionRecord`] to the history when it is dropped.
 pub struct RecordedConnection {
     link: MqttConnection,
     version: MqttVersion,
     context: LoadContext,
     record: ConnectionRecord,
     packet_id: u16,
-    /// What has come and nobody has looked at yet.
+    /// Messages that arrived while another packet was awaited.
     messages: VecDeque<PublishPacket>,
     pub session_present: bool,
-    /// The address that the client was told to go to.
+    /// The Server Reference of the broker's DISCONNECT, if it had one.
     pub server_reference: Option<String>,
     has_ended: bool,
 }
 
 impl RecordedConnection {
+    /// Connects to `node` and waits for the CONNACK. A failed attempt is recorded too, once the TCP connection is open.
+    ///
     /// # Errors
-    /// There is no connection; whether the cluster counted one is unknown, unless it was refused.
+    /// Unless the connection was refused, it is unknown whether the cluster has counted it.
     pub async fn open(context: &LoadContext, node: usize, connect: &ConnectPacket) -> Result<Self, ConnectionError> {
         let requested_at = context.recorder.now();
         let (stream, peer) = MqttConnection::dial(context.mqtt_ports[node]).await?;
@@ -76,6 +89,7 @@ impl RecordedConnection {
         Ok(Self { link, version, context, record, packet_id, messages, session_present, server_reference, has_ended })
     }
 
+    /// Returns when the CONNACK arrived.
     pub fn granted_at(&self) -> RunTime {
         self.record.granted_at.unwrap_or_default()
     }
@@ -84,7 +98,7 @@ impl RecordedConnection {
         self.record.ended_at
     }
 
-    /// When the last ping that was answered had been sent.
+    /// Returns when the last successful ping was sent, or else when the CONNACK arrived.
     pub fn last_alive_at(&self) -> RunTime {
         self.record.last_alive_at
     }
@@ -102,6 +116,7 @@ impl RecordedConnection {
         self.packet_id
     }
 
+    /// Subscribes to one filter and waits for a successful SUBACK.
     pub async fn subscribe(&mut self, filter: &str, qos: u8) -> Result<(), ConnectionError> {
         let id = self.next_packet_id();
         let started_at = self.context.recorder.now();
@@ -118,22 +133,23 @@ impl RecordedConnection {
         if response? { Ok(()) } else { Err(ConnectionError::Closed("the subscription was refused".into())) }
     }
 
-    /// At QoS 1.
+    /// Publishes at QoS 1 and waits for a successful PUBACK.
     pub async fn publish(&mut self, topic: &str, payload: &str, retain: bool) -> Result<(), ConnectionError> {
         let message = PublishPacket { retain, ..self.new_message(topic, payload) };
         wire::publish(self.link.output(), self.version, &message);
         taken(self.wait_for_puback(&message).await?)
     }
 
-    /// With RETAIN, at QoS 1. Says whether it was taken: a broker without room may refuse it and go on.
+    /// Publishes with RETAIN at QoS 1, and returns whether the broker accepted the message. A broker without disk space
+    /// may reject it and keep the connection.
     pub async fn try_retain(&mut self, topic: &str, payload: &str) -> Result<bool, ConnectionError> {
         let message = PublishPacket { retain: true, ..self.new_message(topic, payload) };
         wire::publish(self.link.output(), self.version, &message);
         self.wait_for_puback(&message).await
     }
 
-    /// All of these topics and payloads at QoS 1, and waits for the last PUBACK: they come in the order of the messages
-    /// [MQTT-4.6.0-2].
+    /// Publishes (topic, payload) pairs at QoS 1 and waits for the last PUBACK, which suffices because PUBACKs arrive
+    /// in order [MQTT-4.6.0-2].
     pub async fn publish_all(&mut self, messages: &[(String, String)], retain: bool) -> Result<(), ConnectionError> {
         for (topic, payload) in messages {
             let message = PublishPacket { retain, ..self.new_message(topic, payload) };
@@ -152,8 +168,13 @@ impl RecordedConnection {
         taken(all_accepted.into_inner())
     }
 
-    /// At QoS 1, for subscribers who take it within so many seconds.
-    pub async fn publish_with_expiry(&mut self, seconds: u32, topic: &str, payload: &str) -> Result<(), ConnectionError> {
+    /// Publishes at QoS 1 with a Message Expiry Interval of `seconds`.
+    pub async fn publish_with_expiry(
+        &mut self,
+        seconds: u32,
+        topic: &str,
+        payload: &str,
+    ) -> Result<(), ConnectionError> {
         let message = self.new_message(topic, payload);
         wire::publish_with_expiry(self.link.output(), seconds, &message);
         taken(self.wait_for_puback(&message).await?)
@@ -166,7 +187,7 @@ impl RecordedConnection {
         PublishPacket { qos: 1, duplicate: false, retain: false, packet_id, topic, payload }
     }
 
-    /// Whether it was not refused.
+    /// Waits for the PUBACK of `message`, and returns whether it reports success.
     async fn wait_for_puback(&mut self, message: &PublishPacket) -> Result<bool, ConnectionError> {
         let packet_id = message.packet_id;
         let started_at = self.context.recorder.now();
@@ -180,7 +201,7 @@ impl RecordedConnection {
         response
     }
 
-    /// Asks whether the connection is still there.
+    /// Sends a PINGREQ and waits for the PINGRESP, which proves that the connection is still open.
     pub async fn ping(&mut self) -> Result<(), ConnectionError> {
         let sent_at = self.context.recorder.now();
         wire::ping(self.link.output());
@@ -189,12 +210,12 @@ impl RecordedConnection {
         Ok(())
     }
 
-    /// Goes on for so long, taking what comes.
+    /// Keeps the connection open for `duration`, and acknowledges incoming messages.
     pub async fn stay(&mut self, duration: Duration) -> Result<(), ConnectionError> {
         self.wait_for(duration, |_| None::<()>).await.map(drop)
     }
 
-    /// Until the connection is lost.
+    /// Keeps the connection open until it fails, and returns the error.
     pub async fn stay_until_closed(&mut self) -> ConnectionError {
         loop {
             if let Err(error) = self.stay(RESPONSE_TIMEOUT).await {
@@ -203,7 +224,7 @@ impl RecordedConnection {
         }
     }
 
-    /// As [`RecordedConnection::stay`], but no longer than until the next storm, or until the work is over.
+    /// Like [`RecordedConnection::stay`], but returns early at the next reconnect storm or when the workload stops.
     pub async fn stay_until_storm(&mut self, duration: Duration) -> Result<(), ConnectionError> {
         let mut storm = self.context.storm_count.clone();
         let mut stop = self.context.stop.clone();
@@ -215,12 +236,16 @@ impl RecordedConnection {
         }
     }
 
-    /// Waits for a message; `None` if none came in time.
-    pub async fn wait_for_message(&mut self, max_wait: Duration, select: impl Fn(&PublishPacket) -> bool) -> Result<Option<()>, ConnectionError> {
+    /// Waits for a message that `select` accepts. Returns `None` after `max_wait`.
+    pub async fn wait_for_message(
+        &mut self,
+        max_wait: Duration,
+        select: impl Fn(&PublishPacket) -> bool,
+    ) -> Result<Option<()>, ConnectionError> {
         self.find_message(max_wait, |message| select(message).then_some(())).await
     }
 
-    /// What a message says that is waited for; `None` if none came in time.
+    /// Waits for a message for which `select` returns a value. Returns `None` after `max_wait`.
     pub async fn find_message<T>(
         &mut self,
         max_wait: Duration,
@@ -238,7 +263,8 @@ impl RecordedConnection {
         found.await
     }
 
-    /// Waits for the end that the broker makes of it, having said that a newer connection has its CONNACK.
+    /// Records that a newer connection got its CONNACK at `at`, tries to subscribe anyway, and waits for the broker to
+    /// close this one.
     pub async fn watch_after_takeover(mut self, at: RunTime, max_wait: Duration) {
         self.record.superseded_at = Some(at);
         let id = self.next_packet_id();
@@ -256,23 +282,24 @@ impl RecordedConnection {
         if granted.await == Ok(Some(true)) {
             self.record.late_subscribe = Some((sent_at, true));
         }
-        // The end of it is written down, not handled.
+        // The error is already recorded as the end of the connection.
         let _ = self.stay(max_wait).await;
     }
 
-    /// DISCONNECT, and waits until the broker has closed: closing first could overtake it.
+    /// Sends DISCONNECT and waits for the broker to close, because closing first could overtake the packet. Returns
+    /// when it was sent.
     pub async fn disconnect(mut self) -> RunTime {
         wire::disconnect(self.link.output());
         self.flush_and_await_close().await
     }
 
-    /// DISCONNECT with the wish to have the will published.
+    /// Like [`RecordedConnection::disconnect`], with the reason code that requests the will.
     pub async fn disconnect_with_will(mut self) -> RunTime {
         wire::disconnect_with_will(self.link.output());
         self.flush_and_await_close().await
     }
 
-    /// DISCONNECT, and closes at once, as most devices do; `expiry` is what it changes the session's to.
+    /// Sends DISCONNECT and closes immediately, as most devices do. `expiry` changes the Session Expiry Interval.
     pub async fn disconnect_and_close(mut self, expiry: Option<u32>) -> RunTime {
         match expiry {
             Some(expiry) => wire::disconnect_with_expiry(self.link.output(), expiry),
@@ -284,7 +311,8 @@ impl RecordedConnection {
         self.record.ended_at
     }
 
-    /// Publishes all these at QoS 0, the first of them with RETAIN, and hangs up: in one write, as `mosquitto_pub` may.
+    /// Publishes at QoS 0, the first message with RETAIN, and disconnects. All of it is one write, as `mosquitto_pub`
+    /// may send it.
     pub async fn publish_and_close(mut self, messages: &[(String, String)]) -> RunTime {
         for (index, (topic, payload)) in messages.iter().enumerate() {
             let message = PublishPacket { qos: 0, retain: index == 0, ..self.new_message(topic, payload) };
@@ -296,24 +324,31 @@ impl RecordedConnection {
     async fn flush_and_await_close(mut self) -> RunTime {
         if self.flush().await.is_ok() {
             self.end(ObservedEnd::ClientDisconnect);
-            // Nothing that still comes matters.
+            // Discard whatever still arrives.
             let _ = timeout(RESPONSE_TIMEOUT, async { while self.link.receive().await.is_ok() {} }).await;
         }
         self.record.ended_at
     }
 
-    /// Closes the socket without a word.
+    /// Closes the socket without a DISCONNECT, and returns the time.
     pub fn abort(mut self) -> RunTime {
         self.end(ObservedEnd::ClientClosed);
         self.record.ended_at
     }
 
+    /// Flushes the buffered request and waits for the packet that `select` accepts.
     async fn await_response<T>(&mut self, select: impl Fn(&InboundPacket) -> Option<T>) -> Result<T, ConnectionError> {
         self.flush().await?;
-        self.wait_for(RESPONSE_TIMEOUT, select).await?.ok_or_else(|| ConnectionError::Closed(format!("no answer within {RESPONSE_TIMEOUT:?}")))
+        self.wait_for(RESPONSE_TIMEOUT, select)
+            .await?
+            .ok_or_else(|| ConnectionError::Closed(format!("no answer within {RESPONSE_TIMEOUT:?}")))
     }
 
-    async fn wait_for<T>(&mut self, max_wait: Duration, select: impl Fn(&InboundPacket) -> Option<T>) -> Result<Option<T>, ConnectionError> {
+    async fn wait_for<T>(
+        &mut self,
+        max_wait: Duration,
+        select: impl Fn(&InboundPacket) -> Option<T>,
+    ) -> Result<Option<T>, ConnectionError> {
         let started = Instant::now();
         loop {
             let remaining = max_wait.saturating_sub(started.elapsed());
@@ -350,7 +385,7 @@ impl RecordedConnection {
 
     async fn flush(&mut self) -> Result<(), ConnectionError> {
         let Err(error) = self.link.flush().await else { return Ok(()) };
-        // Why the broker has closed may be here already.
+        // The broker's DISCONNECT with the reason may already have arrived.
         while let Ok(Ok(packet)) = timeout(DISCONNECT_READ_TIMEOUT, self.link.receive()).await {
             if let InboundPacket::Disconnect { code, server_reference } = packet {
                 self.server_reference = server_reference;
@@ -360,6 +395,7 @@ impl RecordedConnection {
         Err(self.lost(error))
     }
 
+    /// Records how the connection ended, and passes the error through.
     fn lost(&mut self, lost: ConnectionError) -> ConnectionError {
         match &lost {
             ConnectionError::Disconnected(code) => self.end(ObservedEnd::BrokerDisconnect(*code)),
@@ -385,7 +421,7 @@ fn taken(taken: bool) -> Result<(), ConnectionError> {
     if taken { Ok(()) } else { Err(ConnectionError::Closed("the publish was refused".into())) }
 }
 
-/// A CONNECT that was sent is written down even if nobody waits for the answer any more.
+/// Records a CONNECT that failed, or whose future was dropped before the CONNACK.
 struct ConnectAttempt<'a> {
     context: &'a LoadContext,
     record: Option<ConnectionRecord>,

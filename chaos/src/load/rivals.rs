@@ -1,22 +1,22 @@
-//! For P11: two publishers, on two nodes, write to one topic at the same time. Either may have the last word, but for everybody the
-//! same one.
+//! Two publishers on different nodes write to one topic concurrently, for P11. Either write may win, but it must be the
+//! same one on all nodes.
 
 use rand::Rng;
 use rand::rngs::SmallRng;
 
 use crate::load::LoadContext;
-use crate::load::value_writer::ValueWriter;
 use crate::load::comparison::compare_nodes;
-use crate::load::value_observer::VALUE_TOPIC_PREFIX;
 use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::load::value_observer::VALUE_TOPIC_PREFIX;
+use crate::load::value_writer::ValueWriter;
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::MqttVersion;
 
-/// What each of them writes before both are silent.
+/// How many values each publisher writes before the nodes are compared.
 const WRITES_PER_ROUND: std::ops::Range<u64> = 1..4;
-/// How often they do so before they go to other nodes.
 const ROUNDS_PER_NODE_PAIR: std::ops::Range<usize> = 1..8;
 
+/// Runs one pair of publishers until the workload stops.
 pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
     let topic = format!("{VALUE_TOPIC_PREFIX}rivals-{number}");
     let mut rivals = ["a", "b"].map(|name| ConcurrentWriter {
@@ -27,12 +27,12 @@ pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
         written: 0,
     });
     loop {
-        // Once more when all is healed.
+        // Run one more round after all faults are healed.
         let is_stopping = !context.is_running();
         let nodes = context.random_node_pair(&mut rng);
         for _ in 0..if is_stopping { 1 } else { rng.random_range(ROUNDS_PER_NODE_PAIR) } {
             let [one, other] = &mut rivals;
-            // As many of each, so that their last ones meet.
+            // Both write the same number of values, so that their last writes race.
             let count = rng.random_range(WRITES_PER_ROUND);
             let written = tokio::join!(one.write(&context, nodes.0, count), other.write(&context, nodes.1, count));
             if written.0.is_err() || written.1.is_err() {
@@ -64,7 +64,9 @@ impl ConcurrentWriter {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => {
-                let connection = RecordedConnection::open(context, node, &clean_connect(self.client_id.clone(), MqttVersion::V5)).await?;
+                let connection =
+                    RecordedConnection::open(context, node, &clean_connect(self.client_id.clone(), MqttVersion::V5))
+                        .await?;
                 self.writer.settle_on_connack(connection.granted_at());
                 connection
             }

@@ -1,26 +1,26 @@
-//! For P3: jobs for a shared subscription, of which one member takes nothing. The other one gets all of them, also those that were
-//! waiting for the stuck one when it goes.
+//! Publishes jobs to a shared subscription with one stuck member, for P3. The other member must get all jobs, including
+//! those that were queued for the stuck one when it disconnects.
 
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 
-use crate::history::{DeliveryRound, DeliveryExpectation};
+use crate::history::{DeliveryExpectation, DeliveryRound};
 use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::load::{DELIVERY_TIMEOUT, LoadContext};
-use crate::mqtt::link::{MqttConnection, ConnectionError};
+use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{self, ConnectPacket, InboundPacket, MqttVersion};
 
-/// More than may wait for one member, if nothing else is set.
+/// More than can be queued for one member with default settings.
 const JOBS_PER_ROUND: usize = 4_000;
-/// So many are sent before an answer is waited for.
 const PUBLISH_BATCH_SIZE: usize = 50;
-/// In flight to the stuck one.
+/// How many jobs can be in flight to the stuck member.
 const STUCK_RECEIVE_MAXIMUM: u16 = 10;
-/// Between two rounds, in milliseconds: other clients need the machine, too.
+/// The pause between rounds, which leaves CPU time for the other clients.
 const ROUND_PAUSE_MS: std::ops::Range<u64> = 1_000..10_000;
 
+/// Runs rounds until the workload stops.
 pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     let mut number = 0u64;
     while context.is_running() {
@@ -32,15 +32,25 @@ pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     }
 }
 
-async fn run_round(context: &LoadContext, worker: usize, number: u64, rng: &mut SmallRng) -> Result<(), ConnectionError> {
+async fn run_round(
+    context: &LoadContext,
+    worker: usize,
+    number: u64,
+    rng: &mut SmallRng,
+) -> Result<(), ConnectionError> {
     let (subscriber_node, publisher_node) = context.random_node_pair(rng);
     let filter = format!("$share/crew/jobs/{worker}");
     let stuck = connect_stuck_member(context, worker, context.random_node(rng), &filter).await?;
-    let mut member = RecordedConnection::open(context, subscriber_node, &clean_connect(format!("member-{worker}"), MqttVersion::V5)).await?;
+    let mut member =
+        RecordedConnection::open(context, subscriber_node, &clean_connect(format!("member-{worker}"), MqttVersion::V5))
+            .await?;
     member.subscribe(&filter, 1).await?;
-    let mut publisher = RecordedConnection::open(context, publisher_node, &clean_connect(format!("foreman-{worker}"), MqttVersion::V5)).await?;
+    let mut publisher =
+        RecordedConnection::open(context, publisher_node, &clean_connect(format!("foreman-{worker}"), MqttVersion::V5))
+            .await?;
     let topic = format!("jobs/{worker}");
-    let jobs: Vec<(String, String)> = (0..JOBS_PER_ROUND).map(|job| (topic.clone(), format!("{number}.{job}"))).collect();
+    let jobs: Vec<(String, String)> =
+        (0..JOBS_PER_ROUND).map(|job| (topic.clone(), format!("{number}.{job}"))).collect();
     let published_at = context.recorder.now();
     let publishing = async {
         for jobs in jobs.chunks(PUBLISH_BATCH_SIZE) {
@@ -74,9 +84,17 @@ async fn run_round(context: &LoadContext, worker: usize, number: u64, rng: &mut 
     Ok(())
 }
 
-/// A member whose connection is there, and who acknowledges nothing.
-async fn connect_stuck_member(context: &LoadContext, worker: usize, node: usize, filter: &str) -> Result<MqttConnection, ConnectionError> {
-    let client = ConnectPacket { receive_maximum: STUCK_RECEIVE_MAXIMUM, ..clean_connect(format!("stuck-{worker}"), MqttVersion::V5) };
+/// Connects a member that subscribes but never acknowledges a message.
+async fn connect_stuck_member(
+    context: &LoadContext,
+    worker: usize,
+    node: usize,
+    filter: &str,
+) -> Result<MqttConnection, ConnectionError> {
+    let client = ConnectPacket {
+        receive_maximum: STUCK_RECEIVE_MAXIMUM,
+        ..clean_connect(format!("stuck-{worker}"), MqttVersion::V5)
+    };
     let (mut link, _) = MqttConnection::open(MqttConnection::dial(context.mqtt_ports[node]).await?.0, &client).await?;
     wire::subscribe(link.output(), MqttVersion::V5, 1, filter, 1);
     link.flush().await?;

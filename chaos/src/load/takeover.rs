@@ -1,4 +1,4 @@
-//! For P1: one client id connects again on any node while its older connection is open, and the older one then tries to
+//! Reconnects a client id to a random node while its old connection is open, for P1. The old connection then tries to
 //! change the session.
 
 use std::time::Duration;
@@ -11,16 +11,19 @@ use crate::load::LoadContext;
 use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::wire::MqttVersion;
 
-/// How long an older connection is watched: longer than a fence and a fault.
+/// How long a superseded connection is watched: longer than a fault and the fence that follows it.
 const SUPERSEDED_WATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Takes over one client id repeatedly until the workload stops.
 pub async fn run(context: LoadContext, id: usize, mut rng: SmallRng) {
     let mut superseded_tasks = JoinSet::new();
     let mut current: Option<RecordedConnection> = None;
     while context.is_running() {
         let node = context.random_node(&mut rng);
         let version = if rng.random_bool(0.7) { MqttVersion::V5 } else { MqttVersion::V311 };
-        let Ok(mut newer) = RecordedConnection::open(&context, node, &clean_connect(format!("taken-{id}"), version)).await else {
+        let Ok(mut newer) =
+            RecordedConnection::open(&context, node, &clean_connect(format!("taken-{id}"), version)).await
+        else {
             context.sleep_random(&mut rng, 50..250).await;
             continue;
         };

@@ -1,4 +1,4 @@
-//! For P11: a subscriber that stays at its node, comes back when it loses its connection, and writes down every value that comes.
+//! A subscriber that is pinned to one node and records every value that it receives, for P11.
 
 use std::time::Duration;
 
@@ -8,18 +8,19 @@ use crate::history::ValueArrival;
 use crate::load::LoadContext;
 use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::link::ConnectionError;
-use crate::mqtt::wire::{PublishPacket, MqttVersion};
+use crate::mqtt::wire::{MqttVersion, PublishPacket};
 
-/// Before the topics of all values.
+/// The common prefix of all topics with recorded values.
 pub const VALUE_TOPIC_PREFIX: &str = "values/";
-/// Before it pings: shorter than the keep alive.
+/// Shorter than the keep alive.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
+/// Observes all value topics on `node`, and reconnects after errors, until `stop` becomes `true`.
 pub async fn run(context: LoadContext, node: usize, mut stop: watch::Receiver<bool>) {
     let observing = async {
         loop {
-            // Whatever ended it, it comes back.
+            // Reconnect whatever the error was.
             let _ = observe(&context, node).await;
             tokio::time::sleep(RECONNECT_DELAY).await;
         }
@@ -31,7 +32,8 @@ pub async fn run(context: LoadContext, node: usize, mut stop: watch::Receiver<bo
 }
 
 async fn observe(context: &LoadContext, node: usize) -> Result<(), ConnectionError> {
-    let mut connection = RecordedConnection::open(context, node, &clean_connect(format!("follower-{node}"), MqttVersion::V5)).await?;
+    let mut connection =
+        RecordedConnection::open(context, node, &clean_connect(format!("follower-{node}"), MqttVersion::V5)).await?;
     connection.subscribe(&format!("{VALUE_TOPIC_PREFIX}#"), 1).await?;
     loop {
         match connection.find_message(PING_INTERVAL, |message| Some(to_arrival(context, node, message))).await? {

@@ -1,21 +1,22 @@
-//! What one client id says on a topic that keeps its last value, written down with the time until which it may take effect.
+//! Publishes retained values for one client id, and records until when each of them may take effect (P11).
 
 use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::history::{RunTime, RetainedValue};
+use crate::history::{RetainedValue, RunTime};
 use crate::load::LoadContext;
 use crate::load::recorded::RecordedConnection;
 use crate::mqtt::link::ConnectionError;
 
-/// How long a device waits for a PUBACK before it tries another node.
+/// How long to wait for a PUBACK before the client tries another node.
 const PUBACK_TIMEOUT: Duration = Duration::from_millis(1_500);
 
+/// Writes retained values to one topic, and records them in the history.
 pub struct ValueWriter {
     context: LoadContext,
     topic: String,
-    /// What nobody has acknowledged, the wills of its connections included.
+    /// Values that may still take effect: unacknowledged publishes, and the wills of earlier connections.
     unsettled: Vec<RetainedValue>,
 }
 
@@ -28,16 +29,18 @@ impl ValueWriter {
         &self.topic
     }
 
-    /// With RETAIN, at QoS 1.
+    /// Publishes `text` with RETAIN at QoS 1.
     ///
     /// # Errors
-    /// It was not acknowledged, or not soon enough.
+    /// Fails if the message is not acknowledged in time.
     pub async fn publish(&mut self, connection: &mut RecordedConnection, text: &str) -> Result<(), ConnectionError> {
         let sent_at = self.context.recorder.now();
         let result = timeout(PUBACK_TIMEOUT, connection.publish(&self.topic, text, true)).await;
-        let result = result.unwrap_or_else(|_| Err(ConnectionError::Closed(format!("no PUBACK within {PUBACK_TIMEOUT:?}"))));
+        let result =
+            result.unwrap_or_else(|_| Err(ConnectionError::Closed(format!("no PUBACK within {PUBACK_TIMEOUT:?}"))));
         if result.is_ok() {
-            let value = RetainedValue { settled_at: Some(self.context.recorder.now()), ..self.new_value(text, sent_at) };
+            let value =
+                RetainedValue { settled_at: Some(self.context.recorder.now()), ..self.new_value(text, sent_at) };
             self.context.recorder.update(|history| history.values.push(value));
         } else {
             self.unsettled.push(self.new_value(text, sent_at));
@@ -45,12 +48,12 @@ impl ValueWriter {
         result
     }
 
-    /// A connection that had this will is over, and was there at that time.
+    /// Records the will of an ended connection, which may be published any time after `last_alive_at`.
     pub fn record_will(&mut self, will: &str, last_alive_at: RunTime) {
         self.unsettled.push(self.new_value(will, last_alive_at));
     }
 
-    /// Its next connection has its CONNACK: nothing that was open may take effect from now on.
+    /// Marks all unsettled values as settled, because none of them may take effect after the client's next CONNACK.
     pub fn settle_on_connack(&mut self, granted_at: RunTime) {
         let settled = self.unsettled.drain(..).map(|value| RetainedValue { settled_at: Some(granted_at), ..value });
         self.context.recorder.update(|history| history.values.extend(settled));

@@ -1,20 +1,21 @@
-//! For P7: clients with wills that end in every way.
+//! Clients with wills whose connections end in every possible way, for P7.
 
 use std::time::Duration;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::history::{RunTime, WillDisposition, SessionResumption, WillRecord};
+use crate::history::{RunTime, SessionResumption, WillDisposition, WillRecord};
 use crate::load::LoadContext;
 use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::wire::{self, ConnectPacket, MqttVersion};
 
-/// Seconds that a session outlives its connection where the will has a delay, which is shorter.
+/// The Session Expiry Interval of clients with a will delay. It is longer than every delay.
 const SESSION_EXPIRY_SECS: u32 = 30;
-/// Seconds; the broker counts from when it noticed the end.
+/// The longest Will Delay Interval. The broker starts it when it notices the end of the connection.
 pub const MAX_WILL_DELAY_SECS: u32 = 3;
 
+/// Runs one client after another until the workload stops.
 pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     let mut number = 0u64;
     while context.is_running() {
@@ -26,7 +27,7 @@ pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     }
 }
 
-/// One client, which has one will.
+/// A client with a unique will.
 struct WillClient<'a> {
     context: &'a LoadContext,
     token: String,
@@ -44,7 +45,8 @@ impl WillClient<'_> {
         let topic = format!("wills/{}", self.token);
         let will = wire::WillMessage { qos: 2, retain: false, topic, payload, delay_secs: self.delay_secs };
         let connect = ConnectPacket { will: Some(will), ..self.connect_packet() };
-        let mut connection = match RecordedConnection::open(self.context, self.context.random_node(rng), &connect).await {
+        let mut connection = match RecordedConnection::open(self.context, self.context.random_node(rng), &connect).await
+        {
             Ok(connection) => connection,
             Err(_) => return self.record(String::new(), WillDisposition::Unknown, self.context.recorder.now()),
         };
@@ -63,28 +65,47 @@ impl WillClient<'_> {
         self.record(peer, disposition, ended_at);
     }
 
-    /// Takes the session up again before the delay has run out.
-    async fn resume_within_delay(&self, connection: RecordedConnection, rng: &mut SmallRng) -> (WillDisposition, RunTime) {
+    /// Drops the connection and resumes the session before the will delay has passed.
+    async fn resume_within_delay(
+        &self,
+        connection: RecordedConnection,
+        rng: &mut SmallRng,
+    ) -> (WillDisposition, RunTime) {
         let ended_at = connection.abort();
         tokio::time::sleep(Duration::from_millis(rng.random_range(10..400))).await;
         let node = self.context.random_node(rng);
-        let resumed = RecordedConnection::open(self.context, node, &ConnectPacket { clean_start: false, ..self.connect_packet() }).await;
+        let resumed = RecordedConnection::open(
+            self.context,
+            node,
+            &ConnectPacket { clean_start: false, ..self.connect_packet() },
+        )
+        .await;
         let Ok(resumed) = resumed else { return (WillDisposition::Unknown, ended_at) };
         let within_delay = resumed.granted_at() - ended_at < Duration::from_secs(self.delay_secs.into()) * 6 / 10;
         if within_delay {
             let client_id = self.connect_packet().client_id;
             let session_present = resumed.session_present;
-            let resumption = SessionResumption { client_id, disconnected_at: ended_at, resumed_at: resumed.granted_at(), session_present };
+            let resumption = SessionResumption {
+                client_id,
+                disconnected_at: ended_at,
+                resumed_at: resumed.granted_at(),
+                session_present,
+            };
             self.context.recorder.update(|history| history.resumptions.push(resumption));
         }
         resumed.disconnect().await;
         (if within_delay { WillDisposition::Resumed } else { WillDisposition::Unknown }, ended_at)
     }
 
-    /// A new connection ends the session of the older one, and so its wait for the delay.
+    /// Connects again with Clean Start, which ends the old session, so that the will is due without its delay.
     async fn take_over(&self, connection: RecordedConnection, rng: &mut SmallRng) -> (WillDisposition, RunTime) {
         let node = self.context.random_node(rng);
-        let opened = RecordedConnection::open(self.context, node, &ConnectPacket { session_expiry_secs: 0, ..self.connect_packet() }).await;
+        let opened = RecordedConnection::open(
+            self.context,
+            node,
+            &ConnectPacket { session_expiry_secs: 0, ..self.connect_packet() },
+        )
+        .await;
         if let Ok(newer) = opened {
             let granted_at = newer.granted_at();
             connection.watch_after_takeover(granted_at, Duration::from_secs(60)).await;
@@ -97,6 +118,8 @@ impl WillClient<'_> {
     fn record(&self, peer: String, disposition: WillDisposition, ended_at: RunTime) {
         let token = self.token.clone();
         let client_id = self.connect_packet().client_id;
-        self.context.recorder.update(|history| history.wills.push(WillRecord { token, client_id, peer, disposition, ended_at }));
+        self.context
+            .recorder
+            .update(|history| history.wills.push(WillRecord { token, client_id, peer, disposition, ended_at }));
     }
 }

@@ -1,10 +1,10 @@
-//! What the log and the groups tell after a mass death. Pure.
+//! Checks the event log and the Raft groups after the `mass` command has killed its clients. It does no I/O.
 
 use std::collections::{BTreeMap, HashMap};
 
 use serde_json::Value;
 
-/// An event, as much of it as counts here.
+/// The fields of a lifecycle event that these checks use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventSummary {
     pub seq: u64,
@@ -15,8 +15,10 @@ pub struct EventSummary {
 }
 
 impl EventSummary {
+    /// Parses an event of the HTTP API.
+    ///
     /// # Errors
-    /// It has no position.
+    /// Fails if it has no `seq`.
     pub fn from_json(event: &Value) -> Result<Self, String> {
         let text = |field: &str| event[field].as_str().unwrap_or_default().to_owned();
         let seq = event["seq"].as_u64().ok_or_else(|| format!("no seq in {event}"))?;
@@ -25,9 +27,15 @@ impl EventSummary {
     }
 }
 
-/// What is wrong with the ends of so many clients: a gap, one that is missing or told twice, another reason, or told by
-/// somebody else.
-pub fn check_disconnect_events(events: &[EventSummary], prefix: &str, count: u32, reason: &str, reporters: &[String]) -> Vec<String> {
+/// Checks that `events` is gap-free, and that each of the `count` clients with `prefix` has exactly one disconnect
+/// event, with `reason` and from one of the `reporters`. Returns the violations.
+pub fn check_disconnect_events(
+    events: &[EventSummary],
+    prefix: &str,
+    count: u32,
+    reason: &str,
+    reporters: &[String],
+) -> Vec<String> {
     let mut violations = Vec::new();
     if let Some(gap) = events.windows(2).find(|pair| pair[1].seq != pair[0].seq + 1) {
         violations.push(format!("event {} follows event {}", gap[1].seq, gap[0].seq));
@@ -52,9 +60,10 @@ pub fn check_disconnect_events(events: &[EventSummary], prefix: &str, count: u32
     violations
 }
 
-/// Leader and term of each group.
+/// The leader and term of each Raft group.
 pub type GroupLeaders = BTreeMap<String, (Option<String>, u64)>;
 
+/// Extracts the leaders and terms from the response to `GET /api/v1/cluster`.
 pub fn parse_group_leaders(view: &Value) -> GroupLeaders {
     let leader_and_term = |group: &Value| {
         let leader = group["leader"].as_str().map(str::to_owned);
@@ -63,14 +72,16 @@ pub fn parse_group_leaders(view: &Value) -> GroupLeaders {
     view["groups"].as_array().into_iter().flatten().map(leader_and_term).collect()
 }
 
+/// How a crash affected the leadership of the Raft groups.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ElectionSummary {
-    /// Groups that were led by the dead one.
+    /// The number of groups that the dead node led.
     pub orphaned: usize,
-    /// Elections that nobody needed, in words.
+    /// Descriptions of the other groups whose term has changed.
     pub unnecessary: Vec<String>,
 }
 
+/// Compares the groups before and after the crash of the node named `dead`.
 pub fn summarize_elections(before: &GroupLeaders, now: &GroupLeaders, dead: &str) -> ElectionSummary {
     let mut summary = ElectionSummary { orphaned: 0, unnecessary: Vec::new() };
     for (group, (leader, term)) in before {
@@ -97,14 +108,20 @@ mod tests {
 
     #[test]
     fn each_disconnect_logged_once_in_order_passes() {
-        assert_eq!(violation_count(&[disconnect(4, "c0", "gone"), disconnect(5, "x", "normal"), disconnect(6, "c1", "gone")]), 0);
+        assert_eq!(
+            violation_count(&[disconnect(4, "c0", "gone"), disconnect(5, "x", "normal"), disconnect(6, "c1", "gone")]),
+            0
+        );
     }
 
     #[test]
     fn gap_missing_duplicate_or_wrong_disconnect_is_a_violation() {
         assert_eq!(violation_count(&[disconnect(4, "c0", "gone"), disconnect(6, "c1", "gone")]), 1);
         assert_eq!(violation_count(&[disconnect(4, "c0", "gone")]), 1);
-        assert_eq!(violation_count(&[disconnect(4, "c0", "gone"), disconnect(5, "c1", "gone"), disconnect(6, "c1", "gone")]), 1);
+        assert_eq!(
+            violation_count(&[disconnect(4, "c0", "gone"), disconnect(5, "c1", "gone"), disconnect(6, "c1", "gone")]),
+            1
+        );
         assert_eq!(violation_count(&[disconnect(4, "c0", "gone"), disconnect(5, "c1", "normal")]), 1);
         let elsewhere = EventSummary { node: "m".into(), ..disconnect(5, "c1", "gone") };
         assert_eq!(violation_count(&[disconnect(4, "c0", "gone"), elsewhere]), 1);

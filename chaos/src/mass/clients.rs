@@ -1,4 +1,4 @@
-//! Clients that do nothing but be there, in processes of their own that can be killed.
+//! Idle clients for the `mass` command. They run in child processes, so that thousands can be killed with one signal.
 
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -14,40 +14,39 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::load::recorded::clean_connect;
-use crate::mqtt::link::{MqttConnection, ConnectionError};
+use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 use crate::sockets;
 
-/// Connects that a process has under way.
+/// The limit per process.
 const MAX_CONCURRENT_CONNECTS: usize = 64;
-/// Seconds: nobody pings.
+/// Long enough that the clients never need to ping.
 const KEEP_ALIVE_SECS: u16 = 3_600;
-/// Until all are connected.
 const CONNECT_ALL_TIMEOUT: Duration = Duration::from_secs(180);
 const EXTRA_OPEN_FILES: u64 = 100;
-/// A connect that failed is tried again, so often.
 const MAX_CONNECT_ATTEMPTS: usize = 5;
 const READY_LINE: &str = "ready";
 
 #[derive(Debug, Args)]
 pub struct MassClientsArgs {
-    /// Where they connect to.
+    /// The MQTT port to connect to.
     #[arg(long)]
     port: u16,
-    /// The address that they come from: one alone has too few ports for many.
+    /// The source address. Each process has its own, because one address has too few ports.
     #[arg(long)]
     source: Ipv4Addr,
+    /// Number of clients.
     #[arg(long)]
     count: u32,
-    /// What their client ids begin with.
+    /// The prefix of the client ids.
     #[arg(long)]
     prefix: String,
 }
 
-/// Connects all, says so, and keeps them until its input ends.
+/// Runs the `mass-clients` command: connects all clients, prints `ready`, and keeps them connected until stdin closes.
 ///
 /// # Errors
-/// One could not connect.
+/// Fails if a client cannot connect.
 pub async fn run(arguments: &MassClientsArgs) -> Result<(), String> {
     sockets::raise_open_file_limit(u64::from(arguments.count) + EXTRA_OPEN_FILES)?;
     let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_CONNECTS));
@@ -56,7 +55,10 @@ pub async fn run(arguments: &MassClientsArgs) -> Result<(), String> {
         let permits = Arc::clone(&permits);
         let source = arguments.source;
         let port = arguments.port;
-        let connect = ConnectPacket { keep_alive_secs: KEEP_ALIVE_SECS, ..clean_connect(format!("{}{number}", arguments.prefix), MqttVersion::V5) };
+        let connect = ConnectPacket {
+            keep_alive_secs: KEEP_ALIVE_SECS,
+            ..clean_connect(format!("{}{number}", arguments.prefix), MqttVersion::V5)
+        };
         connecting.spawn(async move {
             let _permit = permits.acquire().await;
             let mut last_error = ConnectionError::Closed("never tried".into());
@@ -74,7 +76,7 @@ pub async fn run(arguments: &MassClientsArgs) -> Result<(), String> {
         links.push(link.map_err(|error| error.to_string())??);
     }
     println!("{READY_LINE}");
-    // Whoever started it holds the other end: if that one dies, this ends too.
+    // The parent holds the other end of stdin, so this process ends when the parent dies.
     let _ = tokio::task::spawn_blocking(|| std::io::stdin().read(&mut [0])).await;
     drop(links);
     Ok(())
@@ -86,14 +88,16 @@ async fn open(source: Ipv4Addr, port: u16, connect: &ConnectPacket) -> Result<Mq
     Ok(MqttConnection::open(stream, connect).await?.0)
 }
 
-/// The processes, as their parent has them.
+/// The parent's handles of the client processes.
 pub struct ClientProcesses {
     processes: Vec<Child>,
 }
 
 impl ClientProcesses {
+    /// Starts `processes` child processes with `count` clients in total, and waits until all are connected.
+    ///
     /// # Errors
-    /// Not all of them could connect.
+    /// Fails if a process fails or takes too long.
     pub async fn start(port: u16, count: u32, processes: u8, prefix: &str) -> Result<Self, String> {
         let program = std::env::current_exe().map_err(|error| error.to_string())?;
         let mut clients = Self { processes: Vec::new() };
@@ -123,7 +127,7 @@ impl ClientProcesses {
         Ok(clients)
     }
 
-    /// SIGKILL for all of them.
+    /// Sends SIGKILL to all processes.
     pub fn kill(&mut self) -> Result<(), String> {
         self.processes.iter_mut().try_for_each(|process| process.start_kill().map_err(|error| error.to_string()))
     }

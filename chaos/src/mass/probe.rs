@@ -1,4 +1,4 @@
-//! Clients that connect and leave at nodes all the time: how long their connects take tells what others feel.
+//! Measures the connect latency on the surviving nodes while the `mass` command runs.
 
 use std::time::{Duration, Instant};
 
@@ -6,22 +6,23 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::load::recorded::clean_connect;
-use crate::mqtt::link::{MqttConnection, ConnectionError};
+use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{self, MqttVersion};
 
-/// Between two connects: one after the other, as close as leaves the machine to the cluster.
+/// The pause between connects: short, but leaving CPU time for the cluster.
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Background tasks that connect and disconnect in a loop, one per node.
 pub struct ConnectProbes {
     stop: watch::Sender<bool>,
     probing: JoinSet<(usize, ConnectLatencies)>,
 }
 
-/// How long each connect took, if it was granted.
+/// The latency of each connect, or `None` if it failed.
 pub type ConnectLatencies = Vec<Option<Duration>>;
 
 impl ConnectProbes {
-    /// One at each of these nodes.
+    /// Starts a probe for each (node index, MQTT port).
     pub fn start(nodes: impl Iterator<Item = (usize, u16)>) -> Self {
         let stop = watch::channel(false).0;
         let mut probing = JoinSet::new();
@@ -31,6 +32,7 @@ impl ConnectProbes {
         Self { stop, probing }
     }
 
+    /// Stops the probes and returns their latencies, sorted by node.
     pub async fn finish(mut self) -> Result<Vec<(usize, ConnectLatencies)>, String> {
         self.stop.send_replace(true);
         let mut all = Vec::new();
@@ -50,7 +52,7 @@ async fn probe(node: usize, port: u16, stop: watch::Receiver<bool>) -> (usize, C
         latencies.push(link.is_ok().then(|| started.elapsed()));
         if let Ok(mut link) = link {
             wire::disconnect(link.output());
-            // Closing before the broker has could overtake the DISCONNECT.
+            // Wait for the broker to close: closing first could overtake the DISCONNECT.
             let _ = link.flush().await;
             while link.receive().await.is_ok() {}
         }

@@ -1,4 +1,4 @@
-//! One connection: a socket, and the packets on it.
+//! One MQTT connection over TCP, with buffered reads and writes. The caller keeps the session state.
 
 use std::time::{Duration, Instant};
 
@@ -8,24 +8,24 @@ use tokio::time::timeout;
 
 use crate::mqtt::wire::{self, ConnAckPacket, ConnectPacket, InboundPacket, MqttVersion};
 
-/// CONNACK may take as long as a leader's death and an election; a write, as long as a broker that does not read.
+/// The timeout for connecting and writing. It covers a leader failure and an election, or a broker that stops reading.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
-/// Seconds.
+/// The keep alive that clients request in their CONNECT.
 pub const KEEP_ALIVE_SECS: u16 = 60;
-/// How often [`MqttConnection::keep_alive`] is to be called.
+/// How often [`MqttConnection::keep_alive`] must be called.
 pub const PING_INTERVAL: Duration = Duration::from_secs(10);
 const READ_BUFFER_BYTES: usize = 4096;
 
-/// Why a connection is over.
+/// Why a connection ended or an operation on it failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConnectionError {
-    /// Closed or silent, as happens when a node dies.
+    /// The connection was closed or timed out, as happens when a node dies.
     Closed(String),
-    /// By a CONNACK with this code.
+    /// The CONNACK had this failure code.
     Refused(u8),
-    /// The broker has closed it with a DISCONNECT of this code.
+    /// The broker sent a DISCONNECT with this reason code.
     Disconnected(u8),
-    /// It sent what no broker may send.
+    /// The broker violated the protocol.
     Malformed(String),
 }
 
@@ -35,6 +35,7 @@ impl From<std::io::Error> for ConnectionError {
     }
 }
 
+/// An established MQTT connection.
 pub struct MqttConnection {
     stream: TcpStream,
     version: MqttVersion,
@@ -45,7 +46,8 @@ pub struct MqttConnection {
 }
 
 impl MqttConnection {
-    /// A TCP connection, with nothing sent on it yet; its local address names it in the broker's events.
+    /// Opens a TCP connection to a loopback port. Also returns the local address, which identifies the connection in
+    /// the broker's events.
     pub async fn dial(port: u16) -> Result<(TcpStream, String), ConnectionError> {
         let dialed = async {
             let stream = TcpStream::connect(("127.0.0.1", port)).await?;
@@ -59,7 +61,7 @@ impl MqttConnection {
     /// Sends the CONNECT and waits for the CONNACK.
     ///
     /// # Errors
-    /// Also when the CONNACK refuses, with [`ConnectionError::Refused`].
+    /// Returns [`ConnectionError::Refused`] if the CONNACK has a failure code.
     pub async fn open(stream: TcpStream, connect: &ConnectPacket) -> Result<(Self, ConnAckPacket), ConnectionError> {
         let opened = async {
             let input = Vec::new();
@@ -74,14 +76,16 @@ impl MqttConnection {
                 other => Err(ConnectionError::Malformed(format!("{other:?} before the CONNACK"))),
             }
         };
-        timeout(IO_TIMEOUT, opened).await.unwrap_or_else(|_| Err(ConnectionError::Closed(format!("no CONNACK within {IO_TIMEOUT:?}"))))
+        timeout(IO_TIMEOUT, opened)
+            .await
+            .unwrap_or_else(|_| Err(ConnectionError::Closed(format!("no CONNACK within {IO_TIMEOUT:?}"))))
     }
 
     pub fn version(&self) -> MqttVersion {
         self.version
     }
 
-    /// Where to write packets that the next [`MqttConnection::flush`] sends.
+    /// Returns the write buffer, which the next [`MqttConnection::flush`] sends.
     pub fn output(&mut self) -> &mut Vec<u8> {
         &mut self.output
     }
@@ -95,7 +99,7 @@ impl MqttConnection {
         Ok(())
     }
 
-    /// The next packet. Dropping the wait loses nothing.
+    /// Waits for the next packet. This is cancel safe.
     pub async fn receive(&mut self) -> Result<InboundPacket, ConnectionError> {
         loop {
             if let Some(packet) = self.try_receive()? {
@@ -110,7 +114,7 @@ impl MqttConnection {
         }
     }
 
-    /// The next packet, if it is here already.
+    /// Returns the next packet if it is already in the read buffer, without waiting.
     pub fn try_receive(&mut self) -> Result<Option<InboundPacket>, ConnectionError> {
         match wire::decode(self.version, &self.input).map_err(ConnectionError::Malformed)? {
             None => Ok(None),
@@ -121,7 +125,7 @@ impl MqttConnection {
         }
     }
 
-    /// Pings when nothing has come for a while, and gives up when nothing has come since.
+    /// Sends a PINGREQ if nothing has arrived for [`PING_INTERVAL`], and fails if the previous one got no response.
     pub async fn keep_alive(&mut self) -> Result<(), ConnectionError> {
         if self.last_received.elapsed() < PING_INTERVAL {
             return Ok(());
@@ -134,10 +138,10 @@ impl MqttConnection {
         self.flush().await
     }
 
-    /// Says DISCONNECT; dropping a link without it is how clients vanish.
+    /// Sends DISCONNECT and closes. Dropping the connection instead simulates a client crash.
     pub async fn disconnect(mut self) {
         wire::disconnect(&mut self.output);
-        // If it does not get through, the connection just ends.
+        // If the write fails, the connection just ends without it.
         let _ = self.flush().await;
     }
 }

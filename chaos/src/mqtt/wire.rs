@@ -1,9 +1,11 @@
-//! MQTT 3.1.1 and 5.0 on the wire, as much of it as the workloads need. Written for them alone: a library's client keeps
-//! its session state to itself, and here that state is what is checked.
+//! Encodes and decodes the subset of MQTT 3.1.1 and 5.0 that the workloads need.
+//!
+//! A client library would hide its session state, which is exactly what the workloads check. Each encoding function
+//! appends one packet to `output`.
 
-/// The session of a 5.0 client never expires.
+/// The Session Expiry Interval of a session that never expires.
 pub const NEVER_EXPIRES: u32 = u32::MAX;
-/// Refused, wherever a reason code is [MQTT-4.13]: from here on a code is a failure.
+/// Reason codes from this value on indicate a failure [MQTT-4.13].
 pub const MIN_FAILURE_CODE: u8 = 0x80;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,22 +14,23 @@ pub enum MqttVersion {
     V5,
 }
 
-/// What a client asks for when it connects.
+/// The fields of a CONNECT packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectPacket {
     pub version: MqttVersion,
     pub client_id: String,
     /// Clean Start; in 3.1.1 Clean Session.
     pub clean_start: bool,
-    /// Seconds that the session outlives the connection, if the client speaks 5.0.
+    /// The Session Expiry Interval (MQTT 5.0 only).
     pub session_expiry_secs: u32,
     pub keep_alive_secs: u16,
-    /// How many QoS 1 and 2 messages the broker may have in flight, if the client speaks 5.0.
+    /// How many QoS 1 and 2 messages the broker may have in flight (MQTT 5.0 only).
     pub receive_maximum: u16,
     pub will: Option<WillMessage>,
     pub login: Option<Login>,
 }
 
+/// The username and password of a CONNECT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Login {
     pub username: String,
@@ -40,7 +43,7 @@ pub struct WillMessage {
     pub retain: bool,
     pub topic: String,
     pub payload: Vec<u8>,
-    /// Seconds, if the client speaks 5.0.
+    /// The Will Delay Interval (MQTT 5.0 only).
     pub delay_secs: u32,
 }
 
@@ -48,7 +51,7 @@ pub struct WillMessage {
 pub struct ConnAckPacket {
     pub session_present: bool,
     pub code: u8,
-    /// How many QoS 1 and 2 messages the broker takes in flight.
+    /// How many QoS 1 and 2 messages the client may have in flight.
     pub receive_maximum: u16,
 }
 
@@ -62,14 +65,15 @@ pub struct PublishPacket {
     pub payload: Vec<u8>,
 }
 
+/// The fields of a received PUBACK, PUBREC, PUBREL or PUBCOMP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AckPacket {
     pub packet_id: u16,
-    /// 0 for a 3.1.1 broker, whose acknowledgements cannot refuse.
+    /// The reason code. It is always 0 in MQTT 3.1.1, whose acknowledgements cannot report a failure.
     pub code: u8,
 }
 
-/// What a broker sends.
+/// A packet that a broker can send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InboundPacket {
     ConnAck(ConnAckPacket),
@@ -82,14 +86,14 @@ pub enum InboundPacket {
         codes: Vec<u8>,
     },
     PingResp,
-    /// With the server that the client is to use instead, if it is told one.
+    /// A DISCONNECT, with the server that the client should use instead, if any.
     Disconnect {
         code: u8,
         server_reference: Option<String>,
     },
 }
 
-/// PUBACK, PUBREC, PUBREL, PUBCOMP: a packet id and no more.
+/// An acknowledgement that the client sends, with its packet id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AckReply {
     PubAck(u16),
@@ -135,7 +139,7 @@ pub fn publish(output: &mut Vec<u8>, version: MqttVersion, message: &PublishPack
     write_publish(output, message, if version == MqttVersion::V5 { &[0] } else { &[] });
 }
 
-/// A message of a 5.0 client that nobody wants any more after so many seconds.
+/// Encodes an MQTT 5.0 PUBLISH with a Message Expiry Interval of `seconds`.
 pub fn publish_with_expiry(output: &mut Vec<u8>, seconds: u32, message: &PublishPacket) {
     let [a, b, c, d] = seconds.to_be_bytes();
     write_publish(output, message, &[5, 0x02, a, b, c, d]);
@@ -152,11 +156,12 @@ fn write_publish(output: &mut Vec<u8>, message: &PublishPacket, properties: &[u8
     write_packet(output, 0x30 | u8::from(message.duplicate) << 3 | message.qos << 1 | u8::from(message.retain), &body);
 }
 
-/// A SUBSCRIBE to one filter. At QoS 2 every message comes at the QoS of its publish.
+/// Encodes a SUBSCRIBE for one filter. With `qos` 2, every message is delivered at the QoS of its publish.
 pub fn subscribe(output: &mut Vec<u8>, version: MqttVersion, packet_id: u16, filter: &str, qos: u8) {
     subscribe_all(output, version, packet_id, &[filter], qos);
 }
 
+/// Encodes one SUBSCRIBE for several filters.
 pub fn subscribe_all(output: &mut Vec<u8>, version: MqttVersion, packet_id: u16, filters: &[impl AsRef<str>], qos: u8) {
     let mut body = Vec::with_capacity(64);
     body.extend(packet_id.to_be_bytes());
@@ -186,12 +191,12 @@ pub fn disconnect(output: &mut Vec<u8>) {
     write_packet(output, 0xE0, &[]);
 }
 
-/// The DISCONNECT of a 5.0 client that wants its will published (code 0x04).
+/// Encodes an MQTT 5.0 DISCONNECT that requests the will (reason code 0x04).
 pub fn disconnect_with_will(output: &mut Vec<u8>) {
     write_packet(output, 0xE0, &[4]);
 }
 
-/// The DISCONNECT of a 5.0 client that changes how many seconds its session outlives the connection.
+/// Encodes an MQTT 5.0 DISCONNECT that changes the Session Expiry Interval.
 pub fn disconnect_with_expiry(output: &mut Vec<u8>, session_expiry_secs: u32) {
     let [a, b, c, d] = session_expiry_secs.to_be_bytes();
     write_packet(output, 0xE0, &[0, 5, 0x11, a, b, c, d]);
@@ -222,20 +227,20 @@ fn write_empty_properties(output: &mut Vec<u8>, version: MqttVersion) {
     }
 }
 
-/// The first packet in what has come, and how many bytes it takes; `None` while it is not complete.
+/// Decodes the first packet in `input`, and returns it with its length in bytes. Returns `None` if it is incomplete.
 ///
 /// # Errors
-/// What is wrong with it. A broker must not send such bytes, so this is a finding.
+/// Fails if the bytes are not a packet that a broker may send.
 pub fn decode(version: MqttVersion, input: &[u8]) -> Result<Option<(InboundPacket, usize)>, String> {
     let Some((&first_byte, after)) = input.split_first() else { return Ok(None) };
     let Some((length, used)) = decode_varint(after)? else { return Ok(None) };
     let Some(body) = after.get(used..used + length) else { return Ok(None) };
-    let packet =
-        parse_packet(version, first_byte, &mut BodyReader(body)).map_err(|error| format!("{error} in {first_byte:02x} {body:02x?}"))?;
+    let packet = parse_packet(version, first_byte, &mut BodyReader(body))
+        .map_err(|error| format!("{error} in {first_byte:02x} {body:02x?}"))?;
     Ok(Some((packet, 1 + used + length)))
 }
 
-/// A variable byte integer and its length.
+/// Decodes a variable byte integer, and returns it with its length in bytes. Returns `None` if it is incomplete.
 fn decode_varint(input: &[u8]) -> Result<Option<(usize, usize)>, String> {
     let mut value = 0;
     for (index, byte) in input.iter().take(4).enumerate() {
@@ -336,7 +341,7 @@ fn parse_ack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<AckPacke
     Ok(AckPacket { packet_id, code })
 }
 
-/// What is left of a packet's body.
+/// The unread rest of a packet's body.
 struct BodyReader<'a>(&'a [u8]);
 
 impl<'a> BodyReader<'a> {
@@ -355,6 +360,7 @@ impl<'a> BodyReader<'a> {
         Ok(u16::from_be_bytes([bytes[0], bytes[1]]))
     }
 
+    /// Reads a string or binary field with a two-byte length prefix.
     fn prefixed(&mut self) -> Result<&'a [u8], String> {
         let length = self.u16()?;
         self.bytes(length.into())
@@ -366,7 +372,7 @@ impl<'a> BodyReader<'a> {
         self.bytes(length)
     }
 
-    /// A reason code, which may be left out when it is success.
+    /// Reads a reason code, which may be omitted if it is Success.
     fn reason_code(&mut self) -> Result<u8, String> {
         if self.0.is_empty() { Ok(0) } else { self.u8() }
     }

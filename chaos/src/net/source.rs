@@ -1,13 +1,13 @@
-//! Which process is at the other end of a connection on this machine.
+//! Finds the local process at the other end of a TCP connection, through `/proc`.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-/// The table is read while it changes, and may miss a line.
+/// `/proc/net/tcp` changes while it is read, so one read may miss a line.
 const MAX_TABLE_READS: usize = 3;
 
-/// Which of the processes holds the socket at `theirs` that is connected to `ours`.
+/// Returns the index in `pids` of the process whose socket at `peer_address` is connected to `own_address`.
 pub fn find_owner(peer_address: SocketAddr, own_address: SocketAddr, pids: &[Option<u32>]) -> Option<usize> {
     (0..MAX_TABLE_READS).find_map(|_| {
         let table = fs::read_to_string("/proc/net/tcp").ok()?;
@@ -16,7 +16,7 @@ pub fn find_owner(peer_address: SocketAddr, own_address: SocketAddr, pids: &[Opt
     })
 }
 
-/// An address as `/proc/net/tcp` has it: the four bytes as a number of the machine's own order, in hexadecimal.
+/// Formats an address as in `/proc/net/tcp`: the four bytes as a native-endian hexadecimal number, and the port.
 fn format_address(address: SocketAddr) -> Option<String> {
     match address.ip() {
         IpAddr::V4(ip) => Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port())),
@@ -24,7 +24,7 @@ fn format_address(address: SocketAddr) -> Option<String> {
     }
 }
 
-/// The inode of the socket with these addresses.
+/// Returns the inode of the socket with these addresses.
 fn find_inode(table: &str, local: &str, remote: &str) -> Option<String> {
     table.lines().find_map(|line| {
         let mut fields = line.split_whitespace().skip(1);

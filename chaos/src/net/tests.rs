@@ -1,3 +1,5 @@
+//! Tests the relay's cuts, delays and losses against echo servers.
+
 use rollcall_harness::ports::PortBlock;
 use rollcall_harness::wait::until;
 

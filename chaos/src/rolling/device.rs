@@ -1,5 +1,5 @@
-//! One client that is always there: when it loses its connection it comes back at once, where it is told to or at the next
-//! node.
+//! The permanently connected clients of the `rolling` command. After a disconnect, each reconnects immediately to the
+//! server that the broker named, or else to the next node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,22 +15,26 @@ use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 
 /// Shorter than the keep alive.
 const PING_INTERVAL: Duration = Duration::from_secs(40);
-/// A client that was refused goes on to the next node after this.
+/// The delay before a refused client tries the next node.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// Seconds that a persistent session outlives its connection: longer than the run.
+/// Longer than the run.
 const SESSION_EXPIRY_SECS: u32 = 24 * 3_600;
 
-/// Who is there, and how long everybody who was not took to come back.
+/// The number of connected devices and their reconnect times, shared by all devices.
 pub struct DeviceStats {
     pub connected: AtomicUsize,
     reconnect_times: Mutex<Vec<Duration>>,
-    /// In the beginning not all connect at the same moment.
+    /// Limits how many devices make their first connect at the same time.
     first_connect_permits: Semaphore,
 }
 
 impl DeviceStats {
     pub fn new(max_concurrent_connects: usize) -> Self {
-        Self { connected: AtomicUsize::new(0), reconnect_times: Mutex::default(), first_connect_permits: Semaphore::new(max_concurrent_connects) }
+        Self {
+            connected: AtomicUsize::new(0),
+            reconnect_times: Mutex::default(),
+            first_connect_permits: Semaphore::new(max_concurrent_connects),
+        }
     }
 
     pub fn reconnect_times(&self) -> Vec<Duration> {
@@ -38,6 +42,7 @@ impl DeviceStats {
     }
 }
 
+/// One client that reconnects whenever its connection ends.
 pub struct ReconnectingDevice {
     connect: ConnectPacket,
     context: LoadContext,
@@ -48,16 +53,21 @@ pub struct ReconnectingDevice {
 
 impl ReconnectingDevice {
     pub fn new(number: usize, context: &LoadContext, stats: &Arc<DeviceStats>) -> Self {
-        // Two of five are persistent; of both kinds some speak 3.1.1.
+        // Two in five are persistent. Some of both kinds use MQTT 3.1.1.
         let persistent = number % 5 < 2;
         let is_v311 = matches!(number % 10, 0 | 3);
         let version = if is_v311 { MqttVersion::V311 } else { MqttVersion::V5 };
         let session_expiry_secs = if persistent { SESSION_EXPIRY_SECS } else { 0 };
-        let connect = ConnectPacket { clean_start: !persistent, session_expiry_secs, ..clean_connect(format!("device-{number}"), version) };
+        let connect = ConnectPacket {
+            clean_start: !persistent,
+            session_expiry_secs,
+            ..clean_connect(format!("device-{number}"), version)
+        };
         let (context, stats, node) = (context.clone(), Arc::clone(stats), number % context.active_node_count());
         Self { connect, context, stats, node, disconnected_at: None }
     }
 
+    /// Keeps the device connected until the workload stops.
     pub async fn run(mut self) {
         while self.context.is_running() {
             match self.try_connect().await {
@@ -76,14 +86,20 @@ impl ReconnectingDevice {
 
     async fn try_connect(&self) -> Option<RecordedConnection> {
         let stats = Arc::clone(&self.stats);
-        let _permit = if self.disconnected_at.is_none() { stats.first_connect_permits.acquire().await.ok() } else { None };
+        let _permit =
+            if self.disconnected_at.is_none() { stats.first_connect_permits.acquire().await.ok() } else { None };
         let mut connection = RecordedConnection::open(&self.context, self.node, &self.connect).await.ok()?;
         match self.disconnected_at {
             Some(disconnected_at) => {
                 stats.reconnect_times.lock().push(connection.granted_at() - disconnected_at);
                 if !self.connect.clean_start {
                     let client_id = self.connect.client_id.clone();
-                    let resumption = SessionResumption { client_id, disconnected_at, resumed_at: connection.granted_at(), session_present: connection.session_present };
+                    let resumption = SessionResumption {
+                        client_id,
+                        disconnected_at,
+                        resumed_at: connection.granted_at(),
+                        session_present: connection.session_present,
+                    };
                     self.context.recorder.update(|history| history.resumptions.push(resumption));
                 }
             }
@@ -104,7 +120,8 @@ impl ReconnectingDevice {
             return;
         }
         self.disconnected_at = Some(connection.ended_at());
-        let redirect = connection.server_reference.as_deref().and_then(|address| address.rsplit(':').next()?.parse::<u16>().ok());
+        let redirect =
+            connection.server_reference.as_deref().and_then(|address| address.rsplit(':').next()?.parse::<u16>().ok());
         let redirect = redirect.and_then(|port| self.context.mqtt_ports.iter().position(|known| *known == port));
         self.node = redirect.unwrap_or((self.node + 1) % self.context.active_node_count());
     }

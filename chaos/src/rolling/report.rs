@@ -1,13 +1,13 @@
-//! What a rolling restart did to those who were there. Pure.
+//! Checks the history of a rolling restart, and prints its report.
 
 use std::time::Duration;
 
-use crate::check::p9_rolling_restart::{GO_AWAY_CODES, CLOSE_DETECTION_DELAY, LoggedReasons, disconnect_reasons};
+use crate::check::p9_rolling_restart::{CLOSE_DETECTION_DELAY, GO_AWAY_CODES, LoggedReasons, disconnect_reasons};
 use crate::check::{self, Verdict};
 use crate::history::{ConnectionRecord, DrainRecord, ObservedEnd, RunHistory};
-use crate::run::{percentile, format_percentiles};
+use crate::run::{format_percentiles, percentile};
 
-/// What one drain did: clients that lost their connection by it, and what they and the log say of it.
+/// The clients that one drain disconnected, and how many of them got a `go_away` reason code and event.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct DrainReport {
     v5_clients: usize,
@@ -16,12 +16,21 @@ struct DrainReport {
     go_away_events: usize,
 }
 
+/// Prints the report of a rolling restart.
+///
 /// # Errors
-/// What does not hold.
-pub fn check_and_print(history: &RunHistory, reconnect_times: &[Duration], max_reconnect_secs: f64) -> Result<(), String> {
+/// Fails with all violations, including a 99th percentile of the reconnect times above `max_reconnect_secs`.
+pub fn check_and_print(
+    history: &RunHistory,
+    reconnect_times: &[Duration],
+    max_reconnect_secs: f64,
+) -> Result<(), String> {
     let mut violations = check_drains(history);
     let [p50, p99, max] = format_percentiles(reconnect_times);
-    println!("\nback after losing the connection, {} times: p50 {p50}, p99 {p99}, longest {max}", reconnect_times.len());
+    println!(
+        "\nback after losing the connection, {} times: p50 {p50}, p99 {p99}, longest {max}",
+        reconnect_times.len()
+    );
     if percentile(reconnect_times, 0.99).is_none_or(|p99| p99.as_secs_f64() > max_reconnect_secs) {
         violations.push(format!("99 % of the clients must be back within {max_reconnect_secs} s"));
     }
@@ -44,7 +53,7 @@ pub fn check_and_print(history: &RunHistory, reconnect_times: &[Duration], max_r
     if violations.is_empty() { Ok(()) } else { Err(violations.join("\n")) }
 }
 
-/// Those whose subject occurs here.
+/// Runs the checkers of the promises that this command exercises.
 fn verdicts(history: &RunHistory) -> Vec<Verdict> {
     vec![
         check::p1_one_owner::check(history),
@@ -89,7 +98,9 @@ fn summarize_drain(history: &RunHistory, drain: &DrainRecord, reasons: &LoggedRe
     for connection in history.connections.iter().filter(|connection| was_closed_by(drain, connection)) {
         if connection.is_v5 {
             report.v5_clients += 1;
-            report.v5_notified += usize::from(matches!(connection.end, ObservedEnd::BrokerDisconnect(code) if GO_AWAY_CODES.contains(&code)));
+            report.v5_notified += usize::from(
+                matches!(connection.end, ObservedEnd::BrokerDisconnect(code) if GO_AWAY_CODES.contains(&code)),
+            );
         } else {
             report.v311_clients += 1;
         }
@@ -100,11 +111,15 @@ fn summarize_drain(history: &RunHistory, drain: &DrainRecord, reasons: &LoggedRe
 }
 
 fn was_closed_by_broker(connection: &ConnectionRecord) -> bool {
-    connection.granted_at.is_some() && matches!(connection.end, ObservedEnd::BrokerDisconnect(_) | ObservedEnd::BrokerClosed)
+    connection.granted_at.is_some()
+        && matches!(connection.end, ObservedEnd::BrokerDisconnect(_) | ObservedEnd::BrokerClosed)
 }
 
 fn was_closed_by(drain: &DrainRecord, connection: &ConnectionRecord) -> bool {
-    was_closed_by_broker(connection) && connection.node == drain.node && connection.ended_at >= drain.started_at && connection.ended_at <= drain.exited_at + CLOSE_DETECTION_DELAY
+    was_closed_by_broker(connection)
+        && connection.node == drain.node
+        && connection.ended_at >= drain.started_at
+        && connection.ended_at <= drain.exited_at + CLOSE_DETECTION_DELAY
 }
 
 fn was_closed_without_drain(history: &RunHistory, connection: &ConnectionRecord) -> bool {
@@ -118,8 +133,10 @@ mod tests {
     use crate::history::{LoggedEvent, LoggedEventKind};
 
     fn history(ends: &[(bool, ObservedEnd, &str)]) -> RunHistory {
-        let mut history =
-            RunHistory { drains: vec![DrainRecord { node: 0, started_at: secs(10), exited_at: secs(12) }], ..RunHistory::default() };
+        let mut history = RunHistory {
+            drains: vec![DrainRecord { node: 0, started_at: secs(10), exited_at: secs(12) }],
+            ..RunHistory::default()
+        };
         for (number, (is_v5, end, reason)) in ends.iter().enumerate() {
             let client = format!("device-{number}");
             let gone = event(number as u64 + 1, LoggedEventKind::Disconnected, &client, 1);
@@ -136,7 +153,10 @@ mod tests {
 
     #[test]
     fn missing_go_away_code_or_event_shows_in_the_report() {
-        let all = report_for(&[(true, ObservedEnd::BrokerDisconnect(0x9C), "go_away"), (false, ObservedEnd::BrokerClosed, "go_away")]);
+        let all = report_for(&[
+            (true, ObservedEnd::BrokerDisconnect(0x9C), "go_away"),
+            (false, ObservedEnd::BrokerClosed, "go_away"),
+        ]);
         assert_eq!(all, DrainReport { v5_clients: 1, v5_notified: 1, v311_clients: 1, go_away_events: 2 });
         let silent = report_for(&[(true, ObservedEnd::BrokerClosed, "server_internal_error")]);
         assert_eq!(silent, DrainReport { v5_clients: 1, ..DrainReport::default() });

@@ -1,4 +1,4 @@
-//! All clients of a run, from their introduction to what they have to tell.
+//! Starts and stops all clients of the `run` command.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,21 +12,22 @@ use tokio::task::JoinSet;
 
 use crate::cluster::ChaosCluster;
 use crate::durable::workload::DurableWorkload;
-use crate::history::{RunRecorder, EventWatch};
+use crate::history::{EventWatch, RunRecorder};
 use crate::load::listener::PersistentSubscriber;
-use crate::load::{LoadContext, value_observer, event_stream, wills};
+use crate::load::{LoadContext, event_stream, value_observer, wills};
 use crate::run::clients;
 use crate::run::profile::Scenario;
 
-/// Room that the limit leaves beside all clients but the crowd: for the crowd, and for slots of dead nodes.
+/// Connection slots beyond those that the regular clients need: for the crowd, and for connections of dead nodes.
 const CONNECTION_HEADROOM: usize = 15;
-/// Until every worker has come to an end.
+/// How long the clients may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
-/// Until the last wills have come: nothing new for so long.
+/// All wills have arrived once there has been no new one for this long.
 const WILL_QUIET_PERIOD: Duration = Duration::from_secs(wills::MAX_WILL_DELAY_SECS as u64 + 3);
-/// Until a reader of the log has the last event.
+/// How long the event watchers get to receive the last event.
 const LAST_EVENT_WAIT: Duration = Duration::from_secs(3);
 
+/// The running clients of one run, with the signals that stop them.
 pub struct ClientPool {
     recorder: Arc<RunRecorder>,
     durable: DurableWorkload,
@@ -39,24 +40,26 @@ pub struct ClientPool {
     stop_event_streams: watch::Sender<bool>,
     storm_count: Arc<watch::Sender<u64>>,
     nodes: Arc<AtomicUsize>,
-    /// How many operations each counter had seen.
+    /// The numbers of queued messages and of operations at the last progress line.
     last_progress: Mutex<(u64, usize)>,
 }
 
 impl ClientPool {
-    /// The limit of connections of a run: what all clients need, and a little for the crowd.
+    /// Returns the connection limit for a run: what all clients need, plus a little for the crowd.
     pub fn connection_limit(scenario: &Scenario) -> u64 {
         let plan = &scenario.streams.plan;
         // Half of the subscribers are offline until the other clients have left.
         let others = clients::connections(&scenario.clients, scenario.nodes);
         let subscribers_and_others = plan.subscribers.max(plan.subscribers / 2 + others);
-        // Each node has a probe and a follower. Two more listeners receive the wills and the events.
+        // Each node has a probe and a value observer. Two more listeners receive the wills and the events.
         let observers = 2 * scenario.nodes + 2;
         (subscribers_and_others + usize::from(plan.publishers) + observers + CONNECTION_HEADROOM) as u64
     }
 
+    /// Starts all clients of `scenario`.
+    ///
     /// # Errors
-    /// A client could not begin.
+    /// Fails if a persistent subscriber cannot subscribe.
     pub async fn start(
         cluster: &ChaosCluster,
         scenario: &Scenario,
@@ -76,8 +79,15 @@ impl ClientPool {
         let active_nodes = Arc::clone(&nodes);
         let permanent_nodes = cluster.size();
         let shared_recorder = Arc::clone(recorder);
-        let context =
-            LoadContext { mqtt_ports, http_ports, active_nodes, permanent_nodes, recorder: shared_recorder, stop: stop_receiver, storm_count: storm_receiver };
+        let context = LoadContext {
+            mqtt_ports,
+            http_ports,
+            active_nodes,
+            permanent_nodes,
+            recorder: shared_recorder,
+            stop: stop_receiver,
+            storm_count: storm_receiver,
+        };
         let durable_ports = Arc::from(&context.mqtt_ports[..cluster.size()]);
         let mut durable = DurableWorkload::new(scenario.streams.plan.clone(), durable_ports, &mut rng);
         durable.subscribe_all().await?;
@@ -95,19 +105,33 @@ impl ClientPool {
         durable.start(scenario.streams.rate.into(), scenario.streams.max_in_flight.into(), &mut rng);
         let recorder = Arc::clone(recorder);
         let last_progress = Mutex::default();
-        Ok(Self { recorder, durable, workers, listeners, mqtt_watch, event_streams, stop_workers, stop_listeners, stop_event_streams, storm_count, nodes, last_progress })
+        Ok(Self {
+            recorder,
+            durable,
+            workers,
+            listeners,
+            mqtt_watch,
+            event_streams,
+            stop_workers,
+            stop_listeners,
+            stop_event_streams,
+            storm_count,
+            nodes,
+            last_progress,
+        })
     }
 
+    /// Returns the counter whose increment triggers a reconnect storm.
     pub fn storm_count(&self) -> Arc<watch::Sender<u64>> {
         Arc::clone(&self.storm_count)
     }
 
-    /// How many of the nodes clients go to: not to the last one while it is not there.
+    /// Returns the shared number of nodes that the clients use. It includes the spare node only while that is joined.
     pub fn nodes(&self) -> Arc<AtomicUsize> {
         Arc::clone(&self.nodes)
     }
 
-    /// Tells on stderr how far the run is; never ends by itself.
+    /// Prints a progress line to stderr once per `interval`. Never returns.
     pub async fn print_progress(&self, interval: Duration, duration: Duration, status: Arc<Mutex<String>>) {
         loop {
             tokio::time::sleep(interval).await;
@@ -129,10 +153,10 @@ impl ClientPool {
         }
     }
 
-    /// Ends all clients but the readers of the log.
+    /// Stops all clients except the readers of the HTTP event stream, which are returned.
     ///
     /// # Errors
-    /// A client panicked or does not come to an end.
+    /// Fails if a client panics or does not stop in time.
     pub async fn finish(mut self) -> Result<EventWatchers, String> {
         self.stop_workers.send_replace(true);
         join_with_timeout(&mut self.workers, STOP_TIMEOUT).await?;
@@ -163,7 +187,9 @@ async fn start_listeners(
     }));
     let watcher = PersistentSubscriber::start(context, "watcher", "$events/#", 1, SmallRng::from_rng(rng)).await?;
     let mqtt_watch = Arc::clone(mqtt_watch);
-    listeners.spawn(watcher.run(stop.subscribe(), move |message| event_stream::record_mqtt_event(&mut mqtt_watch.lock(), message)));
+    listeners.spawn(
+        watcher.run(stop.subscribe(), move |message| event_stream::record_mqtt_event(&mut mqtt_watch.lock(), message)),
+    );
     Ok(listeners)
 }
 
@@ -190,7 +216,7 @@ async fn join_with_timeout(tasks: &mut JoinSet<()>, timeout: Duration) -> Result
     tokio::time::timeout(timeout, joining).await.unwrap_or_else(timed_out)
 }
 
-/// The readers of the log, which see the last event too.
+/// The event watchers, which outlive the other clients so that they see the last event.
 pub struct EventWatchers {
     mqtt_watch: EventWatch,
     event_streams: JoinSet<EventWatch>,
@@ -198,6 +224,7 @@ pub struct EventWatchers {
 }
 
 impl EventWatchers {
+    /// Stops the watchers and returns what each of them received.
     pub async fn finish(mut self) -> Result<Vec<EventWatch>, String> {
         tokio::time::sleep(LAST_EVENT_WAIT).await;
         self.stop.send_replace(true);

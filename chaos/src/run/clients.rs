@@ -1,4 +1,4 @@
-//! The kinds of clients that work in a run, and how many there are of each.
+//! The kinds of simulated clients in a run, and how many of each are started.
 
 use clap::ValueEnum;
 use rand::SeedableRng;
@@ -10,46 +10,47 @@ use crate::load::{
     retained, rivals, shared, sleeper, takeover, wills,
 };
 
+/// A kind of simulated client, as selected with `--clients`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ClientKind {
-    /// Connect, say a little and leave in every way.
+    /// Connect, publish a little, and disconnect gracefully or abruptly.
     Devices,
-    /// Take over from themselves.
+    /// Take over their own client id.
     Takeovers,
-    /// Subscribe on one node and are published to from another.
+    /// Subscribe on one node and receive a message from another.
     Barriers,
-    /// Look for what was retained on another node.
+    /// Check for messages that were retained on another node.
     Retained,
-    /// End in every way, with a will.
+    /// Have a will, and end their connections in every possible way.
     Wills,
-    /// Say `online` where their will says `offline`, and are back at once.
+    /// Retain `online` where their will retains `offline`, and reconnect immediately.
     Appliances,
-    /// Retain readings, and move when a node does not answer.
+    /// Retain readings, and move when a node does not respond.
     Meters,
     /// Write to one topic from two nodes at the same time.
     Rivals,
-    /// Say all they have at QoS 0, and go.
+    /// Publish at QoS 0 and disconnect immediately.
     OneShots,
-    /// Share their jobs with one that is stuck.
+    /// Share a subscription with a stuck member.
     Shared,
     /// Subscribe to thousands of retained messages at once.
     Collectors,
-    /// Retain more than the disks hold. Needs root, for disks that are small.
+    /// Retain more than the disks hold. Needs root to mount small disks.
     Fillers,
-    /// Are away for about as long as their session lives.
+    /// Stay offline for less or more than their session's or message's expiry.
     Sleepers,
-    /// Change who may be here, and the clients that this concerns.
+    /// Change passwords, block rules and policies, and run the affected clients.
     Operators,
     /// Change a limit at every node.
     Limits,
-    /// More than the limit leaves room for.
+    /// Open more connections than the limit allows.
     Crowd,
     /// Streams of messages between persistent sessions.
     Streams,
 }
 
 impl ClientKind {
-    /// How many there are; for operators of limits each node has its own.
+    /// Returns how many clients of this kind are started.
     fn count(self, nodes: usize) -> usize {
         match self {
             Self::Devices => 24,
@@ -65,7 +66,8 @@ impl ClientKind {
         }
     }
 
-    /// How many connections each has at once. Who is seldom there finds room, and the crowd takes what is left.
+    /// Returns how many connection slots one client needs. Clients that connect rarely use the headroom, and the crowd
+    /// takes what is left.
     fn connections(self) -> usize {
         match self {
             Self::Devices | Self::Takeovers | Self::Appliances | Self::Meters => 1,
@@ -85,6 +87,7 @@ pub fn connections(kinds: &[ClientKind], nodes: usize) -> usize {
     kinds.iter().map(|kind| kind.count(nodes) * kind.connections()).sum()
 }
 
+/// Spawns the clients of these kinds, a health probe for each node, and a client that lists the sessions.
 pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) -> JoinSet<()> {
     let mut workers = JoinSet::new();
     macro_rules! start {
@@ -112,7 +115,7 @@ pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) ->
             ClientKind::Sleepers => start!(count, sleeper::run),
             ClientKind::Operators => start!(count, operator::run),
             ClientKind::Crowd => start!(count, crowd::run),
-            // They are a crew of their own.
+            // `DurableWorkload` runs these.
             ClientKind::Streams => {}
             ClientKind::Limits => {
                 start!(count, limits::run_writer);

@@ -1,4 +1,5 @@
-//! Wrong wall clocks: a node's clock is set to anything, and whoever else leads is cut off until that node does.
+//! Injects the clock-jump fault: sets a node's wall clock to arbitrary offsets, and partitions other leaders until that
+//! node leads.
 
 use std::time::Duration;
 
@@ -10,12 +11,17 @@ use crate::run::schedule::{FaultKind, PlannedFault};
 
 /// Longer than an election takes.
 const ELECTION_WAIT: Duration = Duration::from_millis(1_500);
-/// Elections until the node leads; each may go to another one.
+/// The attempts to make the node the leader. Each election may choose another node.
 const MAX_ELECTIONS: usize = 4;
 
 impl ChaosInjector {
-    /// In the end the clock is right, as after a late answer from a time server.
-    pub(super) async fn inject_clock_jumps(&self, cluster: &mut ChaosCluster, planned: &PlannedFault, node: usize) -> Result<(), String> {
+    /// Sets three offsets in turn, and finally corrects the clock, as a late response from a time server would.
+    pub(super) async fn inject_clock_jumps(
+        &self,
+        cluster: &mut ChaosCluster,
+        planned: &PlannedFault,
+        node: usize,
+    ) -> Result<(), String> {
         let [before, leading, last] = planned.clock_offsets_secs;
         self.set_clock_offset(cluster, node, before)?;
         tokio::time::sleep(planned.duration / 4).await;
@@ -31,10 +37,14 @@ impl ChaosInjector {
 
     fn set_clock_offset(&self, cluster: &ChaosCluster, node: usize, seconds: i64) -> Result<(), String> {
         self.set_status(format!("the clock of node-{node} is wrong by {seconds} s"));
-        cluster.clock(node).map(|clock| clock.set_offset(seconds)).ok_or_else(|| "the clocks cannot be made to jump".into())
+        cluster
+            .clock(node)
+            .map(|clock| clock.set_offset(seconds))
+            .ok_or_else(|| "the clocks cannot be made to jump".into())
     }
 
-    /// A cut is a fault of its own in the history: a wrong clock is no excuse for anything.
+    /// Partitions the leader until `node` is elected. Each partition is recorded as a separate fault, because the
+    /// checkers excuse nothing for a clock jump.
     async fn make_leader(&self, cluster: &mut ChaosCluster, node: usize) -> Result<(), String> {
         for _ in 0..MAX_ELECTIONS {
             let current_leader = leader_or_first_node(cluster).await?;
@@ -49,8 +59,13 @@ impl ChaosInjector {
             net.heal();
             let healed_at = self.recorder.now();
             self.wait_for_recovery(cluster, healed_at).await?;
-            let span =
-                FaultSpan { fault: FaultKind::PartitionLeader, nodes: vec![current_leader], started_at, healed_at, recovered_at: self.recorder.now() };
+            let span = FaultSpan {
+                fault: FaultKind::PartitionLeader,
+                nodes: vec![current_leader],
+                started_at,
+                healed_at,
+                recovered_at: self.recorder.now(),
+            };
             self.recorder.update(|history| history.spans.push(span));
         }
         Ok(())

@@ -1,11 +1,11 @@
-//! The faults that leave a node with a disk that is slow, fails, or has lost data.
+//! Injects the faults in which a node's disk is slow, fails, or has lost data.
 
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use crate::cluster::ChaosCluster;
-use crate::disk::{InjectedErrno, DiskOperation, FaultyDisk, damage};
+use crate::disk::{DiskOperation, FaultyDisk, InjectedErrno, damage};
 use crate::history::RunRecorder;
 use crate::run::schedule::{FaultKind, PlannedFault};
 
@@ -16,6 +16,7 @@ fn faulty_disk(cluster: &ChaosCluster, node: usize) -> Result<FaultyDisk, String
     cluster.faulty_disk(node).cloned().ok_or_else(|| "the disks cannot be made to fail".to_owned())
 }
 
+/// Makes a node's syncs hang or take longer for the fault's duration.
 pub(super) async fn delay_syncs(cluster: &ChaosCluster, planned: &PlannedFault, node: usize) -> Result<(), String> {
     let disk = faulty_disk(cluster, node)?;
     if planned.fault == FaultKind::HangingDisk {
@@ -28,6 +29,7 @@ pub(super) async fn delay_syncs(cluster: &ChaosCluster, planned: &PlannedFault, 
     Ok(())
 }
 
+/// Makes a node's syncs fail, expects it to exit by itself, and restarts it.
 pub(super) async fn fail_syncs(
     cluster: &mut ChaosCluster,
     planned: &PlannedFault,
@@ -37,7 +39,8 @@ pub(super) async fn fail_syncs(
     let disk = faulty_disk(cluster, node)?;
     disk.inject_error(DiskOperation::Sync, InjectedErrno::Io);
     if !cluster.exits_within(node, EXIT_TIMEOUT).await {
-        recorder.record_finding(format!("P14: node-{node} has not exited within {EXIT_TIMEOUT:?} after its disk failed"));
+        recorder
+            .record_finding(format!("P14: node-{node} has not exited within {EXIT_TIMEOUT:?} after its disk failed"));
         cluster.kill(node)?;
     }
     disk.heal();
@@ -45,6 +48,7 @@ pub(super) async fn fail_syncs(
     cluster.spawn(node)
 }
 
+/// Kills a node, truncates its log or flips a bit in one of its files, and restarts it.
 pub(super) async fn damage_file(cluster: &mut ChaosCluster, planned: &PlannedFault, node: usize) -> Result<(), String> {
     cluster.kill(node)?;
     let data_dir = cluster.data_dir(node);
@@ -59,6 +63,7 @@ pub(super) async fn damage_file(cluster: &mut ChaosCluster, planned: &PlannedFau
     cluster.spawn(node)
 }
 
+/// Copies a node's data, lets it run on, and then restarts it from the older copy.
 pub(super) async fn roll_back(cluster: &mut ChaosCluster, planned: &PlannedFault, node: usize) -> Result<(), String> {
     let failed = |error| format!("the files of node-{node} cannot be copied: {error}");
     let volume_snapshot = tempfile::tempdir().map_err(failed)?;

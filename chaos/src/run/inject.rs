@@ -1,20 +1,20 @@
-//! Carries out the schedule: one fault after the other, each overcome before the next.
+//! Executes a fault schedule. It injects one fault at a time, and waits for the cluster to recover before the next.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use crate::disk::{InjectedErrno, DiskOperation};
+use crate::disk::{DiskOperation, InjectedErrno};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::cluster::{ChaosCluster, ZONE_COUNT};
-use crate::history::{RunTime, DrainRecord, RunRecorder, FaultSpan};
-use crate::net::{LinkCondition, FaultyNetwork};
-use crate::run::schedule::{FaultKind, PlannedFault, FaultSchedule};
+use crate::history::{DrainRecord, FaultSpan, RunRecorder, RunTime};
+use crate::net::{FaultyNetwork, LinkCondition};
 use crate::run::disk_faults;
+use crate::run::schedule::{FaultKind, FaultSchedule, PlannedFault};
 
-/// Until a client succeeds at every node again: longer than any rejoin on a busy machine.
+/// How long it may take until probes succeed on every node again: longer than any rejoin on a busy machine.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SLOW_LINK: LinkCondition = LinkCondition { delay: Duration::from_millis(120), ..LinkCondition::GOOD };
@@ -23,11 +23,12 @@ const LOSSY_LINK: LinkCondition = LinkCondition { loss: 0.05, ..LinkCondition::G
 /// How long a flapping link is in one state.
 const FLAP_INTERVAL: Duration = Duration::from_millis(300);
 
+/// Injects faults into a cluster, and records them in the history.
 pub struct ChaosInjector {
     pub(super) recorder: Arc<RunRecorder>,
     storm_count: Arc<watch::Sender<u64>>,
     status: Arc<Mutex<String>>,
-    /// How many nodes clients go to.
+    /// How many nodes the clients use.
     pub(super) nodes: Arc<AtomicUsize>,
 }
 
@@ -36,14 +37,21 @@ impl ChaosInjector {
         Self { recorder: Arc::clone(recorder), storm_count, status: Arc::new(Mutex::new("no fault".into())), nodes }
     }
 
-    /// What is being done now, in words.
+    /// Returns the shared description of the current fault, for progress lines.
     pub fn status(&self) -> Arc<Mutex<String>> {
         Arc::clone(&self.status)
     }
 
+    /// Injects faults from `schedule` until `duration` has passed.
+    ///
     /// # Errors
-    /// A node ended unasked or not as it should, or the cluster did not recover.
-    pub async fn inject(&self, cluster: &mut ChaosCluster, mut schedule: FaultSchedule, duration: Duration) -> Result<(), String> {
+    /// Fails if a node exits unexpectedly or with an error, or the cluster does not recover.
+    pub async fn inject(
+        &self,
+        cluster: &mut ChaosCluster,
+        mut schedule: FaultSchedule,
+        duration: Duration,
+    ) -> Result<(), String> {
         self.wait_for_recovery(cluster, self.recorder.now()).await?;
         let injection_started_at = self.recorder.now();
         while let Some(next) = schedule.next() {
@@ -64,26 +72,32 @@ impl ChaosInjector {
             self.apply_fault(cluster, &planned, &nodes).await?;
             let healed_at = self.recorder.now();
             self.set_status(format!("recovering from {}", planned.fault.name()));
-            self.wait_for_recovery(cluster, healed_at).await.map_err(|error| format!("after {}: {error}", planned.fault.name()))?;
-            let span = FaultSpan { fault: planned.fault, nodes, started_at, healed_at, recovered_at: self.recorder.now() };
+            self.wait_for_recovery(cluster, healed_at)
+                .await
+                .map_err(|error| format!("after {}: {error}", planned.fault.name()))?;
+            let span =
+                FaultSpan { fault: planned.fault, nodes, started_at, healed_at, recovered_at: self.recorder.now() };
             self.recorder.update(|history| history.spans.push(span));
             "no fault".clone_into(&mut self.status.lock());
         }
         Err("there is no fault that fits".into())
     }
 
+    /// Prints `status` and makes it the description of the current fault.
     pub(super) fn set_status(&self, status: String) {
         eprintln!("chaos: {:6.1} s  {status}", self.recorder.now().as_secs_f32());
         *self.status.lock() = status;
     }
 
-    /// Until all nodes are ready and a client that began after the healing has succeeded at each of them.
+    /// Waits until all nodes are ready, and a probe that started after `healed_at` has succeeded on each of them.
     pub(super) async fn wait_for_recovery(&self, cluster: &mut ChaosCluster, healed_at: RunTime) -> Result<(), String> {
         cluster.wait_until_all_ready().await?;
         loop {
             let behind = self.recorder.read(|history| {
                 let recent = || history.probes.iter().rev().take_while(|probe| probe.ended_at >= healed_at);
-                let served = |node: &usize| recent().any(|probe| probe.node == *node && probe.succeeded && probe.started_at >= healed_at);
+                let served = |node: &usize| {
+                    recent().any(|probe| probe.node == *node && probe.succeeded && probe.started_at >= healed_at)
+                };
                 (0..cluster.size()).find(|node| !served(node))
             });
             let Some(node) = behind else { return Ok(()) };
@@ -94,7 +108,13 @@ impl ChaosInjector {
         }
     }
 
-    async fn apply_fault(&self, cluster: &mut ChaosCluster, planned: &PlannedFault, nodes: &[usize]) -> Result<(), String> {
+    /// Injects one fault into `nodes`, and heals it after its duration.
+    async fn apply_fault(
+        &self,
+        cluster: &mut ChaosCluster,
+        planned: &PlannedFault,
+        nodes: &[usize],
+    ) -> Result<(), String> {
         match planned.fault {
             FaultKind::Kill | FaultKind::KillAll | FaultKind::ZoneLoss => {
                 nodes.iter().try_for_each(|&node| cluster.kill(node))?;
@@ -129,7 +149,9 @@ impl ChaosInjector {
             }
             FaultKind::SlowDisk | FaultKind::HangingDisk => disk_faults::delay_syncs(cluster, planned, nodes[0]).await,
             FaultKind::SyncError => disk_faults::fail_syncs(cluster, planned, nodes[0], &self.recorder).await,
-            FaultKind::FlippedBit | FaultKind::TruncatedLog => disk_faults::damage_file(cluster, planned, nodes[0]).await,
+            FaultKind::FlippedBit | FaultKind::TruncatedLog => {
+                disk_faults::damage_file(cluster, planned, nodes[0]).await
+            }
             FaultKind::RolledBack => disk_faults::roll_back(cluster, planned, nodes[0]).await,
             FaultKind::ClockJump => self.inject_clock_jumps(cluster, planned, nodes[0]).await,
             FaultKind::RollingRestart => self.restart_all_nodes(cluster, planned).await,
@@ -145,7 +167,7 @@ impl ChaosInjector {
                     let disk = cluster.faulty_disk(node).ok_or("the disks cannot be made to fail")?.clone();
                     disk.inject_error(DiskOperation::Write, InjectedErrno::Full);
                     tokio::time::sleep(planned.duration).await;
-                    // A node may end when its disk fails; most go on without their connections.
+                    // A node may exit when its disk fails. Most keep running without their connections.
                     cluster.kill(node)?;
                     disk.heal();
                     cluster.spawn(node)?;
@@ -174,13 +196,18 @@ impl ChaosInjector {
     }
 }
 
-/// The nodes that it is done to.
+/// Returns the nodes into which a fault is injected.
 async fn select_targets(cluster: &ChaosCluster, planned: &PlannedFault) -> Result<Vec<usize>, String> {
     Ok(match planned.fault {
         FaultKind::Kill | FaultKind::Pause | FaultKind::LongPause | FaultKind::DiskFull | FaultKind::Drain => {
             planned.node_order[..planned.target_count].to_vec()
         }
-        FaultKind::Partition | FaultKind::OneWay | FaultKind::Flap | FaultKind::Slow | FaultKind::Replace | FaultKind::ClockJump => {
+        FaultKind::Partition
+        | FaultKind::OneWay
+        | FaultKind::Flap
+        | FaultKind::Slow
+        | FaultKind::Replace
+        | FaultKind::ClockJump => {
             vec![planned.node_order[0]]
         }
         FaultKind::SlowDisk
@@ -189,18 +216,23 @@ async fn select_targets(cluster: &ChaosCluster, planned: &PlannedFault) -> Resul
         | FaultKind::FlippedBit
         | FaultKind::TruncatedLog
         | FaultKind::RolledBack => vec![planned.node_order[0]],
-        FaultKind::ZoneLoss => {
-            planned.node_order.iter().copied().filter(|node| node % ZONE_COUNT == planned.node_order[0] % ZONE_COUNT).collect()
-        }
+        FaultKind::ZoneLoss => planned
+            .node_order
+            .iter()
+            .copied()
+            .filter(|node| node % ZONE_COUNT == planned.node_order[0] % ZONE_COUNT)
+            .collect(),
         FaultKind::Join => vec![cluster.spare_node_index()],
         FaultKind::CutPair => planned.node_order[..2].to_vec(),
         FaultKind::PartitionLeader => vec![leader_or_first_node(cluster).await?],
-        FaultKind::KillAll | FaultKind::Lossy | FaultKind::Distance | FaultKind::RollingRestart | FaultKind::Storm => planned.node_order.clone(),
+        FaultKind::KillAll | FaultKind::Lossy | FaultKind::Distance | FaultKind::RollingRestart | FaultKind::Storm => {
+            planned.node_order.clone()
+        }
     })
 }
 
 pub(super) async fn leader_or_first_node(cluster: &ChaosCluster) -> Result<usize, String> {
-    // An election may be under way: then any node may be about to lead.
+    // During an election there is no leader, and any node may become the next one.
     Ok(cluster.leader().await?.unwrap_or(0))
 }
 

@@ -1,4 +1,4 @@
-//! Faults that change who is in the cluster: a node that joins and is removed, and one that comes back without its disk.
+//! Injects the membership faults: a node that joins and is removed, and a node that restarts with an empty disk.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -13,29 +13,35 @@ use crate::history::{DrainRecord, EventWatch};
 use crate::run::inject::ChaosInjector;
 use crate::run::schedule::PlannedFault;
 
-/// Until every replica has moved, one at a time, on a busy machine.
+/// How long it may take to move every replica, one at a time, on a busy machine.
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Until a client succeeds at the new node: the crowd may take all connections for a while.
+/// How long it may take until a client succeeds on the new node. The crowd may hold all connection slots for a while.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How many voters and learners each group has.
+/// The numbers of voters and learners of each Raft group.
 type GroupSizes = BTreeMap<String, (usize, usize)>;
 
 impl ChaosInjector {
-    /// Clients go to the new node as to the others while it is there.
-    pub(super) async fn join_and_remove(&self, cluster: &mut ChaosCluster, planned: &PlannedFault) -> Result<(), String> {
+    /// Adds the spare node, lets the clients use it for the fault's duration, and removes it again.
+    pub(super) async fn join_and_remove(
+        &self,
+        cluster: &mut ChaosCluster,
+        planned: &PlannedFault,
+    ) -> Result<(), String> {
         let spare = cluster.spare_node_index();
         let api_node = planned.node_order[0];
         let before = group_sizes(&cluster.get(api_node, "cluster").await?)?;
         cluster.wipe(spare)?;
         cluster.spawn(spare)?;
         cluster.wait_until_ready(spare).await?;
-        wait_until_serving(cluster.mqtt_ports()[spare]).await.map_err(|error| format!("node-{spare}, which has joined: {error}"))?;
+        wait_until_serving(cluster.mqtt_ports()[spare])
+            .await
+            .map_err(|error| format!("node-{spare}, which has joined: {error}"))?;
         self.set_status(format!("node-{spare} has joined, for {:.1} s", planned.duration.as_secs_f32()));
         self.nodes.store(spare + 1, Ordering::Relaxed);
         tokio::time::sleep(planned.duration).await;
-        // It must have all that was before it came, as the others do.
+        // The new node must also have all events from before it joined.
         let seen = gather::fetch_event_digests(cluster, spare).await?;
         let watch = EventWatch { name: format!("node-{spare}"), after: 0, allows_duplicates: false, seen };
         self.recorder.update(|history| history.watches.push(watch));
@@ -49,14 +55,20 @@ impl ChaosInjector {
         wait_for_original_membership(cluster, api_node, &before).await
     }
 
-    pub(super) async fn replace(&self, cluster: &mut ChaosCluster, node: usize, downtime: Duration) -> Result<(), String> {
+    /// Kills a node, wipes its disk, restarts it after `downtime`, and waits until it holds its replicas again.
+    pub(super) async fn replace(
+        &self,
+        cluster: &mut ChaosCluster,
+        node: usize,
+        downtime: Duration,
+    ) -> Result<(), String> {
         let before = group_sizes(&cluster.get(node, "cluster").await?)?;
         cluster.kill(node)?;
         cluster.wipe(node)?;
         tokio::time::sleep(downtime).await;
         cluster.spawn(node)?;
         cluster.wait_until_all_ready().await?;
-        // Until then the cluster may be one death away from losing its majority.
+        // Until then, one more failure could cost the cluster its majority.
         wait_for_original_membership(cluster, node, &before).await
     }
 }
@@ -74,14 +86,20 @@ async fn wait_until_serving(port: u16) -> Result<(), String> {
         let served: Result<(), crate::client::RumqttError> = served.await;
         match served {
             Ok(()) => return Ok(()),
-            Err(error) if started.elapsed() > SERVE_TIMEOUT => return Err(format!("no client succeeds there: {error:?}")),
+            Err(error) if started.elapsed() > SERVE_TIMEOUT => {
+                return Err(format!("no client succeeds there: {error:?}"));
+            }
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-/// The same nodes by name, and as many replicas of everything.
-async fn wait_for_original_membership(cluster: &ChaosCluster, api_node: usize, before: &GroupSizes) -> Result<(), String> {
+/// Waits until the cluster has its original node names, and every group its original size.
+async fn wait_for_original_membership(
+    cluster: &ChaosCluster,
+    api_node: usize,
+    before: &GroupSizes,
+) -> Result<(), String> {
     let started = Instant::now();
     let expected: Vec<String> = (0..cluster.size()).map(|node| format!("node-{node}")).collect();
     loop {

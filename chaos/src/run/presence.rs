@@ -1,5 +1,7 @@
-//! The program of `docs/presence.py`, which keeps a table of who is online, beside everything else: no position may be left out, and
-//! in the end its table has to be the cluster's.
+//! Runs the documented example `docs/presence.py` during a run (P6).
+//!
+//! The script keeps a table of the online clients from the event stream. It must skip no `seq`, and its final table
+//! must equal the cluster's.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -19,26 +21,27 @@ use crate::mqtt::wire::MqttVersion;
 
 const PRESENCE_EXAMPLE: &str = include_str!("../../../docs/presence.py");
 const WRAPPER_SCRIPT: &str = include_str!("../../scripts/presence.py");
-/// Clients that are there when the tables are compared.
+/// How many clients are connected while the tables are compared.
 const ONLINE_CLIENT_COUNT: u16 = 5;
-/// Until it has the last event: its next try, at the last node it asks.
+/// How long the script may need to get the last event, including retries on all nodes.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// A running Python process with the example script.
 pub struct PresenceScript {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
     _dir: TempDir,
 }
 
-/// Client ids and epochs.
+/// The epoch of each online client id.
 type OnlineTable = BTreeMap<String, u64>;
 
 impl PresenceScript {
-    /// `None` where there is no Python.
+    /// Starts the script. Returns `None` if Python is not installed.
     ///
     /// # Errors
-    /// It cannot be written down.
+    /// Fails if the script cannot be written to a temporary directory.
     pub fn start(cluster: &ChaosCluster) -> Result<Option<Self>, String> {
         let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
         let wrapper = dir.path().join("watch.py");
@@ -59,10 +62,10 @@ impl PresenceScript {
         Ok(Some(Self { child, lines: BufReader::new(output).lines(), _dir: dir }))
     }
 
-    /// Compares its table with the cluster's, with a few clients online.
+    /// Connects a few clients, and waits until the script's table equals the cluster's.
     ///
     /// # Errors
-    /// They differ, or a position was left out.
+    /// Fails if the tables differ, or the script has exited because it missed an event.
     pub async fn compare_with_cluster(mut self, cluster: &ChaosCluster) -> Result<(), String> {
         let mut connections = Vec::new();
         for (number, port) in (0..ONLINE_CLIENT_COUNT).zip(cluster.mqtt_ports()[..cluster.size()].iter().cycle()) {
@@ -90,13 +93,15 @@ impl PresenceScript {
         result
     }
 
+    /// Makes the script print its table, with SIGUSR1, and parses it.
     async fn read_table(&mut self) -> Result<OnlineTable, String> {
         if let Some(status) = self.child.try_wait().map_err(|error| error.to_string())? {
             return Err(format!("docs/presence.py ended by {status}; it has said why"));
         }
         let pid = self.child.id().and_then(|id| Pid::from_raw(id as i32)).ok_or("it has ended")?;
         kill_process(pid, Signal::USR1).map_err(|error| error.to_string())?;
-        let line = timeout(CATCH_UP_TIMEOUT, self.lines.next_line()).await.map_err(|_| "docs/presence.py says nothing")?;
+        let line =
+            timeout(CATCH_UP_TIMEOUT, self.lines.next_line()).await.map_err(|_| "docs/presence.py says nothing")?;
         let line = line.map_err(|error| error.to_string())?.ok_or("docs/presence.py has ended")?;
         let reported: Value = serde_json::from_str(&line).map_err(|error| format!("{line}: {error}"))?;
         let online = reported["online"].as_object().ok_or_else(|| format!("no table in {reported}"))?;

@@ -38,7 +38,9 @@ impl RunProfile {
     pub(super) fn faults(self) -> Vec<FaultKind> {
         match self {
             // The rolling restart already drains every node.
-            Self::Full => FaultKind::value_variants().iter().copied().filter(|fault| *fault != FaultKind::Drain).collect(),
+            Self::Full => {
+                FaultKind::value_variants().iter().copied().filter(|fault| *fault != FaultKind::Drain).collect()
+            }
             Self::Durable => vec![FaultKind::Kill],
         }
     }
@@ -71,6 +73,7 @@ pub struct StreamArguments {
     in_flight: u16,
 }
 
+/// A combination of flags that the `run` command does not support.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScenarioError {
     #[error("invalid --minutes: {0}")]
@@ -108,8 +111,10 @@ pub struct Scenario {
 }
 
 impl Scenario {
+    /// Resolves the profile and the flags.
+    ///
     /// # Errors
-    /// The flags contradict each other.
+    /// Fails if the flags contradict each other.
     pub fn new(arguments: &RunArgs) -> Result<Self, ScenarioError> {
         let defaults = arguments.profile.defaults();
         let duration = Duration::try_from_secs_f64(arguments.minutes.unwrap_or(defaults.minutes) * 60.0)?;
@@ -125,7 +130,8 @@ impl Scenario {
         if loses_power && (has_failing_disks || clients.contains(&ClientKind::Fillers)) {
             return Err(ScenarioError::PowerCutsWithFullDisks);
         }
-        let works_without_peers = clients == [ClientKind::Streams] && faults.iter().all(|fault| fault.works_without_peers());
+        let works_without_peers =
+            clients == [ClientKind::Streams] && faults.iter().all(|fault| fault.works_without_peers());
         if nodes < MIN_REDUNDANT_NODES && !works_without_peers {
             return Err(ScenarioError::TooFewNodes);
         }

@@ -1,20 +1,25 @@
-//! How soon clients succeeded again after each fault: at the nodes that were left alone, and at all of them once it was
-//! undone. Pure.
+//! Computes recovery times from the health probes, and percentiles for the reports.
 
 use std::time::Duration;
 
-use crate::history::{RunTime, RunHistory, FaultSpan};
+use crate::history::{FaultSpan, RunHistory, RunTime};
 use crate::run::schedule::FaultKind;
 
+/// How soon clients succeeded again, with one entry per fault.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct RecoveryTimes {
-    /// From the beginning of a fault to the first success at every node that it was not done to.
+    /// The time from the start of a fault until a probe has succeeded on every node that it did not target.
     pub unaffected_nodes: Vec<Duration>,
-    /// From its end to the first success at every node.
+    /// The time from the end of a fault until a probe has succeeded on every node.
     pub all_nodes: Vec<Duration>,
 }
 
-pub fn measure_recovery<'a>(history: &RunHistory, spans: impl Iterator<Item = &'a FaultSpan>, nodes: usize) -> RecoveryTimes {
+/// Computes the recovery times of `spans` in a cluster of `nodes` nodes.
+pub fn measure_recovery<'a>(
+    history: &RunHistory,
+    spans: impl Iterator<Item = &'a FaultSpan>,
+    nodes: usize,
+) -> RecoveryTimes {
     let mut recovery = RecoveryTimes::default();
     for span in spans {
         let unaffected: Vec<usize> = (0..nodes).filter(|node| !span.nodes.contains(node)).collect();
@@ -28,21 +33,25 @@ pub fn measure_recovery<'a>(history: &RunHistory, spans: impl Iterator<Item = &'
     recovery
 }
 
-/// Slow networks, storms and clocks leave nothing to recover from.
+/// Returns `false` for slow networks, storms and clock jumps, which leave nothing to recover from.
 fn needs_recovery(span: &FaultSpan) -> bool {
-    !matches!(span.fault, FaultKind::Slow | FaultKind::Lossy | FaultKind::Distance | FaultKind::Storm | FaultKind::ClockJump)
+    !matches!(
+        span.fault,
+        FaultKind::Slow | FaultKind::Lossy | FaultKind::Distance | FaultKind::Storm | FaultKind::ClockJump
+    )
 }
 
-/// Until the last of these nodes has served a client that began after that moment.
+/// Returns the time from `from` until each of `nodes` has completed a probe that started after it.
 fn time_to_first_success(history: &RunHistory, nodes: &[usize], from: RunTime) -> Option<Duration> {
     let first = |node: &usize| {
-        let served = history.probes.iter().filter(|probe| probe.node == *node && probe.succeeded && probe.started_at >= from);
+        let served =
+            history.probes.iter().filter(|probe| probe.node == *node && probe.succeeded && probe.started_at >= from);
         served.map(|probe| probe.ended_at - from).min()
     };
     nodes.iter().map(first).collect::<Option<Vec<_>>>()?.into_iter().max()
 }
 
-/// The value that this part of the values does not exceed.
+/// Returns the nearest-rank percentile for a `quantile` between 0 and 1, or `None` if there are no values.
 pub fn percentile(values: &[Duration], quantile: f64) -> Option<Duration> {
     let mut sorted = values.to_vec();
     sorted.sort_unstable();
@@ -50,7 +59,7 @@ pub fn percentile(values: &[Duration], quantile: f64) -> Option<Duration> {
     sorted.get(rank.clamp(1, sorted.len().max(1)) - 1).copied()
 }
 
-/// p50, p99 and the longest, in words.
+/// Formats the median, the 99th percentile and the maximum.
 pub fn format_percentiles(values: &[Duration]) -> [String; 3] {
     [0.5, 0.99, 1.0].map(|quantile| percentile(values, quantile).map_or("-".to_owned(), |value| format!("{value:.2?}")))
 }
@@ -63,7 +72,12 @@ mod tests {
 
     #[test]
     fn recovery_is_measured_from_fault_start_for_unaffected_nodes_and_from_healing_for_all() {
-        let probe = |node, from, ended, succeeded| ProbeRecord { node, started_at: secs(from), ended_at: secs(ended), succeeded };
+        let probe = |node, from, ended, succeeded| ProbeRecord {
+            node,
+            started_at: secs(from),
+            ended_at: secs(ended),
+            succeeded,
+        };
         let probes = vec![
             probe(0, 9, 11, true),
             probe(1, 11, 12, false),
@@ -74,7 +88,10 @@ mod tests {
             probe(2, 20, 27, true),
         ];
         let history = RunHistory { probes, spans: vec![span(FaultKind::Kill, &[2], 10, 20)], ..RunHistory::default() };
-        assert_eq!(measure_recovery(&history, history.spans.iter(), 3), RecoveryTimes { unaffected_nodes: vec![secs(3)], all_nodes: vec![secs(7)] });
+        assert_eq!(
+            measure_recovery(&history, history.spans.iter(), 3),
+            RecoveryTimes { unaffected_nodes: vec![secs(3)], all_nodes: vec![secs(7)] }
+        );
     }
 
     #[test]

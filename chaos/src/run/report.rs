@@ -1,4 +1,4 @@
-//! The table at the end of a run.
+//! Renders the report of the `run` command, and checks that the run did enough to be meaningful.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::check::Verdict;
 use crate::check::p4_majority_of_disks::audit_deliveries;
 use crate::check::p10_revocation::disconnect_latencies;
 use crate::history::{OperationKind, RunHistory};
-use crate::run::recovery::{measure_recovery, percentile, format_percentiles};
+use crate::run::recovery::{format_percentiles, measure_recovery, percentile};
 use crate::run::schedule::FaultKind;
 
 const OPERATION_LABELS: [(OperationKind, &str); 5] = [
@@ -19,9 +19,10 @@ const OPERATION_LABELS: [(OperationKind, &str); 5] = [
     (OperationKind::Retain, "publish retained"),
     (OperationKind::Queue, "publish to queues"),
 ];
-/// Answered operations per second of a run that says something.
+/// A run with fewer acknowledged operations per second proves nothing.
 const MIN_OPERATIONS_PER_SECOND: f64 = 10.0;
 
+/// Renders the tables of operations, deliveries, faults and promises.
 pub fn render(history: &RunHistory, verdicts: &[Verdict]) -> String {
     let mut text = String::new();
     // Writing into memory cannot fail.
@@ -76,8 +77,7 @@ fn write_deliveries(text: &mut String, history: &RunHistory) -> std::fmt::Result
     Ok(())
 }
 
-/// Seconds from the beginning of a fault until clients succeed at the nodes that were left alone, and from its end until
-/// they do at all.
+/// Writes the recovery times by kind of fault: from its start for the unaffected nodes, and from its end for all nodes.
 fn write_faults(text: &mut String, history: &RunHistory) -> std::fmt::Result {
     writeln!(text, "\n{:<28} {:>10} {:>23} {:>23}", "", "", "the others go on, s", "all recover, s")?;
     write!(text, "{:<28} {:>10}", "faults", "times")?;
@@ -109,8 +109,10 @@ fn write_promises(text: &mut String, verdicts: &[Verdict]) -> std::fmt::Result {
     Ok(())
 }
 
+/// Checks that the run had faults and enough acknowledged operations.
+///
 /// # Errors
-/// So little happened that it proves nothing.
+/// Fails if too little happened to prove anything.
 pub fn ensure_enough_activity(history: &RunHistory, time: Duration) -> Result<(), String> {
     let acknowledged = history.operations.iter().filter(|operation| operation.latency.is_some()).count();
     if (acknowledged as f64) < MIN_OPERATIONS_PER_SECOND * time.as_secs_f64() {
@@ -119,8 +121,10 @@ pub fn ensure_enough_activity(history: &RunHistory, time: Duration) -> Result<()
     if history.spans.is_empty() { Err("no fault was injected".into()) } else { Ok(()) }
 }
 
+/// Checks that the workload of persistent sessions made enough progress.
+///
 /// # Errors
-/// Fewer than `min` messages of the streams were acknowledged.
+/// Fails if fewer than `min` of its messages were acknowledged.
 pub fn ensure_enough_acknowledged(history: &RunHistory, min: u64) -> Result<(), String> {
     let published = history.durable.iter().flat_map(|durable| durable.sent.0.values());
     let acknowledged = published.flatten().flatten().count() as u64;
@@ -143,12 +147,13 @@ mod tests {
     use super::*;
     use crate::check::fixtures::{secs, span};
     use crate::durable::check::SentMessages;
-    use crate::durable::plan::{StreamPlan, StreamId};
-    use crate::history::{OperationRecord, DurableHistory};
+    use crate::durable::plan::{StreamId, StreamPlan};
+    use crate::history::{DurableHistory, OperationRecord};
 
     #[test]
     fn report_lists_operations_faults_and_promises() {
-        let operations = vec![OperationRecord { kind: OperationKind::Connect, ended_at: secs(1), latency: Some(secs(1)) }];
+        let operations =
+            vec![OperationRecord { kind: OperationKind::Connect, ended_at: secs(1), latency: Some(secs(1)) }];
         let spans = vec![span(FaultKind::Kill, &[0], 1, 2), span(FaultKind::Kill, &[1], 3, 4)];
         let history = RunHistory { operations, spans, ..RunHistory::default() };
         let mut verdict = Verdict::new("P1 one owner");
@@ -163,7 +168,9 @@ mod tests {
     #[test]
     fn only_acknowledged_messages_count_towards_the_minimum() {
         let plan = StreamPlan { root: "d".into(), publishers: 1, topics: 1, subscribers: 1 };
-        let sent = SentMessages([(StreamId { publisher: 0, topic: 0, qos: 1 }, vec![Some(secs(1)), None, Some(secs(2))])].into());
+        let sent = SentMessages(
+            [(StreamId { publisher: 0, topic: 0, qos: 1 }, vec![Some(secs(1)), None, Some(secs(2))])].into(),
+        );
         let durable = Some(DurableHistory { started_at: secs(0), plan, sent, received: Vec::new(), unacknowledged: 0 });
         let history = RunHistory { durable, ..RunHistory::default() };
         assert!(ensure_enough_acknowledged(&history, 2).is_ok());

@@ -1,5 +1,6 @@
-//! Which fault follows which, for how long and on whom: a function of the seed alone. When each one begins depends on how
-//! soon the cluster has overcome the one before.
+//! Generates the sequence of faults, with their durations and target nodes, from a seed.
+//!
+//! The start times are not part of it, because they depend on how soon the cluster recovers from the previous fault.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,14 +11,15 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
-/// Milliseconds between the healing of one fault and the next.
+/// The range of the pause between recovering from one fault and injecting the next.
 const PAUSE_BETWEEN_FAULTS_MS: std::ops::Range<u64> = 500..2_500;
-/// Where a minority is more than one node, how often more than one is hurt at once.
+/// How often a fault targets several nodes, in clusters whose minority is larger than one node.
 const MULTI_NODE_PROBABILITY: f64 = 0.3;
 
+/// A kind of fault that can be injected, as selected with `--faults`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum FaultKind {
-    /// SIGKILL, and a new start after a while.
+    /// SIGKILL, and a restart after a while.
     Kill,
     /// SIGKILL for all nodes at once.
     KillAll,
@@ -25,32 +27,32 @@ pub enum FaultKind {
     Pause,
     /// SIGSTOP until the node has been declared down.
     LongPause,
-    /// No other node is reached from one, nor reaches it.
+    /// One node is cut off from all others.
     Partition,
-    /// The same, for the roster's leader.
+    /// The roster's leader is cut off from all others.
     PartitionLeader,
-    /// What one node sends to the others does not arrive, or what they send to it.
+    /// All traffic from one node, or all traffic to it, is blocked.
     OneWay,
-    /// Two nodes do not reach each other.
+    /// Two nodes are cut off from each other.
     CutPair,
-    /// The network around a node comes and goes several times a second.
+    /// The links of one node go down and up several times a second.
     Flap,
-    /// All that passes to and from a node takes longer.
+    /// All traffic to and from one node is delayed.
     Slow,
-    /// Packets between all nodes are lost, and sent again.
+    /// Packets between all nodes are lost and retransmitted.
     Lossy,
-    /// SIGTERM for node after node, each started again before the next.
+    /// SIGTERM for one node after another, each restarted before the next.
     RollingRestart,
-    /// All devices vanish at once, and come back at once.
+    /// All devices drop their connections and reconnect at the same time.
     Storm,
     /// A node's writes fail for lack of space; then it is killed and started again. Needs a C compiler.
     DiskFull,
-    /// A node's wall clock is set again and again, by seconds or by days, and the node is made the leader meanwhile. Needs a C
+    /// A node's wall clock jumps repeatedly, by seconds or by days, while the node is made the leader. Needs a C
     /// compiler.
     ClockJump,
     /// A new node joins, serves for a while, and is removed again.
     Join,
-    /// SIGKILL for a node whose disk is lost, and a new start with an empty one: it takes the place of what it was.
+    /// SIGKILL, and a restart with an empty disk. The node must replace its former self.
     Replace,
     /// SIGTERM, and a restart a while after the node has exited. Only injected when `--faults` names it.
     Drain,
@@ -62,7 +64,7 @@ pub enum FaultKind {
     SyncError,
     /// A node is killed, a bit flips in its log, a snapshot or its events, and it is started again.
     FlippedBit,
-    /// The same, but its log loses its end.
+    /// A node is killed, its log is truncated, and it is started again.
     TruncatedLog,
     /// A node is killed, and started with the data that it had some seconds earlier.
     RolledBack,
@@ -73,7 +75,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// For the library that does it.
+    /// Whether injecting it needs a preloaded library, which is compiled at run time.
     pub fn needs_compiler(self) -> bool {
         self.needs_failing_disks() || self == Self::ClockJump
     }
@@ -83,7 +85,7 @@ impl FaultKind {
         matches!(self, Self::DiskFull | Self::SlowDisk | Self::HangingDisk | Self::SyncError)
     }
 
-    /// Whether a minority of the nodes is sick or lost in a way that the clients of the others must hardly notice (P14).
+    /// Whether it affects a minority of the nodes in a way that the clients of the others must hardly notice (P14).
     pub fn must_be_contained(self) -> bool {
         self.damages_files() || matches!(self, Self::SlowDisk | Self::HangingDisk | Self::SyncError | Self::ZoneLoss)
     }
@@ -112,16 +114,17 @@ impl FaultKind {
         matches!(self, Self::Kill | Self::KillAll | Self::Pause | Self::LongPause | Self::Drain | Self::RollingRestart)
     }
 
-    /// Whether every node can do all that it promises meanwhile: the clients are hurt, or nothing but a clock.
+    /// Whether all nodes must keep every promise during this fault, because it affects only clients or a clock.
     pub fn is_harmless_to_nodes(self) -> bool {
         matches!(self, Self::Storm | Self::ClockJump)
     }
 
-    /// Whether what a client says to a node may be lost there, or may not get through to the others.
+    /// Whether a packet that a client sends to an affected node may be lost there, or may not reach the other nodes.
     pub fn may_lose_client_packets(self) -> bool {
         !self.is_harmless_to_nodes() && !matches!(self, Self::Slow | Self::Lossy | Self::Distance)
     }
 
+    /// Whether the processes of the affected nodes exit or are killed.
     pub fn ends_processes(self) -> bool {
         match self {
             Self::Kill
@@ -153,6 +156,7 @@ impl FaultKind {
         }
     }
 
+    /// Returns the label of this fault in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Kill => "kill -9",
@@ -184,7 +188,7 @@ impl FaultKind {
         }
     }
 
-    /// Milliseconds that it lasts.
+    /// Returns the range from which the fault's duration is drawn.
     fn duration_range_ms(self) -> std::ops::Range<u64> {
         match self {
             Self::Kill | Self::FlippedBit | Self::TruncatedLog | Self::SyncError => 200..4_000,
@@ -202,7 +206,7 @@ impl FaultKind {
             Self::Storm => 1_000..2_000,
             Self::DiskFull => 500..4_000,
             Self::Join => MIN_MEMBERSHIP_FAULT_MS..15_000,
-            // Its death may be known before it comes back, or it has to wait for that.
+            // The node may be declared down before it restarts, or may have to wait for that.
             Self::Replace => MIN_MEMBERSHIP_FAULT_MS..14_000,
         }
     }
@@ -210,35 +214,34 @@ impl FaultKind {
 
 /// Longer than `cluster.node_timeout`.
 const MIN_LONG_PAUSE_MS: u64 = 11_000;
-/// Short runs have no time for moving replicas.
+/// Keeps membership faults out of short runs, which have no time to move replicas.
 const MIN_MEMBERSHIP_FAULT_MS: u64 = 6_000;
 
-/// One fault to come.
+/// One fault with all its random parameters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlannedFault {
     pub fault: FaultKind,
-    /// How long the cluster is left alone before it.
+    /// How long the cluster runs without a fault before this one.
     pub pause_before: Duration,
     pub duration: Duration,
-    /// All nodes; it is done to the first `count` of them.
+    /// A permutation of all nodes. The first `target_count` are the targets.
     pub node_order: Vec<usize>,
     pub target_count: usize,
-    /// Which of two ways it is done in.
+    /// Selects between two variants of the fault: the direction of a one-way partition, or the delay of a slow disk.
     pub alternate: bool,
-    /// Seconds by which a clock is wrong, one after the other.
+    /// The successive offsets of a clock jump.
     pub clock_offsets_secs: [i64; CLOCK_JUMPS_PER_FAULT],
 }
 
-/// How often a clock is set during one fault.
 const CLOCK_JUMPS_PER_FAULT: usize = 3;
-/// Powers of two: from two seconds to twelve days.
+/// The range of the binary logarithm of a clock offset: from two seconds to twelve days.
 const CLOCK_OFFSET_LOG2_SECS: std::ops::Range<f64> = 1.0..20.0;
 
-/// Without an end.
+/// An endless iterator over random faults, determined by a seed.
 pub struct FaultSchedule {
     rng: SmallRng,
     kinds: Vec<FaultKind>,
-    /// Every kind comes once before any comes again.
+    /// The kinds that are left in the current cycle. Every kind occurs once before any repeats.
     remaining_kinds: Vec<FaultKind>,
     nodes: usize,
     max_duration: Duration,
@@ -247,7 +250,7 @@ pub struct FaultSchedule {
 }
 
 impl FaultSchedule {
-    /// No fault of these kinds lasts longer than `most`; those that have to are left out.
+    /// Creates a schedule in which no fault lasts longer than `max_duration`. Kinds that need longer are left out.
     pub fn new(seed: u64, kinds: &[FaultKind], nodes: usize, max_duration: Duration) -> Self {
         let fits = |kind: &&FaultKind| Duration::from_millis(kind.duration_range_ms().start) <= max_duration;
         let kinds = kinds.iter().filter(fits).copied().collect();
@@ -273,6 +276,7 @@ impl FaultSchedule {
         Some(self.plan(FaultKind::KillAll))
     }
 
+    /// Returns the kinds of faults that this schedule injects.
     pub fn kinds(&self) -> &[FaultKind] {
         &self.kinds
     }

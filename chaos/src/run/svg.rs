@@ -1,7 +1,8 @@
-//! As much of SVG as a timeline needs.
+//! A minimal SVG writer for the timeline.
 
 use std::fmt::Write;
 
+/// Collects SVG elements. Each `style` argument is a string of raw attributes.
 pub struct SvgWriter {
     width: f64,
     height: f64,
@@ -41,6 +42,7 @@ impl SvgWriter {
         let _ = writeln!(self.body, "{element}");
     }
 
+    /// Returns the complete SVG document.
     pub fn finish(self) -> String {
         let Self { width, height, body } = self;
         format!(

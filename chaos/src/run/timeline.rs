@@ -1,4 +1,4 @@
-//! How a run went, as a picture: operations per second, their latency, and the faults behind both.
+//! Draws the timeline of a run as SVG: throughput and latency, with the faults behind them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,19 +15,19 @@ const CHART_HEIGHT: f64 = 180.0;
 const THROUGHPUT_TOP: f64 = 40.0;
 const LATENCY_TOP: f64 = THROUGHPUT_TOP + CHART_HEIGHT + 50.0;
 const FAULTS_TOP: f64 = LATENCY_TOP + CHART_HEIGHT + 50.0;
-/// Height of a kind of fault.
+/// Each kind of fault has a lane of this height.
 const LANE_HEIGHT: f64 = 16.0;
 const TIME_AXIS_HEIGHT: f64 = 30.0;
-/// Points of a curve, at most.
+/// The maximum number of points per curve.
 const MAX_POINTS: u64 = 600;
-/// The latency's axis, in milliseconds: its decades.
+/// The ticks of the logarithmic latency axis.
 const LATENCY_TICKS_MS: [f64; 6] = [0.1, 1.0, 10.0, 100.0, 1_000.0, 10_000.0];
 const FAULT_COLOURS: [&str; 7] = ["#e4572e", "#f3a712", "#a8c686", "#669bbc", "#8e6c8a", "#29335c", "#b56576"];
 const GRID_STYLE: &str = "stroke=\"#ddd\"";
 const TITLE_STYLE: &str = "font-size=\"14\"";
 const AXIS_LABEL_STYLE: &str = "text-anchor=\"end\" fill=\"#555\"";
 
-/// What happened in one piece of time.
+/// The throughput and latency percentiles of one time interval.
 #[derive(Debug, Default, Clone, PartialEq)]
 struct TimeBucket {
     per_second: f64,
@@ -35,8 +35,10 @@ struct TimeBucket {
     p99: Option<Duration>,
 }
 
+/// Renders the timeline of `history` as an SVG document.
 pub fn draw(history: &RunHistory) -> String {
-    let end = history.operations.iter().map(|operation| operation.ended_at).max().unwrap_or_default().as_secs_f64().max(1.0);
+    let end =
+        history.operations.iter().map(|operation| operation.ended_at).max().unwrap_or_default().as_secs_f64().max(1.0);
     let x = move |seconds: f64| LEFT_MARGIN + (IMAGE_WIDTH - LEFT_MARGIN - RIGHT_MARGIN) * (seconds / end).min(1.0);
     let bucket_width = Duration::from_secs((end as u64).div_ceil(MAX_POINTS).max(1));
     let buckets = bucket_operations(history, bucket_width);
@@ -69,7 +71,7 @@ fn bucket_operations(history: &RunHistory, bucket_width: Duration) -> Vec<TimeBu
     latencies.iter().map(bucket).collect()
 }
 
-/// A lane for each kind; and behind the curves, so that one sees what each did to them.
+/// Draws each fault in the lane of its kind, and as a band behind both charts to show its effect.
 fn draw_faults(svg: &mut SvgWriter, history: &RunHistory, kinds: &BTreeSet<FaultKind>, x: &impl Fn(f64) -> f64) {
     svg.text(LEFT_MARGIN, FAULTS_TOP - 12.0, TITLE_STYLE, "Faults (dark) and recovery (light)");
     let lane = |fault: &FaultKind| FAULTS_TOP + LANE_HEIGHT * kinds.range(..fault).count() as f64;
@@ -105,7 +107,9 @@ fn draw_time_axis(svg: &mut SvgWriter, end: f64, bottom: f64, x: &impl Fn(f64) -
     for tick in 0..=(end / step) as usize {
         let at = tick as f64 * step;
         svg.text(x(at), bottom + 20.0, "text-anchor=\"middle\" fill=\"#555\"", &format!("{at:.0} s"));
-        for (top, under) in [(THROUGHPUT_TOP, CHART_HEIGHT), (LATENCY_TOP, CHART_HEIGHT), (FAULTS_TOP, bottom - FAULTS_TOP)] {
+        for (top, under) in
+            [(THROUGHPUT_TOP, CHART_HEIGHT), (LATENCY_TOP, CHART_HEIGHT), (FAULTS_TOP, bottom - FAULTS_TOP)]
+        {
             svg.line([x(at), top, x(at), top + under], GRID_STYLE);
         }
     }

@@ -8,13 +8,14 @@ use rollcall_harness::http_server::{HttpServer, Method, Request, StatusCode};
 use rollcall_harness::receiver::parse_events;
 use serde_json::Value;
 
+/// How the webhook handles requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReceiverMode {
     /// Records the events and responds with success.
     Accept,
     /// Responds with this status and records nothing.
     Reject(u16),
-    /// Records the events and leaves the request unanswered.
+    /// Records the events and never responds.
     NeverRespond,
     /// Refuses connections.
     Offline,
@@ -48,6 +49,7 @@ impl Deliveries {
     }
 }
 
+/// A webhook endpoint whose [`ReceiverMode`] can be changed at any time.
 pub struct FaultyReceiver {
     pub deliveries: Arc<Mutex<Deliveries>>,
     mode: Arc<Mutex<ReceiverMode>>,

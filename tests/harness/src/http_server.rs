@@ -21,7 +21,7 @@ pub type Request = axum::http::Request<Bytes>;
 
 type Handler = Arc<dyn Fn(Request) -> Pin<Box<dyn Future<Output = Response> + Send>> + Send + Sync>;
 
-/// Dropping the server closes its listener and its connections.
+/// An HTTP server on a reserved loopback port. Dropping it closes its listener and its connections.
 pub struct HttpServer {
     port: u16,
     handler: Handler,

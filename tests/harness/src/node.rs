@@ -21,6 +21,7 @@ const PANIC_MARKERS: [&str; 2] = ["panicked at ", "has overflowed its stack"];
 /// How many lines of a log an error shows.
 pub const LOG_EXCERPT_LINES: usize = 40;
 
+/// Why a node could not be controlled, or how it failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     #[error("failed to start {node} with {}: {source}", program.display())]
@@ -212,7 +213,7 @@ impl NodeProcess {
         }
     }
 
-    /// Waits until `/readyz` succeeds. Fails at once if the process exits.
+    /// Waits until `/readyz` succeeds. Fails immediately if the process exits.
     pub async fn wait_until_ready(&mut self) -> Result<(), NodeError> {
         let client = reqwest::Client::builder().no_proxy().timeout(READY_REQUEST_TIMEOUT).build();
         let client = client.map_err(|error| self.io_error("create an HTTP client for", io::Error::other(error)))?;

@@ -83,7 +83,12 @@ struct RequestLog {
 }
 
 impl RequestLog {
-    fn handle(&self, request: Request, validation: ValidationPolicy, respond: impl Fn(&WebhookCall) -> Response) -> Response {
+    fn handle(
+        &self,
+        request: Request,
+        validation: ValidationPolicy,
+        respond: impl Fn(&WebhookCall) -> Response,
+    ) -> Response {
         let (head, body) = request.into_parts();
         if head.method == Method::OPTIONS {
             let response = validation.response_headers(&head.headers).into_response();
@@ -112,7 +117,9 @@ impl WebhookReceiver {
     }
 
     /// Starts a receiver that responds with the result of `respond`.
-    pub async fn start_responding<A: IntoResponse>(respond: impl Fn(&WebhookCall) -> A + Send + Sync + 'static) -> Self {
+    pub async fn start_responding<A: IntoResponse>(
+        respond: impl Fn(&WebhookCall) -> A + Send + Sync + 'static,
+    ) -> Self {
         Self::start_with(ValidationPolicy::AllowAny, respond).await
     }
 
@@ -122,10 +129,14 @@ impl WebhookReceiver {
     }
 
     /// Starts a receiver that responds to validation requests with `consent`, and to all others with `respond`.
-    pub async fn start_with<A: IntoResponse>(validation: ValidationPolicy, respond: impl Fn(&WebhookCall) -> A + Send + Sync + 'static) -> Self {
+    pub async fn start_with<A: IntoResponse>(
+        validation: ValidationPolicy,
+        respond: impl Fn(&WebhookCall) -> A + Send + Sync + 'static,
+    ) -> Self {
         let log = Arc::new(RequestLog::default());
         let server_log = Arc::clone(&log);
-        let handler = move |request| ready(server_log.handle(request, validation, |call| respond(call).into_response()));
+        let handler =
+            move |request| ready(server_log.handle(request, validation, |call| respond(call).into_response()));
         let server = HttpServer::start(handler).await;
         Self { url: format!("http://127.0.0.1:{}/events", server.port()), log, _server: server }
     }
@@ -154,7 +165,8 @@ mod tests {
 
     #[tokio::test]
     async fn receiver_validates_the_origin_and_returns_only_accepted_events() {
-        let respond = |call: &WebhookCall| if call.header("reject").is_empty() { StatusCode::OK } else { StatusCode::GONE };
+        let respond =
+            |call: &WebhookCall| if call.header("reject").is_empty() { StatusCode::OK } else { StatusCode::GONE };
         let receiver = WebhookReceiver::start_with(ValidationPolicy::AllowWithRate(60), respond).await;
         let client = reqwest::Client::builder().no_proxy().build().unwrap();
 

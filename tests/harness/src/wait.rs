@@ -18,7 +18,7 @@ impl Deadline {
         Self { started: Instant::now(), timeout }
     }
 
-    /// Sleeps until the next poll is due. Returns `false` at once if the timeout has passed.
+    /// Sleeps until the next poll is due. Returns `false` without sleeping if the timeout has passed.
     pub async fn next_poll(&self) -> bool {
         if self.started.elapsed() >= self.timeout {
             return false;

@@ -1,4 +1,4 @@
-//! A broker under measurement: its addresses and its processes.
+//! A running broker under benchmark, with its addresses and resource usage.
 
 use std::any::Any;
 use std::fs::File;
@@ -17,29 +17,31 @@ use crate::cluster::TestCluster;
 use crate::footprint::resident_memory_bytes;
 use crate::patience::until;
 
-/// Units in which `/proc/PID/stat` counts CPU time: Linux tells user programs hundredths of a second everywhere.
+/// The unit of CPU time in `/proc/PID/stat`, which is the same on all Linux systems.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
 /// RabbitMQ takes the longest to form a cluster on two busy cores.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A broker that uses less than a tenth of a core for so long is at rest; after so many of them it is what it does at rest.
+/// A broker is idle if it uses less than a tenth of a core during one interval. After the maximum number of checks, its
+/// current load is taken to be its idle load.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
 const MAX_IDLE_CHECKS: usize = 40;
 
+/// The processes of one broker or cluster. They are killed when this is dropped.
 pub struct BenchBroker {
-    /// With the number of its nodes, unless it can only be one.
+    /// The display name, which includes the number of nodes for brokers that can form a cluster.
     pub name: String,
     pub nodes: u16,
-    /// One for each node.
+    /// The MQTT address of each node.
     pub addresses: Vec<SocketAddr>,
     pub tls: Option<TlsEndpoint>,
     pids: Vec<u32>,
-    /// What must live as long as the broker runs, dropped in this order.
+    /// Processes and directories that must live as long as the broker. They are dropped in this order.
     resources: Vec<Box<dyn Any>>,
 }
 
 impl BenchBroker {
-    /// With these `key=value` settings on each node; only a single one can be secured.
+    /// Starts Rollcall with these `key=value` settings on each node. `tls` only works with a single node.
     pub async fn rollcall(nodes: u16, settings: &[&str], tls: Option<TlsEndpoint>) -> Self {
         let mut settings: Vec<String> = settings.iter().map(ToString::to_string).collect();
         if let Some(TlsEndpoint { address, identity, .. }) = &tls {
@@ -60,8 +62,9 @@ impl BenchBroker {
         }
     }
 
-    /// Somebody else's: node *i* listens for MQTT on `first_port` + *i*, and what it prints goes to a file in the folder.
-    /// It is there when every node lets a client in.
+    /// Runs one command per node, and waits until every node accepts a client.
+    ///
+    /// Node *i* must listen for MQTT on `first_port` + *i*. Its output goes to a file in `dir`.
     pub(super) async fn start_third_party(name: String, first_port: u16, commands: Vec<Command>, dir: TempDir) -> Self {
         let nodes = commands.len() as u16;
         let start = |(index, mut command): (usize, Command)| {
@@ -91,22 +94,22 @@ impl BenchBroker {
         broker
     }
 
-    /// Goes when the broker goes.
+    /// Keeps a helper process running until the broker is dropped.
     pub(super) fn keep(&mut self, helper: Child) {
         self.resources.push(Box::new(helper));
     }
 
-    /// The address of a node; neighbours in the count are on different ones.
+    /// Returns the address for client `index`, in round-robin order.
     pub fn node(&self, index: usize) -> SocketAddr {
         self.addresses[index % self.addresses.len()]
     }
 
-    /// Bytes that its processes have resident.
+    /// Returns the resident memory of all its processes.
     pub fn resident_memory_bytes(&self) -> u64 {
         self.pids.iter().map(|&pid| resident_memory_bytes(pid)).sum()
     }
 
-    /// Until it has finished with what was before.
+    /// Waits until the broker has finished the background work of the previous workload.
     pub async fn wait_until_idle(&self) {
         for _ in 0..MAX_IDLE_CHECKS {
             let before = self.cpu_time();
@@ -117,7 +120,7 @@ impl BenchBroker {
         }
     }
 
-    /// CPU time of all its processes so far, user and kernel.
+    /// Returns the user and system CPU time of all its processes so far.
     pub fn cpu_time(&self) -> Duration {
         self.pids.iter().map(|&pid| process_cpu_time(pid)).sum()
     }
@@ -129,7 +132,7 @@ pub(super) fn display_name(broker: &str, nodes: u16) -> String {
 
 fn process_cpu_time(pid: u32) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("the broker runs");
-    // The program's name, in parentheses, may hold blanks: count the fields behind it.
+    // The command name is in parentheses and may contain spaces, so count the fields after it.
     let (_, fields) = stat.rsplit_once(')').expect("a stat line");
     let ticks: u32 = fields.split_whitespace().skip(11).take(2).map(|field| field.parse::<u32>().unwrap_or(0)).sum();
     CLOCK_TICK * ticks

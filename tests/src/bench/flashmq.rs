@@ -1,4 +1,4 @@
-//! FlashMQ as a yardstick: one process, a thread for each core.
+//! Starts FlashMQ for the broker comparison. It is one process with a thread per core.
 
 use super::BenchBroker;
 use crate::external::command;
@@ -7,13 +7,13 @@ use crate::ports;
 const FLASHMQ_PROGRAM: &str = "flashmq";
 
 impl BenchBroker {
-    /// Debian has no package of it: its makers have one on www.flashmq.org.
+    /// Returns whether FlashMQ is on the `PATH`. Debian does not package it, but www.flashmq.org does.
     pub fn has_flashmq() -> bool {
         let paths = std::env::var_os("PATH").unwrap_or_default();
         std::env::split_paths(&paths).any(|dir| dir.join(FLASHMQ_PROGRAM).is_file())
     }
 
-    /// Queues as many messages for a client as it can.
+    /// Starts FlashMQ with the largest possible queue per client.
     pub async fn flashmq() -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let port = ports::reserve_consecutive(1);

@@ -1,11 +1,11 @@
-//! mosquitto as a yardstick: one process, one thread.
+//! Starts Mosquitto for the broker comparison. It is one process with one thread.
 
 use super::BenchBroker;
 use crate::external::command;
 use crate::ports;
 
 impl BenchBroker {
-    /// With these lines of configuration beside what a test needs.
+    /// Starts Mosquitto with these additional configuration `lines`.
     pub async fn mosquitto(lines: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let port = ports::reserve_consecutive(1);

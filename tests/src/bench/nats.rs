@@ -1,4 +1,4 @@
-//! NATS' MQTT as a yardstick: sessions and messages are JetStream's, in files.
+//! Starts NATS for the broker comparison. Its MQTT sessions and messages are stored in JetStream files.
 
 use super::BenchBroker;
 use super::broker::display_name;
@@ -6,8 +6,8 @@ use crate::external::command;
 use crate::ports;
 
 impl BenchBroker {
-    /// Each stream on up to three of the nodes, as is its default; `in_flight` messages unacknowledged for one
-    /// subscription.
+    /// Starts NATS with at most `in_flight` unacknowledged messages per subscription. By default, each stream is
+    /// replicated on up to three nodes.
     pub async fn nats(nodes: u16, in_flight: u16) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let mqtt = ports::reserve_consecutive(nodes);

@@ -1,4 +1,4 @@
-//! rumqttd and RMQTT as yardsticks: one process each, built from `tests/peers`.
+//! Starts rumqttd or RMQTT for the broker comparison. Each is one process, built from `tests/peers`.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use crate::external::command;
 use crate::ports;
 
 impl BenchBroker {
-    /// `name` is that of the program.
+    /// Starts the program `name` from `tests/peers`, with at most `in_flight` unacknowledged messages per client.
     pub async fn peer(name: &str, in_flight: u16) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let port = ports::reserve_consecutive(1);

@@ -1,4 +1,5 @@
-//! RabbitMQ's MQTT as a yardstick: a persistent session is a quorum queue, its own kind of Raft group.
+//! Starts RabbitMQ for the broker comparison. Each persistent session is a quorum queue, which is a Raft group of its
+//! own.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -10,18 +11,18 @@ use super::broker::display_name;
 use crate::external::command;
 use crate::ports;
 
-/// Debian's own `rabbitmq-server` changes to another user; this is what it starts.
+/// The script behind Debian's `rabbitmq-server`, which would switch to another user.
 const RABBITMQ_PROGRAM: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 
 impl BenchBroker {
-    /// `in_flight` messages unacknowledged for one subscriber.
+    /// Starts RabbitMQ with at most `in_flight` unacknowledged messages per subscriber.
     pub async fn rabbitmq(nodes: u16, in_flight: u16) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         write_erlang_cookie(dir.path());
         let mqtt = ports::reserve_consecutive(nodes);
         let amqp = ports::reserve_consecutive(nodes);
         let distribution = ports::reserve_consecutive(nodes);
-        // Erlang's port mapper, which a node would otherwise start for itself and leave running.
+        // Start Erlang's port mapper here, because a node would start its own and leave it running.
         let mapper = ports::reserve_consecutive(1).to_string();
         let helper = command("epmd", &["-port", &mapper, "-address", "127.0.0.1"]).spawn();
         let helper = helper.unwrap_or_else(|error| panic!("epmd does not start ({error}): is erlang-base installed?"));
@@ -54,7 +55,7 @@ fn node_command(dir: &Path, node_dir: &Path, index: u16, mapper: &str) -> Comman
         .env("RABBITMQ_LOG_BASE", node_dir)
         .env("RABBITMQ_PID_FILE", node_dir.join("pid"))
         .env("ERL_EPMD_PORT", mapper)
-        // The script then becomes the broker instead of waiting for it: killing it kills the broker.
+        // This makes the script `exec` the broker, so that killing the process kills the broker.
         .env("RUNNING_UNDER_SYSTEMD", "true");
     command
 }
@@ -73,7 +74,7 @@ fn configuration(nodes: u16, mqtt: u16, in_flight: u16) -> String {
     text
 }
 
-/// What the nodes know each other by. Erlang insists that nobody else can read it.
+/// Writes the shared secret of the Erlang nodes. Erlang requires that only its owner can read it.
 fn write_erlang_cookie(dir: &Path) {
     let file = dir.join(".erlang.cookie");
     let secret: u128 = rand::random();

@@ -1,18 +1,19 @@
-//! A listener for TLS beside the plain one.
+//! The address and certificates for a benchmark over TLS.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use tempfile::TempDir;
 
-use crate::authority::{TestCa, IssuedCertificate};
+use crate::authority::{IssuedCertificate, TestCa};
 use crate::ports;
 
+/// A reserved address for a TLS listener, with its certificate and CA.
 pub struct TlsEndpoint {
     pub address: SocketAddr,
     pub(super) identity: IssuedCertificate,
     authority: TestCa,
-    /// Where the files are.
+    /// Holds the certificate files.
     _dir: TempDir,
 }
 
@@ -23,7 +24,7 @@ impl Default for TlsEndpoint {
 }
 
 impl TlsEndpoint {
-    /// An address that nobody has, and a certificate for it.
+    /// Reserves a port and issues a certificate for it.
     pub fn new() -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let authority = TestCa::new(dir.path(), "ca");
@@ -32,7 +33,7 @@ impl TlsEndpoint {
         Self { address, identity, authority, _dir: dir }
     }
 
-    /// The file with the authority that clients trust.
+    /// Returns the path of the CA certificate that clients must trust.
     pub fn ca_path(&self) -> PathBuf {
         self.authority.certificate_path("ca")
     }

@@ -1,5 +1,5 @@
-//! A million messages for a thousand sessions that are away: what they take of memory and disk, and whether all of them
-//! come. Exits with 0 only if they do and a node stays within its bounds.
+//! Queues a million messages for a thousand offline sessions, and measures memory and disk usage. Exits with 0 only if
+//! all messages arrive and every node stays within its limits.
 //!
 //! `cargo run --release -p rollcall-tests --features tools --bin backlog`
 
@@ -15,23 +15,24 @@ struct BacklogArgs {
     nodes: u16,
     #[arg(long, default_value_t = 1_000)]
     sessions: u32,
-    /// For each session.
+    /// Messages per session.
     #[arg(long, default_value_t = 1_000)]
     messages: u32,
-    /// Bytes of one message.
+    /// Bytes per message.
     #[arg(long, default_value_t = 256)]
     payload: usize,
     /// MiB of messages that a node keeps in memory.
     #[arg(long, default_value_t = 64)]
     inbox_memory: u64,
-    /// MiB that a node may take at most.
+    /// Maximum memory of a node, in MiB.
     #[arg(long, default_value_t = 1_024)]
     most_memory: u64,
 }
 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> ExitCode {
-    let BacklogArgs { nodes, sessions, messages, payload: payload_bytes, inbox_memory, most_memory: max_memory_mib } = BacklogArgs::parse();
+    let BacklogArgs { nodes, sessions, messages, payload: payload_bytes, inbox_memory, most_memory: max_memory_mib } =
+        BacklogArgs::parse();
     let backlog = BacklogScenario { nodes, sessions, messages, payload_bytes, inbox_memory_bytes: inbox_memory << 20 };
     let report = backlog.run(|progress| eprintln!("{progress}")).await;
     print!("{report}");

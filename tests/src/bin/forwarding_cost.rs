@@ -1,5 +1,5 @@
-//! CPU time for each message that goes to Kafka or PostgreSQL: by a sink, and by a plain consumer that does the same with the
-//! same libraries. `cargo xtask benchmarks/forwarding --long` runs it.
+//! Compares the CPU time per message forwarded to Kafka or PostgreSQL by a sink, and by a plain MQTT consumer that uses
+//! the same libraries. `cargo xtask benchmarks/forwarding --long` runs it.
 //!
 //! The consumer has a persistent session, writes all that it has read in one batch, and acknowledges it afterwards.
 
@@ -16,8 +16,8 @@ use rollcall_proto::codec::{self, Decoder};
 use rollcall_proto::packet::{Packet, Publish, QoS, Version};
 use rollcall_tests::client::{ClientOptions, RawClient, ack};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{TestKafka, NumberedLoad, SINK_TIMEOUT, TestPostgres, set_sink, wait_for_sink};
-use rollcall_tests::{footprint, doc_section};
+use rollcall_tests::forwarding::{NumberedLoad, SINK_TIMEOUT, TestKafka, TestPostgres, set_sink, wait_for_sink};
+use rollcall_tests::{doc_section, footprint};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -28,23 +28,25 @@ use tokio::time::{sleep, timeout};
 #[derive(Debug, Parser)]
 #[command(about = "CPU time for each forwarded message, beside a plain consumer.")]
 struct ForwardingCostArgs {
-    /// Each figure is the median of so many.
+    /// Each result is the median of this many rounds.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// A document whose part between `<!-- forwarding -->` and `<!-- end -->` is written anew.
+    /// Rewrite the part of this document between `<!-- forwarding -->` and `<!-- end -->`.
     #[arg(long)]
     write: Option<PathBuf>,
 }
 
 const MESSAGE_LOAD: NumberedLoad = NumberedLoad { messages: 100_000, duration: Duration::from_secs(10) };
-/// As long as a sink lets a batch fill.
+/// The consumer waits as long for a batch to fill as a sink does.
 const BATCH_LINGER: Duration = Duration::from_millis(5);
 
+/// The running system to which messages are forwarded.
 enum TargetStore {
     Kafka(TestKafka, String),
     Postgres(TestPostgres),
 }
 
+/// The consumer's connection to the target system.
 enum StoreWriter {
     Kafka(FutureProducer, String),
     Postgres(tokio_postgres::Client, tokio_postgres::Statement),
@@ -64,7 +66,9 @@ impl TargetStore {
 
     fn sink(&self) -> Value {
         let mut sink = match self {
-            TargetStore::Kafka(kafka, topic) => json!({ "type": "kafka", "url": kafka.url(), "topic": topic, "mode": "raw" }),
+            TargetStore::Kafka(kafka, topic) => {
+                json!({ "type": "kafka", "url": kafka.url(), "topic": topic, "mode": "raw" })
+            }
             TargetStore::Postgres(postgres) => {
                 json!({ "type": "postgres", "url": postgres.url(), "secret": TestPostgres::PASSWORD, "table": "readings" })
             }
@@ -107,7 +111,7 @@ impl StoreWriter {
     }
 }
 
-/// With those headers of a sink that a subscriber can know.
+/// Builds a Kafka record with those of a sink's headers that a subscriber can know.
 fn record<'a>(topic: &'a str, message: &'a Publish) -> FutureRecord<'a, str, [u8]> {
     let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let headers = [
@@ -121,18 +125,18 @@ fn record<'a>(topic: &'a str, message: &'a Publish) -> FutureRecord<'a, str, [u8
     FutureRecord::to(topic).key(&*message.topic).payload(&*message.payload).headers(headers)
 }
 
-/// The CPU time of the threads of the Kafka client in this process.
+/// Returns the CPU time of the Kafka client's threads in this process.
 fn kafka_client_cpu() -> Duration {
     let threads = std::fs::read_dir("/proc/self/task").expect("Linux").flatten().map(|thread| thread.path());
     let read = |path: PathBuf| std::fs::read_to_string(path).unwrap_or_default();
-    let of_client =
-        threads.filter(|thread| ["rdk:", "producer poll"].iter().any(|prefix| read(thread.join("comm")).starts_with(prefix)));
+    let of_client = threads
+        .filter(|thread| ["rdk:", "producer poll"].iter().any(|prefix| read(thread.join("comm")).starts_with(prefix)));
     let nanoseconds =
         of_client.filter_map(|thread| read(thread.join("schedstat")).split(' ').next()?.parse::<u64>().ok());
     Duration::from_nanos(nanoseconds.sum())
 }
 
-/// Returns the CPU time of its thread, and of those of the Kafka client.
+/// Forwards all messages as a plain consumer. Returns the CPU time of this thread and of the Kafka client's threads.
 async fn consume(node: SocketAddr, store: &TargetStore, subscribed: oneshot::Sender<()>) -> Duration {
     let cpu = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a duration") + kafka_client_cpu();
     let writer = store.writer().await;
@@ -162,7 +166,7 @@ async fn consume(node: SocketAddr, store: &TargetStore, subscribed: oneshot::Sen
     cpu() - before
 }
 
-/// Microseconds for each message: of all nodes, and of the consumer.
+/// Returns the CPU time per message in microseconds: of all nodes, and of the consumer.
 async fn measure(name: &str, by_sink: bool) -> [f64; 2] {
     let cluster = TestCluster::start_with(3, &["inbox.max_messages=100000"]).await;
     let store = TargetStore::new(name).await;
@@ -171,7 +175,8 @@ async fn measure(name: &str, by_sink: bool) -> [f64; 2] {
     let of_consumer = if by_sink {
         set_sink(&cluster, "cost", store.sink()).await;
         MESSAGE_LOAD.publish(&cluster).await.expect("all are published");
-        wait_for_sink(&cluster, "cost", |sink| sink["position"]["delivered"].as_u64() >= Some(MESSAGE_LOAD.messages)).await;
+        wait_for_sink(&cluster, "cost", |sink| sink["position"]["delivered"].as_u64() >= Some(MESSAGE_LOAD.messages))
+            .await;
         Duration::ZERO
     } else {
         let (subscribed, ready) = oneshot::channel();

@@ -1,9 +1,12 @@
-//! Whether an operation costs the same however much there is: the processor time that a node needs for it, with the usual number of
-//! sessions, retained messages and so on, and with ten times as many. Both nodes run side by side and are measured by turns, since the
-//! machine itself is never the same for long. Exits with an error if something costs a fifth more.
+//! Checks that operations cost the same however much state a node holds.
 //!
-//! `cargo build --release -p rollcall && ROLLCALL_BIN=target/release/rollcall cargo run -p rollcall-tests --features tools --bin growth`. Only an optimized
-//! program tells something: others check their whole state again and again.
+//! It measures a node's CPU time per operation with a base number of sessions, retained messages and so on, and with
+//! ten times as many. Both nodes run side by side and are measured alternately, because the speed of the machine
+//! drifts. It exits with an error if an operation costs a fifth more.
+//!
+//! `cargo build --release -p rollcall && ROLLCALL_BIN=target/release/rollcall cargo run -p rollcall-tests --features
+//! tools --bin growth`. Only a release build gives meaningful results, because other builds repeatedly check their
+//! whole state.
 
 use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
@@ -16,42 +19,41 @@ use rollcall_proto::packet::QoS;
 use rollcall_tests::binary::rollcall_binary;
 use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::doc_section;
 use rollcall_tests::external::command;
 use rollcall_tests::footprint::cpu_time;
 use rollcall_tests::http::ApiClient;
 use rollcall_tests::node::TestNode;
-use rollcall_tests::doc_section;
 use serde_json::json;
 use tokio::time::sleep;
 
 #[derive(Debug, Parser)]
 #[command(about = "Whether operations cost the same with ten times as much of everything.")]
 struct GrowthArgs {
-    /// A document whose part between `<!-- growth -->` and `<!-- end -->` is written anew.
+    /// Rewrite the part of this document between `<!-- growth -->` and `<!-- end -->`.
     #[arg(long)]
     write: Option<PathBuf>,
-    /// Only what grows by this name.
+    /// Run only the scenario with this name.
     #[arg(long)]
     only: Option<String>,
 }
 
-/// What an operation may cost with ten times as much, as a multiple of what it costs with the usual number.
+/// The maximum cost with ten times the state, as a multiple of the base cost.
 const MAX_COST_RATIO: f64 = 1.2;
-/// How often each operation is done in a round.
 const OPERATIONS_PER_ROUND: usize = 300;
 const MEASURED_ROUNDS: usize = 9;
-/// For what a node does after it was filled.
+/// Lets a node finish its background work after it was filled.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Clients or requests that fill a node at the same time.
+/// How many clients or requests fill a node at the same time.
 const FILL_CONCURRENCY: usize = 50;
-/// A password's hash by argon2id with the least memory and time that there can be: hashing is not what is measured.
+/// The argon2id hash of the password, with the lowest cost parameters, because hashing is not what is measured.
 const PASSWORD_HASH: &str = "$argon2id$v=19$m=8,t=1,p=1$cm9sbGNhbGw$iv20eeHj4edF4eY4I01uOLPEVdV97qHMjp7oKfr9THg";
-/// Of the client that is measured.
+/// The topic of the measured client.
 const TOPIC: &str = "plant/device-7/all";
 const PASSWORD: &str = "password";
 
-/// What there may be much of.
+/// The kind of state whose amount is varied.
 #[derive(Clone, Copy)]
 enum ScaledResource {
     Sessions,
@@ -72,6 +74,7 @@ enum MeasuredOperation {
     SetUser,
 }
 
+/// A kind of state, its base amount, and the operations that must not depend on it.
 struct GrowthScenario {
     resource: ScaledResource,
     name: &'static str,
@@ -102,7 +105,12 @@ const GROWTH_SCENARIOS: [GrowthScenario; 5] = [
         resource: ScaledResource::Policies,
         name: "policies",
         base_count: 100,
-        operations: &[MeasuredOperation::Connect, MeasuredOperation::Subscribe, MeasuredOperation::Publish, MeasuredOperation::SetPolicy],
+        operations: &[
+            MeasuredOperation::Connect,
+            MeasuredOperation::Subscribe,
+            MeasuredOperation::Publish,
+            MeasuredOperation::SetPolicy,
+        ],
     },
     GrowthScenario {
         resource: ScaledResource::Users,
@@ -113,6 +121,7 @@ const GROWTH_SCENARIOS: [GrowthScenario; 5] = [
 ];
 
 impl ScaledResource {
+    /// Creates `count` items of this kind on the cluster's first node.
     async fn fill(self, cluster: &TestCluster, count: usize) {
         match self {
             ScaledResource::Sessions => {
@@ -169,14 +178,14 @@ async fn put(api: &ApiClient, path: &str, body: &serde_json::Value) {
     assert!(response.status().is_success(), "{path}: {}", response.text().await.unwrap_or_default());
 }
 
-/// One of the many, where they are clients: it has the filters.
+/// Returns the options of the measured client, which also owns the subscriptions of the filter scenario.
 fn device_options() -> ClientOptions {
     ClientOptions::v5("device-7")
 }
 
-/// The clients that an operation is done with.
+/// The clients that perform the measured operations.
 struct OperationClients {
-    /// Of the one that comes and goes.
+    /// The options of the client that connects and disconnects.
     options: ClientOptions,
     subscriber: RawClient,
     publisher: RawClient,
@@ -186,7 +195,8 @@ impl OperationClients {
     async fn connect(resource: ScaledResource, node: &TestNode) -> Self {
         let options = device_options();
         let options = if matches!(resource, ScaledResource::Filters) { options.persistent() } else { options };
-        let options = if matches!(resource, ScaledResource::Users) { options.credentials("user-7", PASSWORD) } else { options };
+        let options =
+            if matches!(resource, ScaledResource::Users) { options.credentials("user-7", PASSWORD) } else { options };
         let mut subscriber = RawClient::connect(node.mqtt(), &options).await;
         subscriber.subscribe(TOPIC, QoS::AtLeastOnce).await;
         let publisher = RawClient::connect(node.mqtt(), &ClientOptions::v5("publisher")).await;
@@ -207,7 +217,7 @@ impl MeasuredOperation {
         }
     }
 
-    /// Microseconds of the node each time.
+    /// Returns the node's CPU time per operation, in microseconds.
     async fn measure(self, node: &TestNode, clients: &mut OperationClients, round: usize) -> f64 {
         let before = cpu_time(node.pid());
         for number in 0..OPERATIONS_PER_ROUND {
@@ -216,7 +226,12 @@ impl MeasuredOperation {
         (cpu_time(node.pid()) - before).as_secs_f64() * 1e6 / OPERATIONS_PER_ROUND as f64
     }
 
-    async fn perform(self, node: &TestNode, OperationClients { options, subscriber, publisher }: &mut OperationClients, number: usize) {
+    async fn perform(
+        self,
+        node: &TestNode,
+        OperationClients { options, subscriber, publisher }: &mut OperationClients,
+        number: usize,
+    ) {
         match self {
             MeasuredOperation::Publish => {
                 publisher.publish(TOPIC, b"on", QoS::AtLeastOnce).await;
@@ -255,14 +270,15 @@ impl GrowthScenario {
         (cluster, clients)
     }
 
-    /// How many times as much each operation costs with ten times as many: the middle of the rounds.
+    /// Returns, for each operation, the median ratio of its cost with ten times the state to its base cost.
     async fn measure(&self) -> Vec<f64> {
-        let mut sides = [self.start_filled_node(self.base_count).await, self.start_filled_node(self.base_count * 10).await];
+        let mut sides =
+            [self.start_filled_node(self.base_count).await, self.start_filled_node(self.base_count * 10).await];
         sleep(SETTLE_TIME).await;
         let mut measured = Vec::new();
         for operation in self.operations {
             let mut ratios = Vec::new();
-            // The first round is for warmth.
+            // Round 0 is a warm-up.
             for round in 0..=MEASURED_ROUNDS {
                 let [(base, clients), (more, other_clients)] = &mut sides;
                 let cost = operation.measure(&base.nodes[0], clients, round).await;
@@ -283,7 +299,9 @@ async fn main() -> ExitCode {
     let arguments = GrowthArgs::parse();
     let mut table = "| There are | | costs with ten times as many |\n|---|---|--:|\n".to_owned();
     let mut grows = false;
-    for scenario in GROWTH_SCENARIOS.iter().filter(|scenario| arguments.only.as_ref().is_none_or(|only| only == scenario.name)) {
+    for scenario in
+        GROWTH_SCENARIOS.iter().filter(|scenario| arguments.only.as_ref().is_none_or(|only| only == scenario.name))
+    {
         for (operation, ratio) in scenario.operations.iter().zip(scenario.measure().await) {
             grows |= ratio > MAX_COST_RATIO;
             let line = format!("| {} {} | {} | {ratio:.2}× |\n", scenario.base_count, scenario.name, operation.name());

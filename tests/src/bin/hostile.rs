@@ -1,7 +1,8 @@
-//! A crowd that does nothing and another that means harm, and what a client between them feels of it: its time from
-//! publish to receive beside the quiet one, and the broker's memory. Exits with 0 only if both stay within their bounds.
+//! Measures how many idle and many misbehaving clients affect a normal client's latency and the broker's memory. Exits
+//! with 0 only if both stay within their limits.
 //!
-//! `cargo run --release -p rollcall-tests --features tools --bin hostile`; wants twice as many file descriptors as clients (`ulimit -n`).
+//! `cargo run --release -p rollcall-tests --features tools --bin hostile`. It needs twice as many file descriptors as
+//! clients (`ulimit -n`).
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -14,9 +15,9 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng as _};
 use rollcall_proto::packet::{QoS, SubscribeOptions};
 use rollcall_proto::properties::SubscribeProperties;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::footprint::{resident_memory_bytes, peak_memory_bytes};
+use rollcall_tests::footprint::{peak_memory_bytes, resident_memory_bytes};
 use rollcall_tests::latency::Latencies;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -30,25 +31,24 @@ struct HostileArgs {
     idle: usize,
     #[arg(long, default_value_t = 1_000)]
     hostile: usize,
-    /// Subscriptions that the idle ones have between them, all different, with wildcards.
+    /// Total number of distinct wildcard subscriptions of the idle clients.
     #[arg(long, default_value_t = 1_000_000)]
     filters: usize,
-    /// Seconds of each measurement.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// Times the quiet p99 that the p99 may be.
+    /// Maximum p99 latency, as a multiple of the p99 without other clients.
     #[arg(long, default_value_t = 4.0)]
     most_slower: f64,
-    /// MiB that the broker may take.
+    /// Maximum memory of the broker, in MiB.
     #[arg(long, default_value_t = 3_072)]
     most_memory: u64,
 }
 
-/// Connects under way at one moment.
 const FILTERS_PER_SUBSCRIBE: usize = 64;
-/// Between two messages of the normal client.
+/// The pause between the messages of the normal client.
 const MESSAGE_INTERVAL: Duration = Duration::from_millis(10);
-/// Between two acts of a hostile client: about what one device in trouble manages.
+/// The mean pause between the actions of a misbehaving client: about the rate of one faulty device.
 const MISBEHAVIOR_INTERVAL: Duration = Duration::from_millis(200);
 
 #[tokio::main(worker_threads = 2)]
@@ -74,7 +74,11 @@ async fn main() -> ExitCode {
     println!("while they subscribe {while_subscribing}; {} MiB", resident_memory_bytes(pid) >> 20);
     let (_idle, elapsed) = subscribing.await.expect("they subscribe");
     let with_filters = measure(address, duration).await;
-    println!("{:>7} filters  {with_filters}; {} MiB, after {elapsed:.0?}", arguments.filters, resident_memory_bytes(pid) >> 20);
+    println!(
+        "{:>7} filters  {with_filters}; {} MiB, after {elapsed:.0?}",
+        arguments.filters,
+        resident_memory_bytes(pid) >> 20
+    );
     let stop = Arc::new(AtomicBool::new(false));
     let acts = Arc::new(AtomicU64::new(0));
     let mut crowd = JoinSet::new();
@@ -105,7 +109,7 @@ async fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// From publish to receive, by two clients that keep the rules.
+/// Measures the latency from publish to receive between two well-behaved clients.
 async fn measure(address: SocketAddr, duration: Duration) -> Latencies {
     let mut subscriber = RawClient::connect(address, &ClientOptions::v5("subscriber")).await;
     subscriber.subscribe("normal/traffic", QoS::AtMostOnce).await;
@@ -139,7 +143,7 @@ async fn connect_idle(address: SocketAddr, count: usize) -> Vec<RawClient> {
     idle
 }
 
-/// So many filters that nobody else has.
+/// Subscribes to `count` wildcard filters that no other client has.
 async fn subscribe_widely(client: &mut RawClient, number: usize, count: usize) {
     const FILTERS_PER_SUBSCRIBE: usize = 100;
     let filters: Vec<String> = (0..count).map(|index| format!("idle/{number}/+/{index}/#")).collect();
@@ -150,28 +154,31 @@ async fn subscribe_widely(client: &mut RawClient, number: usize, count: usize) {
     }
 }
 
-/// One bad thing after the other, each on a connection of its own; whatever becomes of it is right.
+/// Performs one random protocol abuse on a new connection. Any response is acceptable.
 async fn misbehave(address: SocketAddr, number: usize, rng: &mut SmallRng) {
     let Ok(mut stream) = TcpStream::connect(address).await else { return };
     let client_id = format!("bad-{number}");
     let connect = encode_connect(&client_id);
     match rng.random_range(0..7) {
-        // Nothing, or half a CONNECT, and no more: until the broker has had enough.
+        // Send nothing, or half a CONNECT, until the broker's connect timeout closes the connection.
         0 => wait_for_close(&mut stream).await,
         1 => send_bytes(&mut stream, &connect[..connect.len() / 2], true).await,
         // Garbage, before and after a CONNECT.
         2 => send_bytes(&mut stream, &random_bytes(rng, 512), false).await,
         3 => send_bytes(&mut stream, &[&connect[..], &random_bytes(rng, 2_048)].concat(), false).await,
-        // A header that promises 256 MB, and a trickle of it.
-        4 => send_bytes(&mut stream, &[&connect[..], &[0x30, 0xFF, 0xFF, 0xFF, 0x7F, 0, 1, b'a']].concat(), false).await,
-        // A topic of 10,000 levels, subscribed to.
+        // A header that announces 256 MB, followed by only a few bytes.
+        4 => {
+            send_bytes(&mut stream, &[&connect[..], &[0x30, 0xFF, 0xFF, 0xFF, 0x7F, 0, 1, b'a']].concat(), false).await
+        }
+        // A subscription to a topic with 10,000 levels.
         5 => send_bytes(&mut stream, &[&connect[..], &encode_subscribe(&"a/".repeat(10_000))].concat(), false).await,
-        // A thousand pings and a close without a word.
+        // A thousand pings, then a close without DISCONNECT.
         _ => send_bytes(&mut stream, &[&connect[..], &[0xC0, 0].repeat(1_000)].concat(), false).await,
     }
 }
 
-/// The broker may have hung up at any moment.
+/// Writes `bytes`, then waits for the close if `wait` is set, or briefly for a response. Errors are expected, because
+/// the broker may close at any time.
 async fn send_bytes(stream: &mut TcpStream, bytes: &[u8], wait: bool) {
     if stream.write_all(bytes).await.is_err() {
         return;
@@ -193,7 +200,7 @@ fn random_bytes(rng: &mut SmallRng, count: usize) -> Vec<u8> {
     (0..count).map(|_| rng.random()).collect()
 }
 
-/// 3.1.1, a clean session.
+/// Encodes an MQTT 3.1.1 CONNECT with a clean session.
 fn encode_connect(client_id: &str) -> Vec<u8> {
     let body = [&[0, 4], &b"MQTT"[..], &[4, 2, 0, 0, 0, client_id.len() as u8], client_id.as_bytes()].concat();
     [&[0x10, body.len() as u8], &body[..]].concat()

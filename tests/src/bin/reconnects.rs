@@ -1,8 +1,11 @@
-//! Devices that all lose the network at once, without a word, and come back as the platform's software does: after 1 s, then 2, 4, 8 … at
-//! most 60. Everybody must be back, for nobody's end may there be another reason than the documented ones, and no node may ever hold
-//! more than it may. Exits with 0 only if that is so.
+//! Simulates a network outage after which all devices reconnect, with the backoff of Alibaba's device SDK: 1 s,
+//! doubling up to 60 s.
 //!
-//! `cargo run --release -p rollcall-tests --features tools --bin reconnects`; wants three times as many file descriptors as devices (`ulimit -n`).
+//! Exits with 0 only if every device reconnects, all disconnect reasons are documented ones, and no node ever exceeds
+//! its connection limit.
+//!
+//! `cargo run --release -p rollcall-tests --features tools --bin reconnects`. It needs three times as many file
+//! descriptors as devices (`ulimit -n`).
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -13,7 +16,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::RawClient;
-use rollcall_tests::fleet::{FleetDevice, DeviceFleet, FleetAddresses};
+use rollcall_tests::fleet::{DeviceFleet, FleetAddresses, FleetDevice};
 use rollcall_tests::http::ApiClient;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
@@ -23,19 +26,21 @@ use tokio::time::{sleep, sleep_until};
 struct ReconnectsArgs {
     #[arg(long, default_value_t = 5_000)]
     devices: usize,
-    /// Seconds without a network.
+    /// Duration of the outage, in seconds.
     #[arg(long, default_value_t = 10)]
     outage: u64,
-    /// Seconds from the network's return until all have to be back.
+    /// Seconds after the outage within which all devices must have reconnected.
     #[arg(long, default_value_t = 60)]
     most: u64,
 }
 
-/// Between two attempts, at most.
 const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Connects at once, and from then on after each failure as the software does; the network is there from `until` on.
+/// Connects a device, and counts its failed attempts in `refused`.
+///
+/// Without `outage_end`, it connects immediately and retries every second. Otherwise it backs off like the device SDK,
+/// and attempts before that time are skipped.
 async fn connect_with_backoff(
     ports: FleetAddresses,
     device: &FleetDevice,
@@ -63,7 +68,7 @@ async fn connect_with_backoff(
     }
 }
 
-/// The most that any node has held, while it was looked.
+/// Polls the nodes until `stop` is set, and returns the highest number of connections seen on one node.
 async fn track_peak_connections(api: ApiClient, stop: Arc<AtomicBool>) -> u64 {
     let mut peak = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -80,7 +85,7 @@ async fn track_peak_connections(api: ApiClient, stop: Arc<AtomicBool>) -> u64 {
 async fn main() -> ExitCode {
     let arguments = ReconnectsArgs::parse();
     let count = arguments.devices;
-    // Exactly as many as there are, and a fifth more on each node than its share.
+    // The cluster's limit is exactly the number of devices, and each node's is a fifth above its share.
     let node_limit = count * 2 / 5;
     let limits = [format!("limits.max_connections={count}"), format!("limits.max_connections_per_node={node_limit}")];
     let fleet = DeviceFleet::start(&limits.each_ref().map(String::as_str)).await;
@@ -124,11 +129,17 @@ async fn main() -> ExitCode {
     }
     println!("events: {event_counts:?}; most connections on one node: {peak} of {node_limit}");
     let allowed_reasons = ["takeovered", "too_many_connection"];
-    let are_known = event_counts.keys().all(|kind| kind == "client.connected" || allowed_reasons.contains(&kind.as_str()));
-    let counts_match = event_counts.get("client.connected") == Some(&count) && event_counts.get("takeovered") == Some(&count);
+    let are_known =
+        event_counts.keys().all(|kind| kind == "client.connected" || allowed_reasons.contains(&kind.as_str()));
+    let counts_match =
+        event_counts.get("client.connected") == Some(&count) && event_counts.get("takeovered") == Some(&count);
     let online = fleet.api().get("cluster").await.expect("the cluster")["connections"].as_u64();
     drop((old_clients, new_clients));
-    if are_known && counts_match && online == Some(count as u64) && peak <= node_limit as u64 && elapsed.as_secs() <= arguments.most
+    if are_known
+        && counts_match
+        && online == Some(count as u64)
+        && peak <= node_limit as u64
+        && elapsed.as_secs() <= arguments.most
     {
         return ExitCode::SUCCESS;
     }

@@ -1,32 +1,33 @@
-//! Replaces an older version of the program by this one, node after node, while a persistent session is served: nothing is
-//! lost, all nodes agree, and what only the newer version knows comes into force when the last node has it.
+//! Upgrades a cluster from an older version one node at a time, while it serves a persistent session.
 //!
-//! `cargo xtask upgrade --long --from COMMIT` builds the older one and calls this.
+//! Nothing may be lost, all nodes must agree, and the feature level must rise only after the last node is upgraded.
+//!
+//! `cargo xtask upgrade --long --from COMMIT` builds the older version and calls this.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
 use rollcall_proto::packet::{QoS, Version};
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 
 const NODE_COUNT: usize = 3;
-/// For a level to rise, or a newcomer to be refused.
+/// How long a node may take to drain, the feature level to rise, or an old node to be refused.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a level is watched that must not rise: several looks of the leader.
+/// How long to watch a feature level that must not rise. The leader checks it several times meanwhile.
 const LEVEL_OBSERVATION_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Parser)]
 #[command(about = "Upgrades a running cluster, node after node.")]
 struct UpgradeArgs {
-    /// The older program.
+    /// The binary of the older version.
     #[arg(long)]
     old: PathBuf,
 }
 
-/// The feature level by each node that tells one.
+/// Returns the feature level that each node reports, if any.
 async fn feature_levels(cluster: &TestCluster) -> Vec<Option<u64>> {
     let mut levels = Vec::new();
     for node in &cluster.nodes[..NODE_COUNT] {
@@ -36,7 +37,7 @@ async fn feature_levels(cluster: &TestCluster) -> Vec<Option<u64>> {
     levels
 }
 
-/// The states of all groups are the same at all nodes.
+/// Waits until all nodes report the same applied index and state hash for every Raft group.
 async fn wait_for_identical_states(cluster: &TestCluster) {
     until("all nodes have the same states", STEP_TIMEOUT, || async {
         let mut states = Vec::new();
@@ -65,8 +66,9 @@ async fn publish_and_receive(cluster: &TestCluster, session: &ClientOptions, num
 #[tokio::main(worker_threads = 2)]
 async fn main() {
     let UpgradeArgs { old } = UpgradeArgs::parse();
-    let mut cluster = TestCluster::start_customized(NODE_COUNT as u16, &[], |spec| spec.program = Some(old.clone())).await;
-    // By then it has risen as far as that version knows.
+    let mut cluster =
+        TestCluster::start_customized(NODE_COUNT as u16, &[], |spec| spec.program = Some(old.clone())).await;
+    // By then, the level has risen to the highest one that the older version supports.
     tokio::time::sleep(LEVEL_OBSERVATION_TIME).await;
     let old_level = feature_levels(&cluster).await[0];
     println!("three nodes of the older version are ready, at the feature level {old_level:?}");
@@ -85,7 +87,10 @@ async fn main() {
         if index + 1 < NODE_COUNT {
             tokio::time::sleep(LEVEL_OBSERVATION_TIME).await;
             let levels = feature_levels(&cluster).await;
-            assert!(levels.iter().all(|level| *level == old_level), "no new level while an old node is there: {levels:?}");
+            assert!(
+                levels.iter().all(|level| *level == old_level),
+                "no new level while an old node is there: {levels:?}"
+            );
             println!("node-{index} has the newer version; the feature level waits for the others: {levels:?}");
         }
         wait_for_identical_states(&cluster).await;

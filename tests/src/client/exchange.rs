@@ -1,4 +1,4 @@
-//! Requests and acknowledgements with everything that their packets can say.
+//! The methods of [`RawClient`] that give full control over the fields of requests and acknowledgements.
 
 use bytes::Bytes;
 use bytestring::ByteString;
@@ -8,15 +8,15 @@ use rollcall_proto::packet::{
 use rollcall_proto::properties::{SubscribeProperties, UnsubscribeProperties};
 use rollcall_proto::reason::ReasonCode;
 
-use super::{RawClient, HANG_TIMEOUT, as_publish};
+use super::{HANG_TIMEOUT, RawClient, as_publish};
 
 impl RawClient {
-    /// What its CONNECT was, or will be, encoded for.
+    /// Returns the protocol version with which packets are encoded.
     pub fn version(&self) -> Version {
         self.wire.version()
     }
 
-    /// Subscribes to all of these by one packet; its SUBACK.
+    /// Sends one SUBSCRIBE for all `filters`, and returns its SUBACK.
     pub async fn subscribe_with(
         &mut self,
         filters: &[(&str, SubscribeOptions)],
@@ -32,7 +32,7 @@ impl RawClient {
         suback
     }
 
-    /// Unsubscribes from all of these by one packet; its UNSUBACK.
+    /// Sends one UNSUBSCRIBE for all `filters`, and returns its UNSUBACK.
     pub async fn unsubscribe_from(&mut self, filters: &[&str]) -> SubAck {
         let packet_id = self.next_packet_id();
         let filters = filters.iter().copied().map(ByteString::from).collect();
@@ -44,8 +44,8 @@ impl RawClient {
         unsuback
     }
 
-    /// Publishes, above QoS 0 under a packet id of its own, through all of its acknowledgements; the reason in the first
-    /// of them.
+    /// Publishes `message` with a new packet id and completes its acknowledgement flow. Returns the reason code of the
+    /// PUBACK or PUBREC, or success at QoS 0.
     pub async fn publish_with(&mut self, mut message: Publish) -> ReasonCode {
         message.packet_id = (message.qos != QoS::AtMostOnce).then(|| self.next_packet_id());
         let qos = message.qos;
@@ -82,36 +82,37 @@ impl RawClient {
         }
     }
 
-    /// The PUBACK for that packet id, when it comes.
+    /// Waits for the PUBACK with this packet id.
     pub async fn puback(&mut self, id: PacketId) -> Ack {
         self.wait_for_ack("PUBACK", |packet| if let Packet::PubAck(ack) = packet { Some(ack) } else { None }, id).await
     }
 
-    /// The PUBREC for that packet id, when it comes.
+    /// Waits for the PUBREC with this packet id.
     pub async fn pubrec(&mut self, id: PacketId) -> Ack {
         self.wait_for_ack("PUBREC", |packet| if let Packet::PubRec(ack) = packet { Some(ack) } else { None }, id).await
     }
 
-    /// The PUBREL for that packet id, when it comes.
+    /// Waits for the PUBREL with this packet id.
     pub async fn pubrel(&mut self, id: PacketId) -> Ack {
         self.wait_for_ack("PUBREL", |packet| if let Packet::PubRel(ack) = packet { Some(ack) } else { None }, id).await
     }
 
-    /// The PUBCOMP for that packet id, when it comes.
+    /// Waits for the PUBCOMP with this packet id.
     pub async fn pubcomp(&mut self, id: PacketId) -> Ack {
-        self.wait_for_ack("PUBCOMP", |packet| if let Packet::PubComp(ack) = packet { Some(ack) } else { None }, id).await
+        self.wait_for_ack("PUBCOMP", |packet| if let Packet::PubComp(ack) = packet { Some(ack) } else { None }, id)
+            .await
     }
 
     async fn wait_for_ack(&mut self, description: &str, kind: impl Fn(&Packet) -> Option<&Ack>, id: PacketId) -> Ack {
         self.wait_for(description, HANG_TIMEOUT, |packet| kind(packet).filter(|ack| ack.packet_id == id).cloned()).await
     }
 
-    /// The next message, which is left unacknowledged.
+    /// Waits for the next message, and does not acknowledge it.
     pub async fn next_message_without_ack(&mut self) -> Publish {
         self.wait_for("PUBLISH", HANG_TIMEOUT, as_publish).await
     }
 
-    /// Takes and acknowledges messages up to the one with this payload; those before it.
+    /// Receives and acknowledges messages until one has the payload `last`. Returns the messages before that one.
     pub async fn messages_before(&mut self, last: &[u8]) -> Vec<Publish> {
         let mut before = Vec::new();
         loop {
@@ -124,7 +125,7 @@ impl RawClient {
     }
 }
 
-/// A PUBLISH without RETAIN, properties and packet id.
+/// Builds a PUBLISH without RETAIN, properties or a packet id.
 pub fn new_publish(topic: impl Into<ByteString>, payload: impl AsRef<[u8]>, qos: QoS) -> Publish {
     Publish {
         dup: false,
@@ -137,7 +138,7 @@ pub fn new_publish(topic: impl Into<ByteString>, payload: impl AsRef<[u8]>, qos:
     }
 }
 
-/// A successful PUBACK, PUBREC, PUBREL or PUBCOMP.
+/// Builds the body of a successful PUBACK, PUBREC, PUBREL or PUBCOMP.
 pub fn ack(packet_id: PacketId) -> Ack {
     Ack { packet_id, reason: ReasonCode::Success, properties: None }
 }

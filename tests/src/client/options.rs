@@ -1,24 +1,25 @@
-//! What a test client says in its CONNECT.
+//! A builder for the CONNECT packet of a test client.
 
 use bytes::Bytes;
 use bytestring::ByteString;
 use rollcall_proto::packet::{Connect, QoS, Version, Will};
 use rollcall_proto::properties::{ConnectProperties, WillProperties};
 
-/// A clean session without keep alive, unless told otherwise.
+/// The contents of a test client's CONNECT. The default is a clean session without keep alive.
 #[derive(Debug, Clone)]
 pub struct ClientOptions {
     pub version: Version,
     pub client_id: String,
     pub clean_start: bool,
-    /// Seconds; 0 is off.
+    /// In seconds. 0 disables it.
     pub keep_alive: u16,
-    /// Seconds; 5.0 only.
+    /// In seconds (MQTT 5.0 only).
     pub session_expiry: Option<u32>,
     pub username: Option<String>,
     pub password: Option<String>,
+    /// The will's topic and payload.
     pub will: Option<(String, Vec<u8>)>,
-    /// Seconds; 5.0 only.
+    /// In seconds (MQTT 5.0 only).
     pub will_delay: u32,
 }
 
@@ -50,7 +51,7 @@ impl ClientOptions {
         Self::new(Version::V31, client_id)
     }
 
-    /// A session that is resumed if there is one and outlives its connection.
+    /// Requests a session that is resumed if it exists, and that outlives the connection.
     pub fn persistent(mut self) -> Self {
         self.clean_start = false;
         self.session_expiry = (self.version == Version::V5).then_some(3600);
@@ -82,7 +83,7 @@ impl ClientOptions {
         self
     }
 
-    /// The CONNECT that says all this; for what there is no option for, change it.
+    /// Builds the CONNECT. Modify the result to set fields for which there is no option.
     pub fn to_packet(&self) -> Connect {
         let will = self.will.as_ref().map(|(topic, payload)| Will {
             topic: ByteString::from(topic.as_str()),

@@ -1,4 +1,4 @@
-//! Packets over one TCP connection.
+//! Encodes and decodes the test client's packets on a TCP connection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,9 +13,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Received;
 
-/// Bytes; as many as MQTT allows.
+/// The largest packet that MQTT allows.
 const MAX_PACKET_BYTES: usize = 256 << 20;
 
+/// A TCP connection with an MQTT decoder and its read buffer.
 #[derive(Debug)]
 pub struct PacketStream {
     stream: TcpStream,
@@ -36,7 +37,7 @@ impl PacketStream {
         self.version
     }
 
-    /// The connection, and what has arrived on it behind the last packet.
+    /// Returns the socket, and the bytes that were read after the last packet.
     pub fn into_parts(self) -> (TcpStream, BytesMut) {
         (self.stream, self.inbound)
     }
@@ -51,7 +52,7 @@ impl PacketStream {
         self.stream.write_all(bytes).await
     }
 
-    /// The next packet, within `limit` from now.
+    /// Waits up to `timeout` for the next packet. Panics if the broker sends a malformed one.
     pub async fn receive(&mut self, timeout: Duration) -> Received {
         let deadline = Instant::now() + timeout;
         loop {
@@ -61,7 +62,7 @@ impl PacketStream {
                 Err(error) => panic!("the broker sent what is no packet: {error}"),
             }
             match timeout_at(deadline, self.stream.read_buf(&mut self.inbound)).await {
-                // A broker that closes while bytes from here are unread resets the connection.
+                // A broker that closes the socket with unread input causes a reset instead of an EOF.
                 Ok(Ok(0) | Err(_)) => return Received::Closed,
                 Ok(Ok(_)) => {}
                 Err(_) => return Received::TimedOut,

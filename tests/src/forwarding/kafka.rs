@@ -1,5 +1,6 @@
-//! The Kafka broker that the variable `KAFKA` names, or else the small one that is part of librdkafka. kcat reads and
-//! writes it, so that the client library of the nodes does not judge itself.
+//! A Kafka broker for tests: the one in the variable `KAFKA`, or else librdkafka's built-in mock broker.
+//!
+//! Tests read and write it with kcat, so that the nodes' client library is not checked against itself.
 
 use std::process::Stdio;
 
@@ -15,6 +16,7 @@ use crate::client::HANG_TIMEOUT;
 use crate::external::{command, run_successfully};
 use crate::patience::until;
 
+/// The address of a Kafka broker, and its process if the test started it.
 pub struct TestKafka {
     /// `host:port`.
     pub address: String,
@@ -23,9 +25,10 @@ pub struct TestKafka {
 }
 
 impl TestKafka {
-    /// As many as librdkafka's broker gives each topic.
+    /// The number of partitions that librdkafka's mock broker gives each topic.
     pub const PARTITIONS: i32 = 4;
 
+    /// Uses the broker in the variable `KAFKA`, or else starts the built-in one.
     pub async fn start() -> Self {
         match std::env::var("KAFKA") {
             Ok(address) => TestKafka { address, creates_topics_on_demand: false, _process: None },
@@ -33,7 +36,7 @@ impl TestKafka {
         }
     }
 
-    /// It keeps the last 5 MB of each partition.
+    /// Starts librdkafka's built-in mock broker in a kcat process. It keeps the last 5 MB of each partition.
     pub async fn start_builtin() -> Self {
         let mut kcat = command("kcat", &["-P", "-t", "unused", "-b", "127.0.0.1", "-X", "test.mock.num.brokers=1"]);
         let mut child = kcat.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("kcat is installed");
@@ -58,7 +61,7 @@ impl TestKafka {
         config
     }
 
-    /// Creates a topic whose name begins like this.
+    /// Creates a topic with a unique name that starts with `name`, and returns that name.
     pub async fn create_topic(&self, name: &str) -> String {
         let topic = format!("{name}-{:08x}", rand::random::<u32>());
         if self.creates_topics_on_demand {
@@ -81,7 +84,7 @@ impl TestKafka {
         run_successfully(kcat).await;
     }
 
-    /// All records, one on each line, as these options of kcat print them.
+    /// Returns all records of a topic, one per line, as kcat prints them with these `options`.
     pub async fn read(&self, topic: &str, options: &[&str]) -> Vec<String> {
         let mut kcat = command("kcat", &["-C", "-q", "-e", "-b", &self.address, "-t", topic, "-X", "check.crcs=true"]);
         let output = timeout(SINK_TIMEOUT, kcat.args(options).output()).await.expect("in time").expect("kcat runs");
@@ -89,7 +92,7 @@ impl TestKafka {
         String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect()
     }
 
-    /// Waits until the topic has exactly so many records, and returns them with their headers as an object.
+    /// Waits until the topic has exactly `count` records, and returns them as JSON with their headers as an object.
     pub async fn wait_for_records(&self, topic: &str, count: usize) -> Vec<Value> {
         let lines = until("the topic has all records", 3 * HANG_TIMEOUT, || async {
             let lines = self.read(topic, &["-J"]).await;

@@ -1,4 +1,4 @@
-//! Publishers whose QoS 1 messages count up, and that send again what was not acknowledged.
+//! Publishes consecutively numbered QoS 1 messages, and checks their order and completeness at the destination.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,27 +11,31 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::SINK_TIMEOUT;
-use crate::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT, new_publish};
+use crate::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use crate::cluster::TestCluster;
 use crate::node::TestNode;
 
 pub const PUBLISHER_COUNT: u64 = 10;
-/// Messages that each has on their way.
+/// The limit per publisher.
 const MAX_IN_FLIGHT: u64 = 50;
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
-/// `meter-N` publishes to `meters/N`. Each payload is its number, with 64 digits.
+/// A load of numbered messages. Client `meter-N` publishes to `meters/N`, and each payload is the message's number with
+/// 64 digits.
 #[derive(Clone, Copy)]
 pub struct NumberedLoad {
-    /// From all publishers together.
+    /// The total over all publishers.
     pub messages: u64,
+    /// The time over which the messages are spread.
     pub duration: Duration,
 }
 
 impl NumberedLoad {
+    /// Starts the publishers in the background. They reconnect and resend until every message is acknowledged.
     pub fn publish(self, cluster: &TestCluster) -> JoinHandle<Vec<()>> {
         let nodes: Vec<SocketAddr> = cluster.nodes.iter().map(TestNode::mqtt).collect();
-        let publishers: JoinSet<()> = (0..PUBLISHER_COUNT).map(|meter| self.run_publisher(meter, nodes.clone())).collect();
+        let publishers: JoinSet<()> =
+            (0..PUBLISHER_COUNT).map(|meter| self.run_publisher(meter, nodes.clone())).collect();
         tokio::spawn(publishers.join_all())
     }
 
@@ -59,11 +63,11 @@ impl NumberedLoad {
         }
     }
 
-    /// Takes lines of `CLIENT PAYLOAD` in the order of their arrival, and returns how many are duplicates. Panics if a
-    /// message has come before an earlier one.
+    /// Checks lines of `CLIENT PAYLOAD` in order of arrival, and returns how many are duplicates. Panics if a message
+    /// arrived before an earlier one.
     ///
     /// # Errors
-    /// While the last ones are missing.
+    /// Fails while the last messages are missing.
     pub fn verify(self, lines: &[String]) -> Result<u64, String> {
         let mut expected = BTreeMap::<&str, u64>::new();
         for line in lines {
@@ -78,8 +82,14 @@ impl NumberedLoad {
     }
 }
 
-/// Takes what is acknowledged out of `open`. `None` if the connection has failed.
-async fn send_window(mut client: RawClient, meter: u64, first: u64, unacknowledged: &mut BTreeSet<u64>) -> Option<RawClient> {
+/// Sends the `unacknowledged` messages, and removes each when its PUBACK arrives. Returns `None` if the connection
+/// fails.
+async fn send_window(
+    mut client: RawClient,
+    meter: u64,
+    first: u64,
+    unacknowledged: &mut BTreeSet<u64>,
+) -> Option<RawClient> {
     let mut bytes = BytesMut::new();
     for number in unacknowledged.iter() {
         let message = new_publish(format!("meters/{meter}"), format!("{number:064}"), QoS::AtLeastOnce);

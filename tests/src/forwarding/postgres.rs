@@ -19,6 +19,7 @@ use crate::ports;
 /// PostgreSQL refuses to run as root.
 const NOBODY_UID: u32 = 65_534;
 
+/// A PostgreSQL server with a temporary data directory. It is stopped when this is dropped.
 pub struct TestPostgres {
     port: u16,
     server: Option<Child>,
@@ -28,6 +29,7 @@ pub struct TestPostgres {
 impl TestPostgres {
     pub const PASSWORD: &str = "pa:ss w@rd";
 
+    /// Initializes a database and starts the server.
     pub async fn start() -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let issued = TestCa::new(dir.path(), "ca").issue("server");
@@ -63,12 +65,13 @@ impl TestPostgres {
         command
     }
 
+    /// Starts the server on its existing data, and waits until it accepts connections.
     pub async fn start_server(&mut self) {
         self.server = Some(self.program("postgres").stderr(Stdio::null()).spawn().expect("it starts"));
         until("PostgreSQL answers", SINK_TIMEOUT, || self.client()).await;
     }
 
-    /// It ends all connections, and the statements that are running.
+    /// Stops the server, which aborts all connections and running statements.
     pub async fn stop(&mut self) {
         self.signal(Signal::INT);
         self.server.take().expect("it runs").wait().await.expect("it ends");
@@ -88,11 +91,12 @@ impl TestPostgres {
         format!("postgres://mqtt@127.0.0.1:{}/postgres", self.port)
     }
 
-    /// The issuer of its certificate.
+    /// Returns the path of the CA certificate that issued the server's certificate.
     pub fn ca_path(&self) -> PathBuf {
         self.dir.path().join("ca.pem")
     }
 
+    /// Opens a connection without TLS.
     pub async fn client(&self) -> Result<Client, String> {
         let mut config: tokio_postgres::Config = self.url().parse().expect("a URL");
         let (client, socket) =

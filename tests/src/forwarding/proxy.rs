@@ -7,6 +7,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+/// How the proxy treats its connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyMode {
     Forward,
@@ -16,7 +17,7 @@ pub enum ProxyMode {
     Refuse,
 }
 
-/// Stops when it is dropped.
+/// A TCP proxy whose [`ProxyMode`] can be changed at any time. It stops when it is dropped.
 pub struct FaultProxy {
     pub address: SocketAddr,
     mode: watch::Sender<ProxyMode>,

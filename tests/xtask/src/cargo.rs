@@ -16,6 +16,7 @@ use crate::process::{JobLog, nice_command};
 const PACKAGES: [&str; 4] = ["--locked", "--workspace", "--exclude", "xtask"];
 const TOOLS_FEATURE: &str = "--features=rollcall-tests/tools";
 
+/// A cargo build profile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BuildProfile {
     Dev,
@@ -64,6 +65,7 @@ pub struct BuildStage {
 }
 
 impl BuildStage {
+    /// Groups `targets` into stages, in build order.
     pub fn plan(targets: &BTreeSet<BuildTarget>) -> Vec<Self> {
         let mut stages: Vec<Self> = Vec::new();
         for &target in targets {
@@ -90,7 +92,9 @@ impl BuildStage {
                 }
                 BuildTarget::UnitTests(_) if self.targets.contains(&BuildTarget::DefaultTests) => {}
                 BuildTarget::UnitTests(BuildProfile::Dev) => return vec![vec!["test", "--no-run", "--lib"]],
-                BuildTarget::UnitTests(BuildProfile::Release) => return vec![vec!["test", "--no-run", "--lib", "--release"]],
+                BuildTarget::UnitTests(BuildProfile::Release) => {
+                    return vec![vec!["test", "--no-run", "--lib", "--release"]];
+                }
                 BuildTarget::DefaultTests => return vec![vec!["test", "--no-run"]],
                 // Separate calls: `--tests` makes cargo ignore `--test`, which selects the targets with `test = false`, and the
                 // feature would recompile every integration test.
@@ -154,6 +158,7 @@ impl Executable {
     }
 }
 
+/// Runs cargo in the workspace.
 #[derive(Debug, Clone, Copy)]
 pub struct Cargo<'a> {
     pub root: &'a Path,
@@ -171,6 +176,7 @@ impl Cargo<'_> {
         cargo
     }
 
+    /// Builds a stage, and returns the executables that cargo reports.
     pub fn build(self, stage: &BuildStage, niceness: u8, log: &JobLog) -> Result<Vec<Executable>> {
         let mut executables = Vec::new();
         for arguments in stage.invocations() {
@@ -209,7 +215,8 @@ mod tests {
 
     #[test]
     fn profiles_are_built_separately() {
-        let targets = [BuildTarget::Tool("budget", BuildProfile::Dev), BuildTarget::Tool("fuzz", BuildProfile::Release)];
+        let targets =
+            [BuildTarget::Tool("budget", BuildProfile::Dev), BuildTarget::Tool("fuzz", BuildProfile::Release)];
         let expected = [
             "build --bin budget --examples --features=rollcall-tests/tools",
             "build --bin fuzz --features=rollcall-tests/tools --release",

@@ -1,4 +1,4 @@
-//! The command line.
+//! Parses the command line of `cargo xtask`.
 
 use crate::error::UsageError;
 use crate::step::SuiteForm;
@@ -34,6 +34,7 @@ pub enum CliAction {
     Help,
 }
 
+/// The parsed command line.
 #[derive(Debug, Default)]
 pub struct XtaskOptions {
     pub action: CliAction,

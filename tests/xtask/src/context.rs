@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::cargo::{Cargo, Executable, ExecutableKind, BuildProfile, BuildTarget};
+use crate::cargo::{BuildProfile, BuildTarget, Cargo, Executable, ExecutableKind};
 use crate::cli::XtaskOptions;
 use crate::error::{Error, Result, WithPath};
 use crate::process::{self, JobLog};
@@ -19,12 +19,14 @@ pub fn broker_override() -> Option<PathBuf> {
     std::env::var_os(BROKER_VARIABLE).map(PathBuf::from)
 }
 
+/// The user that a command runs as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunAs {
     Current,
     Root,
 }
 
+/// The paths, built executables and log that a step's action uses.
 pub struct StepContext<'a> {
     pub workspace: &'a Workspace,
     pub options: &'a XtaskOptions,

@@ -130,6 +130,7 @@ impl JobLog {
     }
 }
 
+/// A child process that is killed when this is dropped.
 #[derive(Debug)]
 pub struct KillOnDrop(Child);
 

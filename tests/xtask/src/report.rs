@@ -32,6 +32,7 @@ struct JobRow {
     outcome: JobOutcome,
 }
 
+/// Prints the progress of the jobs, and collects their results for the final table.
 #[derive(Debug)]
 pub struct JobReport<'a> {
     workspace: &'a Workspace,
@@ -74,7 +75,13 @@ impl<'a> JobReport<'a> {
         self.rows.sort_by_key(|row| row.start);
         println!("\n{:<28}{:>7}{:>10}  result", "step", "start", "duration");
         for row in &self.rows {
-            println!("{:<28}{:>7}{:>10}  {}", row.job, format_minutes(row.start), format_minutes(row.duration), row.outcome.label());
+            println!(
+                "{:<28}{:>7}{:>10}  {}",
+                row.job,
+                format_minutes(row.start),
+                format_minutes(row.duration),
+                row.outcome.label()
+            );
         }
         println!("{:<28}{:>17}", "total", format_minutes(self.started.elapsed()));
         let failed = self.rows.into_iter().filter(|row| row.outcome != JobOutcome::Passed);

@@ -10,14 +10,14 @@ use std::sync::mpsc::{self, Sender};
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
-use crate::cargo::{Cargo, Executable, BuildStage, BuildTarget};
+use crate::cargo::{BuildStage, BuildTarget, Cargo, Executable};
 use crate::cli::XtaskOptions;
 use crate::context::{StepContext, broker_override};
 use crate::error::{Error, Result};
 use crate::install::{self, Requirement};
 use crate::process::JobLog;
 use crate::report::JobReport;
-use crate::step::{SuiteForm, CpuLoad};
+use crate::step::{CpuLoad, SuiteForm};
 use crate::suites::SelectedStep;
 use crate::workspace::Workspace;
 
@@ -29,6 +29,7 @@ const BUILD_NICENESS: u8 = 10;
 /// Catches a command that hangs. Long forms have no limit.
 const SHORT_FORM_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
+/// A message from a worker thread to the scheduler.
 enum SchedulerEvent<'a> {
     BuildStarted(&'a BuildStage),
     Installed { failed: BTreeSet<Requirement>, duration: Duration, result: Result },
@@ -36,6 +37,7 @@ enum SchedulerEvent<'a> {
     Finished { selected: &'a SelectedStep, duration: Duration, result: Result },
 }
 
+/// Installs and builds what `steps` need, runs them, and fails unless all of them pass.
 pub fn run(workspace: &Workspace, options: &XtaskOptions, steps: &[SelectedStep]) -> Result {
     let requirements = steps.iter().flat_map(|selected| &selected.step.requirements).copied().collect();
     let mut targets: BTreeSet<_> = steps.iter().flat_map(|selected| &selected.step.targets).copied().collect();
@@ -114,7 +116,12 @@ impl<'a> Scheduler<'a> {
         });
     }
 
-    fn spawn_builder<'scope>(&self, scope: &'scope Scope<'scope, 'a>, events: Sender<SchedulerEvent<'a>>, stages: &'a [BuildStage]) {
+    fn spawn_builder<'scope>(
+        &self,
+        scope: &'scope Scope<'scope, 'a>,
+        events: Sender<SchedulerEvent<'a>>,
+        stages: &'a [BuildStage],
+    ) {
         let workspace = self.workspace;
         let cargo = self.cargo;
         scope.spawn(move || {

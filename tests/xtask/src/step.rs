@@ -5,6 +5,7 @@ use crate::context::StepContext;
 use crate::error::Result;
 use crate::install::Requirement;
 
+/// Whether the suites run in their short form or, with `--long`, at full size.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub enum SuiteForm {
     /// For every change. It asserts no speed, so it passes on a busy machine.
@@ -14,6 +15,7 @@ pub enum SuiteForm {
 }
 
 impl SuiteForm {
+    /// Returns `short` or `long`, depending on this form.
     pub fn pick<T>(self, short: T, long: T) -> T {
         match self {
             Self::Short => short,
@@ -51,7 +53,11 @@ pub struct Step {
 }
 
 impl Step {
-    pub fn new(name: &'static str, load: CpuLoad, action: impl Fn(&StepContext<'_>) -> Result + Sync + 'static) -> Self {
+    pub fn new(
+        name: &'static str,
+        load: CpuLoad,
+        action: impl Fn(&StepContext<'_>) -> Result + Sync + 'static,
+    ) -> Self {
         Self { name, load, requirements: Vec::new(), targets: Vec::new(), action: Box::new(action) }
     }
 
@@ -70,11 +76,13 @@ impl Step {
         step.builds(&[BuildTarget::Broker(profile), BuildTarget::Tool(tool, profile)])
     }
 
+    /// Adds `requirements` to what must be installed before this step starts.
     pub fn installs(mut self, requirements: &[Requirement]) -> Self {
         self.requirements.extend(requirements);
         self
     }
 
+    /// Adds `targets` to what must be built before this step starts.
     pub fn builds(mut self, targets: &[BuildTarget]) -> Self {
         self.targets.extend(targets);
         self

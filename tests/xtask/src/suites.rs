@@ -18,8 +18,9 @@ mod upgrade;
 
 use crate::cli::XtaskOptions;
 use crate::error::UsageError;
-use crate::step::{SuiteForm, Step};
+use crate::step::{Step, SuiteForm};
 
+/// A named group of steps that can be selected on the command line.
 pub struct Suite {
     pub name: &'static str,
     pub about: &'static str,
@@ -48,6 +49,7 @@ pub const SUITES: &[Suite] = &[
     benchmarks::SUITE,
 ];
 
+/// A step that the command line has selected, with its full name.
 pub struct SelectedStep {
     /// `suite/step`.
     pub name: String,
@@ -62,6 +64,7 @@ impl SelectedStep {
     }
 }
 
+/// Returns the steps that match the selectors in `options`, in starting order.
 pub fn select(options: &XtaskOptions) -> Result<Vec<SelectedStep>, UsageError> {
     let mut steps = Vec::new();
     for suite in SUITES {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::error::{Result, WithPath};
 use crate::process::{self, JobLog};
 
+/// The repository's root and this program's output directory.
 #[derive(Debug)]
 pub struct Workspace {
     pub root: PathBuf,

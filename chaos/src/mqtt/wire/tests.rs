@@ -1,4 +1,5 @@
-//! The bytes are written out from the specifications, so that reading and writing cannot share a mistake.
+//! Tests the codec against bytes written out from the specifications, so that encoder and decoder cannot share a
+//! mistake.
 
 use super::*;
 
@@ -17,7 +18,16 @@ fn persistent(version: MqttVersion) -> ConnectPacket {
     let session_expiry_secs = NEVER_EXPIRES;
     let will = None;
     let login = None;
-    ConnectPacket { version, client_id, clean_start: false, session_expiry_secs, keep_alive_secs: 60, receive_maximum: 9, will, login }
+    ConnectPacket {
+        version,
+        client_id,
+        clean_start: false,
+        session_expiry_secs,
+        keep_alive_secs: 60,
+        receive_maximum: 9,
+        will,
+        login,
+    }
 }
 
 #[test]
@@ -50,7 +60,10 @@ fn connect_encodes_the_will() {
     connect(&mut old, &ConnectPacket { clean_start: true, will: kept, ..persistent(MqttVersion::V311) });
     assert_eq!(old, b"\x10\x14\x00\x04MQTT\x04\x2E\x00\x3C\x00\x02id\x00\x01w\x00\x01x");
     let mut new = Vec::new();
-    connect(&mut new, &ConnectPacket { clean_start: true, session_expiry_secs: 0, will, ..persistent(MqttVersion::V5) });
+    connect(
+        &mut new,
+        &ConnectPacket { clean_start: true, session_expiry_secs: 0, will, ..persistent(MqttVersion::V5) },
+    );
     let expected = b"\x10\x23\x00\x04MQTT\x05\x16\x00\x3C\x08\x11\x00\x00\x00\x00\x21\x00\x09\x00\x02id\x05\x18\x00\x00\x00\x03\x00\x01w\x00\x01x";
     assert_eq!(new, expected);
 }
@@ -99,8 +112,9 @@ fn long_packet_has_multi_byte_remaining_length() {
 
 #[test]
 fn broker_packets_are_decoded() {
-    let connack =
-        |session_present, code, receive_maximum| InboundPacket::ConnAck(ConnAckPacket { session_present, code, receive_maximum });
+    let connack = |session_present, code, receive_maximum| {
+        InboundPacket::ConnAck(ConnAckPacket { session_present, code, receive_maximum })
+    };
     assert_eq!(decode_one(MqttVersion::V311, b"\x20\x02\x01\x00"), connack(true, 0, u16::MAX));
     let properties = b"\x20\x13\x00\x00\x10\x24\x01\x21\x00\x14\x26\x00\x01k\x00\x02vv\x22\x00\x20";
     assert_eq!(decode_one(MqttVersion::V5, properties), connack(false, 0, 20));
@@ -110,16 +124,34 @@ fn broker_packets_are_decoded() {
     let expiry = b"\x34\x0E\x00\x03a/b\x01\x02\x05\x02\x00\x00\x00\x09x";
     assert_eq!(decode_one(MqttVersion::V5, expiry), InboundPacket::Publish(message(false)));
 
-    assert_eq!(decode_one(MqttVersion::V311, b"\x40\x02\x00\x07"), InboundPacket::PubAck(AckPacket { packet_id: 7, code: 0 }));
-    assert_eq!(decode_one(MqttVersion::V5, b"\x50\x03\x00\x07\x97"), InboundPacket::PubRec(AckPacket { packet_id: 7, code: 0x97 }));
-    assert_eq!(decode_one(MqttVersion::V5, b"\x62\x02\x00\x07"), InboundPacket::PubRel(AckPacket { packet_id: 7, code: 0 }));
-    assert_eq!(decode_one(MqttVersion::V5, b"\x70\x04\x00\x07\x92\x00"), InboundPacket::PubComp(AckPacket { packet_id: 7, code: 0x92 }));
+    assert_eq!(
+        decode_one(MqttVersion::V311, b"\x40\x02\x00\x07"),
+        InboundPacket::PubAck(AckPacket { packet_id: 7, code: 0 })
+    );
+    assert_eq!(
+        decode_one(MqttVersion::V5, b"\x50\x03\x00\x07\x97"),
+        InboundPacket::PubRec(AckPacket { packet_id: 7, code: 0x97 })
+    );
+    assert_eq!(
+        decode_one(MqttVersion::V5, b"\x62\x02\x00\x07"),
+        InboundPacket::PubRel(AckPacket { packet_id: 7, code: 0 })
+    );
+    assert_eq!(
+        decode_one(MqttVersion::V5, b"\x70\x04\x00\x07\x92\x00"),
+        InboundPacket::PubComp(AckPacket { packet_id: 7, code: 0x92 })
+    );
     assert_eq!(decode_one(MqttVersion::V311, b"\x90\x03\x00\x01\x02"), InboundPacket::SubAck { codes: vec![2] });
     assert_eq!(decode_one(MqttVersion::V5, b"\x90\x04\x00\x01\x00\x87"), InboundPacket::SubAck { codes: vec![0x87] });
     assert_eq!(decode_one(MqttVersion::V5, b"\xD0\x00"), InboundPacket::PingResp);
-    assert_eq!(decode_one(MqttVersion::V5, b"\xE0\x02\x8E\x00"), InboundPacket::Disconnect { code: 0x8E, server_reference: None });
+    assert_eq!(
+        decode_one(MqttVersion::V5, b"\xE0\x02\x8E\x00"),
+        InboundPacket::Disconnect { code: 0x8E, server_reference: None }
+    );
     let server_reference = Some("a:1".to_owned());
-    assert_eq!(decode_one(MqttVersion::V5, b"\xE0\x08\x9C\x06\x1C\x00\x03a:1"), InboundPacket::Disconnect { code: 0x9C, server_reference });
+    assert_eq!(
+        decode_one(MqttVersion::V5, b"\xE0\x08\x9C\x06\x1C\x00\x03a:1"),
+        InboundPacket::Disconnect { code: 0x9C, server_reference }
+    );
 }
 
 #[test]

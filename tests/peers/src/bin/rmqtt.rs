@@ -1,4 +1,5 @@
-//! `rmqtt PORT IN_FLIGHT`: RMQTT's library without plugins, with its server's allocator.
+//! `rmqtt PORT IN_FLIGHT`: runs RMQTT for the broker comparison, without plugins and with the allocator of its own
+//! server.
 
 use rmqtt::context::ServerContext;
 use rmqtt::net::Builder;

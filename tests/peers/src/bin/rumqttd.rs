@@ -1,4 +1,5 @@
-//! `rumqttd PORT IN_FLIGHT`: its library with the settings that it comes with, but for the size of messages and windows.
+//! `rumqttd PORT IN_FLIGHT`: runs rumqttd for the broker comparison, with its shipped settings except for the message
+//! size and in-flight limits.
 
 fn main() {
     let mut arguments = std::env::args().skip(1);

@@ -1,12 +1,13 @@
-//! The brokers, each as it is out of the box but for the bounds of its queues and windows.
+//! The brokers in the comparison. Each has its default configuration, except for queue and in-flight limits.
 
 use rollcall_tests::bench::{BenchBroker, TlsEndpoint};
 
+/// One column of the comparison: a broker with a number of nodes.
 pub struct Contestant {
     pub name: &'static str,
     product: BrokerProduct,
     nodes: u16,
-    /// It does only what this is a part of the name of: some cannot do the rest, or take minutes.
+    /// Only workloads whose name contains this are run. Some brokers cannot run the others, or would take minutes.
     pub workload_filter: &'static str,
 }
 
@@ -17,11 +18,11 @@ enum BrokerProduct {
     Flashmq,
     Nats,
     Rabbitmq,
-    /// The program's name.
+    /// A program from `tests/peers`, by name.
     Peer(&'static str),
 }
 
-/// In the order of the table's columns. Others are compared with the first.
+/// The columns of the table, in order. The first is the baseline for the others.
 pub const CONTESTANTS: [Contestant; 9] = [
     Contestant { name: "mosquitto", product: BrokerProduct::Mosquitto, nodes: 1, workload_filter: "" },
     Contestant { name: "Rollcall", product: BrokerProduct::Rollcall, nodes: 1, workload_filter: "" },
@@ -34,11 +35,12 @@ pub const CONTESTANTS: [Contestant; 9] = [
     Contestant { name: "RabbitMQ, 3 nodes", product: BrokerProduct::Rabbitmq, nodes: 3, workload_filter: "absent" },
 ];
 
-/// Messages to one client that wait for their acknowledgement: Rollcall's default.
+/// The limit of unacknowledged messages per client, which is Rollcall's default.
 const MAX_IN_FLIGHT: u16 = 1_000;
 
 impl Contestant {
-    /// `cargo xtask benchmarks/brokers --long` installs all others.
+    /// Returns `false` if this is FlashMQ and it is missing. `cargo xtask benchmarks/brokers --long` installs all
+    /// others.
     pub fn is_installed(&self) -> bool {
         !matches!(self.product, BrokerProduct::Flashmq) || BenchBroker::has_flashmq()
     }
@@ -49,7 +51,9 @@ impl Contestant {
                 let queues = ["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"];
                 BenchBroker::rollcall(self.nodes, &queues, (self.nodes == 1).then(TlsEndpoint::new)).await
             }
-            BrokerProduct::Mosquitto => BenchBroker::mosquitto(&[&format!("max_inflight_messages {MAX_IN_FLIGHT}")]).await,
+            BrokerProduct::Mosquitto => {
+                BenchBroker::mosquitto(&[&format!("max_inflight_messages {MAX_IN_FLIGHT}")]).await
+            }
             BrokerProduct::Flashmq => BenchBroker::flashmq().await,
             BrokerProduct::Nats => BenchBroker::nats(self.nodes, MAX_IN_FLIGHT).await,
             BrokerProduct::Rabbitmq => BenchBroker::rabbitmq(self.nodes, MAX_IN_FLIGHT).await,

@@ -1,4 +1,4 @@
-//! The floor below every promise that says "on disk".
+//! Measures the disk's sync latency, which is the lower bound for every durable acknowledgement.
 
 use std::fs::File;
 use std::io::Write;
@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 use rollcall_tests::latency::Latencies;
 
 const SYNC_ROUNDS: usize = 200;
-/// Bytes.
 const WRITE_BYTES: usize = 512;
 
-/// How long the disk takes for a small write and its `fdatasync`, as a rule.
+/// Returns the median time of a small write followed by `fdatasync`.
 pub fn median_sync_time() -> Duration {
     let dir = tempfile::tempdir().expect("a folder");
     let mut file = File::create(dir.path().join("probe")).expect("a file");

@@ -1,7 +1,9 @@
-//! What connects, messages and storms cost: Rollcall on one node and on three, beside others, each broker in its turn on
-//! this machine with the same load (`rollcall bench`). CPU time and memory are those of the broker's processes alone.
+//! Compares the cost of connects, messages and takeovers in Rollcall, on one node and on three, with other brokers.
 //!
-//! `cargo xtask benchmarks/brokers --long` installs the others and runs it.
+//! The brokers run one at a time on this machine under the same load (`rollcall bench`). CPU time and memory are
+//! measured for the broker's processes only.
+//!
+//! `cargo xtask benchmarks/brokers --long` installs the other brokers and runs it.
 
 mod contestants;
 mod disk;
@@ -20,16 +22,16 @@ use workloads::{WORKLOADS, Workload};
 #[derive(Debug, Parser)]
 #[command(about = "What connects, messages and storms cost, beside other brokers.")]
 struct ComparisonArgs {
-    /// Each figure is the median of so many.
+    /// Each result is the median of this many rounds.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// These brokers alone, by what their names begin with.
+    /// Run only the brokers whose names start with one of these.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Such work alone, by a part of its name.
+    /// Run only the workloads whose names contain one of these.
     #[arg(long, value_delimiter = ',')]
     work: Vec<String>,
-    /// A document whose part between `<!-- measured -->` and `<!-- end -->` is written anew; the plot lies beside it.
+    /// Rewrite the part of this document between `<!-- measured -->` and `<!-- end -->`, and write the plot next to it.
     #[arg(long)]
     write: Option<PathBuf>,
 }
@@ -51,10 +53,12 @@ async fn main() {
     let mut report = ComparisonReport::new(disk::median_sync_time());
     for contestant in CONTESTANTS.iter().filter(|contestant| arguments.selects_broker(contestant)) {
         let mut broker = contestant.start().await;
-        for workload in WORKLOADS.iter().filter(|workload| arguments.selects_workload(workload) && workload.name.contains(contestant.workload_filter)) {
+        for workload in WORKLOADS.iter().filter(|workload| {
+            arguments.selects_workload(workload) && workload.name.contains(contestant.workload_filter)
+        }) {
             for round in 1..=arguments.rounds {
                 eprintln!("{}: {}, {round} of {}", contestant.name, workload.name, arguments.rounds);
-                // Later a broker has memory that it has used and kept.
+                // Restart the broker, because it keeps memory that earlier workloads have used.
                 if workload.measures_memory() {
                     drop(broker);
                     broker = contestant.start().await;
@@ -63,7 +67,7 @@ async fn main() {
                 metrics.into_iter().for_each(|(metric, value)| report.add(contestant.name, workload, metric, value));
             }
         }
-        // After each: what one broker cannot do does not lose what others did.
+        // Write after each broker, so that a later failure does not lose the earlier results.
         if let Some(document) = &arguments.write {
             report.write(document);
         }

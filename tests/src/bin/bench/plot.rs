@@ -1,4 +1,4 @@
-//! CPU time for each message and each connect as bars; one is ten times another where it is one step longer.
+//! Draws the CPU time per message and per connect as an SVG bar chart with a logarithmic axis.
 
 use std::fmt::Write as _;
 
@@ -8,14 +8,16 @@ use crate::workloads::WorkloadMetric;
 const IMAGE_WIDTH: f64 = 900.0;
 const LABEL_WIDTH: f64 = 290.0;
 const BAR_HEIGHT: f64 = 13.0;
-/// Between two groups of bars.
+/// The space between the bars of two workloads.
 const GROUP_GAP: f64 = 14.0;
-/// Microseconds where bars begin, and decades to where the longest ends.
+/// The value at which the axis starts, and how many powers of ten it covers.
 const AXIS_MIN_US: f64 = 0.1;
 const AXIS_DECADES: f64 = 4.0;
-/// Easily told apart, also by those who see few colours.
-const BROKER_COLOURS: [&str; 8] = ["#999999", "#0072b2", "#003f66", "#e69f00", "#d55e00", "#56b4e9", "#cc79a7", "#7a3f61"];
+/// A palette that is distinguishable with colour blindness.
+const BROKER_COLOURS: [&str; 8] =
+    ["#999999", "#0072b2", "#003f66", "#e69f00", "#d55e00", "#56b4e9", "#cc79a7", "#7a3f61"];
 
+/// Renders one group of bars for each CPU row, with one bar per broker.
 pub fn render(brokers: &[&str], rows: &[ComparisonRow]) -> String {
     let mut body = String::new();
     let mut y = 24.0;
@@ -27,7 +29,13 @@ pub fn render(brokers: &[&str], rows: &[ComparisonRow]) -> String {
     }
     y += GROUP_GAP;
     for row in rows.iter().filter(|row| matches!(row.metric, WorkloadMetric::Cpu(_))) {
-        let _ = writeln!(body, r#"<text x="{}" y="{}" text-anchor="end">{}</text>"#, LABEL_WIDTH - 8.0, y + BAR_HEIGHT, row.workload);
+        let _ = writeln!(
+            body,
+            r#"<text x="{}" y="{}" text-anchor="end">{}</text>"#,
+            LABEL_WIDTH - 8.0,
+            y + BAR_HEIGHT,
+            row.workload
+        );
         for (broker, colour) in brokers.iter().zip(BROKER_COLOURS) {
             let Some(value) = row.median(broker) else { continue };
             let share = (value / AXIS_MIN_US).log10().clamp(0.0, AXIS_DECADES) / AXIS_DECADES;
@@ -38,7 +46,12 @@ pub fn render(brokers: &[&str], rows: &[ComparisonRow]) -> String {
                 body,
                 r#"<rect x="{LABEL_WIDTH}" y="{y}" width="{length:.0}" height="{height}" fill="{colour}"><title>{broker}</title></rect>"#
             );
-            let _ = writeln!(body, r#"<text x="{:.0}" y="{text}">{}</text>"#, LABEL_WIDTH + length + 4.0, format_value(value));
+            let _ = writeln!(
+                body,
+                r#"<text x="{:.0}" y="{text}">{}</text>"#,
+                LABEL_WIDTH + length + 4.0,
+                format_value(value)
+            );
             y += BAR_HEIGHT;
         }
         y += GROUP_GAP;

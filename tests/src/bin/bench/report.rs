@@ -1,4 +1,4 @@
-//! The medians side by side, with their ratios to the first broker's.
+//! Formats the comparison as a Markdown table of medians, with their ratios to the first broker.
 
 use std::fmt;
 use std::path::Path;
@@ -7,8 +7,9 @@ use std::time::Duration;
 use rollcall_tests::doc_section;
 
 use crate::plot;
-use crate::workloads::{WorkloadMetric, Workload};
+use crate::workloads::{Workload, WorkloadMetric};
 
+/// All results so far. `Display` renders them as Markdown.
 pub struct ComparisonReport {
     /// How long this machine's disk takes to sync.
     sync_time: Duration,
@@ -16,6 +17,7 @@ pub struct ComparisonReport {
     rows: Vec<ComparisonRow>,
 }
 
+/// The results of one metric of one workload.
 pub struct ComparisonRow {
     pub workload: &'static str,
     pub metric: WorkloadMetric,
@@ -52,7 +54,7 @@ impl ComparisonReport {
         }
     }
 
-    /// Into the document's part for it, and the plot beside it.
+    /// Writes the table into the `measured` section of `document`, and the plot next to it.
     pub fn write(&self, document: &Path) {
         doc_section::rewrite(document, "measured", &self.to_string());
         let plot = document.with_extension("svg");
@@ -83,7 +85,7 @@ impl fmt::Display for ComparisonReport {
     }
 }
 
-/// Three that say something; thousands are set apart.
+/// Formats a value with at least three significant digits, and with thousands separators.
 pub fn format_value(value: f64) -> String {
     if value < 10.0 {
         return format!("{value:.2}");

@@ -1,4 +1,4 @@
-//! What the brokers are made to do, and what is told of it.
+//! The workloads of the comparison, and the metrics that are measured for each.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 use tokio::time::{sleep, timeout};
 
+/// One invocation of `rollcall bench`, with the metrics to report.
 pub struct Workload {
     pub name: &'static str,
     /// The arguments of `rollcall bench`.
@@ -19,15 +20,16 @@ pub struct Workload {
     pub metrics: &'static [WorkloadMetric],
 }
 
+/// A row of a workload in the comparison table.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum WorkloadMetric {
-    /// Microseconds of the broker's CPU time for each of what the load generator counts by this name.
+    /// The broker's CPU time in microseconds, divided by this field of the load generator's report.
     Cpu(&'static str),
-    /// Bytes of the broker's memory for each client.
+    /// The broker's memory per client, in bytes.
     Memory,
-    /// What the broker's CPU time is of one core while the clients are silent.
+    /// The broker's CPU usage while all clients are idle, in percent of one core.
     Idle,
-    /// What the load generator says, and how it is called in the table.
+    /// A field of the load generator's report, and its label in the table.
     Reported(&'static str, &'static str),
 }
 
@@ -59,9 +61,21 @@ pub const WORKLOADS: [Workload; 12] = [
         "publish --shape pairs --clients 50 --qos 1 --size 256 --rate 0 --time 2s",
         MESSAGE_METRICS,
     ),
-    tcp_workload("10 to 1, QoS 0, 64 B", "publish --shape fan-in --clients 10 --qos 0 --rate 0 --time 2s", MESSAGE_METRICS),
-    tcp_workload("10 to 1, QoS 1, 64 B", "publish --shape fan-in --clients 10 --qos 1 --rate 0 --time 2s", MESSAGE_METRICS),
-    tcp_workload("1 to 500, QoS 0, 64 B", "publish --shape fan-out --clients 500 --qos 0 --rate 0 --time 6s", MESSAGE_METRICS),
+    tcp_workload(
+        "10 to 1, QoS 0, 64 B",
+        "publish --shape fan-in --clients 10 --qos 0 --rate 0 --time 2s",
+        MESSAGE_METRICS,
+    ),
+    tcp_workload(
+        "10 to 1, QoS 1, 64 B",
+        "publish --shape fan-in --clients 10 --qos 1 --rate 0 --time 2s",
+        MESSAGE_METRICS,
+    ),
+    tcp_workload(
+        "1 to 500, QoS 0, 64 B",
+        "publish --shape fan-out --clients 500 --qos 0 --rate 0 --time 6s",
+        MESSAGE_METRICS,
+    ),
     tcp_workload(
         "50 pairs, QoS 1, 4,000 messages a second",
         "publish --shape pairs --clients 50 --qos 1 --size 256 --rate 80 --time 3s",
@@ -70,7 +84,11 @@ pub const WORKLOADS: [Workload; 12] = [
     tcp_workload(
         "100,000 messages for 20 absent sessions, QoS 1",
         "queue --sessions 20 --messages 5000 --inflight 100",
-        &[Reported("queued_per_second", "queued a second"), Reported("taken_per_second", "taken a second"), Cpu("messages")],
+        &[
+            Reported("queued_per_second", "queued a second"),
+            Reported("taken_per_second", "taken a second"),
+            Cpu("messages"),
+        ],
     ),
     tcp_workload(
         "50,000 messages for one absent session, QoS 1",
@@ -88,20 +106,21 @@ const fn tcp_workload(name: &'static str, bench_args: &'static str, metrics: &'s
     Workload { name, bench_args, uses_tls: false, metrics }
 }
 
-/// The slowest of the brokers with the longest of the works.
+/// Enough for the longest workload on the slowest broker.
 const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// For memory to be given back that was needed to connect.
+/// Lets the broker release the memory that it needed only for connecting.
 const MEMORY_SETTLE_TIME: Duration = Duration::from_secs(1);
-/// Until the clients count as silent, and how long they are watched then.
+/// How long the clients are idle before the idle CPU usage is measured.
 const IDLE_SETTLE_TIME: Duration = Duration::from_secs(15);
 const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(10);
 
+/// The results of one invocation of the load generator.
 struct WorkloadRun {
     report: Value,
-    /// The broker's CPU time during the run, and bytes of its memory before it.
+    /// The broker's CPU time during the run.
     cpu: Duration,
     baseline_memory_bytes: u64,
-    /// Clients that stay are connected until this is dropped.
+    /// With `--stay`, the clients remain connected until this is dropped.
     generator: Child,
 }
 
@@ -117,19 +136,21 @@ impl WorkloadMetric {
 }
 
 impl Workload {
-    /// That is of a broker which has just started.
+    /// Returns whether the workload measures memory, which needs a freshly started broker.
     pub fn measures_memory(&self) -> bool {
         self.metrics.contains(&Memory)
     }
 
-    /// `None` where the broker cannot do it.
+    /// Runs the workload and returns its metrics, or `None` if the broker cannot run it.
     pub async fn measure(&self, broker: &BenchBroker) -> Option<Vec<(WorkloadMetric, f64)>> {
-        // Connecting and subscribing is no cost of the messages: the same clients do that alone first.
+        // Connecting and subscribing must not count as a cost of the messages, so measure that alone first and subtract
+        // it.
         let setup = match self.bench_args.split_once("--time") {
             Some((clients, _)) => self.run(broker, &format!("{clients}--time 0s")).await?.cpu,
             None => Duration::ZERO,
         };
-        let WorkloadRun { report, cpu, baseline_memory_bytes, generator: _connected } = self.run(broker, self.bench_args).await?;
+        let WorkloadRun { report, cpu, baseline_memory_bytes, generator: _connected } =
+            self.run(broker, self.bench_args).await?;
         let cpu = cpu.saturating_sub(setup);
         let count = |name: &str| report[name].as_f64().unwrap_or_else(|| panic!("{name} in {report}"));
         let errors = ["lost", "again_or_disordered"].map(|name| report[name].as_u64().unwrap_or(0));
@@ -150,10 +171,11 @@ impl Workload {
         Some(self.metrics.iter().map(|requested| (*requested, metric(requested))).collect())
     }
 
-    /// Runs `rollcall bench` with these arguments until it has printed its figures.
+    /// Runs `rollcall bench` with these arguments until it has printed its report.
     async fn run(&self, broker: &BenchBroker, arguments: &str) -> Option<WorkloadRun> {
         let mut addresses = broker.addresses.clone();
-        let mut bench_args = command(&rollcall_binary().display().to_string(), &["bench", "--json", "--patience", "15s"]);
+        let mut bench_args =
+            command(&rollcall_binary().display().to_string(), &["bench", "--json", "--patience", "15s"]);
         if self.uses_tls {
             let tls = broker.tls.as_ref()?;
             addresses = vec![tls.address];
@@ -166,13 +188,18 @@ impl Workload {
         let baseline_memory_bytes = broker.resident_memory_bytes();
         let mut generator = bench_args.stdout(Stdio::piped()).spawn().expect("the load generator starts");
         let mut lines = BufReader::new(generator.stdout.as_mut()?).lines();
-        // What went wrong it has said itself.
+        // If the load generator fails, it has printed the error itself.
         let report = timeout(WORKLOAD_TIMEOUT, lines.next_line()).await.ok()?.expect("it prints text")?;
-        Some(WorkloadRun { report: serde_json::from_str(&report).expect("JSON"), cpu: broker.cpu_time() - cpu, baseline_memory_bytes, generator })
+        Some(WorkloadRun {
+            report: serde_json::from_str(&report).expect("JSON"),
+            cpu: broker.cpu_time() - cpu,
+            baseline_memory_bytes,
+            generator,
+        })
     }
 }
 
-/// In hundredths of one core.
+/// Measures the broker's CPU usage with idle clients, in percent of one core.
 async fn idle_cpu_percent(broker: &BenchBroker) -> f64 {
     sleep(IDLE_SETTLE_TIME).await;
     let before = broker.cpu_time();

@@ -1,4 +1,4 @@
-//! A node that valgrind counts for.
+//! Runs a node under valgrind's callgrind, and reads its instruction and allocation counts.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -10,10 +10,11 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{command, run_successfully};
 use tempfile::TempDir;
 
+/// The cost of some work, in instructions and allocations.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CostCounts {
     pub instructions: f64,
-    /// How often memory was asked for.
+    /// The number of calls to the allocator.
     pub allocations: f64,
 }
 
@@ -33,6 +34,7 @@ impl CostCounts {
         }
     }
 
+    /// Extracts the totals from a callgrind output file.
     fn parse(text: &str) -> Self {
         let mut names = HashMap::new();
         let mut counts = CostCounts::default();
@@ -57,7 +59,7 @@ impl CostCounts {
     }
 }
 
-/// A name is written out once, with a number that stands for it from then on.
+/// Expands callgrind's name compression: a name is written once with a number, and only as that number afterwards.
 fn resolve<'a>(names: &mut HashMap<&'a str, &'a str>, written: &'a str) -> &'a str {
     match written.split_once(' ') {
         Some((number, name)) => {
@@ -68,12 +70,13 @@ fn resolve<'a>(names: &mut HashMap<&'a str, &'a str>, written: &'a str) -> &'a s
     }
 }
 
-/// Calls from outside of the allocator, to whichever of its functions.
+/// Returns whether a call enters one of the allocator's allocation functions from outside the allocator.
 fn is_allocation(caller: &str, callee: &str) -> bool {
     let is_allocator_function = |name: &str| name.trim_start_matches('_').starts_with("mi_");
     is_allocator_function(callee) && callee.contains("alloc") && !is_allocator_function(caller)
 }
 
+/// A single-node cluster that runs under callgrind.
 pub struct CallgrindNode {
     cluster: TestCluster,
     dir: TempDir,
@@ -104,12 +107,12 @@ impl CallgrindNode {
         run_successfully(command("vgdb", &[&format!("--pid={}", self.cluster.nodes[0].pid()), monitor_command])).await;
     }
 
-    /// Counts from nothing again.
+    /// Resets the counts to zero.
     pub async fn reset(&self) {
         self.send_monitor_command("zero").await;
     }
 
-    /// What it has counted since. `profile`: where to keep the counts of each function.
+    /// Returns the counts since the last reset. If `profile` is given, the per-function profile is saved there.
     pub async fn dump_counts(&self, profile: Option<PathBuf>) -> CostCounts {
         self.send_monitor_command("dump").await;
         let files = std::fs::read_dir(self.dir.path()).expect("the folder is there");

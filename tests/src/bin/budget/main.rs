@@ -1,9 +1,10 @@
-//! What a message and a connect cost one node, counted and not timed: instructions, and how often memory was asked for. A
-//! busy machine changes neither. One is on its way at a time, which is the dearest way: under load many share what a turn
-//! costs.
+//! Counts the instructions and allocations that a message and a connect cost one node.
 //!
-//! `cargo run -p rollcall-tests --features tools --bin budget -- --check` fails where a build of the dev profile costs more than it may;
-//! wants the Debian package valgrind.
+//! Unlike timings, the counts do not depend on how busy the machine is. Only one operation is in flight at a time. That
+//! is the most expensive case, because under load many operations share the cost of a wakeup.
+//!
+//! `cargo run -p rollcall-tests --features tools --bin budget -- --check` fails if a dev build exceeds a budget. It
+//! needs the Debian package valgrind.
 
 mod callgrind;
 mod paths;
@@ -22,20 +23,20 @@ use paths::BUDGETED_PATHS;
 #[derive(Debug, Parser)]
 #[command(about = "What a message and a connect cost, in instructions and allocations.")]
 struct BudgetArgs {
-    /// Fails where something costs more than it may in a build of the dev profile.
+    /// Fail if a path exceeds its budget. The budgets are for the dev profile.
     #[arg(long)]
     check: bool,
-    /// A document whose part between `<!-- budget -->` and `<!-- end -->` is written anew.
+    /// Rewrite the part of this document between `<!-- budget -->` and `<!-- end -->`.
     #[arg(long)]
     write: Option<PathBuf>,
-    /// A folder that gets a profile of each row, for `callgrind_annotate`.
+    /// Save a profile of each row in this directory, for `callgrind_annotate`.
     #[arg(long)]
     profiles: Option<PathBuf>,
 }
 
-/// How long the nodes are watched while nobody is there.
+/// How long the idle node is measured. Its cost per second is subtracted from every path.
 const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(2);
-/// Runs differ by three hundredths, and processors by what they copy bytes with.
+/// Runs differ by about 3 %, and CPUs differ in the instructions that they use to copy memory.
 const BUDGET_TOLERANCE: f64 = 1.08;
 
 #[tokio::main]
@@ -50,17 +51,22 @@ async fn main() -> ExitCode {
     for (path, row) in BUDGETED_PATHS.iter().zip(1..) {
         let profile = arguments.profiles.as_ref().map(|dir| dir.join(format!("row-{row}")));
         let mut clients = path.prepare(node.mqtt()).await;
-        // One for warmth.
+        // Warm up with one operation.
         path.run(&mut clients, 1).await;
         node.reset().await;
         let started = Instant::now();
         let times = path.run(&mut clients, path.repetitions).await;
         let idle_cost = idle.multiplied_by(started.elapsed().as_secs_f64());
-        let CostCounts { instructions, allocations } = node.dump_counts(profile).await.minus(&idle_cost).divided_by(times as f64);
+        let CostCounts { instructions, allocations } =
+            node.dump_counts(profile).await.minus(&idle_cost).divided_by(times as f64);
         table += &format!("| {} | {instructions:.0} | {allocations:.1} |\n", path.name);
-        let over_budget = instructions > path.max_instructions * BUDGET_TOLERANCE || allocations > path.max_allocations * BUDGET_TOLERANCE;
+        let over_budget = instructions > path.max_instructions * BUDGET_TOLERANCE
+            || allocations > path.max_allocations * BUDGET_TOLERANCE;
         if arguments.check && over_budget {
-            eprintln!("{} may cost {} instructions and {} allocations", path.name, path.max_instructions, path.max_allocations);
+            eprintln!(
+                "{} may cost {} instructions and {} allocations",
+                path.name, path.max_instructions, path.max_allocations
+            );
             within_budget = false;
         }
     }

@@ -1,4 +1,4 @@
-//! The ways through a node, and what each may cost.
+//! The code paths whose cost is counted, and the budget of each.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -6,20 +6,22 @@ use std::time::Duration;
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{ClientOptions, RawClient};
 
+/// An operation with its budget.
 pub struct BudgetedPath {
     pub name: &'static str,
     operation: PathOperation,
     pub repetitions: usize,
-    /// In a build of the dev profile. There the broker is not optimized, so each call of a small function counts.
+    /// The budget per operation in the dev profile. The broker is not optimized there, so every call of a small
+    /// function counts.
     pub max_instructions: f64,
     pub max_allocations: f64,
 }
 
 #[derive(Clone, Copy)]
 enum PathOperation {
-    /// From one client to so many.
+    /// A message from one publisher to this many subscribers.
     Message(QoS, usize),
-    /// To one whose session has an inbox.
+    /// A message to one persistent session.
     Durable,
     Connect,
 }
@@ -57,12 +59,13 @@ pub const BUDGETED_PATHS: [BudgetedPath; 5] = [
         name: "a client connects and disconnects",
         operation: PathOperation::Connect,
         repetitions: 100,
-        // With the tasks that look at the roster while entries are applied, and rest in an idle node.
+        // Includes the tasks that poll the roster while entries are applied, which sleep in an idle node.
         max_instructions: 410_000.0,
         max_allocations: 203.0,
     },
 ];
 
+/// The connected clients that run a path.
 pub struct PathClients {
     node: SocketAddr,
     publisher: RawClient,
@@ -71,10 +74,11 @@ pub struct PathClients {
 
 const TOPIC: &str = "site/12/device/7/state";
 const PAYLOAD: &[u8] = &[b'x'; 64];
-/// On a busy machine, with a node that is slowed down fifty times.
+/// Allows for a busy machine, and for a node that valgrind slows down fifty times.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl BudgetedPath {
+    /// Connects and subscribes the clients of this path.
     pub async fn prepare(&self, node: SocketAddr) -> PathClients {
         let (count, qos) = match self.operation {
             PathOperation::Message(qos, subscribers) => (subscribers, qos),
@@ -92,7 +96,7 @@ impl BudgetedPath {
         PathClients { node, publisher: RawClient::connect(node, &ClientOptions::v311("publisher")).await, subscribers }
     }
 
-    /// One after the other; how many there were.
+    /// Runs the operation sequentially, and returns the number of deliveries or connects.
     pub async fn run(&self, clients: &mut PathClients, repetitions: usize) -> usize {
         let PathClients { node, publisher, subscribers } = clients;
         for number in 0..repetitions {
@@ -100,7 +104,10 @@ impl BudgetedPath {
                 PathOperation::Message(qos, _) => publisher.publish(TOPIC, PAYLOAD, qos).await,
                 PathOperation::Durable => publisher.publish(TOPIC, PAYLOAD, QoS::AtLeastOnce).await,
                 PathOperation::Connect => {
-                    RawClient::connect(*node, &ClientOptions::v311(format!("device-{number}"))).await.disconnect().await;
+                    RawClient::connect(*node, &ClientOptions::v311(format!("device-{number}")))
+                        .await
+                        .disconnect()
+                        .await;
                 }
             }
             for subscriber in subscribers.iter_mut() {

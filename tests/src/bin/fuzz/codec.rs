@@ -1,5 +1,5 @@
-//! Against the codec: no bytes may panic; bytes one at a time are the same packets; and what is decoded has a form, which
-//! decodes to the same.
+//! Fuzzes the codec. No input may panic or hang, decoding byte by byte must give the same packets, and every decoded
+//! packet must survive a round trip.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
@@ -10,14 +10,16 @@ use rand::{Rng, SeedableRng as _};
 use rollcall_proto::codec::{DecodeError, Decoder, encode, encoded_len};
 use rollcall_proto::packet::{Packet, PacketType, Version};
 
-use crate::mutate::{random_connect, encode_to_vec, mutate, random_packet, random_version};
+use crate::mutate::{encode_to_vec, mutate, random_connect, random_packet, random_version};
 
 const MAX_PACKET_BYTES: usize = 4_096;
-/// A few kilobytes take microseconds; this is a hang.
+/// A few kilobytes take microseconds to decode, so this much means a hang.
 const HANG_THRESHOLD: Duration = Duration::from_secs(2);
 
+/// The packets decoded from an input, and the error that ended it, if any.
 type DecodeResult = (Vec<(Version, Packet)>, Option<DecodeError>);
 
+/// Checks random inputs for `duration`, and returns a summary.
 pub fn run(duration: Duration, seed: u64) -> Result<String, String> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let started = Instant::now();
@@ -42,11 +44,12 @@ pub fn run(duration: Duration, seed: u64) -> Result<String, String> {
     Ok(format!("{inputs} inputs, {packets} packets in them, {refused} refused"))
 }
 
-/// Bytes for a connection whose version is known, or for one that begins.
+/// Generates mutated bytes, either for a connection with a known version or starting with a CONNECT.
 fn generate_input(rng: &mut SmallRng) -> (Option<Version>, Vec<u8>) {
     let version = random_version(rng);
     let known_version = rng.random_bool(0.7).then_some(version);
-    let mut bytes = if known_version.is_none() { encode_to_vec(&random_connect(version, rng), version) } else { Vec::new() };
+    let mut bytes =
+        if known_version.is_none() { encode_to_vec(&random_connect(version, rng), version) } else { Vec::new() };
     for _ in 0..rng.random_range(0..4) {
         bytes.extend(encode_to_vec(&random_packet(version, rng), version));
     }
@@ -54,6 +57,7 @@ fn generate_input(rng: &mut SmallRng) -> (Option<Version>, Vec<u8>) {
     (known_version, bytes)
 }
 
+/// Checks one input. Returns how many packets it has, and whether it ends with a decode error.
 fn check_input(known_version: Option<Version>, bytes: &[u8]) -> Result<(u64, bool), String> {
     let whole = decode(known_version, std::iter::once(bytes));
     let bytewise = decode(known_version, bytes.chunks(1));

@@ -1,4 +1,4 @@
-//! Against a broker: connections that break the rules in every way, while a client that keeps them is served as ever.
+//! Fuzzes a running broker with mutated packets, while checking that a well-behaved client is served normally.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng as _};
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::footprint::resident_memory_bytes;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -16,19 +16,20 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::mutate::{random_connect, encode_to_vec, mutate, random_packet, random_version};
+use crate::mutate::{encode_to_vec, mutate, random_connect, random_packet, random_version};
 
-/// Connections at one moment.
 const CONCURRENT_CONNECTIONS: u64 = 16;
-/// What a connection may have to say is waited for so long.
+/// How long a fuzzing connection waits for a response.
 const READ_TIMEOUT: Duration = Duration::from_millis(50);
-/// Between two looks at the broker.
+/// The interval between the round trips of the well-behaved client.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// Bytes that the broker may take more than when all had warmed up: sessions and retained messages of mutated names stay.
+/// The allowed growth after the warm-up. It is not zero, because sessions and retained messages with mutated names
+/// accumulate.
 const MAX_MEMORY_GROWTH_BYTES: u64 = 256 << 20;
-/// How much of the time everything may take to warm up.
+/// The share of the run after which the memory baseline is taken.
 const WARM_UP_FRACTION: f64 = 0.25;
 
+/// Starts a node, fuzzes it for `duration`, and returns a summary.
 pub async fn run(duration: Duration, seed: u64) -> Result<String, String> {
     let mut cluster = TestCluster::start_with(1, &["inbox.max_messages=100", "session.connect_timeout=1s"]).await;
     let address = cluster.nodes[0].mqtt();
@@ -57,7 +58,7 @@ pub async fn run(duration: Duration, seed: u64) -> Result<String, String> {
     ))
 }
 
-/// One connection. Whatever becomes of it is right, as long as the broker goes on.
+/// Sends mutated packets on one connection. Any response is acceptable, as long as the broker keeps running.
 async fn send_mutated_packets(address: SocketAddr, rng: &mut SmallRng) {
     let Ok(mut stream) = TcpStream::connect(address).await else { return sleep(READ_TIMEOUT).await };
     let version = random_version(rng);
@@ -74,7 +75,7 @@ async fn send_mutated_packets(address: SocketAddr, rng: &mut SmallRng) {
     }
     let cut = rng.random_range(0..=bytes.len());
     for part in [&bytes[..cut], &bytes[cut..]] {
-        // The broker may have hung up already.
+        // The broker may have closed the connection already.
         if stream.write_all(part).await.is_err() {
             return;
         }
@@ -83,7 +84,8 @@ async fn send_mutated_packets(address: SocketAddr, rng: &mut SmallRng) {
     }
 }
 
-/// A client that keeps the rules; its slowest round trip, and what the broker took more at the end.
+/// Runs the well-behaved client, and checks the broker's log and memory. Returns the slowest round trip and the memory
+/// growth in bytes.
 async fn monitor_broker(cluster: &mut TestCluster, duration: Duration) -> Result<(Duration, u64), String> {
     let address = cluster.nodes[0].mqtt();
     let pid = cluster.nodes[0].pid();

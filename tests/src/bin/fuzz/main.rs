@@ -1,5 +1,5 @@
-//! Bytes that are almost MQTT: against the codec, and against a broker that other clients use meanwhile. Ends with a
-//! failure at the first crash, hang, wrong answer or growth, and prints what led to it.
+//! Fuzzes the codec or a running broker with mutated MQTT packets. It fails at the first crash, hang, wrong result or
+//! memory growth, and prints the cause.
 //!
 //! `cargo run --release -p rollcall-tests --features tools --bin fuzz -- codec|live --seconds 600`
 
@@ -18,7 +18,7 @@ struct FuzzArgs {
     what: FuzzTarget,
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// Chooses the bytes; who is faster than whom stays open.
+    /// Random seed for the inputs. Timing still varies between runs.
     #[arg(long)]
     seed: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! Packets that are right, and what becomes of them by small changes.
+//! Generates random valid packets, and mutates their bytes.
 
 use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
@@ -17,7 +17,7 @@ use rollcall_proto::reason::ReasonCode;
 
 /// Values at which lengths and identifiers change their meaning.
 const BOUNDARY_BYTES: [u8; 10] = [0x00, 0x01, 0x7F, 0x80, 0x81, 0xFE, 0xFF, b'#', b'+', b'$'];
-/// Clients that take turns, so that sessions are taken over and resumed.
+/// Few client ids, so that sessions are taken over and resumed.
 const CLIENT_ID_COUNT: u32 = 32;
 
 pub fn random_version(rng: &mut SmallRng) -> Version {
@@ -62,7 +62,7 @@ pub fn random_connect(version: Version, rng: &mut SmallRng) -> Packet {
     }))
 }
 
-/// Any packet that a client may send once it is connected.
+/// Returns any packet that a connected client may send.
 pub fn random_packet(version: Version, rng: &mut SmallRng) -> Packet {
     let is_v5 = version == Version::V5;
     let packet_id = PacketId::new(rng.random_range(1..6)).expect("counted from one");
@@ -75,7 +75,10 @@ pub fn random_packet(version: Version, rng: &mut SmallRng) -> Packet {
         6 => Packet::PubComp(ack),
         7 => Packet::Subscribe(Box::new(Subscribe {
             packet_id,
-            filters: vec![(random_filter(rng), SubscribeOptions { qos: random_qos(rng), ..SubscribeOptions::default() })],
+            filters: vec![(
+                random_filter(rng),
+                SubscribeOptions { qos: random_qos(rng), ..SubscribeOptions::default() },
+            )],
             properties: SubscribeProperties {
                 subscription_id: (is_v5 && rng.random_bool(0.5)).then_some(7),
                 ..SubscribeProperties::default()
@@ -131,7 +134,7 @@ fn random_filter(rng: &mut SmallRng) -> ByteString {
     ["fuzz/a", "fuzz/+", "fuzz/#", "$share/g/fuzz/#", "$events/#", "+/+"][rng.random_range(0..6)].into()
 }
 
-/// A few small changes, wherever they fall.
+/// Applies one to three small random changes to `bytes`.
 pub fn mutate(bytes: &mut Vec<u8>, rng: &mut SmallRng) {
     for _ in 0..rng.random_range(1..4) {
         if bytes.is_empty() {

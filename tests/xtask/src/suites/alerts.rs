@@ -4,7 +4,7 @@ use super::Suite;
 use crate::cargo::BuildTarget;
 use crate::context::RunAs;
 use crate::install::Requirement;
-use crate::step::{SuiteForm, CpuLoad, Step};
+use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "alerts",

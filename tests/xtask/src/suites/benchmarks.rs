@@ -3,10 +3,10 @@
 use super::forwarding::KafkaBroker;
 use super::{Suite, browser};
 use crate::cargo::{BuildProfile, BuildTarget};
-use crate::context::{StepContext, RunAs};
+use crate::context::{RunAs, StepContext};
 use crate::error::Result;
 use crate::install;
-use crate::step::{SuiteForm, CpuLoad, Step};
+use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "benchmarks",
@@ -27,12 +27,21 @@ fn steps(form: SuiteForm) -> Vec<Step> {
     let timing = Step::new("timing", CpuLoad::Full, timing).installs(browser::REQUIREMENTS);
     let mut steps = vec![timing.builds(&[BROKER, BuildTarget::Test("timing")])];
     if form == SuiteForm::Short {
-        steps.push(Step::tool("brokers", CpuLoad::Full, "bench", BuildProfile::Release, &["--only=Rollcall", "--rounds=1"]));
+        steps.push(Step::tool(
+            "brokers",
+            CpuLoad::Full,
+            "bench",
+            BuildProfile::Release,
+            &["--only=Rollcall", "--rounds=1"],
+        ));
         return steps;
     }
 
     let forwarding = Step::new("forwarding", CpuLoad::Full, forwarding_cost).installs(&KafkaBroker::requirements());
-    steps.push(Step::new("brokers", CpuLoad::Full, compare).builds(&[BROKER, BuildTarget::Tool("bench", BuildProfile::Release)]));
+    steps.push(
+        Step::new("brokers", CpuLoad::Full, compare)
+            .builds(&[BROKER, BuildTarget::Tool("bench", BuildProfile::Release)]),
+    );
     steps.push(forwarding.builds(&[BROKER, BuildTarget::Tool("forwarding_cost", BuildProfile::Release)]));
     for tool in ["backlog", "growth", "hostile"] {
         steps.push(Step::tool(tool, CpuLoad::Full, tool, BuildProfile::Release, &[]));

@@ -4,7 +4,7 @@ use super::{Suite, clients};
 use crate::cargo::BuildTarget;
 use crate::context::RunAs;
 use crate::install::Requirement;
-use crate::step::{SuiteForm, CpuLoad, Step};
+use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite =
     Suite { name: "browser", about: "The live page in Chromium", about_long: "against a release build", steps };

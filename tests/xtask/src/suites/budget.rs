@@ -4,7 +4,7 @@
 use super::Suite;
 use crate::cargo::BuildProfile;
 use crate::install::Requirement;
-use crate::step::{SuiteForm, CpuLoad, Step};
+use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "budget",

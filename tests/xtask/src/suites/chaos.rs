@@ -6,7 +6,7 @@
 use super::Suite;
 use crate::cargo::BuildTarget;
 use crate::context::RunAs;
-use crate::step::{SuiteForm, CpuLoad, Step};
+use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "chaos",
@@ -31,7 +31,11 @@ fn short_runs() -> Vec<Step> {
     vec![
         // These two wait until a probe completes a round trip within seconds, which an overloaded machine prevents.
         step("run", CpuLoad::Full, "run --minutes=0.3 --slack=10 --disk=128"),
-        step("durable", CpuLoad::Full, "run --profile=durable --minutes=0.3 --all-at-once=1 --subscribers=50 --rate=100"),
+        step(
+            "durable",
+            CpuLoad::Full,
+            "run --profile=durable --minutes=0.3 --all-at-once=1 --subscribers=50 --rate=100",
+        ),
         step("rolling", CpuLoad::Heavy, "rolling --connections=200 --most=120"),
         step("mass", CpuLoad::Light, "mass --connections=500 --most-ms=60000"),
         step("sinks", CpuLoad::Light, "sinks --transitions=2000 --kills=1"),

@@ -5,10 +5,10 @@ mod kafka;
 pub use self::kafka::KafkaBroker;
 use super::Suite;
 use crate::cargo::BuildTarget;
-use crate::context::{StepContext, RunAs};
+use crate::context::{RunAs, StepContext};
 use crate::error::Result;
 use crate::install::Requirement;
-use crate::step::{SuiteForm, CpuLoad, Step};
+use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "forwarding",

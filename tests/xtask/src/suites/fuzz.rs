@@ -1,7 +1,7 @@
 //! Mutated MQTT packets.
 
 use super::Suite;
-use crate::step::{SuiteForm, CpuLoad, Step};
+use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "fuzz",
@@ -12,5 +12,7 @@ pub const SUITE: Suite = Suite {
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let seconds = form.pick("--seconds=10", "--seconds=600");
-    ["codec", "live"].map(|target| Step::tool(target, CpuLoad::Heavy, "fuzz", form.profile(), &[target, seconds])).into()
+    ["codec", "live"]
+        .map(|target| Step::tool(target, CpuLoad::Heavy, "fuzz", form.profile(), &[target, seconds]))
+        .into()
 }

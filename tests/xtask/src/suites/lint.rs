@@ -8,7 +8,7 @@ use crate::cargo::BuildTarget;
 use crate::context::StepContext;
 use crate::error::{Result, WithPath};
 use crate::install;
-use crate::step::{SuiteForm, CpuLoad, Step};
+use crate::step::{CpuLoad, Step, SuiteForm};
 use crate::workspace::remove_dir;
 
 pub const SUITE: Suite = Suite {

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use super::Suite;
 use crate::cargo::BuildTarget;
-use crate::context::{StepContext, RunAs};
+use crate::context::{RunAs, StepContext};
 use crate::error::Result;
 use crate::install::Requirement;
-use crate::step::{SuiteForm, CpuLoad, Step};
+use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "packaging",

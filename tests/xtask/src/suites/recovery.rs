@@ -2,10 +2,10 @@
 
 use super::{Suite, helm, packaging};
 use crate::cargo::BuildTarget;
-use crate::context::{StepContext, RunAs};
+use crate::context::{RunAs, StepContext};
 use crate::error::Result;
 use crate::install::Requirement;
-use crate::step::{SuiteForm, CpuLoad, Step};
+use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "recovery",

@@ -2,7 +2,7 @@
 
 use super::Suite;
 use crate::cargo::BuildTarget;
-use crate::step::{SuiteForm, CpuLoad, Step};
+use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite =
     Suite { name: "test", about: "Plain `cargo test`", about_long: "five times, to find flaky tests", steps };

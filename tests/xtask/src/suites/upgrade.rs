@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use super::Suite;
 use crate::cargo::{BuildProfile, BuildTarget};
-use crate::context::{StepContext, RunAs};
+use crate::context::{RunAs, StepContext};
 use crate::error::{Result, WithPath};
-use crate::step::{SuiteForm, CpuLoad, Step};
+use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "upgrade",

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::context::StepContext;
 use crate::error::{Error, Result, WithPath};
 use crate::install::Requirement;
-use crate::process::{KillOnDrop, JobLog};
+use crate::process::{JobLog, KillOnDrop};
 
 const ADDRESS_VARIABLE: &str = "KAFKA";
 /// A fixed port is safe here, because long forms run one step at a time.
@@ -19,6 +19,7 @@ const LIBRDKAFKA_PREFIX: &str = "tests/clients/.librdkafka";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The Kafka broker of a step. If it is Tansu, dropping this kills it.
 pub struct KafkaBroker {
     environment: Vec<(&'static str, OsString)>,
     _tansu: Option<KillOnDrop>,
