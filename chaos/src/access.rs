@@ -9,6 +9,7 @@ mod registry;
 use clap::Args;
 
 use crate::access::clients::{AccessLoad, METRIC_NAMES, RoundMetrics};
+use crate::check::fail_on_violations;
 use crate::cluster::ChaosCluster;
 use crate::options::ClusterArgs;
 
@@ -31,15 +32,15 @@ pub struct AccessArgs {
     #[command(flatten)]
     load: AccessLoad,
     /// Maximum cost with users and policies, as a multiple of the cost without them.
-    #[arg(long, default_value_t = 1.1)]
-    most: f64,
+    #[arg(long = "most", value_name = "MOST", default_value_t = 1.1)]
+    max_ratio: f64,
 }
 
 /// Runs the `access` command.
 ///
 /// # Errors
 /// Fails if access control costs more than allowed.
-pub async fn run(arguments: &AccessArgs) -> Result<(), String> {
+pub async fn run(arguments: &AccessArgs) -> anyhow::Result<()> {
     let settings = arguments.options.settings(&NODE_SETTINGS);
     let setup = arguments.options.setup(&settings);
     let baseline = ChaosCluster::start(&setup).await?;
@@ -48,7 +49,7 @@ pub async fn run(arguments: &AccessArgs) -> Result<(), String> {
     populated.finish(baseline.finish(result))
 }
 
-async fn compare(baseline: &ChaosCluster, populated: &ChaosCluster, arguments: &AccessArgs) -> Result<(), String> {
+async fn compare(baseline: &ChaosCluster, populated: &ChaosCluster, arguments: &AccessArgs) -> anyhow::Result<()> {
     registry::populate(populated, arguments.users, arguments.policies).await?;
     let mut rounds = Vec::new();
     for round in 0..=arguments.rounds {
@@ -67,11 +68,11 @@ async fn compare(baseline: &ChaosCluster, populated: &ChaosCluster, arguments: &
         }
     }
     println!("{} users, {} policies, {} rounds", arguments.users, arguments.policies, arguments.rounds);
-    check_overhead(&rounds, arguments.most)
+    check_overhead(&rounds, arguments.max_ratio)
 }
 
 /// Prints the median of each metric over the rounds, and fails if a median ratio exceeds `max_ratio`.
-fn check_overhead(rounds: &[[RoundMetrics; 2]], max_ratio: f64) -> Result<(), String> {
+fn check_overhead(rounds: &[[RoundMetrics; 2]], max_ratio: f64) -> anyhow::Result<()> {
     println!("{:<40} {:>10} {:>10} {:>7}", "", "without", "with", "ratio");
     let mut violations = Vec::new();
     for (index, name) in METRIC_NAMES.iter().enumerate() {
@@ -79,10 +80,10 @@ fn check_overhead(rounds: &[[RoundMetrics; 2]], max_ratio: f64) -> Result<(), St
         let ratio = median(rounds.iter().map(|[without, with]| with[index] / without[index]));
         println!("{name:<40} {without:>10.2} {with:>10.2} {ratio:>7.3}");
         if ratio > max_ratio {
-            violations.push(format!("{name}: {ratio:.3} times as much, {max_ratio} are allowed"));
+            violations.push(format!("{name}: {ratio:.3} times the baseline, at most {max_ratio} is allowed"));
         }
     }
-    if violations.is_empty() { Ok(()) } else { Err(violations.join("\n")) }
+    fail_on_violations(&violations)
 }
 
 fn median(values: impl Iterator<Item = f64>) -> f64 {

@@ -41,3 +41,9 @@ pub fn check_all(history: &RunHistory) -> Vec<Verdict> {
         p14_fault_containment::check(history),
     ]
 }
+
+/// Fails with one line per violation, unless there are none.
+pub(crate) fn fail_on_violations(violations: &[String]) -> anyhow::Result<()> {
+    anyhow::ensure!(violations.is_empty(), "{}", violations.join("\n"));
+    Ok(())
+}

@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use rumqttc::v5::mqttbytes::QoS;
-use rumqttc::v5::mqttbytes::v5::{Packet, PubAck, PubAckReason, SubAck, SubscribeReasonCode, UnsubAck, UnsubAckReason};
+use rumqttc::v5::mqttbytes::v5::{
+    DisconnectReasonCode, Packet, PubAck, PubAckReason, SubAck, SubscribeReasonCode, UnsubAck, UnsubAckReason,
+};
 use rumqttc::v5::{AsyncClient, Event, EventLoop, MqttOptions};
 use tokio::time::timeout;
 
@@ -11,16 +13,24 @@ use tokio::time::timeout;
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why an operation of a [`RumqttClient`] failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error)]
 pub enum RumqttError {
-    /// The connection was closed or refused, or the broker rejected the request.
-    Connection(String),
+    #[error(transparent)]
+    Connection(Box<rumqttc::v5::ConnectionError>),
+    #[error(transparent)]
+    Request(Box<rumqttc::v5::ClientError>),
+    #[error("the broker sent a DISCONNECT with reason {0:?}")]
+    Disconnected(DisconnectReasonCode),
+    /// The acknowledgement of this type of request had a failure code.
+    #[error("the broker rejected the {0}")]
+    Rejected(&'static str),
     /// The connection is open, but the expected packet did not arrive in time.
+    #[error("timed out waiting for the broker")]
     Timeout,
 }
 
-fn ensure_granted(granted: bool, rejection: &str) -> Result<(), RumqttError> {
-    if granted { Ok(()) } else { Err(RumqttError::Connection(rejection.into())) }
+fn ensure_granted(granted: bool, request: &'static str) -> Result<(), RumqttError> {
+    if granted { Ok(()) } else { Err(RumqttError::Rejected(request)) }
 }
 
 /// An MQTT 5.0 connection whose methods wait for the broker's acknowledgement.
@@ -49,38 +59,38 @@ impl RumqttClient {
     /// Subscribes at QoS 1 and waits for the SUBACK.
     pub async fn subscribe(&mut self, filter: &str) -> Result<(), RumqttError> {
         let queued = self.requests.subscribe(filter, QoS::AtLeastOnce).await;
-        queued.map_err(|error| RumqttError::Connection(error.to_string()))?;
+        queued.map_err(|error| RumqttError::Request(Box::new(error)))?;
         let granted =
             |ack: &SubAck| ack.return_codes.iter().all(|code| matches!(code, SubscribeReasonCode::Success(_)));
         let response = self.wait_for(RESPONSE_TIMEOUT, |packet| match packet {
             Packet::SubAck(ack) => Some(granted(ack)),
             _ => None,
         });
-        ensure_granted(response.await?, "the subscription was refused")
+        ensure_granted(response.await?, "SUBSCRIBE")
     }
 
     /// Unsubscribes and waits for the UNSUBACK.
     pub async fn unsubscribe(&mut self, filter: &str) -> Result<(), RumqttError> {
         let queued = self.requests.unsubscribe(filter).await;
-        queued.map_err(|error| RumqttError::Connection(error.to_string()))?;
+        queued.map_err(|error| RumqttError::Request(Box::new(error)))?;
         let succeeded = |ack: &UnsubAck| ack.reasons.iter().all(|reason| *reason == UnsubAckReason::Success);
         let response = self.wait_for(RESPONSE_TIMEOUT, |packet| match packet {
             Packet::UnsubAck(ack) => Some(succeeded(ack)),
             _ => None,
         });
-        ensure_granted(response.await?, "the unsubscription was refused")
+        ensure_granted(response.await?, "UNSUBSCRIBE")
     }
 
     /// Publishes at QoS 1 and waits for the PUBACK.
     pub async fn publish(&mut self, topic: &str, payload: &str) -> Result<(), RumqttError> {
         let queued = self.requests.publish(topic, QoS::AtLeastOnce, false, payload.as_bytes().to_vec()).await;
-        queued.map_err(|error| RumqttError::Connection(error.to_string()))?;
+        queued.map_err(|error| RumqttError::Request(Box::new(error)))?;
         let accepted = |ack: &PubAck| matches!(ack.reason, PubAckReason::Success | PubAckReason::NoMatchingSubscribers);
         let response = self.wait_for(RESPONSE_TIMEOUT, |packet| match packet {
             Packet::PubAck(ack) => Some(accepted(ack)),
             _ => None,
         });
-        ensure_granted(response.await?, "the publish was refused")
+        ensure_granted(response.await?, "PUBLISH")
     }
 
     /// Waits for the message with this payload.
@@ -109,9 +119,9 @@ impl RumqttClient {
         loop {
             match timeout(max_wait.saturating_sub(started.elapsed()), self.connection.poll()).await {
                 Err(_) => return Err(RumqttError::Timeout),
-                Ok(Err(error)) => return Err(RumqttError::Connection(error.to_string())),
+                Ok(Err(error)) => return Err(RumqttError::Connection(Box::new(error))),
                 Ok(Ok(Event::Incoming(Packet::Disconnect(disconnect)))) => {
-                    return Err(RumqttError::Connection(format!("{:?}", disconnect.reason_code)));
+                    return Err(RumqttError::Disconnected(disconnect.reason_code));
                 }
                 Ok(Ok(Event::Incoming(packet))) => {
                     if let Some(found) = select(&packet) {

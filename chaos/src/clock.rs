@@ -20,7 +20,7 @@ impl SkewedClock {
     /// Creates a clock with an offset of zero. The offset is stored in a file next to `dir`.
     pub fn for_data_dir(dir: &Path) -> Self {
         let clock = Self { offset_file: PathBuf::from(format!("{}.clock", dir.display())) };
-        fs::write(&clock.offset_file, 0i64.to_ne_bytes()).expect("a file for the clock's offset");
+        fs::write(&clock.offset_file, 0i64.to_ne_bytes()).expect("failed to create the clock offset file");
         clock
     }
 
@@ -35,8 +35,9 @@ impl SkewedClock {
     /// Sets the offset in seconds. It also applies to processes that are already running.
     pub fn set_offset(&self, seconds: i64) {
         // Write in place, because the preloaded library has the file mapped.
-        let file = fs::File::options().write(true).open(&self.offset_file).expect("the file is there");
-        file.write_all_at(&seconds.to_ne_bytes(), 0).expect("the offset can be written");
+        let file =
+            fs::File::options().write(true).open(&self.offset_file).expect("failed to open the clock offset file");
+        file.write_all_at(&seconds.to_ne_bytes(), 0).expect("failed to write the clock offset");
     }
 }
 
@@ -53,13 +54,13 @@ mod tests {
     use super::*;
 
     fn reported_time(clock: &SkewedClock) -> i64 {
-        let output = Command::new("date").arg("+%s").envs(clock.env()).output().expect("date runs");
-        String::from_utf8_lossy(&output.stdout).trim().parse().expect("seconds")
+        let output = Command::new("date").arg("+%s").envs(clock.env()).output().expect("failed to run date");
+        String::from_utf8_lossy(&output.stdout).trim().parse().expect("date printed no number")
     }
 
     #[test]
     fn process_sees_the_configured_offset() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         let clock = SkewedClock::for_data_dir(&dir.path().join("node"));
         let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs() as i64;
         for offset in [0, -3600] {

@@ -4,11 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, ensure};
 use rollcall_harness::node::{NodePorts, NodeProcess, NodeSpec, Signal};
 use rollcall_harness::ports::PortBlock;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::check::fail_on_violations;
 use crate::clock::SkewedClock;
 use crate::disk::{DiscardedChanges, FaultyDisk, PowerCut, SmallDisk};
 use crate::net::FaultyNetwork;
@@ -92,16 +94,20 @@ pub struct ChaosCluster {
 
 impl ChaosCluster {
     /// Starts the nodes, and waits until all are ready.
-    pub async fn start(setup: &ClusterSetup<'_>) -> Result<Self, String> {
+    pub async fn start(setup: &ClusterSetup<'_>) -> anyhow::Result<Self> {
         let size = setup.size;
-        let dir = tempfile::Builder::new().prefix("rollcall-chaos-").tempdir().map_err(|error| error.to_string())?;
+        let dir =
+            tempfile::Builder::new().prefix("rollcall-chaos-").tempdir().context("failed to create a temp dir")?;
         let node_slots = setup.node_slots() as u16;
         let mut ports = PortBlock::reserve();
         let node_ports = NodePorts::allocate(&mut ports, node_slots);
         let rpc_ports: Vec<u16> = node_ports.iter().map(|ports| ports.rpc).collect();
         let (net, advertised_ports) = if setup.net {
             let relay_ports: Vec<u16> = (0..node_slots).map(|_| ports.take(1)).collect();
-            (Some(FaultyNetwork::start(&relay_ports, &rpc_ports).await?), relay_ports)
+            (
+                Some(FaultyNetwork::start(&relay_ports, &rpc_ports).await.context("failed to start the relays")?),
+                relay_ports,
+            )
         } else {
             (None, rpc_ports)
         };
@@ -120,8 +126,7 @@ impl ChaosCluster {
             }
             nodes.push(ChaosNode::new(spec, setup));
         }
-        let http = reqwest::Client::builder().timeout(Duration::from_secs(10)).build();
-        let http = http.map_err(|error| error.to_string())?;
+        let http = reqwest::Client::builder().timeout(Duration::from_secs(10)).build()?;
         let mut cluster = Self {
             nodes,
             size,
@@ -145,8 +150,8 @@ impl ChaosCluster {
     /// Stops all nodes and returns `result`, plus an error for each node that has panicked.
     ///
     /// After a failure, it prints the end of each log and keeps the nodes' directories.
-    pub fn finish(mut self, result: Result<(), String>) -> Result<(), String> {
-        let mut errors: Vec<String> = result.err().into_iter().collect();
+    pub fn finish(mut self, result: anyhow::Result<()>) -> anyhow::Result<()> {
+        let mut errors: Vec<String> = result.err().into_iter().map(|error| format!("{error:#}")).collect();
         for node in &mut self.nodes {
             errors.extend(node.process.stop().err().map(|error| error.to_string()));
         }
@@ -157,7 +162,7 @@ impl ChaosCluster {
             node.process.print_log_tail();
         }
         self.keep_dirs();
-        Err(errors.join("\n"))
+        fail_on_violations(&errors)
     }
 
     /// Returns the number of permanent nodes.
@@ -207,17 +212,17 @@ impl ChaosCluster {
     /// Keeps the nodes' directories and logs after this program exits.
     fn keep_dirs(&mut self) {
         if let Some(dir) = self.dir.take() {
-            println!("chaos: the nodes' folders stay in {}", dir.keep().display());
+            println!("chaos: the nodes' directories are kept in {}", dir.keep().display());
             if !self.disks.is_empty() {
-                println!("chaos: their disks take memory until they are unmounted");
+                println!("chaos: their disks use memory until they are unmounted");
             }
             self.disks.drain(..).for_each(SmallDisk::keep);
         }
     }
 
     /// Starts or restarts a node without waiting for it.
-    pub fn spawn(&mut self, index: usize) -> Result<(), String> {
-        let pid = self.nodes[index].process.spawn().map_err(|error| error.to_string())?;
+    pub fn spawn(&mut self, index: usize) -> anyhow::Result<()> {
+        let pid = self.nodes[index].process.spawn()?;
         if let Some(net) = &self.net {
             net.register_process(index, pid);
         }
@@ -225,8 +230,8 @@ impl ChaosCluster {
     }
 
     /// Kills a node with SIGKILL. With simulated power cuts, its unsynced changes are then discarded.
-    pub fn kill(&mut self, index: usize) -> Result<(), String> {
-        self.nodes[index].process.kill().map_err(|error| error.to_string())?;
+    pub fn kill(&mut self, index: usize) -> anyhow::Result<()> {
+        self.nodes[index].process.kill()?;
         if let Some(power) = &self.nodes[index].power {
             self.discarded_changes.add(power.cut());
         }
@@ -242,7 +247,7 @@ impl ChaosCluster {
     ///
     /// # Errors
     /// Fails if the node does not exit in time, or exits with an error.
-    pub async fn drain(&mut self, index: usize) -> Result<(), String> {
+    pub async fn drain(&mut self, index: usize) -> anyhow::Result<()> {
         self.signal(index, Signal::TERM)?;
         self.wait_for_clean_exit(index, DRAIN_TIMEOUT).await
     }
@@ -251,83 +256,84 @@ impl ChaosCluster {
     ///
     /// # Errors
     /// Fails if the node does not exit in time, or exits with an error.
-    pub async fn wait_for_clean_exit(&mut self, index: usize, timeout: Duration) -> Result<(), String> {
-        let status = self.nodes[index].process.wait_for_exit(timeout).await.map_err(|error| error.to_string())?;
-        if status.success() { Ok(()) } else { Err(format!("node-{index} exited with {status}")) }
+    pub async fn wait_for_clean_exit(&mut self, index: usize, timeout: Duration) -> anyhow::Result<()> {
+        let status = self.nodes[index].process.wait_for_exit(timeout).await?;
+        ensure!(status.success(), "node-{index} exited with {status}");
+        Ok(())
     }
 
     /// Sends SIGSTOP to a node.
-    pub fn pause(&self, index: usize) -> Result<(), String> {
+    pub fn pause(&self, index: usize) -> anyhow::Result<()> {
         self.signal(index, Signal::STOP)
     }
 
     /// Sends SIGCONT to a node.
-    pub fn resume(&self, index: usize) -> Result<(), String> {
+    pub fn resume(&self, index: usize) -> anyhow::Result<()> {
         self.signal(index, Signal::CONT)
     }
 
-    fn signal(&self, index: usize, signal: Signal) -> Result<(), String> {
-        self.nodes[index].process.signal(signal).map_err(|error| error.to_string())
+    fn signal(&self, index: usize, signal: Signal) -> anyhow::Result<()> {
+        Ok(self.nodes[index].process.signal(signal)?)
     }
 
-    pub async fn wait_until_all_ready(&mut self) -> Result<(), String> {
+    pub async fn wait_until_all_ready(&mut self) -> anyhow::Result<()> {
         for index in 0..self.size() {
             self.wait_until_ready(index).await?;
         }
         Ok(())
     }
 
-    pub async fn wait_until_ready(&mut self, index: usize) -> Result<(), String> {
-        self.nodes[index].process.wait_until_ready().await.map_err(|error| error.to_string())
+    pub async fn wait_until_ready(&mut self, index: usize) -> anyhow::Result<()> {
+        Ok(self.nodes[index].process.wait_until_ready().await?)
     }
 
     /// Deletes the contents of a stopped node's data directory.
-    pub fn wipe(&self, index: usize) -> Result<(), String> {
+    pub fn wipe(&self, index: usize) -> anyhow::Result<()> {
+        let data_dir = self.data_dir(index);
         // Keep the directory itself, which may be a mount point.
-        let entries = match std::fs::read_dir(&self.nodes[index].process.spec.data_dir) {
+        let entries = match std::fs::read_dir(data_dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-            entries => entries.map_err(|error| error.to_string())?,
+            entries => entries.with_context(|| format!("failed to list {}", data_dir.display()))?,
         };
         for entry in entries {
-            let path = entry.map_err(|error| error.to_string())?.path();
-            let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
-            removed.map_err(|error| error.to_string())?;
+            let path = entry?.path();
+            let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
+            removed.with_context(|| format!("failed to remove {}", path.display()))?;
         }
         Ok(())
     }
 
     /// Fails if a node has exited unexpectedly.
-    pub fn ensure_running(&mut self, index: usize) -> Result<(), String> {
-        self.nodes[index].process.ensure_running().map_err(|error| error.to_string())
+    pub fn ensure_running(&mut self, index: usize) -> anyhow::Result<()> {
+        Ok(self.nodes[index].process.ensure_running()?)
     }
 
     /// Sends a GET for `/api/v1/{path}` to a node, and returns the JSON response.
-    pub async fn get(&self, index: usize, path: &str) -> Result<Value, String> {
+    pub async fn get(&self, index: usize, path: &str) -> anyhow::Result<Value> {
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.http_port(index));
-        let response = self.http.get(url).send().await.and_then(reqwest::Response::error_for_status);
-        response.map_err(|error| error.to_string())?.json().await.map_err(|error| error.to_string())
+        let response = self.http.get(url).send().await?.error_for_status()?;
+        Ok(response.json().await?)
     }
 
     /// Returns the index of the roster's leader, according to the first node.
-    pub async fn leader(&self) -> Result<Option<usize>, String> {
+    pub async fn leader(&self) -> anyhow::Result<Option<usize>> {
         let view = self.get(0, "cluster").await?;
-        let groups = view["groups"].as_array().ok_or_else(|| format!("no groups in {view}"))?;
+        let groups = view["groups"].as_array().with_context(|| format!("no groups in {view}"))?;
         let roster = groups.iter().find(|group| group["group"] == "roster");
         let name = roster.and_then(|group| group["leader"].as_str()).and_then(|name| name.strip_prefix("node-"));
         Ok(name.and_then(|number| number.parse().ok()))
     }
 
     /// Returns an unlabelled counter from a node's `/metrics`, or 0 if the counter is not exported yet.
-    pub async fn counter(&self, index: usize, name: &str) -> Result<u64, String> {
+    pub async fn counter(&self, index: usize, name: &str) -> anyhow::Result<u64> {
         let url = format!("http://127.0.0.1:{}/metrics", self.http_port(index));
-        let response = self.http.get(url).send().await.and_then(reqwest::Response::error_for_status);
-        let text = response.map_err(|error| error.to_string())?.text().await.map_err(|error| error.to_string())?;
+        let text = self.http.get(url).send().await?.error_for_status()?.text().await?;
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        value.map_or(Ok(0), |value| value.parse().map_err(|error| format!("{name}: {value:?}: {error}")))
+        value.map_or(Ok(0), |value| value.parse().with_context(|| format!("invalid value {value:?} of {name}")))
     }
 
     /// Returns the total CPU time of all running node processes.
-    pub fn cpu_time(&self) -> Result<Duration, String> {
+    pub fn cpu_time(&self) -> anyhow::Result<Duration> {
         self.nodes.iter().filter_map(|node| node.process.pid()).map(process_stats::cpu_time).sum()
     }
 
@@ -335,7 +341,7 @@ impl ChaosCluster {
     ///
     /// # Errors
     /// Fails if a node has exited.
-    pub fn resident_memory_mib(&self) -> Result<Vec<u64>, String> {
+    pub fn resident_memory_mib(&self) -> anyhow::Result<Vec<u64>> {
         self.nodes.iter().filter_map(|node| node.process.pid()).map(process_stats::resident_memory_mib).collect()
     }
 
@@ -343,24 +349,30 @@ impl ChaosCluster {
     ///
     /// # Errors
     /// Fails unless the response has a success status.
-    pub async fn post(&self, index: usize, path: &str) -> Result<(), String> {
+    pub async fn post(&self, index: usize, path: &str) -> anyhow::Result<()> {
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.http_port(index));
-        let response = self.http.post(url).send().await.and_then(reqwest::Response::error_for_status);
-        response.map(drop).map_err(|error| error.to_string())
+        self.http.post(url).send().await?.error_for_status()?;
+        Ok(())
     }
 
     /// Sends a PUT with a JSON body for `/api/v1/{path}` to a node.
-    pub async fn put(&self, index: usize, path: &str, body: &Value) -> Result<(), String> {
+    pub async fn put(&self, index: usize, path: &str, body: &Value) -> anyhow::Result<()> {
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.http_port(index));
-        let response = self.http.put(url).json(body).send().await.and_then(reqwest::Response::error_for_status);
-        response.map(drop).map_err(|error| error.to_string())
+        self.http.put(url).json(body).send().await?.error_for_status()?;
+        Ok(())
     }
 
     /// Sends a DELETE for `/api/v1/{path}` to a node.
-    pub async fn delete(&self, index: usize, path: &str) -> Result<(), String> {
+    pub async fn delete(&self, index: usize, path: &str) -> anyhow::Result<()> {
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.http_port(index));
-        let response = self.http.delete(url).send().await.map_err(|error| error.to_string())?;
-        if response.status().is_success() { Ok(()) } else { Err(response.text().await.unwrap_or_default()) }
+        let response = self.http.delete(url).send().await?;
+        let status = response.status();
+        ensure!(
+            status.is_success(),
+            "DELETE {path} failed with {status}: {}",
+            response.text().await.unwrap_or_default()
+        );
+        Ok(())
     }
 
     fn http_port(&self, index: usize) -> u16 {

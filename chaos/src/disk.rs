@@ -22,23 +22,24 @@ pub use small::SmallDisk;
 
 /// Compiles C `source` into `{name}.so` next to the running program, and returns its path.
 pub(crate) fn compile_shared_library(name: &str, source: &str) -> PathBuf {
-    let program = std::env::current_exe().expect("a running program has a path");
-    let dir = program.parent().expect("a program lies in a folder");
+    let program = std::env::current_exe().expect("failed to locate the running program");
+    let dir = program.parent().expect("the running program has no parent directory");
     let temp_path = |extension: &str| dir.join(format!("{name}-{}.{extension}", std::process::id()));
     let source_path = temp_path("c");
     let compiled = temp_path("so");
     let library = dir.join(format!("{name}.so"));
-    fs::write(&source_path, source).expect("the code can be written");
+    fs::write(&source_path, source).expect("failed to write the C source");
     let mut compiler = Command::new("cc");
     compiler.args(["-std=gnu11", "-Wall", "-Wextra", "-Werror", "-O1", "-shared", "-fPIC", "-o"]);
-    let status = compiler.arg(&compiled).arg(&source_path).status().expect("a C compiler, cc, is installed");
+    let status =
+        compiler.arg(&compiled).arg(&source_path).status().expect("failed to run cc; is a C compiler installed?");
     assert!(status.success(), "{name}.c does not compile");
-    fs::remove_file(source_path).expect("the code is ours");
+    fs::remove_file(source_path).expect("failed to remove the C source");
     // Replace the library atomically, because another process may have loaded the old one.
-    fs::rename(compiled, &library).expect("the compiled library can be put in place");
+    fs::rename(compiled, &library).expect("failed to install the compiled library");
     library
 }
 
 pub(crate) fn path_to_string(path: &Path) -> String {
-    path.to_str().expect("the paths of tests are UTF-8").to_owned()
+    path.to_str().expect("the path is not UTF-8").to_owned()
 }

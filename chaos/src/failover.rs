@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use crate::net::LinkCondition;
+use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 
 use crate::client::RumqttClient;
@@ -30,15 +31,15 @@ pub struct FailoverArgs {
     #[arg(long, default_value_t = 5)]
     partitions: u16,
     /// Seconds within which 99 % of the clients must have reconnected.
-    #[arg(long, default_value_t = 2.0)]
-    most: f64,
+    #[arg(long = "most", value_name = "MOST", default_value_t = 2.0)]
+    max_reconnect_secs: f64,
 }
 
 /// Runs the `failover` command.
 ///
 /// # Errors
 /// Fails if the cluster recovers too slowly or not at all.
-pub async fn run(arguments: &FailoverArgs) -> Result<(), String> {
+pub async fn run(arguments: &FailoverArgs) -> anyhow::Result<()> {
     let setup = ClusterSetup {
         rollcall: &arguments.rollcall,
         size: 3,
@@ -56,7 +57,7 @@ pub async fn run(arguments: &FailoverArgs) -> Result<(), String> {
     cluster.finish(result)
 }
 
-async fn measure(cluster: &mut ChaosCluster, arguments: &FailoverArgs) -> Result<(), String> {
+async fn measure(cluster: &mut ChaosCluster, arguments: &FailoverArgs) -> anyhow::Result<()> {
     let mut reconnect_times = Vec::new();
     for round in 0..arguments.times {
         reconnect_times.push(kill_leader(cluster, round).await?);
@@ -72,11 +73,11 @@ async fn measure(cluster: &mut ChaosCluster, arguments: &FailoverArgs) -> Result
             recovery_times[usize::from(round)]
         );
     }
-    print_percentiles("the leader is killed, a client of it is taken in elsewhere", &reconnect_times);
-    print_percentiles("a partition heals, the node that was cut off serves again", &recovery_times);
+    print_percentiles("reconnect to another node after the leader is killed", &reconnect_times);
+    print_percentiles("readiness after a partition heals", &recovery_times);
     match percentile(&reconnect_times, 0.99) {
-        Some(p99) if p99.as_secs_f64() > arguments.most => {
-            Err(format!("99 % of the clients must be taken in within {} s", arguments.most))
+        Some(p99) if p99.as_secs_f64() > arguments.max_reconnect_secs => {
+            Err(anyhow!("99 % of the clients must reconnect within {} s", arguments.max_reconnect_secs))
         }
         Some(_) | None => Ok(()),
     }
@@ -87,16 +88,16 @@ fn print_percentiles(label: &str, values: &[Duration]) {
     println!("{label}, {} times: p50 {p50}, p99 {p99}, longest {max}", values.len());
 }
 
-async fn require_leader(cluster: &ChaosCluster) -> Result<usize, String> {
-    cluster.leader().await?.ok_or_else(|| "the cluster has no leader".to_owned())
+async fn require_leader(cluster: &ChaosCluster) -> anyhow::Result<usize> {
+    cluster.leader().await?.context("the cluster has no leader")
 }
 
 /// Kills the leader, and returns how long one of its clients needs to connect to another node.
-async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> Result<Duration, String> {
+async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> anyhow::Result<Duration> {
     let victim = require_leader(cluster).await?;
     let ports = cluster.mqtt_ports();
     let client_id = format!("device-{round}");
-    let client = RumqttClient::connect(&client_id, ports[victim]).await.map_err(|error| format!("{error:?}"))?;
+    let client = RumqttClient::connect(&client_id, ports[victim]).await.context("failed to connect to the leader")?;
     let others: Vec<u16> = (0..cluster.size()).filter(|node| *node != victim).map(|node| ports[node]).collect();
     cluster.kill(victim)?;
     let killed_at = Instant::now();
@@ -106,7 +107,7 @@ async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> Result<Duration,
         match RumqttClient::connect(&client_id, others[attempt % others.len()]).await {
             Ok(client) => break client,
             Err(error) if killed_at.elapsed() > FAILOVER_TIMEOUT => {
-                return Err(format!("nobody takes the client in: {error:?}"));
+                bail!("no node accepts the client: {error}");
             }
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
@@ -120,9 +121,9 @@ async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> Result<Duration,
 }
 
 /// Partitions the leader, and returns how long all nodes need to be ready after the partition heals.
-async fn partition_leader(cluster: &mut ChaosCluster) -> Result<Duration, String> {
+async fn partition_leader(cluster: &mut ChaosCluster) -> anyhow::Result<Duration> {
     let victim = require_leader(cluster).await?;
-    let net = cluster.net().ok_or("this cluster's network cannot be cut")?;
+    let net = cluster.net().context("the network does not support fault injection")?;
     net.set_all_links_of(victim, LinkCondition::CUT);
     tokio::time::sleep(PARTITION_DURATION).await;
     net.heal();

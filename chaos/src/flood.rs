@@ -6,8 +6,10 @@ mod valid_logins;
 
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use clap::Args;
 
+use crate::check::fail_on_violations;
 use crate::cluster::ChaosCluster;
 use crate::flood::invalid_logins::{FLOOD_SOURCE_ADDRESS, FloodCounts};
 use crate::flood::valid_logins::{LoginResults, ValidUsers};
@@ -40,30 +42,26 @@ pub struct FloodArgs {
     #[arg(long)]
     light: bool,
     /// Milliseconds that the flood may add to the 99th percentile of valid logins.
-    #[arg(long, default_value_t = 100)]
-    most_ms: u64,
+    #[arg(long = "most-ms", value_name = "MOST_MS", default_value_t = 100)]
+    max_slowdown_ms: u64,
 }
 
 /// Runs the `flood` command.
 ///
 /// # Errors
 /// Fails if valid logins are slowed down, an invalid one is accepted, or too many refusals are logged.
-pub async fn run(arguments: &FloodArgs) -> Result<(), String> {
+pub async fn run(arguments: &FloodArgs) -> anyhow::Result<()> {
     let settings = arguments.options.settings(&[]);
     let cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
-    let result = match measure(&cluster, arguments).await {
-        Ok(violations) if violations.is_empty() => Ok(()),
-        Ok(violations) => Err(violations.join("\n")),
-        Err(error) => Err(error),
-    };
+    let result = measure(&cluster, arguments).await.and_then(|violations| fail_on_violations(&violations));
     cluster.finish(result)
 }
 
-async fn measure(cluster: &ChaosCluster, arguments: &FloodArgs) -> Result<Vec<String>, String> {
+async fn measure(cluster: &ChaosCluster, arguments: &FloodArgs) -> anyhow::Result<Vec<String>> {
     let duration = Duration::from_secs(arguments.seconds.into());
     let good = ValidUsers::create(cluster, duration, arguments.light).await?;
     let baseline = good.measure_logins(cluster, 0, duration).await?;
-    let after = cluster.get(0, "cluster").await?["seq"].as_u64().ok_or("the cluster has no position")?;
+    let after = cluster.get(0, "cluster").await?["seq"].as_u64().context("the cluster status has no seq")?;
     let dropped_before = count_dropped_events(cluster).await?;
     let cpu = cluster.cpu_time()?;
     let started = Instant::now();
@@ -78,10 +76,14 @@ async fn measure(cluster: &ChaosCluster, arguments: &FloodArgs) -> Result<Vec<St
     println!(
         "{refused} bad logins were refused, {rate:.0} a second; the nodes used {cpu:.1} s of CPU in {elapsed:.1?}"
     );
-    let mut violations =
-        check_login_latency(&baseline, &flooded, cluster.size() as u32, Duration::from_millis(arguments.most_ms));
+    let mut violations = check_login_latency(
+        &baseline,
+        &flooded,
+        cluster.size() as u32,
+        Duration::from_millis(arguments.max_slowdown_ms),
+    );
     if counts.accepted > 0 {
-        violations.push(format!("{} wrong passwords were taken for right", counts.accepted));
+        violations.push(format!("{} wrong passwords were accepted", counts.accepted));
     }
     violations.extend(check_refusal_accounting(cluster, after, dropped_before, &counts, elapsed).await?);
     Ok(violations)
@@ -111,7 +113,7 @@ fn check_login_latency(
         );
         let failed: Vec<_> = baseline.iter().chain(flooded).filter_map(|result| result.as_ref().err()).collect();
         if let Some(first) = failed.first() {
-            violations.push(format!("{} logins {name} failed, the first by {first:?}", failed.len()));
+            violations.push(format!("{} logins {name} failed, the first with {first:?}", failed.len()));
         }
         let queueing_delay = percentile(&before, 0.5).unwrap_or_default() * hashes_ahead;
         let [before, under] = [before, under].map(|latencies| percentile(&latencies, 0.99).unwrap_or(Duration::MAX));
@@ -130,7 +132,7 @@ async fn check_refusal_accounting(
     before: u64,
     counts: &FloodCounts,
     elapsed: Duration,
-) -> Result<Vec<String>, String> {
+) -> anyhow::Result<Vec<String>> {
     let min_refusals = counts.refused;
     let max_refusals = counts.refused + counts.unknown;
     let started = Instant::now();
@@ -152,13 +154,13 @@ async fn check_refusal_accounting(
     }
     if !(min_refusals..=max_refusals).contains(&(events + dropped)) {
         violations.push(format!(
-            "{events} events and {dropped} counted are not the {min_refusals} (to {max_refusals}) refusals"
+            "{events} logged and {dropped} dropped events do not add up to {min_refusals} to {max_refusals} refusals"
         ));
     }
     Ok(violations)
 }
 
-async fn count_dropped_events(cluster: &ChaosCluster) -> Result<u64, String> {
+async fn count_dropped_events(cluster: &ChaosCluster) -> anyhow::Result<u64> {
     let mut sum = 0;
     for node in 0..cluster.size() {
         sum += cluster.counter(node, DROPPED_EVENTS_METRIC).await?;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, bail};
 use serde_json::Value;
 
 use crate::cluster::ChaosCluster;
@@ -13,7 +14,7 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(40);
 const PAGE_SIZE: usize = 1000;
 
 /// Waits until the cluster lists no online session. Call it after all clients have left.
-pub async fn wait_until_nobody_online(cluster: &ChaosCluster) -> Result<(), String> {
+pub async fn wait_until_nobody_online(cluster: &ChaosCluster) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
         let online = cluster.get(0, "sessions?online=true&limit=1").await?;
@@ -21,9 +22,7 @@ pub async fn wait_until_nobody_online(cluster: &ChaosCluster) -> Result<(), Stri
             return Ok(());
         }
         if started.elapsed() > CONVERGENCE_TIMEOUT {
-            return Err(format!(
-                "{CONVERGENCE_TIMEOUT:?} after the last client left, the cluster still counts {online}"
-            ));
+            bail!("{CONVERGENCE_TIMEOUT:?} after the last client left, the cluster still counts {online}");
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -32,7 +31,7 @@ pub async fn wait_until_nobody_online(cluster: &ChaosCluster) -> Result<(), Stri
 /// Returns the first node's events, and the `seq` and digest of every node's events.
 ///
 /// It polls until all logs have the same length. After a timeout it returns them as they are, for P5 to report.
-pub async fn fetch_event_logs(cluster: &ChaosCluster) -> Result<(Vec<LoggedEvent>, Vec<Vec<(u64, u64)>>), String> {
+pub async fn fetch_event_logs(cluster: &ChaosCluster) -> anyhow::Result<(Vec<LoggedEvent>, Vec<Vec<(u64, u64)>>)> {
     let started = Instant::now();
     let mut events = Vec::new();
     let mut logs = vec![Vec::new(); cluster.size()];
@@ -55,17 +54,17 @@ pub async fn fetch_event_logs(cluster: &ChaosCluster) -> Result<(Vec<LoggedEvent
 }
 
 /// Returns the `seq` and digest of all events that one node currently has.
-pub async fn fetch_event_digests(cluster: &ChaosCluster, index: usize) -> Result<Vec<(u64, u64)>, String> {
+pub async fn fetch_event_digests(cluster: &ChaosCluster, index: usize) -> anyhow::Result<Vec<(u64, u64)>> {
     let events = fetch_events_after(cluster, index, 0).await?;
     events.iter().map(|event| Ok((u64_field(event, "seq")?, event_digest(event)))).collect()
 }
 
 /// Returns all events after `seq` that one node currently has.
-pub async fn fetch_events_after(cluster: &ChaosCluster, index: usize, mut seq: u64) -> Result<Vec<Value>, String> {
+pub async fn fetch_events_after(cluster: &ChaosCluster, index: usize, mut seq: u64) -> anyhow::Result<Vec<Value>> {
     let mut all = Vec::new();
     loop {
         let page = cluster.get(index, &format!("events?after={seq}&limit={PAGE_SIZE}")).await?;
-        let items = page["items"].as_array().ok_or_else(|| format!("no items in {page}"))?;
+        let items = page["items"].as_array().with_context(|| format!("no items in {page}"))?;
         let Some(last) = items.last() else { return Ok(all) };
         seq = u64_field(last, "seq")?;
         all.extend(items.iter().cloned());
@@ -74,7 +73,7 @@ pub async fn fetch_events_after(cluster: &ChaosCluster, index: usize, mut seq: u
 
 /// Waits until all replicas of each Raft group have the same applied index and state hash. Returns the number of
 /// groups.
-pub async fn wait_for_identical_replicas(cluster: &ChaosCluster) -> Result<usize, String> {
+pub async fn wait_for_identical_replicas(cluster: &ChaosCluster) -> anyhow::Result<usize> {
     let started = Instant::now();
     loop {
         let groups = fetch_replica_states(cluster).await?;
@@ -82,7 +81,7 @@ pub async fn wait_for_identical_replicas(cluster: &ChaosCluster) -> Result<usize
         for (group, copies) in &groups {
             let indexes: BTreeSet<u64> = copies.keys().map(|(index, _)| *index).collect();
             if indexes.len() < copies.len() {
-                return Err(format!("P4: the replicas of {group} differ at the same index: {copies:?}"));
+                bail!("P4: the replicas of {group} differ at the same index: {copies:?}");
             }
             if indexes.len() > 1 {
                 behind.push(format!("{group}: {copies:?}"));
@@ -92,7 +91,7 @@ pub async fn wait_for_identical_replicas(cluster: &ChaosCluster) -> Result<usize
             return Ok(groups.len());
         }
         if started.elapsed() > CONVERGENCE_TIMEOUT {
-            return Err(format!("replicas do not come to the same index: {}", behind.join("; ")));
+            bail!("replicas did not converge to the same index: {}", behind.join("; "));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -101,11 +100,11 @@ pub async fn wait_for_identical_replicas(cluster: &ChaosCluster) -> Result<usize
 /// For each Raft group, its distinct (applied index, state hash) pairs with the nodes that report them.
 type ReplicaStates = BTreeMap<String, BTreeMap<(u64, String), Vec<usize>>>;
 
-async fn fetch_replica_states(cluster: &ChaosCluster) -> Result<ReplicaStates, String> {
+async fn fetch_replica_states(cluster: &ChaosCluster) -> anyhow::Result<ReplicaStates> {
     let mut groups = ReplicaStates::new();
     for index in 0..cluster.size() {
         let view = cluster.get(index, "cluster?hash=true").await?;
-        let reported_groups = view["groups"].as_array().ok_or_else(|| format!("no groups in {view}"))?;
+        let reported_groups = view["groups"].as_array().with_context(|| format!("no groups in {view}"))?;
         for group in reported_groups.iter().filter(|group| group["held"] == Value::Bool(true)) {
             let state = (u64_field(group, "applied")?, string_field(group, "state_hash").to_owned());
             groups.entry(string_field(group, "group").to_owned()).or_default().entry(state).or_default().push(index);
@@ -118,6 +117,6 @@ fn string_field<'a>(event: &'a Value, field: &str) -> &'a str {
     event[field].as_str().unwrap_or_default()
 }
 
-fn u64_field(event: &Value, field: &str) -> Result<u64, String> {
-    event[field].as_u64().ok_or_else(|| format!("{field} is no number in {event}"))
+fn u64_field(event: &Value, field: &str) -> anyhow::Result<u64> {
+    event[field].as_u64().with_context(|| format!("{field} is not a number in {event}"))
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 pub use connection::{ConnectionRecord, ObservedEnd, RunTime};
-pub use event::{LoggedEvent, LoggedEventKind, event_digest};
+pub use event::{InvalidEvent, LoggedEvent, LoggedEventKind, event_digest};
 pub use revocation::{ClientCredentials, Revocation, RevocationLift, RevokedAccess};
 pub use value::{ExpiryProbe, GracefulDisconnect, RejectedLimitChange, RetainedValue, ValueArrival, ValueComparison};
 
@@ -278,8 +278,8 @@ impl RunRecorder {
     }
 
     /// Reads the history under its lock.
-    pub fn read<T>(&self, read: impl FnOnce(&RunHistory) -> T) -> T {
-        read(&self.history.lock())
+    pub fn read<T>(&self, reader: impl FnOnce(&RunHistory) -> T) -> T {
+        reader(&self.history.lock())
     }
 
     /// Records an operation that has just ended.
@@ -308,12 +308,12 @@ mod tests {
     #[test]
     fn deadline_is_extended_by_time_under_faults() {
         let secs = Duration::from_secs;
-        let span = |from, over| FaultSpan {
+        let span = |from, recovered_at| FaultSpan {
             fault: FaultKind::Kill,
             nodes: vec![1],
             started_at: secs(from),
-            healed_at: secs(over),
-            recovered_at: secs(over),
+            healed_at: secs(recovered_at),
+            recovered_at: secs(recovered_at),
         };
         let history = RunHistory { spans: vec![span(10, 20), span(22, 25)], ..RunHistory::default() };
         assert_eq!(history.deadline_excluding_faults(secs(1), secs(5)), secs(6));

@@ -12,7 +12,7 @@ use rollcall_chaos::{access, failover, flood, mass, rolling, run, sinks};
 #[command(about = "Breaks a cluster for a while and checks its promises afterwards.")]
 struct ChaosCli {
     #[command(subcommand)]
-    what: ChaosCommand,
+    command: ChaosCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -42,7 +42,7 @@ enum ChaosCommand {
 #[tokio::main]
 async fn main() -> ExitCode {
     let cli = ChaosCli::parse();
-    let result = match &cli.what {
+    let result = match &cli.command {
         ChaosCommand::Run(arguments) => run::run(arguments).await,
         ChaosCommand::Failover(arguments) => failover::run(arguments).await,
         ChaosCommand::Rolling(arguments) => rolling::run(arguments).await,
@@ -55,7 +55,7 @@ async fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("chaos: BROKEN: {error}");
+            eprintln!("chaos: BROKEN: {error:#}");
             ExitCode::FAILURE
         }
     }

@@ -9,8 +9,10 @@ mod probe;
 
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, anyhow};
 use clap::{Args, ValueEnum};
 
+use crate::check::fail_on_violations;
 use crate::cluster::ChaosCluster;
 use crate::gather;
 use crate::mass::check::{
@@ -65,15 +67,15 @@ pub struct MassArgs {
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [CrashScope::Clients, CrashScope::Node])]
     deaths: Vec<CrashScope>,
     /// Maximum latency of a connect on another node meanwhile, in milliseconds.
-    #[arg(long, default_value_t = 200)]
-    most_ms: u64,
+    #[arg(long = "most-ms", value_name = "MOST_MS", default_value_t = 200)]
+    max_connect_ms: u64,
 }
 
 /// Runs the `mass` command.
 ///
 /// # Errors
 /// Fails if an event is wrong or missing, a group holds an unnecessary election, or a connect is too slow.
-pub async fn run(arguments: &MassArgs) -> Result<(), String> {
+pub async fn run(arguments: &MassArgs) -> anyhow::Result<()> {
     sockets::raise_open_file_limit(u64::from(arguments.connections) + EXTRA_OPEN_FILES)?;
     let settings = arguments.options.settings(&NODE_SETTINGS);
     let mut cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
@@ -81,10 +83,10 @@ pub async fn run(arguments: &MassArgs) -> Result<(), String> {
     for &scope in &arguments.deaths {
         match crash_and_check(&mut cluster, arguments, scope).await {
             Ok(found) => violations.extend(found),
-            Err(error) => violations.push(error),
+            Err(error) => violations.push(format!("{error:#}")),
         }
     }
-    cluster.finish(if violations.is_empty() { Ok(()) } else { Err(violations.join("\n")) })
+    cluster.finish(fail_on_violations(&violations))
 }
 
 /// Connects the clients to one follower, kills them, and returns the violations.
@@ -92,7 +94,7 @@ async fn crash_and_check(
     cluster: &mut ChaosCluster,
     arguments: &MassArgs,
     scope: CrashScope,
-) -> Result<Vec<String>, String> {
+) -> anyhow::Result<Vec<String>> {
     cluster.wait_until_all_ready().await?;
     let victim = find_follower(cluster).await?;
     let others: Vec<usize> = (0..cluster.size()).filter(|&node| node != victim).collect();
@@ -102,12 +104,16 @@ async fn crash_and_check(
     let ports = cluster.mqtt_ports();
     let mut clients =
         ClientProcesses::start(ports[victim], arguments.connections, arguments.processes, &prefix).await?;
-    println!("\nmass: {} clients are at node-{victim} after {:.1?}", arguments.connections, started.elapsed());
+    println!(
+        "\nmass: {} clients are connected to node-{victim} after {:.1?}",
+        arguments.connections,
+        started.elapsed()
+    );
     let probes = ConnectProbes::start(others.iter().map(|&node| (node, ports[node])));
     tokio::time::sleep(QUIET_PERIOD).await;
     let view = cluster.get(witness, "cluster").await?;
     let before = parse_group_leaders(&view);
-    let after = view["seq"].as_u64().ok_or("the cluster has no position")?;
+    let after = view["seq"].as_u64().context("the cluster status has no seq")?;
     let crashed_at = Instant::now();
     // Kill the node first, so that it sees no client disconnect.
     if scope == CrashScope::Node {
@@ -128,7 +134,7 @@ async fn crash_and_check(
     print_event_delays(scope, &observed);
     violations.extend(check_elections(cluster, witness, &before, victim).await?);
     for (node, latencies) in &probe_results {
-        violations.extend(check_probe_latency(*node, latencies, Duration::from_millis(arguments.most_ms)));
+        violations.extend(check_probe_latency(*node, latencies, Duration::from_millis(arguments.max_connect_ms)));
     }
     if scope == CrashScope::Node {
         cluster.spawn(victim)?;
@@ -137,9 +143,9 @@ async fn crash_and_check(
 }
 
 /// Returns a node that does not lead the roster.
-async fn find_follower(cluster: &ChaosCluster) -> Result<usize, String> {
-    let leader = cluster.leader().await?.ok_or("the roster has no leader")?;
-    (0..cluster.size()).rev().find(|node| *node != leader).ok_or_else(|| "there is no follower".to_owned())
+async fn find_follower(cluster: &ChaosCluster) -> anyhow::Result<usize> {
+    let leader = cluster.leader().await?.context("the roster has no leader")?;
+    (0..cluster.size()).rev().find(|node| *node != leader).context("there is no follower")
 }
 
 /// The events after a crash, with the delays of the first and the last disconnect.
@@ -158,13 +164,13 @@ async fn wait_for_disconnect_events(
     mut after: u64,
     crashed_at: Instant,
     count: usize,
-) -> Result<ObservedDisconnects, String> {
+) -> anyhow::Result<ObservedDisconnects> {
     let mut events = Vec::new();
     let mut seen = 0;
     let mut first = None;
     while crashed_at.elapsed() < DISCONNECT_EVENTS_TIMEOUT {
         let page = cluster.get(witness, &format!("events?after={after}&limit={PAGE_SIZE}")).await?;
-        let items = page["items"].as_array().ok_or_else(|| format!("no items in {page}"))?;
+        let items = page["items"].as_array().with_context(|| format!("no items in {page}"))?;
         let now = crashed_at.elapsed();
         for item in items {
             let event = EventSummary::from_json(item)?;
@@ -182,7 +188,7 @@ async fn wait_for_disconnect_events(
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-    Err(format!("{seen} of {count} ends are events {DISCONNECT_EVENTS_TIMEOUT:?} after the death"))
+    Err(anyhow!("{seen} of {count} disconnects were logged {DISCONNECT_EVENTS_TIMEOUT:?} after the crash"))
 }
 
 /// Checks that the other surviving nodes report the same events, and describes the first difference.
@@ -191,17 +197,17 @@ async fn compare_logs(
     others: &[usize],
     after: u64,
     events: &[EventSummary],
-) -> Result<Option<String>, String> {
+) -> anyhow::Result<Option<String>> {
     let mut differs = None;
     for &node in &others[1..] {
         let fetched = gather::fetch_events_after(cluster, node, after).await?;
         if fetched.len() < events.len() {
-            return Ok(Some(format!("node-{node} tells {} of {} events", fetched.len(), events.len())));
+            return Ok(Some(format!("node-{node} reports {} of {} events", fetched.len(), events.len())));
         }
         for (item, expected) in fetched.iter().zip(events) {
             let event = EventSummary::from_json(item)?;
             if event != *expected {
-                differs.get_or_insert_with(|| format!("node-{node} tells {event:?}, not {expected:?}"));
+                differs.get_or_insert_with(|| format!("node-{node} reports {event:?}, not {expected:?}"));
             }
         }
     }
@@ -211,7 +217,10 @@ async fn compare_logs(
 fn print_event_delays(scope: CrashScope, observed: &ObservedDisconnects) {
     let first = observed.first.as_secs_f64();
     let last = observed.last.as_secs_f64();
-    println!("ends told as {}: the first {first:.2} s after the death, the last {last:.2} s after it", scope.reason());
+    println!(
+        "disconnects logged as {}: the first {first:.2} s after the crash, the last {last:.2} s after it",
+        scope.reason()
+    );
 }
 
 async fn check_elections(
@@ -219,7 +228,7 @@ async fn check_elections(
     witness: usize,
     before: &GroupLeaders,
     victim: usize,
-) -> Result<Vec<String>, String> {
+) -> anyhow::Result<Vec<String>> {
     let now = parse_group_leaders(&cluster.get(witness, "cluster").await?);
     let ElectionSummary { orphaned, unnecessary } = summarize_elections(before, &now, &format!("node-{victim}"));
     println!(

@@ -57,12 +57,12 @@ pub struct FaultyNetwork {
 impl FaultyNetwork {
     /// Starts a relay for each node. `relay_ports` are the ports that the nodes advertise, and `node_ports` those that
     /// they listen on.
-    pub async fn start(relay_ports: &[u16], node_ports: &[u16]) -> Result<Self, String> {
+    pub async fn start(relay_ports: &[u16], node_ports: &[u16]) -> std::io::Result<Self> {
         let size = relay_ports.len();
         let links = (0..size * size).map(|_| watch::channel(LinkCondition::GOOD).0).collect();
         let mut net = Self { size, links, pids: Arc::new(Mutex::new(vec![None; size])), relays: Vec::new() };
         for (node, (&relay_port, &node_port)) in relay_ports.iter().zip(node_ports).enumerate() {
-            let listener = TcpListener::bind(("127.0.0.1", relay_port)).await.map_err(|error| error.to_string())?;
+            let listener = TcpListener::bind(("127.0.0.1", relay_port)).await?;
             let relay = NodeRelay { node, node_port, size, links: Arc::clone(&net.links), pids: Arc::clone(&net.pids) };
             net.relays.push(tokio::spawn(relay.accept_loop(listener)));
         }

@@ -3,6 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
+use anyhow::Context as _;
+
 /// The positions of `utime` and `stime` in `/proc/PID/stat`, counted after the command name, which may contain spaces.
 const CPU_TIME_FIELDS: std::ops::Range<usize> = 11..13;
 /// The unit of times in `/proc` (`USER_HZ`), which does not depend on the kernel's own tick.
@@ -12,22 +14,22 @@ const CLOCK_TICK: Duration = Duration::from_millis(10);
 ///
 /// # Errors
 /// Fails if there is no such process.
-pub fn cpu_time(pid: u32) -> Result<Duration, String> {
+pub fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     let path = format!("/proc/{pid}/stat");
-    let text = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
-    parse_cpu_ticks(&text).map(|ticks| CLOCK_TICK * ticks).ok_or_else(|| format!("{path} has no times: {text}"))
+    let text = fs::read_to_string(&path).with_context(|| format!("failed to read {path}"))?;
+    parse_cpu_ticks(&text).map(|ticks| CLOCK_TICK * ticks).with_context(|| format!("{path} has no times: {text}"))
 }
 
 /// Returns the resident memory of a process, in MiB.
 ///
 /// # Errors
 /// Fails if there is no such process.
-pub fn resident_memory_mib(pid: u32) -> Result<u64, String> {
+pub fn resident_memory_mib(pid: u32) -> anyhow::Result<u64> {
     let path = format!("/proc/{pid}/status");
-    let text = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
+    let text = fs::read_to_string(&path).with_context(|| format!("failed to read {path}"))?;
     let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let size = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-    size.map(|kib| kib >> 10).ok_or_else(|| format!("{path} has no size: {text}"))
+    size.map(|kib| kib >> 10).with_context(|| format!("{path} has no size: {text}"))
 }
 
 fn parse_cpu_ticks(text: &str) -> Option<u32> {
@@ -49,7 +51,7 @@ mod tests {
     #[test]
     fn busy_process_accumulates_cpu_time() {
         let pid = std::process::id();
-        let before = cpu_time(pid).expect("it is this one");
-        while cpu_time(pid).expect("it is this one") < before + CLOCK_TICK {}
+        let before = cpu_time(pid).expect("failed to read own CPU time");
+        while cpu_time(pid).expect("failed to read own CPU time") < before + CLOCK_TICK {}
     }
 }

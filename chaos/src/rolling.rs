@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, bail};
 use clap::Args;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -51,8 +52,8 @@ pub struct RollingArgs {
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
     /// Seconds within which 99 % of the clients must have reconnected.
-    #[arg(long, default_value_t = 2.0)]
-    most: f64,
+    #[arg(long = "most", value_name = "MOST", default_value_t = 2.0)]
+    max_reconnect_secs: f64,
     /// Random seed for the publishers and subscribers with persistent sessions.
     #[arg(long)]
     seed: Option<u64>,
@@ -62,19 +63,21 @@ pub struct RollingArgs {
 ///
 /// # Errors
 /// Fails if a promise is violated or the clients reconnect too slowly.
-pub async fn run(arguments: &RollingArgs) -> Result<(), String> {
+pub async fn run(arguments: &RollingArgs) -> anyhow::Result<()> {
     sockets::raise_open_file_limit(u64::from(arguments.connections) + EXTRA_OPEN_FILES)?;
     let settings = arguments.options.settings(&[&BASE_SETTINGS[..], &LARGE_INBOX_SETTINGS].concat());
     let mut cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
     let result = match execute(&mut cluster, arguments).await {
-        Ok((history, reconnect_times)) => report::check_and_print(&history, &reconnect_times, arguments.most),
+        Ok((history, reconnect_times)) => {
+            report::check_and_print(&history, &reconnect_times, arguments.max_reconnect_secs)
+        }
         Err(error) => Err(error),
     };
     cluster.finish(result)
 }
 
 /// Runs the clients and the restarts. Returns the history and the time that each reconnect took.
-async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> Result<(RunHistory, Vec<Duration>), String> {
+async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> anyhow::Result<(RunHistory, Vec<Duration>)> {
     let seed = arguments.seed.unwrap_or_else(rand::random);
     println!("rolling: seed {seed}, {} nodes, {} clients", cluster.size(), arguments.connections);
     let recorder = Arc::new(RunRecorder::default());
@@ -97,7 +100,7 @@ async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> Result<
     }
     let started = Instant::now();
     wait_until_all_connected(&stats, arguments).await?;
-    eprintln!("rolling: {} clients are there after {:.1?}", arguments.connections, started.elapsed());
+    eprintln!("rolling: {} clients are connected after {:.1?}", arguments.connections, started.elapsed());
     let mut rng = SmallRng::seed_from_u64(seed);
     let plan = StreamPlan {
         root: "queues".into(),
@@ -114,7 +117,7 @@ async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> Result<
     let leaving = async { while devices.join_next().await.is_some() {} };
     tokio::time::timeout(DISCONNECT_ALL_TIMEOUT, leaving)
         .await
-        .map_err(|_| format!("clients have not left within {DISCONNECT_ALL_TIMEOUT:?}"))?;
+        .with_context(|| format!("the clients did not disconnect within {DISCONNECT_ALL_TIMEOUT:?}"))?;
     gather::wait_until_nobody_online(cluster).await?;
     let (events, logs) = gather::fetch_event_logs(cluster).await?;
     gather::wait_for_identical_replicas(cluster).await?;
@@ -129,7 +132,7 @@ async fn restart_all_nodes(
     arguments: &RollingArgs,
     recorder: &RunRecorder,
     stats: &DeviceStats,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     for node in 0..cluster.size() {
         tokio::time::sleep(RESTART_PAUSE).await;
         let started_at = recorder.now();
@@ -141,7 +144,7 @@ async fn restart_all_nodes(
         cluster.wait_until_all_ready().await?;
         wait_until_all_connected(stats, arguments).await?;
         eprintln!(
-            "rolling: node-{node} drained in {drain_time:.1?}, all are there {:.1?} later",
+            "rolling: node-{node} drained in {drain_time:.1?}, all are connected {:.1?} later",
             recorder.now() - started_at - drain_time
         );
     }
@@ -149,13 +152,13 @@ async fn restart_all_nodes(
     Ok(())
 }
 
-async fn wait_until_all_connected(stats: &DeviceStats, arguments: &RollingArgs) -> Result<(), String> {
+async fn wait_until_all_connected(stats: &DeviceStats, arguments: &RollingArgs) -> anyhow::Result<()> {
     let started = Instant::now();
     let total = arguments.connections as usize;
     while stats.connected.load(Ordering::Relaxed) < total {
         if started.elapsed() > CONNECT_ALL_TIMEOUT {
             let connected = stats.connected.load(Ordering::Relaxed);
-            return Err(format!("{connected} of {total} clients are there within {CONNECT_ALL_TIMEOUT:?}"));
+            bail!("only {connected} of {total} clients connected within {CONNECT_ALL_TIMEOUT:?}");
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, anyhow};
 use clap::{Args, ValueEnum, value_parser};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -74,8 +75,8 @@ pub struct RunArgs {
     #[arg(long, value_enum, value_delimiter = ',')]
     faults: Vec<FaultKind>,
     /// How many times all nodes are killed at once, in addition to the other faults.
-    #[arg(long, default_value_t = 0, value_name = "TIMES")]
-    all_at_once: u32,
+    #[arg(long = "all-at-once", default_value_t = 0, value_name = "TIMES")]
+    kill_all_count: u32,
     /// Killed nodes lose what they had not synced. Needs a C compiler.
     #[arg(long)]
     power_cuts: bool,
@@ -100,7 +101,7 @@ pub struct RunArgs {
     ///
     /// The sessions stay in those brokers.
     #[arg(long, value_delimiter = ',')]
-    #[arg(conflicts_with_all = ["faults", "clients", "all_at_once", "power_cuts", "ignore_syncs", "settings", "keep"])]
+    #[arg(conflicts_with_all = ["faults", "clients", "kill_all_count", "power_cuts", "ignore_syncs", "settings", "keep"])]
     ports: Vec<u16>,
     #[command(flatten)]
     streams: profile::StreamArguments,
@@ -110,8 +111,8 @@ pub struct RunArgs {
 ///
 /// # Errors
 /// Fails if a promise is violated, a node panics, or too little happens to prove anything.
-pub async fn run(arguments: &RunArgs) -> Result<(), String> {
-    let scenario = Scenario::new(arguments).map_err(|error| error.to_string())?;
+pub async fn run(arguments: &RunArgs) -> anyhow::Result<()> {
+    let scenario = Scenario::new(arguments)?;
     let seed = arguments.seed.unwrap_or_else(rand::random);
     let duration = scenario.duration;
     if !arguments.ports.is_empty() {
@@ -136,7 +137,7 @@ pub async fn run(arguments: &RunArgs) -> Result<(), String> {
     };
     let mut cluster = ChaosCluster::start(&setup).await?;
     let schedule = FaultSchedule::new(seed, &scenario.faults, scenario.nodes, duration / MAX_FAULT_SHARE_DIVISOR);
-    let schedule = schedule.with_kills_of_all(arguments.all_at_once, duration);
+    let schedule = schedule.with_kills_of_all(arguments.kill_all_count, duration);
     print_omitted_faults(arguments.profile, &scenario, &schedule);
     let recorder = Arc::new(RunRecorder::default());
     let result = execute(&mut cluster, arguments, &scenario, schedule, seed, &recorder).await;
@@ -160,7 +161,7 @@ pub async fn run(arguments: &RunArgs) -> Result<(), String> {
     cluster.finish(verdict)
 }
 
-async fn run_on_external_brokers(arguments: &RunArgs, scenario: &Scenario, seed: u64) -> Result<(), String> {
+async fn run_on_external_brokers(arguments: &RunArgs, scenario: &Scenario, seed: u64) -> anyhow::Result<()> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut plan = scenario.streams.plan.clone();
     // The sessions of earlier runs are still there.
@@ -192,10 +193,10 @@ async fn execute(
     schedule: FaultSchedule,
     seed: u64,
     recorder: &Arc<RunRecorder>,
-) -> Result<RunHistory, String> {
+) -> anyhow::Result<RunHistory> {
     let limit = ClientPool::connection_limit(scenario);
     cluster.put(0, "limits", &serde_json::json!({ "max_connections": limit })).await?;
-    let slack = Duration::try_from_secs_f64(arguments.slack).map_err(|error| format!("--slack: {error}"))?;
+    let slack = Duration::try_from_secs_f64(arguments.slack).context("invalid --slack")?;
     let max_revocation_delay = PROMISED_REVOCATION_DELAY + slack;
     recorder.update(|history| (history.connection_limit, history.max_revocation_delay) = (limit, max_revocation_delay));
     let clients = ClientPool::start(cluster, scenario, seed, recorder).await?;
@@ -217,7 +218,7 @@ async fn execute(
     if let Some(presence_script) = presence_script
         && let Err(finding) = presence_script.compare_with_cluster(cluster).await
     {
-        recorder.update(|history| history.findings.push(format!("P6: {finding}")));
+        recorder.update(|history| history.findings.push(format!("P6: {finding:#}")));
     }
     gather::wait_until_nobody_online(cluster).await?;
     let (events, logs) = gather::fetch_event_logs(cluster).await?;
@@ -238,11 +239,11 @@ async fn execute(
     Ok(history)
 }
 
-fn check_and_report(arguments: &RunArgs, scenario: &Scenario, history: &RunHistory) -> Result<(), String> {
+fn check_and_report(arguments: &RunArgs, scenario: &Scenario, history: &RunHistory) -> anyhow::Result<()> {
     let verdicts = check::check_all(history);
     print!("{}", report::render(history, &verdicts));
     if let Some(path) = &arguments.out {
-        std::fs::write(path, timeline::draw(history)).map_err(|error| format!("{}: {error}", path.display()))?;
+        std::fs::write(path, timeline::draw(history)).with_context(|| format!("failed to write {}", path.display()))?;
         println!("chaos: the timeline is in {}", path.display());
     }
     let violations: u64 = verdicts.iter().map(|verdict| verdict.violations).sum();
@@ -251,6 +252,6 @@ fn check_and_report(arguments: &RunArgs, scenario: &Scenario, history: &RunHisto
     }
     match violations {
         0 => report::ensure_enough_acknowledged(history, scenario.min_acknowledged),
-        _ => Err(format!("{violations} violations, told above")),
+        _ => Err(anyhow!("{violations} violations, listed above")),
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -60,7 +61,7 @@ pub struct SinksArgs {
 ///
 /// # Errors
 /// Fails if an event is missing, or arrives before an earlier event of the same client.
-pub async fn run(arguments: &SinksArgs) -> Result<(), String> {
+pub async fn run(arguments: &SinksArgs) -> anyhow::Result<()> {
     let settings = arguments.options.settings(&NODE_SETTINGS);
     let mut cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
     let result = if arguments.backlog > 0 {
@@ -72,14 +73,14 @@ pub async fn run(arguments: &SinksArgs) -> Result<(), String> {
 }
 
 /// Creates the webhook sink, and returns the `seq` after which it starts.
-async fn create_sink(cluster: &ChaosCluster, receiver: &FaultyReceiver, mode: &str) -> Result<u64, String> {
-    let after = cluster.get(0, "cluster").await?["seq"].as_u64().ok_or("the cluster has no position")?;
+async fn create_sink(cluster: &ChaosCluster, receiver: &FaultyReceiver, mode: &str) -> anyhow::Result<u64> {
+    let after = cluster.get(0, "cluster").await?["seq"].as_u64().context("the cluster status has no seq")?;
     let url = format!("http://127.0.0.1:{}/", receiver.port());
     cluster.put(0, "sinks/hook", &json!({ "type": "webhook", "url": url, "mode": mode, "after": after })).await?;
     Ok(after)
 }
 
-async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> Result<(), String> {
+async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> anyhow::Result<()> {
     let seed = arguments.seed.unwrap_or_else(rand::random);
     println!("sinks: seed {seed}, {} transitions, {} kills", arguments.transitions, arguments.kills);
     let mut receiver = FaultyReceiver::start(ReceiverMode::Accept).await;
@@ -108,7 +109,7 @@ async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> R
         let transitions_done = done.load(Ordering::Relaxed) * 2;
         if last_progress.elapsed() > PROGRESS_INTERVAL {
             eprintln!(
-                "sinks: {transitions_done} of {} transitions, {} events came",
+                "sinks: {transitions_done} of {} transitions, {} events delivered",
                 arguments.transitions,
                 receiver.deliveries.lock().total
             );
@@ -121,7 +122,7 @@ async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> R
             restart_leader(cluster).await?;
         }
         while let Some(finished) = clients.try_join_next() {
-            finished.map_err(|error| error.to_string())?;
+            finished?;
         }
     }
     receiver.set_mode(ReceiverMode::Accept).await;
@@ -134,9 +135,9 @@ async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> R
 }
 
 /// Kills the roster's leader, which delivers the events, and restarts it after another node has taken over.
-async fn restart_leader(cluster: &mut ChaosCluster) -> Result<(), String> {
+async fn restart_leader(cluster: &mut ChaosCluster) -> anyhow::Result<()> {
     let Some(leader) = cluster.leader().await? else { return Ok(()) };
-    eprintln!("sinks: node-{leader} gives, and is killed");
+    eprintln!("sinks: killing node-{leader}, which delivers the events");
     cluster.kill(leader)?;
     tokio::time::sleep(LEADER_DOWNTIME).await;
     cluster.spawn(leader)?;
@@ -168,7 +169,7 @@ async fn connect_repeatedly(number: u64, ports: Arc<[u16]>, times: u64, done: Ar
 }
 
 /// Returns the `seq` of the events that got a 400. When they are retried, they arrive after newer events.
-async fn fetch_dead_letters(cluster: &ChaosCluster) -> Result<Vec<u64>, String> {
+async fn fetch_dead_letters(cluster: &ChaosCluster) -> anyhow::Result<Vec<u64>> {
     let mut all = Vec::new();
     let mut cursor = String::new();
     loop {
@@ -180,7 +181,7 @@ async fn fetch_dead_letters(cluster: &ChaosCluster) -> Result<Vec<u64>, String> 
 }
 
 /// Waits until all these `counters` in the sink's status are zero.
-async fn wait_until_zero(cluster: &ChaosCluster, counters: &[&str]) -> Result<(), String> {
+async fn wait_until_zero(cluster: &ChaosCluster, counters: &[&str]) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
         let sink = cluster.get(0, "sinks/hook").await?;
@@ -188,7 +189,7 @@ async fn wait_until_zero(cluster: &ChaosCluster, counters: &[&str]) -> Result<()
             return Ok(());
         }
         if started.elapsed() > DELIVERY_TIMEOUT {
-            return Err(format!("{DELIVERY_TIMEOUT:?} after the last fault there is still something to give: {sink}"));
+            bail!("events are still undelivered {DELIVERY_TIMEOUT:?} after the last fault: {sink}");
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
@@ -200,14 +201,14 @@ async fn check_deliveries(
     after: u64,
     dead: &[u64],
     started: Instant,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let log = gather::fetch_events_after(cluster, 0, after).await?;
     let deliveries = receiver.deliveries.lock();
     let seqs = log.iter().filter_map(|event: &Value| event["seq"].as_u64());
     let missing: Vec<u64> = seqs.filter(|seq| !deliveries.seen.contains(seq)).collect();
     let late: Vec<_> = deliveries.late.iter().filter(|(_, seq)| !dead.contains(seq)).collect();
     println!(
-        "{} events in {:.0} s: {} came, {} of them again; {} were refused for good and sent again; {} missing, {} out of order",
+        "{} events in {:.0} s: {} deliveries, {} of them duplicates; {} dead letters retried; {} missing, {} out of order",
         log.len(),
         started.elapsed().as_secs_f64(),
         deliveries.total,
@@ -218,26 +219,26 @@ async fn check_deliveries(
     );
     match (missing.first(), late.first()) {
         (None, None) => Ok(()),
-        (missing, late) => Err(format!("missing: {missing:?} and others; out of order: {late:?} and others")),
+        (missing, late) => Err(anyhow!("missing: {missing:?} and others; out of order: {late:?} and others")),
     }
 }
 
 /// Accumulates `events` events while the webhook is offline, then measures their delivery and the nodes' memory.
-async fn run_with_backlog(cluster: &ChaosCluster, events: u64) -> Result<(), String> {
+async fn run_with_backlog(cluster: &ChaosCluster, events: u64) -> anyhow::Result<()> {
     let mut receiver = FaultyReceiver::start(ReceiverMode::Offline).await;
     let after = create_sink(cluster, &receiver, "batch").await?;
     let started = Instant::now();
-    let (stream, _) = MqttConnection::dial(cluster.mqtt_ports()[0]).await.map_err(|error| format!("{error:?}"))?;
+    let (stream, _) = MqttConnection::dial(cluster.mqtt_ports()[0]).await?;
     let opened = MqttConnection::open(stream, &clean_connect("busy".into(), MqttVersion::V5)).await;
-    let (mut link, _) = opened.map_err(|error| format!("{error:?}"))?;
+    let (mut link, _) = opened?;
     let filters: Vec<String> = (0..FILTERS_PER_SUBSCRIBE).map(|number| format!("busy/{number}")).collect();
     for round in 0..events / u64::from(FILTERS_PER_SUBSCRIBE) {
         // Changing the QoS changes the subscriptions, so every round produces events.
         wire::subscribe_all(link.output(), MqttVersion::V5, 1, &filters, (round % 2) as u8);
-        link.flush().await.map_err(|error| format!("{error:?}"))?;
+        link.flush().await?;
         match link.receive().await {
             Ok(InboundPacket::SubAck { .. }) => {}
-            other => return Err(format!("{other:?} instead of the SUBACK")),
+            other => bail!("{other:?} instead of the SUBACK"),
         }
         if round % 400 == 0 {
             eprintln!("sinks: {} of {events} events", round * u64::from(FILTERS_PER_SUBSCRIBE));
@@ -245,25 +246,26 @@ async fn run_with_backlog(cluster: &ChaosCluster, events: u64) -> Result<(), Str
     }
     let backlog_memory = cluster.resident_memory_mib()?;
     println!(
-        "{events} events in {:.0} s while nobody listened; the nodes have {backlog_memory:?} MiB",
+        "{events} events in {:.0} s while the webhook was offline; the nodes use {backlog_memory:?} MiB",
         started.elapsed().as_secs_f64()
     );
     receiver.set_mode(ReceiverMode::Accept).await;
     let started = Instant::now();
     tokio::select! {
         delivered = wait_until_zero(cluster, &["lag", "waiting", "dead_letters"]) => delivered?,
-        failed = print_memory_periodically(cluster) => return Err(failed),
+        error = print_memory_periodically(cluster) => return Err(error),
     }
     let now = cluster.resident_memory_mib()?;
-    println!("given in {:.0} s; the nodes have {now:?} MiB now", started.elapsed().as_secs_f64());
+    println!("delivered in {:.0} s; the nodes use {now:?} MiB now", started.elapsed().as_secs_f64());
     check_deliveries(cluster, &receiver, after, &[], started).await
 }
 
-async fn print_memory_periodically(cluster: &ChaosCluster) -> String {
+/// Prints the memory of the nodes at regular intervals. Only returns if a node has exited.
+async fn print_memory_periodically(cluster: &ChaosCluster) -> anyhow::Error {
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         match cluster.resident_memory_mib() {
-            Ok(memory) => eprintln!("sinks: the nodes have {memory:?} MiB"),
+            Ok(memory) => eprintln!("sinks: the nodes use {memory:?} MiB"),
             Err(error) => return error,
         }
     }

@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use anyhow::{Context as _, bail};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::net::TcpSocket;
 
@@ -16,11 +17,11 @@ pub fn bind_to(source: Ipv4Addr) -> std::io::Result<TcpSocket> {
 ///
 /// # Errors
 /// Fails if the hard limit is below `count`.
-pub fn raise_open_file_limit(count: u64) -> Result<(), String> {
+pub fn raise_open_file_limit(count: u64) -> anyhow::Result<()> {
     let mut limit = getrlimit(Resource::Nofile);
     if limit.maximum.is_some_and(|maximum| maximum < count) {
-        return Err(format!("{count} open files are needed, and at most {:?} are allowed (ulimit -Hn)", limit.maximum));
+        bail!("{count} open files are needed, and at most {:?} are allowed (ulimit -Hn)", limit.maximum);
     }
     limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).map_err(|error| format!("the limit of open files: {error}"))
+    setrlimit(Resource::Nofile, limit).context("failed to raise the limit of open files")
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, anyhow};
 use clap::Args;
 use tokio::task::JoinSet;
 
@@ -45,18 +46,18 @@ impl AccessLoad {
     ///
     /// # Errors
     /// Fails if a client is refused or loses its connection.
-    pub async fn measure(&self, cluster: &ChaosCluster) -> Result<RoundMetrics, String> {
+    pub async fn measure(&self, cluster: &ChaosCluster) -> anyhow::Result<RoundMetrics> {
         let mut metrics = Vec::new();
         for logged_in in [false, true] {
             let (cpu, latencies) = self.measure_connects(cluster, logged_in).await?;
             metrics.extend([cpu, percentile(&latencies, 0.99).unwrap_or_default().as_secs_f64() * 1e3]);
             metrics.push(self.measure_publishes(cluster, logged_in).await?);
         }
-        metrics.try_into().map_err(|metrics| format!("{metrics:?} are not {} figures", METRIC_NAMES.len()))
+        metrics.try_into().map_err(|metrics| anyhow!("expected {} metrics, got {metrics:?}", METRIC_NAMES.len()))
     }
 
     /// Returns the CPU time per connect in microseconds, and the latency of each connect.
-    async fn measure_connects(&self, cluster: &ChaosCluster, logged_in: bool) -> Result<(f64, Vec<Duration>), String> {
+    async fn measure_connects(&self, cluster: &ChaosCluster, logged_in: bool) -> anyhow::Result<(f64, Vec<Duration>)> {
         let connects_per_client = self.connects / CONCURRENT_CLIENTS;
         let before = cluster.cpu_time()?;
         let latencies = run_clients(cluster, logged_in, move |number, ports| {
@@ -68,7 +69,7 @@ impl AccessLoad {
     }
 
     /// Returns the CPU time per message in microseconds.
-    async fn measure_publishes(&self, cluster: &ChaosCluster, logged_in: bool) -> Result<f64, String> {
+    async fn measure_publishes(&self, cluster: &ChaosCluster, logged_in: bool) -> anyhow::Result<f64> {
         let batches = self.publishes / CONCURRENT_CLIENTS / PUBLISH_BATCH_SIZE;
         let links = run_clients(cluster, logged_in, connect_and_subscribe).await?;
         let before = cluster.cpu_time()?;
@@ -77,7 +78,7 @@ impl AccessLoad {
             publishers.spawn(publish_to_self(number, link, batches));
         }
         while let Some(result) = publishers.join_next().await {
-            result.map_err(|error| error.to_string())?.map_err(|error| format!("a publisher: {error:?}"))?;
+            result?.context("a publisher failed")?;
         }
         Ok(cpu_us_per_operation(cluster.cpu_time()? - before, batches * PUBLISH_BATCH_SIZE * CONCURRENT_CLIENTS))
     }
@@ -92,7 +93,7 @@ async fn run_clients<T: Send + 'static, F: Future<Output = Result<T, ConnectionE
     cluster: &ChaosCluster,
     logged_in: bool,
     run_client: impl Fn(u32, Vec<u16>) -> F,
-) -> Result<Vec<T>, String> {
+) -> anyhow::Result<Vec<T>> {
     let ports = cluster.mqtt_ports();
     let mut tasks = JoinSet::new();
     for index in 0..CONCURRENT_CLIENTS {
@@ -100,7 +101,7 @@ async fn run_clients<T: Send + 'static, F: Future<Output = Result<T, ConnectionE
     }
     let mut results = Vec::new();
     while let Some(result) = tasks.join_next().await {
-        results.push(result.map_err(|error| error.to_string())?.map_err(|error| format!("a client: {error:?}"))?);
+        results.push(result?.context("a client failed")?);
     }
     Ok(results)
 }
@@ -129,7 +130,7 @@ async fn connect_and_subscribe(number: u32, ports: Vec<u16>) -> Result<(u32, Mqt
     link.flush().await?;
     match link.receive().await? {
         InboundPacket::SubAck { codes } if codes == [0] => Ok((number, link)),
-        other => Err(ConnectionError::Malformed(format!("{other:?} instead of the SUBACK"))),
+        other => Err(ConnectionError::unexpected(other, "a successful SUBACK")),
     }
 }
 

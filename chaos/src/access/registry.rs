@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use anyhow::bail;
 use reqwest::Client;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -59,7 +60,7 @@ fn policy(number: u32) -> Value {
 ///
 /// # Errors
 /// Fails if a request fails or is rejected.
-pub async fn populate(cluster: &ChaosCluster, users: u32, policies: u32) -> Result<(), String> {
+pub async fn populate(cluster: &ChaosCluster, users: u32, policies: u32) -> anyhow::Result<()> {
     let next = Arc::new(AtomicU32::new(0));
     let ports = cluster.http_ports();
     let http = Client::new();
@@ -77,19 +78,18 @@ pub async fn populate(cluster: &ChaosCluster, users: u32, policies: u32) -> Resu
                     Some(_) => return Ok(()),
                 };
                 let port = ports[number as usize % ports.len()];
-                let response = http.put(format!("http://127.0.0.1:{port}/api/v1/{path}")).json(&body).send().await;
-                let response = response.map_err(|error| error.to_string())?;
+                let response = http.put(format!("http://127.0.0.1:{port}/api/v1/{path}")).json(&body).send().await?;
                 if !response.status().is_success() {
-                    return Err(format!("{path}: {}", response.text().await.unwrap_or_default()));
+                    bail!("PUT {path} failed: {}", response.text().await.unwrap_or_default());
                 }
-                if number % PROGRESS_EVERY_ENTRIES == 0 {
-                    eprintln!("access: {number} of {} entries are made", users + policies);
+                if number.is_multiple_of(PROGRESS_EVERY_ENTRIES) {
+                    eprintln!("access: created {number} of {} entries", users + policies);
                 }
             }
         });
     }
     while let Some(result) = tasks.join_next().await {
-        result.map_err(|error| error.to_string())??;
+        result??;
     }
     Ok(())
 }

@@ -12,7 +12,9 @@ pub fn secs(seconds: u64) -> Duration {
 /// Builds an event whose peer address equals its client id.
 pub fn event(seq: u64, kind: LoggedEventKind, client: &str, epoch: u64) -> LoggedEvent {
     let reason = if kind == LoggedEventKind::Disconnected { "normal" } else { "" };
-    let (client, peer, reason) = (client.to_owned(), client.to_owned(), reason.to_owned());
+    let client = client.to_owned();
+    let peer = client.clone();
+    let reason = reason.to_owned();
     LoggedEvent { seq, kind, client, epoch, reason, peer, topic: String::new() }
 }
 
@@ -35,6 +37,12 @@ pub fn connection(client: &str, granted: u64, ended: u64) -> ConnectionRecord {
 }
 
 /// Builds a fault from which the cluster recovers as soon as it is healed. Times are in seconds.
-pub fn span(fault: FaultKind, nodes: &[usize], from: u64, over: u64) -> FaultSpan {
-    FaultSpan { fault, nodes: nodes.to_vec(), started_at: secs(from), healed_at: secs(over), recovered_at: secs(over) }
+pub fn span(fault: FaultKind, nodes: &[usize], from: u64, recovered: u64) -> FaultSpan {
+    FaultSpan {
+        fault,
+        nodes: nodes.to_vec(),
+        started_at: secs(from),
+        healed_at: secs(recovered),
+        recovered_at: secs(recovered),
+    }
 }

@@ -36,7 +36,7 @@ pub fn check(history: &RunHistory) -> Verdict {
         let case = by_client.get(event.client.as_str());
         verdict.expect(case.is_some_and(|case| case.has_cause(&event.reason)), || {
             let known = case.map(|case| case.describe()).unwrap_or_default();
-            format!("{} was sent away without a cause ({}) {known}", event.client, event.reason)
+            format!("{} was disconnected without a revocation ({}) {known}", event.client, event.reason)
         });
     }
     verdict
@@ -108,14 +108,17 @@ impl RevocationCase<'_> {
             let is_in_force_at = |at: RunTime| lifted.is_none_or(|lifted| lifted > at);
             if connection.requested_at > self.deadline(acknowledged_at) {
                 if is_in_force_at(granted_at) {
-                    verdict.expect(false, || format!("{} was let in in spite of {revocation:?}", self.describe()));
+                    verdict.expect(false, || format!("{} was accepted despite {revocation:?}", self.describe()));
                 }
                 continue;
             }
             let deadline = self.deadline(acknowledged_at.max(granted_at));
             if is_in_force_at(deadline) {
                 verdict.expect(connection.ended_at <= deadline, || {
-                    format!("{} had to be gone by {deadline:.1?} because of {revocation:?}", self.describe())
+                    format!(
+                        "{} should have been disconnected by {deadline:.1?} because of {revocation:?}",
+                        self.describe()
+                    )
                 });
             }
         }
@@ -128,7 +131,11 @@ impl RevocationCase<'_> {
             && !self.was_fenced()
         {
             verdict.expect(self.reason.is_some_and(|reason| REVOCATION_REASONS.contains(&reason)), || {
-                format!("{} was sent away by {revocation:?}, its event says {:?}", self.describe(), self.reason)
+                format!(
+                    "{} was disconnected by {revocation:?}, but its event has the reason {:?}",
+                    self.describe(),
+                    self.reason
+                )
             });
         }
     }
@@ -276,7 +283,7 @@ mod tests {
             disconnect_latencies(&history(RevokedAccess::Connect, 12, "not_authorized")),
             [vec![secs(1)], vec![]]
         );
-        assert_eq!(check(&history(RevokedAccess::Subscriptions, 30, "normal")).violations, 0, "it follows nothing");
+        assert_eq!(check(&history(RevokedAccess::Subscriptions, 30, "normal")).violations, 0, "it has no subscription");
     }
 
     #[test]
@@ -336,22 +343,22 @@ mod tests {
         assert_eq!(
             (violations(FENCED_REASON_CODE, 5), violations(0x87, 5), violations(FENCED_REASON_CODE, 15)),
             (0, 1, 1),
-            "only while some node is hurt"
+            "only while some node has a fault"
         );
     }
 
     #[test]
     fn disconnect_without_matching_revocation_is_a_violation() {
         let mut early = history(RevokedAccess::Connect, 9, "not_authorized");
-        assert_eq!(check(&early).violations, 1, "before anybody asked");
+        assert_eq!(check(&early).violations, 1, "before the revocation was requested");
         early.revocations.clear();
         assert_eq!(check(&early).violations, 1);
         early.members.clear();
-        assert_eq!(check(&early).violations, 1, "no member at all");
+        assert_eq!(check(&early).violations, 1, "no credentials were recorded");
         let mut late = history(RevokedAccess::Connect, 20, "not_authorized");
         late.connections[0] = connection("a", 18, 20);
         late.revocations[0].lifted = Some(RevocationLift { requested_at: secs(15), acknowledged_at: Some(secs(16)) });
-        assert_eq!(check(&late).violations, 1, "long after it was taken back");
+        assert_eq!(check(&late).violations, 1, "long after it was lifted");
         late.connections[0].granted_at = None;
         assert_eq!(check(&late).violations, 1);
     }

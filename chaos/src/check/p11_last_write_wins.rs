@@ -55,7 +55,7 @@ fn undisturbed_disconnects(history: &RunHistory) -> impl Iterator<Item = &Gracef
 }
 
 fn describe(GracefulDisconnect { client_id, peer, node, disconnected_at, .. }: &GracefulDisconnect) -> String {
-    format!("{client_id} from {peer} said DISCONNECT to node-{node} at {disconnected_at:.2?}")
+    format!("{client_id} from {peer} sent DISCONNECT to node-{node} at {disconnected_at:.2?}")
 }
 
 /// Checks that a DISCONNECT is logged as `normal`, however soon the client reconnects.
@@ -65,7 +65,7 @@ fn check_disconnect_reasons(history: &RunHistory, verdict: &mut Verdict) {
         let logged = reasons.get(&(disconnect.client_id.as_str(), disconnect.peer.as_str()));
         // A client may reuse an address, so it can have several reasons.
         let is_normal = logged.is_some_and(|reasons| reasons.contains(&"normal"));
-        verdict.expect(is_normal, || format!("{}, its events say {logged:?}", describe(disconnect)));
+        verdict.expect(is_normal, || format!("{}, but its logged reasons are {logged:?}", describe(disconnect)));
     }
 }
 
@@ -74,14 +74,16 @@ fn check_wills_withdrawn(history: &RunHistory, verdict: &mut Verdict) {
         history.arrivals.iter().map(|arrival| (&*arrival.topic, &*arrival.text)).collect();
     for disconnect in undisturbed_disconnects(history) {
         let was_published = seen.contains(&(&*disconnect.topic, &*disconnect.will));
-        verdict.expect(!was_published, || format!("{}, and its will «{}» came", describe(disconnect), disconnect.will));
+        verdict.expect(!was_published, || {
+            format!("{}, but its will «{}» was delivered", describe(disconnect), disconnect.will)
+        });
     }
 }
 
 fn check_sessions_ended(history: &RunHistory, verdict: &mut Verdict) {
     for disconnect in undisturbed_disconnects(history) {
         verdict.expect(!disconnect.session_survived, || {
-            format!("{} with expiry 0, and its session was there afterwards", describe(disconnect))
+            format!("{} with expiry 0, but its session survived", describe(disconnect))
         });
     }
 }
@@ -93,7 +95,8 @@ fn check_value_order(history: &RunHistory, verdict: &mut Verdict) {
     let mut newest: HashMap<(usize, &str), (RunTime, &str)> = HashMap::new();
     for arrival in &history.arrivals {
         let Some(&(sent, settled)) = values.get(&(&*arrival.topic, &*arrival.text)) else {
-            verdict.expect(false, || format!("{}: «{}» came, which nobody published", arrival.topic, arrival.text));
+            verdict
+                .expect(false, || format!("{}: «{}» was delivered but never published", arrival.topic, arrival.text));
             continue;
         };
         let topic = &arrival.topic;
@@ -102,7 +105,7 @@ fn check_value_order(history: &RunHistory, verdict: &mut Verdict) {
         let at = arrival.at;
         let newest = newest.entry((node, topic)).or_insert((sent, text));
         verdict.expect(settled.is_none_or(|settled| settled >= newest.0), || {
-            format!("{topic}: «{text}» came to node-{node} at {at:.2?}, after «{}», which is newer", newest.1)
+            format!("{topic}: «{text}» arrived at node-{node} at {at:.2?}, after the newer «{}»", newest.1)
         });
         *newest = (*newest).max((sent, text));
     }
@@ -113,17 +116,19 @@ fn check_final_values(history: &RunHistory, verdict: &mut Verdict) {
         let ValueComparison { topic, expected, from, to, retained, received } = comparison;
         let last = expected.as_ref().or_else(|| retained.iter().find_map(|(_, value)| value.as_ref()));
         let differ = |values: &[(usize, Option<String>)]| values.iter().any(|(_, value)| value.as_ref() != last);
-        let describe = |what: &str, values: &[(usize, Option<String>)]| {
+        let describe = |label: &str, values: &[(usize, Option<String>)]| {
             let actual =
                 values.iter().map(|(node, value)| format!("{} at node-{node}", value.as_deref().unwrap_or("nothing")));
-            let wanted = expected.as_ref().or(last).map_or("some value", String::as_str);
+            let expected_text = expected.as_ref().or(last).map_or("some value", String::as_str);
             let actual = actual.collect::<Vec<_>>().join(", ");
-            format!("{topic}: acknowledged at {from:.2?}, and silent until {to:.2?}: «{wanted}», but {what} {actual}")
+            format!(
+                "{topic}: acknowledged at {from:.2?}, no writes until {to:.2?}: expected «{expected_text}», but {label} {actual}"
+            )
         };
-        verdict.expect(!differ(retained), || describe("retained is", retained));
+        verdict.expect(!differ(retained), || describe("the retained value is", retained));
         // A fault may have delayed the delivery to the subscribers, so a difference only counts after the deadline.
         if !differ(received) || *to >= history.deadline_excluding_faults(*from, MAX_PROPAGATION_DELAY) {
-            verdict.expect(!differ(received), || describe("last received was", received));
+            verdict.expect(!differ(received), || describe("the last received value is", received));
         }
     }
 }
@@ -133,7 +138,7 @@ fn check_rejected_limits(history: &RunHistory, verdict: &mut Verdict) {
         let seen = history.limits_seen.get(&rejection.limit);
         verdict.expect(seen.is_none(), || {
             format!(
-                "node-{} refused the limit {} at {:.2?}, and it was in force (when and where): {seen:.2?}",
+                "node-{} rejected the limit {} at {:.2?}, but it took effect (time, node): {seen:.2?}",
                 rejection.node, rejection.limit, rejection.responded_at
             )
         });
@@ -194,7 +199,7 @@ mod tests {
         assert_eq!(
             disconnect_violations("tcp_closed", true, false, Some(FaultKind::Kill)),
             0,
-            "nobody may have heard it"
+            "the DISCONNECT may have been lost"
         );
     }
 
@@ -214,17 +219,17 @@ mod tests {
 
     #[test]
     fn concurrent_values_may_arrive_in_any_order() {
-        let values = vec![value("a", 1, Some(4)), value("b", 2, Some(3)), value("never answered", 0, None)];
-        let arrivals = ["b", "a", "b", "never answered"].map(|text| arrival(0, text, 5)).to_vec();
+        let values = vec![value("a", 1, Some(4)), value("b", 2, Some(3)), value("unacknowledged", 0, None)];
+        let arrivals = ["b", "a", "b", "unacknowledged"].map(|text| arrival(0, text, 5)).to_vec();
         assert_eq!(check(&RunHistory { values, arrivals, ..RunHistory::default() }).violations, 0);
     }
 
     fn comparison_violations(expected: Option<&str>, retained: [&str; 2], received: [&str; 2], faulty: bool) -> u64 {
-        let each = |values: [&str; 2]| (0..).zip(values.map(|value| Some(value.to_owned()))).collect();
+        let per_node = |values: [&str; 2]| (0..).zip(values.map(|value| Some(value.to_owned()))).collect();
         let topic = "t".to_owned();
         let expected = expected.map(str::to_owned);
-        let retained = each(retained);
-        let received = each(received);
+        let retained = per_node(retained);
+        let received = per_node(received);
         let comparisons = vec![ValueComparison { topic, expected, from: secs(10), to: secs(16), retained, received }];
         let spans = if faulty { vec![span(FaultKind::Partition, &[1], 11, 15)] } else { Vec::new() };
         check(&RunHistory { comparisons, spans, ..RunHistory::default() }).violations
@@ -235,11 +240,11 @@ mod tests {
         assert_eq!(comparison_violations(Some("2"), ["2", "2"], ["2", "2"], false), 0);
         assert_eq!(comparison_violations(Some("2"), ["2", "1"], ["2", "2"], false), 1);
         assert_eq!(comparison_violations(Some("2"), ["2", "2"], ["2", "1"], false), 1);
-        assert_eq!(comparison_violations(Some("2"), ["2", "2"], ["2", "1"], true), 0, "it may not have come yet");
+        assert_eq!(comparison_violations(Some("2"), ["2", "2"], ["2", "1"], true), 0, "the delivery may be delayed");
         assert_eq!(
             comparison_violations(Some("2"), ["2", "1"], ["2", "2"], true),
             1,
-            "what is retained was decided before"
+            "the retained value was already committed"
         );
         assert_eq!(comparison_violations(None, ["1", "1"], ["1", "1"], false), 0);
         assert_eq!(comparison_violations(None, ["1", "1"], ["1", "2"], false), 1);

@@ -20,9 +20,9 @@ pub fn check(history: &RunHistory) -> Verdict {
             format!("{description}, {ttl:?} from {:.2?} on, was {state} at {responded_at:.2?}", started_between.0)
         };
         if *responded_at + EARLY_EXPIRY_TOLERANCE < started_between.0 + *ttl {
-            verdict.expect(*present, || describe("gone"));
+            verdict.expect(*present, || describe("already expired"));
         } else if *requested_at > history.deadline_excluding_faults(started_between.1, *ttl + LATE_EXPIRY_TOLERANCE) {
-            verdict.expect(!present, || describe("still there"));
+            verdict.expect(!present, || describe("not yet expired"));
         }
     }
     verdict
@@ -58,7 +58,7 @@ mod tests {
         assert_eq!(
             (check_counts(15, false, None), check_counts(15, true, None)),
             ((0, 0), (0, 0)),
-            "about when it ends"
+            "too close to the expiry"
         );
     }
 

@@ -48,7 +48,7 @@ fn check_event_log(events: &[LoggedEvent], verdict: &mut Verdict) {
         match event.kind {
             LoggedEventKind::Connected => {
                 let has_two_owners = open.insert(client, event.epoch).is_some();
-                verdict.expect(!has_two_owners, || format!("two owners at once: {event:?}"));
+                verdict.expect(!has_two_owners, || format!("two simultaneous owners: {event:?}"));
                 let (previous_epoch, taken_over) = last.insert(client, (event.epoch, false)).unwrap_or_default();
                 let follows = event.epoch > previous_epoch && (!taken_over || event.epoch == previous_epoch + 1);
                 verdict.expect(follows, || format!("the epoch does not follow {previous_epoch}: {event:?}"));
@@ -56,8 +56,10 @@ fn check_event_log(events: &[LoggedEvent], verdict: &mut Verdict) {
             // A refused connection never owned the session.
             LoggedEventKind::Disconnected if event.epoch == 0 => {}
             LoggedEventKind::Disconnected => {
-                let ended = open.remove(client);
-                verdict.expect(ended == Some(event.epoch), || format!("the end of what was not there: {event:?}"));
+                let open_epoch = open.remove(client);
+                verdict.expect(open_epoch == Some(event.epoch), || {
+                    format!("disconnect without a matching connect: {event:?}")
+                });
                 if let Some((_, taken_over)) = last.get_mut(client) {
                     *taken_over = event.reason == "takeovered";
                 }
@@ -68,7 +70,7 @@ fn check_event_log(events: &[LoggedEvent], verdict: &mut Verdict) {
             }
         }
     }
-    verdict.add_violations(open.len() as u64, || format!("connected without an end: {open:?}"));
+    verdict.add_violations(open.len() as u64, || format!("connect without a disconnect: {open:?}"));
 }
 
 #[cfg(test)]
@@ -102,20 +104,20 @@ mod tests {
         let off = Disconnected;
         assert_eq!(violations(vec![event(1, on, "a", 5), event(2, on, "a", 6), event(3, off, "a", 6)]), 1);
         let [first, second] = [event(1, on, "a", 5), event(2, off, "a", 5)];
-        let again = vec![first.clone(), second.clone(), event(3, on, "a", 5), event(4, off, "a", 5)];
-        assert_eq!(violations(again), 1);
-        let taken = LoggedEvent { reason: "takeovered".into(), ..second };
-        assert_eq!(violations(vec![first.clone(), taken, event(3, on, "a", 7), event(4, off, "a", 7)]), 1);
+        let repeated_epoch = vec![first.clone(), second.clone(), event(3, on, "a", 5), event(4, off, "a", 5)];
+        assert_eq!(violations(repeated_epoch), 1);
+        let takeover = LoggedEvent { reason: "takeovered".into(), ..second };
+        assert_eq!(violations(vec![first.clone(), takeover, event(3, on, "a", 7), event(4, off, "a", 7)]), 1);
         assert_eq!(violations(vec![event(1, off, "a", 5)]), 1);
-        assert_eq!(violations(vec![first]), 1, "without an end");
+        assert_eq!(violations(vec![first]), 1, "no disconnect");
     }
 
     #[test]
     fn subscribe_event_of_superseded_connection_is_a_violation() {
-        let taken = LoggedEvent { reason: "takeovered".into(), ..event(2, Disconnected, "a", 5) };
+        let takeover = LoggedEvent { reason: "takeovered".into(), ..event(2, Disconnected, "a", 5) };
         let events = vec![
             event(1, Connected, "a", 5),
-            taken,
+            takeover,
             event(3, Connected, "a", 6),
             event(4, Subscribed, "a", 5),
             event(5, Disconnected, "a", 6),

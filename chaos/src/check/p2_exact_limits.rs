@@ -56,7 +56,7 @@ fn check_client_view(history: &RunHistory, verdict: &mut Verdict) {
         peak = peak.max((connected, at));
     }
     verdict.expect(peak.0 <= history.connection_limit as i64, || {
-        format!("{} connections were answered at {:.3?}, {} are allowed", peak.0, peak.1, history.connection_limit)
+        format!("{} connections were provably open at {:.3?}, {} are allowed", peak.0, peak.1, history.connection_limit)
     });
 }
 

@@ -16,7 +16,7 @@ pub fn check(history: &RunHistory) -> Verdict {
         match round.expectation {
             DeliveryExpectation::AfterUnsubscribe => verdict.expect(!round.arrived, || {
                 format!(
-                    "{topic} from node-{publisher_node} came to node-{subscriber_node}, published at {published_at:.1?} after the UNSUBACK"
+                    "{topic} from node-{publisher_node} arrived at node-{subscriber_node}, although published at {published_at:.1?} after the UNSUBACK"
                 )
             }),
             // Messages for clean sessions are lost with the node that accepted them. Retained messages are on a
@@ -28,16 +28,16 @@ pub fn check(history: &RunHistory) -> Verdict {
             // Messages queued for a member on a faulty node may reach another member late, or be lost with the node.
             DeliveryExpectation::SharedSubscription if !round.arrived && overlaps_fault(history, round) => {}
             DeliveryExpectation::SharedSubscription => verdict.expect(round.arrived, || {
-                format!("{topic} from node-{publisher_node}, published from {published_at:.1?} on, did not come to the member at node-{subscriber_node} that is not stuck")
+                format!("{topic} from node-{publisher_node}, published from {published_at:.1?} on, did not reach the healthy member on node-{subscriber_node}")
             }),
             DeliveryExpectation::BeforeDisconnect => verdict.expect(round.arrived, || {
-                format!("{topic}, said at QoS 0 before a DISCONNECT to node-{publisher_node} at {published_at:.1?}, never came to node-{subscriber_node}")
+                format!("{topic}, published at QoS 0 before a DISCONNECT to node-{publisher_node} at {published_at:.1?}, did not reach node-{subscriber_node}")
             }),
             DeliveryExpectation::Live => verdict.expect(round.arrived, || {
-                format!("{topic} from node-{publisher_node}, published at {published_at:.1?}, did not come to node-{subscriber_node}")
+                format!("{topic} from node-{publisher_node}, published at {published_at:.1?}, did not reach node-{subscriber_node}")
             }),
             DeliveryExpectation::Retained => verdict.expect(round.arrived, || {
-                format!("{topic}, retained by node-{publisher_node} at {published_at:.1?}, was not there at node-{subscriber_node}")
+                format!("{topic}, retained by node-{publisher_node} at {published_at:.1?}, was missing on node-{subscriber_node}")
             }),
         }
     }

@@ -18,7 +18,7 @@ pub fn check(history: &RunHistory) -> Verdict {
             });
         }
         verdict.add_violations(durable.unacknowledged as u64, || {
-            format!("{} messages were never answered", durable.unacknowledged)
+            format!("{} messages were never acknowledged", durable.unacknowledged)
         });
     }
     for finding in

@@ -19,14 +19,14 @@ fn check_logs_identical(logs: &[Vec<(u64, u64)>], verdict: &mut Verdict) {
     let Some(first) = logs.first() else { return };
     for (node, log) in logs.iter().enumerate() {
         for (position, (seq, _)) in (1..).zip(log) {
-            verdict.expect(*seq == position, || format!("node-{node} tells {seq} as its event number {position}"));
+            verdict.expect(*seq == position, || format!("node-{node} has seq {seq} at position {position}"));
         }
         let differs = first.iter().zip(log).find(|(one, other)| one != other);
         let same = differs.is_none() && first.len() == log.len();
         verdict.expect(same, || {
             let count = log.len();
             let expected_count = first.len();
-            format!("node-{node} tells {count} events, node-0 {expected_count}; the first that differ: {differs:?}")
+            format!("node-{node} has {count} events, node-0 has {expected_count}; first difference: {differs:?}")
         });
     }
 }
@@ -46,10 +46,12 @@ fn check_connections(history: &RunHistory, verdict: &mut Verdict) {
         counts.1 += 1;
     }
     for (key, (granted, attempts)) in requested {
-        let found = logged.get(&key).copied().unwrap_or_default();
+        let logged_count = logged.get(&key).copied().unwrap_or_default();
         let (client, peer) = key;
-        verdict.expect((granted..=attempts).contains(&found), || {
-            format!("{client} from {peer} was granted {granted} of {attempts} connections, {found} are in the log")
+        verdict.expect((granted..=attempts).contains(&logged_count), || {
+            format!(
+                "{client} from {peer} was granted {granted} of {attempts} connections, {logged_count} are in the log"
+            )
         });
     }
 }
@@ -80,10 +82,12 @@ fn check_subscriptions(history: &RunHistory, verdict: &mut Verdict) {
         }
     }
     for (key, (granted, attempts)) in requested {
-        let found = logged.get(&key).copied().unwrap_or_default();
+        let logged_count = logged.get(&key).copied().unwrap_or_default();
         let (client, peer, filter) = key;
-        verdict.expect((granted..=attempts).contains(&found), || {
-            format!("{client} from {peer} was granted {filter} {granted} times of {attempts}, {found} are in the log")
+        verdict.expect((granted..=attempts).contains(&logged_count), || {
+            format!(
+                "{client} from {peer} was granted {filter} {granted} times of {attempts}, {logged_count} are in the log"
+            )
         });
     }
 }
@@ -129,7 +133,7 @@ mod tests {
         let mut without_connack = history();
         without_connack.connections[0] =
             ConnectionRecord { granted_at: None, subscribed: Vec::new(), ..connection("a", 1, 2) };
-        assert_eq!(check(&without_connack).violations, 0, "its CONNACK may have got lost");
+        assert_eq!(check(&without_connack).violations, 0, "its CONNACK may have been lost");
     }
 
     #[test]

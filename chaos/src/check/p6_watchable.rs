@@ -124,7 +124,7 @@ mod tests {
     fn pages_consistent_with_their_seq_pass() {
         assert_eq!(listing_violations(&[(2, &[("a", 1), ("b", 1)])]), 0);
         assert_eq!(listing_violations(&[(2, &[("b", 1)]), (4, &[("a", 2)])]), 0);
-        assert_eq!(listing_violations(&[(2, &[("b", 1)]), (4, &[])]), 0, "a was not there all the time");
+        assert_eq!(listing_violations(&[(2, &[("b", 1)]), (4, &[])]), 0, "a was not online throughout");
     }
 
     #[test]

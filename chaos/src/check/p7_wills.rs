@@ -28,10 +28,13 @@ pub fn check(history: &RunHistory) -> Verdict {
             WillDisposition::Unknown => (0, 1),
         };
         verdict.expect((min..=max).contains(&times), || {
-            format!("{:?} at {:.1?}: the will {} came {times} times", will.disposition, will.ended_at, will.token)
+            format!(
+                "{:?} at {:.1?}: the will {} was delivered {times} times",
+                will.disposition, will.ended_at, will.token
+            )
         });
     }
-    verdict.add_violations(arrived.len() as u64, || format!("wills that nobody left: {arrived:?}"));
+    verdict.add_violations(arrived.len() as u64, || format!("wills that no client registered: {arrived:?}"));
     verdict
 }
 

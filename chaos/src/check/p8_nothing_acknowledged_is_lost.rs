@@ -9,12 +9,12 @@ pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P8 nothing acknowledged lost");
     for setting in &history.persisted_settings {
         verdict.expect(setting.expected == setting.actual, || {
-            format!("{}: {} was promised, now {}", setting.description, setting.expected, setting.actual)
+            format!("{}: expected {}, found {}", setting.description, setting.expected, setting.actual)
         });
     }
     for resumption in &history.resumptions {
         verdict.expect(resumption.session_present, || {
-            format!("the session of {} was gone at {:.1?}", resumption.client_id, resumption.resumed_at)
+            format!("the session of {} was lost by {:.1?}", resumption.client_id, resumption.resumed_at)
         });
     }
     for finding in history.findings.iter().filter(|finding| finding.starts_with("P8")) {
@@ -24,8 +24,8 @@ pub fn check(history: &RunHistory) -> Verdict {
     for watch in &history.watches {
         for &(seq, digest) in &watch.seen {
             // Indexing by `seq` assumes a gap-free log, which P5 checks.
-            let kept = log.get((seq as usize).wrapping_sub(1)) == Some(&(seq, digest));
-            verdict.expect(kept, || format!("event {seq} as {} saw it is not in the log", watch.name));
+            let is_in_log = log.get((seq as usize).wrapping_sub(1)) == Some(&(seq, digest));
+            verdict.expect(is_in_log, || format!("event {seq} as {} saw it is not in the log", watch.name));
         }
     }
     verdict
@@ -64,10 +64,10 @@ mod tests {
             resumed_at: secs(2),
             session_present: false,
         }];
-        let mut gone = RunHistory { resumptions, ..RunHistory::default() };
-        assert_eq!(check(&gone).violations, 1);
-        gone.spans = vec![span(FaultKind::ClockJump, &[0], 1, 3)];
-        assert_eq!(check(&gone).violations, 1, "a wrong clock excuses nothing");
+        let mut lost_session = RunHistory { resumptions, ..RunHistory::default() };
+        assert_eq!(check(&lost_session).violations, 1);
+        lost_session.spans = vec![span(FaultKind::ClockJump, &[0], 1, 3)];
+        assert_eq!(check(&lost_session).violations, 1, "a wrong clock excuses nothing");
         let findings = vec!["P8: the session of a is gone".into(), "nonsense".into()];
         assert_eq!(check(&RunHistory { findings, ..RunHistory::default() }).violations, 1);
     }

@@ -36,7 +36,7 @@ pub fn check(history: &RunHistory) -> Verdict {
             };
             verdict.expect(was_notified, || {
                 format!(
-                    "{client} from {peer} at node-{node} was not told go_away at {:.1?}, but {:?}",
+                    "{client} from {peer} at node-{node} got no go_away code at {:.1?}, but ended with {:?}",
                     connection.ended_at, connection.end
                 )
             });
@@ -47,7 +47,7 @@ pub fn check(history: &RunHistory) -> Verdict {
                 let drained = logged.is_some_and(|reasons| reasons.contains(&"go_away"));
                 verdict.expect(drained || was_taken_over_by_abandoned_attempt(history, connection), || {
                     format!(
-                        "{client} from {peer} was told go_away at {:.1?}, its events say {logged:?}",
+                        "{client} from {peer} got a go_away code at {:.1?}, but its logged reasons are {logged:?}",
                         connection.ended_at
                     )
                 });
@@ -64,9 +64,9 @@ pub fn check(history: &RunHistory) -> Verdict {
 /// but whose claim was committed late.
 fn was_taken_over_by_abandoned_attempt(history: &RunHistory, connection: &ConnectionRecord) -> bool {
     let of_client = || history.events.iter().filter(|event| event.client == connection.client_id);
-    let taken = |event: &&LoggedEvent| event.peer == connection.peer && event.reason == "takeovered";
-    let Some(taken) = of_client().find(taken) else { return false };
-    let taker = of_client().find(|event| event.kind == LoggedEventKind::Connected && event.epoch == taken.epoch + 1);
+    let takeover = |event: &&LoggedEvent| event.peer == connection.peer && event.reason == "takeovered";
+    let Some(takeover) = of_client().find(takeover) else { return false };
+    let taker = of_client().find(|event| event.kind == LoggedEventKind::Connected && event.epoch == takeover.epoch + 1);
     let was_abandoned =
         |peer: &str| history.connections.iter().any(|other| other.peer == peer && other.granted_at.is_none());
     taker.is_some_and(|taker| was_abandoned(&taker.peer))
@@ -96,7 +96,7 @@ fn check_no_messages_lost(durable: &DurableHistory, drains: &[DrainRecord], verd
                 let Some(at) = at.map(|at| durable.started_at + at).filter(|at| is_during_drain(*at)) else { continue };
                 verdict.expect(arrived.contains(&number), || {
                     format!(
-                        "{stream}: number {number}, acknowledged at {at:.1?}, did not come to subscriber {subscriber}"
+                        "{stream}: number {number}, acknowledged at {at:.1?}, did not reach subscriber {subscriber}"
                     )
                 });
             }
@@ -131,13 +131,13 @@ mod tests {
         assert_eq!(violations(true, ObservedEnd::BrokerDisconnect(0x9C), "go_away"), 0);
         assert_eq!(violations(true, ObservedEnd::ClientDisconnect, "normal"), 0);
         assert_eq!(violations(true, ObservedEnd::BrokerDisconnect(0x8E), "takeovered"), 0);
-        assert_eq!(violations(false, ObservedEnd::BrokerClosed, "go_away"), 0, "3.1.1 has no words for it");
+        assert_eq!(violations(false, ObservedEnd::BrokerClosed, "go_away"), 0, "a 3.1.1 broker sends no DISCONNECT");
     }
 
     #[test]
     fn takeover_event_after_go_away_is_allowed_only_for_abandoned_attempt() {
         for (granted_at, expected_violations) in [(None, 0), (Some(secs(11)), 1)] {
-            let gone = ConnectionRecord {
+            let drained = ConnectionRecord {
                 node: 0,
                 ended_at: secs(11),
                 end: ObservedEnd::BrokerDisconnect(0x9C),
@@ -154,7 +154,7 @@ mod tests {
                 LoggedEvent { peer: "b".into(), ..event(2, LoggedEventKind::Connected, "a", 2) },
             ];
             let drains = vec![DrainRecord { node: 0, started_at: secs(10), exited_at: secs(12) }];
-            let history = RunHistory { connections: vec![gone, taker], drains, events, ..RunHistory::default() };
+            let history = RunHistory { connections: vec![drained, taker], drains, events, ..RunHistory::default() };
             assert_eq!(check(&history).violations, expected_violations);
         }
     }
@@ -173,7 +173,7 @@ mod tests {
     fn message_lost_during_restart_is_a_violation() {
         assert_eq!(loss_violations(9, &[0]), 0);
         assert_eq!(loss_violations(9, &[]), 1);
-        assert_eq!(loss_violations(3, &[]), 0, "lost before: for P4 to say");
+        assert_eq!(loss_violations(3, &[]), 0, "an earlier loss is reported by P4");
     }
 
     #[test]

@@ -70,13 +70,13 @@ impl FaultyDisk {
     fn write_command(&self, letter: char, number: u64) {
         // Replace the file atomically, because the library may read it at any time.
         let temp_path = self.control_file.with_extension("fresh");
-        fs::write(&temp_path, format!("{letter} {number}")).expect("the order can be written");
-        fs::rename(temp_path, &self.control_file).expect("the order can be put in place");
+        fs::write(&temp_path, format!("{letter} {number}")).expect("failed to write the control file");
+        fs::rename(temp_path, &self.control_file).expect("failed to replace the control file");
     }
 
     /// Ends the current fault. Panics if there is none.
     pub fn heal(&self) {
-        fs::remove_file(&self.control_file).expect("there was trouble");
+        fs::remove_file(&self.control_file).expect("no disk fault is active");
     }
 }
 

@@ -53,7 +53,7 @@ impl PowerCut {
     pub fn for_data_dir(dir: &Path) -> Self {
         assert!(dir.is_absolute(), "{}", dir.display());
         let journal = PathBuf::from(format!("{}.journal", dir.display()));
-        fs::create_dir_all(&journal).expect("a folder for the journal");
+        fs::create_dir_all(&journal).expect("failed to create the journal directory");
         Self { dir: dir.into(), journal }
     }
 
@@ -83,7 +83,7 @@ impl PowerCut {
         let mut discarded = DiscardedChanges::default();
         let bodies = self.dir.join(SPILL_DIR);
         if bodies.exists() {
-            fs::remove_dir_all(bodies).expect("spilled messages can be removed");
+            fs::remove_dir_all(bodies).expect("failed to remove the spilled messages");
         }
         let journals = list_dir(&self.journal);
         for path in journals.iter().filter(|path| file_name(path).starts_with("data-")) {
@@ -95,7 +95,7 @@ impl PowerCut {
             discarded.dir_changes += records.iter().rev().filter(|record| undo_dir_change(record)).count();
         }
         for path in list_dir(&self.journal) {
-            fs::remove_file(path).expect("the journal can be emptied");
+            fs::remove_file(path).expect("failed to remove a journal file");
         }
         discarded
     }
@@ -114,7 +114,7 @@ struct UndoRecord {
 impl UndoRecord {
     /// Returns the paths in the payload: the changed entry, followed by the others that its kind needs.
     fn paths(&self) -> Vec<PathBuf> {
-        let text = std::str::from_utf8(&self.payload).expect("the paths of tests are UTF-8");
+        let text = std::str::from_utf8(&self.payload).expect("the path is not UTF-8");
         text.split_terminator('\0').map(PathBuf::from).collect()
     }
 }
@@ -122,7 +122,7 @@ impl UndoRecord {
 /// Returns the records of a journal that no later sync has made obsolete. An incomplete last record is dropped, because
 /// its change was never made.
 fn read_journal(path: &Path) -> Vec<UndoRecord> {
-    let bytes = fs::read(path).expect("the journal can be read");
+    let bytes = fs::read(path).expect("failed to read the journal");
     let mut found: Vec<(u64, UndoRecord)> = Vec::new();
     let mut offset = 0;
     while let Some(header) = bytes.get(offset..offset + RECORD_HEADER_BYTES) {
@@ -158,13 +158,13 @@ fn undo_data(records: &[UndoRecord], path: &Path) -> usize {
     if records.is_empty() {
         return 0;
     }
-    let file = File::options().write(true).open(path).expect("a file that was written to can be opened");
+    let file = File::options().write(true).open(path).expect("failed to open a journaled file");
     for record in records.iter().rev() {
         assert_eq!(record.kind, KIND_WRITE, "{}", path.display());
         let zeros = vec![0; record.len as usize];
         let old = if record.payload.is_empty() { &zeros } else { &record.payload };
-        file.write_all_at(old, record.offset).expect("what was replaced can be written back");
-        file.set_len(record.size).expect("the old length can be set");
+        file.write_all_at(old, record.offset).expect("failed to restore the old content");
+        file.set_len(record.size).expect("failed to restore the old length");
     }
     records.len()
 }
@@ -185,7 +185,7 @@ fn undo_dir_change(record: &UndoRecord) -> bool {
             Some(back.and_then(|()| replaced.map_or(Ok(()), |saved| fs::hard_link(saved, path))))
         }
         KIND_RMDIR | KIND_UNLINK | KIND_RENAME => None,
-        other => panic!("a note of kind {other}"),
+        other => panic!("unknown journal record kind {other}"),
     };
     match done {
         Some(Err(error)) if error.kind() == ErrorKind::NotFound => false, // the directory itself is gone by now
@@ -203,8 +203,8 @@ fn ignore_not_found(result: std::io::Result<()>) -> Option<std::io::Result<()>> 
 }
 
 fn list_dir(dir: &Path) -> Vec<PathBuf> {
-    let items = fs::read_dir(dir).expect("the journal can be listed");
-    items.map(|item| item.expect("the journal can be listed").path()).collect()
+    let items = fs::read_dir(dir).expect("failed to list the journal");
+    items.map(|item| item.expect("failed to list the journal").path()).collect()
 }
 
 fn file_name(path: &Path) -> &str {

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use anyhow::{Context as _, ensure};
+
 /// A tmpfs of limited size, which is unmounted when it is dropped.
 #[derive(Debug)]
 pub struct SmallDisk {
@@ -14,14 +16,17 @@ impl SmallDisk {
     ///
     /// # Errors
     /// Fails if this process may not mount file systems.
-    pub fn mount(mount_point: &Path, mib: u32) -> Result<Self, String> {
-        std::fs::create_dir_all(mount_point).map_err(|error| error.to_string())?;
+    pub fn mount(mount_point: &Path, mib: u32) -> anyhow::Result<Self> {
+        std::fs::create_dir_all(mount_point).with_context(|| format!("failed to create {}", mount_point.display()))?;
         let size = format!("size={mib}m");
         let status = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(mount_point).status();
-        match status {
-            Ok(status) if status.success() => Ok(Self { mount_point: mount_point.to_owned() }),
-            _ => Err(format!("there can be no disk of {mib} MiB at {}: that needs root", mount_point.display())),
-        }
+        let status = status.context("failed to run mount")?;
+        ensure!(
+            status.success(),
+            "failed to mount a tmpfs of {mib} MiB at {}, which needs root",
+            mount_point.display()
+        );
+        Ok(Self { mount_point: mount_point.to_owned() })
     }
 
     /// Returns whether this process runs as root, which mounting requires.
@@ -36,17 +41,17 @@ impl SmallDisk {
 
     /// Allocates a filler file so that only `free_bytes` remain free.
     pub fn fill(&self, free_bytes: u64) {
-        let file = std::fs::File::create(self.filler_path()).expect("the filler can be made");
-        let stats = rustix::fs::statvfs(&self.mount_point).expect("the disk says how much it has");
+        let file = std::fs::File::create(self.filler_path()).expect("failed to create the filler file");
+        let stats = rustix::fs::statvfs(&self.mount_point).expect("failed to query the free space");
         let free = stats.f_bavail * stats.f_frsize;
         let fallocate =
             rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, free.saturating_sub(free_bytes));
-        fallocate.expect("there is as much as it says");
+        fallocate.expect("failed to allocate the filler file");
     }
 
     /// Frees the space that [`Self::fill`] has allocated.
     pub fn remove_filler(&self) {
-        std::fs::remove_file(self.filler_path()).expect("it was filled");
+        std::fs::remove_file(self.filler_path()).expect("failed to remove the filler file");
     }
 
     fn filler_path(&self) -> PathBuf {
@@ -59,7 +64,7 @@ impl Drop for SmallDisk {
         // A lazy unmount lets nodes that are still running keep the disk until they exit.
         let unmounted = Command::new("umount").arg("--lazy").arg(&self.mount_point).status();
         if !unmounted.is_ok_and(|status| status.success()) {
-            eprintln!("{} stays mounted", self.mount_point.display());
+            eprintln!("failed to unmount {}", self.mount_point.display());
         }
     }
 }

@@ -91,7 +91,8 @@ impl DeliveryAudit {
             }
             for (stream, arrived) in &received.0 {
                 if !filter.matches(*stream) || !sent.0.contains_key(stream) {
-                    let describe = || format!("{stream}: numbers {arrived:?} came to one who did not subscribe");
+                    let describe =
+                        || format!("{stream}: numbers {arrived:?} were delivered without a matching subscription");
                     audit.unexpected.add(arrived.len() as u64, subscriber, describe);
                 }
             }
@@ -99,24 +100,25 @@ impl DeliveryAudit {
         audit
     }
 
-    fn check_stream(&mut self, subscriber: usize, check_stream: StreamId, published: &AckTimes, arrived: &[u32]) {
+    fn check_stream(&mut self, subscriber: usize, stream: StreamId, published: &AckTimes, arrived: &[u32]) {
         let mut seen = vec![false; published.len()];
         // One above the highest number received so far.
         let mut next = 0;
         for &number in arrived {
             match seen.get_mut(number as usize) {
                 None => {
-                    let describe = || format!("{check_stream}: number {number} came, {} were sent", published.len());
+                    let describe =
+                        || format!("{stream}: number {number} was delivered, but only {} were sent", published.len());
                     self.unexpected.add(1, subscriber, describe);
                 }
-                Some(true) if check_stream.qos == 2 => {
-                    self.repeated.add(1, subscriber, || format!("{check_stream}: number {number} came again"));
+                Some(true) if stream.qos == 2 => {
+                    self.repeated.add(1, subscriber, || format!("{stream}: number {number} was delivered again"));
                 }
                 Some(true) => self.duplicates += 1,
                 Some(first) => {
                     *first = true;
                     if number < next {
-                        let describe = || format!("{check_stream}: number {number} came after number {}", next - 1);
+                        let describe = || format!("{stream}: number {number} was delivered after number {}", next - 1);
                         self.reordered.add(1, subscriber, describe);
                     }
                     next = next.max(number + 1);
@@ -137,7 +139,7 @@ impl DeliveryAudit {
         if let Some((number, at)) = first {
             let sent = published.len();
             let describe =
-                || format!("{check_stream}: {missing} of {sent} lost, first number {number}, acknowledged at {at:.1?}");
+                || format!("{stream}: {missing} of {sent} lost, first number {number}, acknowledged at {at:.1?}");
             self.lost.add(missing, subscriber, describe);
         }
     }
@@ -148,7 +150,7 @@ impl DeliveryAudit {
             (&self.lost, "acknowledged messages lost"),
             (&self.repeated, "repeated at QoS 2"),
             (&self.reordered, "out of order"),
-            (&self.unexpected, "that nobody sent there"),
+            (&self.unexpected, "unexpected deliveries"),
         ]
     }
 }

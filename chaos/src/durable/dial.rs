@@ -108,11 +108,8 @@ impl SessionDialer {
 
     /// Records a finding if the broker violated the protocol. All other connection errors are expected under faults.
     pub fn report_protocol_error(&self, error: &ConnectionError) {
-        match error {
-            ConnectionError::Closed(_) | ConnectionError::Refused(_) | ConnectionError::Disconnected(_) => {}
-            ConnectionError::Malformed(violation) => {
-                self.stats.record_finding(&format!("{} received {violation}", self.client_id))
-            }
+        if let ConnectionError::Protocol(violation) = error {
+            self.stats.record_finding(&format!("{} received {violation}", self.client_id));
         }
     }
 

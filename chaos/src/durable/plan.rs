@@ -148,8 +148,8 @@ mod tests {
 
     fn streams(plan: &StreamPlan) -> impl Iterator<Item = StreamId> {
         let topics = plan.topics;
-        let each = (0..plan.publishers).flat_map(move |publisher| (0..topics).map(move |topic| (publisher, topic)));
-        each.flat_map(|(publisher, topic)| [1, 2].map(|qos| StreamId { publisher, topic, qos }))
+        let pairs = (0..plan.publishers).flat_map(move |publisher| (0..topics).map(move |topic| (publisher, topic)));
+        pairs.flat_map(|(publisher, topic)| [1, 2].map(|qos| StreamId { publisher, topic, qos }))
     }
 
     fn matching(plan: &StreamPlan, stream: StreamId) -> impl Iterator<Item = usize> {
@@ -190,10 +190,10 @@ mod tests {
         let plan = plan();
         for online_pattern in [OnlinePattern::Always, OnlinePattern::Never, OnlinePattern::Intermittent] {
             for version in [MqttVersion::V311, MqttVersion::V5] {
-                let some = |subscriber: &usize| {
+                let is_of_kind = |subscriber: &usize| {
                     plan.online_pattern(*subscriber) == online_pattern && plan.version(*subscriber) == version
                 };
-                assert!((0..plan.subscribers).filter(some).count() >= 5, "{online_pattern:?} {version:?}");
+                assert!((0..plan.subscribers).filter(is_of_kind).count() >= 5, "{online_pattern:?} {version:?}");
             }
         }
         let all = |subscriber: &usize| plan.filter(*subscriber) == StreamFilter::All;

@@ -150,7 +150,7 @@ impl StreamPublisher {
             InboundPacket::Disconnect { code, .. } => return Err(ConnectionError::Disconnected(*code)),
             _ => {}
         }
-        let outcome = self.state.handle_ack(packet, std::time::Instant::now()).map_err(ConnectionError::Malformed)?;
+        let outcome = self.state.handle_ack(packet, std::time::Instant::now())?;
         match outcome {
             AckOutcome::Acknowledged => WorkloadStats::increment(&self.stats.acknowledged),
             AckOutcome::Rejected | AckOutcome::Completed => {}

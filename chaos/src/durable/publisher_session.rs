@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::durable::check::SentMessages;
 use crate::durable::plan::StreamId;
+use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::{AckPacket, InboundPacket, MIN_FAILURE_CODE};
 
 /// A published message whose acknowledgement flow is not complete.
@@ -76,7 +77,7 @@ impl PublisherSession {
     ///
     /// # Errors
     /// Fails if no in-flight message expects this packet.
-    pub fn handle_ack(&mut self, packet: &InboundPacket, now: Instant) -> Result<AckOutcome, String> {
+    pub fn handle_ack(&mut self, packet: &InboundPacket, now: Instant) -> Result<AckOutcome, ConnectionError> {
         match packet {
             InboundPacket::PubAck(ack) => {
                 let index = self.find_in_flight(ack, packet, |message| message.stream.qos == 1)?;
@@ -101,7 +102,7 @@ impl PublisherSession {
                 self.in_flight.remove(index);
                 Ok(AckOutcome::Completed)
             }
-            other => Err(format!("{other:?}, which answers no PUBLISH")),
+            other => Err(ConnectionError::unexpected(other.clone(), "a PUBACK, PUBREC or PUBCOMP")),
         }
     }
 
@@ -110,9 +111,10 @@ impl PublisherSession {
         ack: &AckPacket,
         packet: &InboundPacket,
         expects_ack: impl Fn(&InFlightMessage) -> bool,
-    ) -> Result<usize, String> {
+    ) -> Result<usize, ConnectionError> {
         let is_match = |message: &InFlightMessage| message.packet_id == ack.packet_id && expects_ack(message);
-        self.in_flight.iter().position(is_match).ok_or_else(|| format!("{packet:?}, for which nothing waits"))
+        let index = self.in_flight.iter().position(is_match);
+        index.ok_or_else(|| ConnectionError::unexpected(packet.clone(), "the acknowledgement of an in-flight message"))
     }
 
     fn record_ack(&mut self, index: usize, code: u8, now: Instant) {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::bail;
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -47,7 +48,7 @@ impl StreamSubscriber {
     ///
     /// # Errors
     /// Fails if the subscription is rejected or granted at a lower QoS.
-    pub async fn create_session(&mut self) -> Result<(), String> {
+    pub async fn create_session(&mut self) -> anyhow::Result<()> {
         loop {
             let mut link = self.connect().await;
             match self.subscribe(&mut link).await {
@@ -58,7 +59,7 @@ impl StreamSubscriber {
                     }
                     return Ok(());
                 }
-                Ok(codes) => return Err(format!("{} was granted {codes:02x?}", self.dialer.client_id())),
+                Ok(codes) => bail!("{} got the SUBACK codes {codes:02x?} instead of QoS 2", self.dialer.client_id()),
                 Err(error) => self.dialer.report_protocol_error(&error),
             }
         }
@@ -199,7 +200,7 @@ impl StreamSubscriber {
             InboundPacket::PubRel(ack) => self.state.lock().handle_pubrel(ack.packet_id),
             InboundPacket::PingResp => return Ok(()),
             InboundPacket::Disconnect { code, .. } => return Err(ConnectionError::Disconnected(*code)),
-            other => return Err(ConnectionError::Malformed(format!("{other:?}, which a subscriber did not ask for"))),
+            other => return Err(ConnectionError::unexpected(other.clone(), "a PUBLISH or PUBREL")),
         };
         wire::reply(link.output(), reply);
         Ok(())

@@ -6,6 +6,20 @@ use crate::durable::check::ReceivedMessages;
 use crate::durable::plan::{StreamId, StreamPlan, parse_payload};
 use crate::mqtt::wire::{AckReply, PublishPacket};
 
+/// A PUBLISH that a correct broker cannot have sent to a subscriber.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidDelivery {
+    #[error("a message that was never published: {0:02x?}")]
+    UnknownPayload(PublishPacket),
+    #[error("message {number} of {stream} at QoS {qos} on {topic}")]
+    Altered { stream: StreamId, number: u32, qos: u8, topic: String },
+    #[error(
+        "message {number} of {stream} with packet id {packet_id}, which message {unreleased_number} of \
+         {unreleased_stream} still uses"
+    )]
+    PacketIdInUse { stream: StreamId, number: u32, packet_id: u16, unreleased_stream: StreamId, unreleased_number: u32 },
+}
+
 /// A subscriber's QoS 2 state and the record of all messages that it has received.
 #[derive(Debug, Default)]
 pub struct SubscriberSession {
@@ -20,31 +34,32 @@ impl SubscriberSession {
     ///
     /// # Errors
     /// Fails if the workload cannot have sent this message, or if its packet id is still in use.
-    pub fn handle_publish(&mut self, plan: &StreamPlan, handle_publish: &PublishPacket) -> Result<AckReply, String> {
-        let Some((stream, number)) = parse_payload(&handle_publish.payload) else {
-            return Err(format!("a message that nobody sent: {handle_publish:02x?}"));
+    pub fn handle_publish(&mut self, plan: &StreamPlan, publish: &PublishPacket) -> Result<AckReply, InvalidDelivery> {
+        let Some((stream, number)) = parse_payload(&publish.payload) else {
+            return Err(InvalidDelivery::UnknownPayload(publish.clone()));
         };
-        if handle_publish.qos != stream.qos || handle_publish.topic != plan.topic(stream.publisher, stream.topic) {
-            return Err(format!(
-                "number {number} of {stream} at QoS {} on {}",
-                handle_publish.qos, handle_publish.topic
-            ));
+        if publish.qos != stream.qos || publish.topic != plan.topic(stream.publisher, stream.topic) {
+            return Err(InvalidDelivery::Altered { stream, number, qos: publish.qos, topic: publish.topic.clone() });
         }
-        if handle_publish.qos == 1 {
+        if publish.qos == 1 {
             self.record(stream, number);
-            return Ok(AckReply::PubAck(handle_publish.packet_id));
+            return Ok(AckReply::PubAck(publish.packet_id));
         }
-        match self.awaiting_pubrel.insert(handle_publish.packet_id, (stream, number)) {
+        match self.awaiting_pubrel.insert(publish.packet_id, (stream, number)) {
             None => self.record(stream, number),
-            Some(held) if held == (stream, number) => {}
-            Some((other, before)) => {
-                return Err(format!(
-                    "number {number} of {stream} under packet id {}, which number {before} of {other} still has",
-                    handle_publish.packet_id
-                ));
+            Some(unreleased) if unreleased == (stream, number) => {}
+            Some((unreleased_stream, unreleased_number)) => {
+                let packet_id = publish.packet_id;
+                return Err(InvalidDelivery::PacketIdInUse {
+                    stream,
+                    number,
+                    packet_id,
+                    unreleased_stream,
+                    unreleased_number,
+                });
             }
         }
-        Ok(AckReply::PubRec(handle_publish.packet_id))
+        Ok(AckReply::PubRec(publish.packet_id))
     }
 
     fn record(&mut self, stream: StreamId, number: u32) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use anyhow::anyhow;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -40,7 +41,7 @@ pub struct DurableWorkload {
     stats: Arc<WorkloadStats>,
     phase: watch::Sender<WorkloadPhase>,
     started: Instant,
-    inboxes: Vec<Arc<Mutex<SubscriberSession>>>,
+    sessions: Vec<Arc<Mutex<SubscriberSession>>>,
     subscribers: Vec<StreamSubscriber>,
     subscribing: JoinSet<()>,
     publishing: JoinSet<PublisherSession>,
@@ -52,29 +53,29 @@ impl DurableWorkload {
         let plan = Arc::new(plan);
         let stats = Arc::new(WorkloadStats::default());
         let (phase, _) = watch::channel(WorkloadPhase::Publishing);
-        let inboxes: Vec<Arc<Mutex<SubscriberSession>>> = (0..plan.subscribers).map(|_| Arc::default()).collect();
-        let subscriber = |(number, inbox): (usize, &Arc<Mutex<SubscriberSession>>)| {
+        let sessions: Vec<Arc<Mutex<SubscriberSession>>> = (0..plan.subscribers).map(|_| Arc::default()).collect();
+        let subscriber = |(number, session): (usize, &Arc<Mutex<SubscriberSession>>)| {
             let client_id = format!("{}-subscriber-{number}", plan.root);
             let version = plan.version(number);
             StreamSubscriber {
                 number,
                 plan: Arc::clone(&plan),
                 dialer: SessionDialer::new(client_id, version, &ports, &stats, SmallRng::from_rng(rng)),
-                state: Arc::clone(inbox),
+                state: Arc::clone(session),
                 phase: phase.subscribe(),
                 stats: Arc::clone(&stats),
                 rng: SmallRng::from_rng(rng),
                 link: None,
             }
         };
-        let subscribers = inboxes.iter().enumerate().map(subscriber).collect();
+        let subscribers = sessions.iter().enumerate().map(subscriber).collect();
         Self {
             plan,
             ports,
             stats,
             phase,
             started: Instant::now(),
-            inboxes,
+            sessions,
             subscribers,
             subscribing: JoinSet::new(),
             publishing: JoinSet::new(),
@@ -89,18 +90,18 @@ impl DurableWorkload {
     ///
     /// # Errors
     /// Fails if a subscription is rejected or takes too long.
-    pub async fn subscribe_all(&mut self) -> Result<(), String> {
+    pub async fn subscribe_all(&mut self) -> anyhow::Result<()> {
         let mut tasks = JoinSet::new();
         for mut subscriber in self.subscribers.drain(..) {
             tasks.spawn(async move { subscriber.create_session().await.map(|()| subscriber) });
         }
         let all = async {
             while let Some(result) = tasks.join_next().await {
-                self.subscribers.push(result.map_err(|error| error.to_string())??);
+                self.subscribers.push(result??);
             }
             Ok(())
         };
-        let timed_out = |_| Err(format!("not all subscribers have their SUBACK within {SUBSCRIBE_TIMEOUT:?}"));
+        let timed_out = |_| Err(anyhow!("not all subscribers got their SUBACK within {SUBSCRIBE_TIMEOUT:?}"));
         tokio::time::timeout(SUBSCRIBE_TIMEOUT, all).await.unwrap_or_else(timed_out)
     }
 
@@ -133,17 +134,17 @@ impl DurableWorkload {
     ///
     /// # Errors
     /// A client panicked.
-    pub async fn finish(mut self, recorder: &RunRecorder) -> Result<(), String> {
+    pub async fn finish(mut self, recorder: &RunRecorder) -> anyhow::Result<()> {
         let run_time = self.started.elapsed();
         self.phase.send_replace(WorkloadPhase::AwaitingAcks);
         let mut sent = SentMessages::default();
         let mut unacknowledged = 0;
         let mut operations = Vec::new();
-        while let Some(outbox) = self.publishing.join_next().await {
-            let outbox = outbox.map_err(|error| error.to_string())?;
-            unacknowledged += outbox.len();
-            sent.0.extend(outbox.sent.0);
-            for (at, latency) in outbox.ack_latencies {
+        while let Some(publisher_state) = self.publishing.join_next().await {
+            let publisher_state = publisher_state?;
+            unacknowledged += publisher_state.len();
+            sent.0.extend(publisher_state.sent.0);
+            for (at, latency) in publisher_state.ack_latencies {
                 operations.push(OperationRecord {
                     kind: OperationKind::Queue,
                     ended_at: recorder.to_run_time(at),
@@ -151,14 +152,14 @@ impl DurableWorkload {
                 });
             }
         }
-        eprintln!("chaos: all publishers are done, all subscribers come");
+        eprintln!("chaos: all publishers are done, draining the subscribers");
         self.phase.send_replace(WorkloadPhase::Draining);
         self.drain(&sent, run_time.max(MIN_DRAIN_TIMEOUT)).await;
         self.phase.send_replace(WorkloadPhase::Done);
         while let Some(result) = self.subscribing.join_next().await {
-            result.map_err(|error| error.to_string())?;
+            result?;
         }
-        let received = self.inboxes.iter().map(|inbox| std::mem::take(&mut inbox.lock().received)).collect();
+        let received = self.sessions.iter().map(|session| std::mem::take(&mut session.lock().received)).collect();
         let durable = DurableHistory {
             started_at: recorder.to_run_time(self.started),
             plan: (*self.plan).clone(),
@@ -202,7 +203,7 @@ impl DurableWorkload {
     }
 
     fn audit(&self, sent: &SentMessages) -> DeliveryAudit {
-        let guards: Vec<_> = self.inboxes.iter().map(|inbox| inbox.lock()).collect();
-        DeliveryAudit::compute(&self.plan, sent, guards.iter().map(|inbox| &inbox.received))
+        let guards: Vec<_> = self.sessions.iter().map(|session| session.lock()).collect();
+        DeliveryAudit::compute(&self.plan, sent, guards.iter().map(|session| &session.received))
     }
 }

@@ -32,7 +32,7 @@ pub struct FloodCounts {
 ///
 /// # Errors
 /// Fails if a client task panics.
-pub async fn flood(ports: Arc<[u16]>, rate: u32, duration: Duration) -> Result<FloodCounts, String> {
+pub async fn flood(ports: Arc<[u16]>, rate: u32, duration: Duration) -> anyhow::Result<FloodCounts> {
     let started = Instant::now();
     let period = Duration::from_secs(1) * FLOOD_CLIENT_COUNT / rate;
     let mut attackers = JoinSet::new();
@@ -50,9 +50,7 @@ pub async fn flood(ports: Arc<[u16]>, rate: u32, duration: Duration) -> Result<F
                 match log_in(*port, attacker).await {
                     Ok(()) => counts.accepted += 1,
                     Err(ConnectionError::Refused(_)) => counts.refused += 1,
-                    Err(
-                        ConnectionError::Closed(_) | ConnectionError::Disconnected(_) | ConnectionError::Malformed(_),
-                    ) => counts.unknown += 1,
+                    Err(_) => counts.unknown += 1,
                 }
             }
             counts
@@ -60,10 +58,10 @@ pub async fn flood(ports: Arc<[u16]>, rate: u32, duration: Duration) -> Result<F
     }
     let mut total = FloodCounts::default();
     while let Some(counts) = attackers.join_next().await {
-        let FloodCounts { refused, accepted, unknown } = counts.map_err(|error| error.to_string())?;
-        total.refused = total.refused + refused;
-        total.accepted = total.accepted + accepted;
-        total.unknown = total.unknown + unknown;
+        let FloodCounts { refused, accepted, unknown } = counts?;
+        total.refused += refused;
+        total.accepted += accepted;
+        total.unknown += unknown;
     }
     Ok(total)
 }

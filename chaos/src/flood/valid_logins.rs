@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
@@ -44,7 +45,7 @@ impl ValidUsers {
     ///
     /// # Errors
     /// Fails if a user cannot be created or cannot log in.
-    pub async fn create(cluster: &ChaosCluster, duration: Duration, light: bool) -> Result<Self, String> {
+    pub async fn create(cluster: &ChaosCluster, duration: Duration, light: bool) -> anyhow::Result<Self> {
         let new_users_per_phase = (duration.as_millis() / FIRST_LOGIN_INTERVAL.as_millis()) as u32;
         let names = (0..2 * new_users_per_phase).map(new_username).chain([KNOWN_USERNAME.to_owned()]);
         let user =
@@ -53,7 +54,7 @@ impl ValidUsers {
             cluster.put(0, &format!("users/{name}"), &user).await?;
         }
         for port in cluster.mqtt_ports().iter() {
-            log_in(*port, KNOWN_USERNAME.into()).await.map_err(|error| format!("the first login: {error:?}"))?;
+            log_in(*port, KNOWN_USERNAME.into()).await.context("the first login failed")?;
         }
         Ok(Self { new_users_per_phase })
     }
@@ -67,7 +68,7 @@ impl ValidUsers {
         cluster: &ChaosCluster,
         phase: u32,
         duration: Duration,
-    ) -> Result<LoginResults, String> {
+    ) -> anyhow::Result<LoginResults> {
         let ports = cluster.mqtt_ports();
         let first = phase * self.new_users_per_phase;
         let new_users = (first..first + self.new_users_per_phase).map(new_username);
@@ -89,7 +90,7 @@ async fn log_in_at_interval(
     ports: &[u16],
     users: impl Iterator<Item = String>,
     period: Duration,
-) -> Result<Vec<LoginResult>, String> {
+) -> anyhow::Result<Vec<LoginResult>> {
     let mut ticker = interval(period);
     let mut logins = JoinSet::new();
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -99,7 +100,7 @@ async fn log_in_at_interval(
     }
     let mut results = Vec::new();
     while let Some(login) = logins.join_next().await {
-        results.push(login.map_err(|error| error.to_string())?);
+        results.push(login?);
     }
     Ok(results)
 }

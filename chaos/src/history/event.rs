@@ -29,20 +29,31 @@ pub struct LoggedEvent {
     pub topic: String,
 }
 
+/// Why an event's JSON could not be parsed.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidEvent {
+    #[error("event of an unknown type: {0}")]
+    UnknownType(Value),
+    #[error("event without a numeric {field}: {event}")]
+    MissingNumber { field: &'static str, event: Value },
+}
+
 impl LoggedEvent {
     /// Parses an event of the HTTP API.
     ///
     /// # Errors
     /// Fails if the event type is unknown, or `seq` or `epoch` is missing.
-    pub fn from_json(value: &Value) -> Result<Self, String> {
+    pub fn from_json(value: &Value) -> Result<Self, InvalidEvent> {
         let text = |field: &str| value[field].as_str().unwrap_or_default().to_owned();
-        let number = |field: &str| value[field].as_u64().ok_or_else(|| format!("{field} is no number in {value}"));
+        let number = |field: &'static str| {
+            value[field].as_u64().ok_or_else(|| InvalidEvent::MissingNumber { field, event: value.clone() })
+        };
         let kind = match value["event"].as_str() {
             Some("client.connected") => LoggedEventKind::Connected,
             Some("client.disconnected") => LoggedEventKind::Disconnected,
             Some("client.subscribed") => LoggedEventKind::Subscribed,
             Some("client.unsubscribed") => LoggedEventKind::Unsubscribed,
-            _ => return Err(format!("an event of no known kind: {value}")),
+            _ => return Err(InvalidEvent::UnknownType(value.clone())),
         };
         let peer = if value["peername"].is_string() { text("peername") } else { text("peerhost") };
         Ok(Self {

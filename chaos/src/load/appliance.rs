@@ -185,7 +185,7 @@ impl Appliance {
         if rng.random_bool(0.2) {
             self.compare_while_connected(connection, &online, rng).await?;
         } else {
-            connection.stay(Duration::from_millis(rng.random_range(CONNECTION_LIFETIME_MS))).await?;
+            connection.idle_for(Duration::from_millis(rng.random_range(CONNECTION_LIFETIME_MS))).await?;
         }
         connection.ping().await
     }
@@ -200,10 +200,10 @@ impl Appliance {
     ) -> Result<(), ConnectionError> {
         let comparison = tokio::select! {
             comparison = compare_nodes(&self.context, self.writer.topic(), Some(online), rng) => comparison,
-            error = connection.stay_until_closed() => return Err(error),
+            error = connection.idle_until_closed() => return Err(error),
         };
         connection.ping().await?;
-        connection.stay(LIVENESS_RECHECK_DELAY).await?;
+        connection.idle_for(LIVENESS_RECHECK_DELAY).await?;
         connection.ping().await?;
         self.context.recorder.update(|history| history.comparisons.push(comparison));
         Ok(())

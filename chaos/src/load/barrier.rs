@@ -100,12 +100,12 @@ impl BarrierRound<'_> {
             published_at,
             ended_at: self.context.recorder.now(),
             arrived: received.is_ok(),
-            interrupted: matches!(received, Err(RumqttError::Connection(_))),
+            interrupted: !matches!(received, Ok(()) | Err(RumqttError::Timeout)),
         };
         self.context.recorder.update(|history| history.rounds.push(round));
         match received {
-            Err(RumqttError::Connection(reason)) => Err(RumqttError::Connection(reason)),
             Ok(()) | Err(RumqttError::Timeout) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 }

@@ -61,8 +61,8 @@ pub async fn compare_nodes(
 
 fn all_agree(values: &[(usize, Option<String>)], expected: Option<&str>) -> bool {
     let Some((_, first)) = values.first() else { return true };
-    let wanted = expected.or(first.as_deref());
-    wanted.is_some() && values.iter().all(|(_, value)| value.as_deref() == wanted)
+    let reference = expected.or(first.as_deref());
+    reference.is_some() && values.iter().all(|(_, value)| value.as_deref() == reference)
 }
 
 fn last_received(context: &LoadContext, topic: &str) -> Vec<(usize, Option<String>)> {

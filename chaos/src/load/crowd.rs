@@ -39,7 +39,7 @@ pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
             }
             Ok(mut connection) => {
                 let hold = Duration::from_millis(rng.random_range(200..1_500));
-                if connection.stay(hold).await.is_ok() && connection.ping().await.is_ok() {
+                if connection.idle_for(hold).await.is_ok() && connection.ping().await.is_ok() {
                     connection.disconnect().await;
                 }
             }

@@ -50,6 +50,6 @@ async fn stay_online(
     }
     let range = if rng.random_bool(0.3) { LONG_CONNECTION_MS } else { SHORT_CONNECTION_MS };
     let hold_ms = rng.random_range(range);
-    connection.stay_until_storm(Duration::from_millis(hold_ms)).await?;
+    connection.idle_until_storm(Duration::from_millis(hold_ms)).await?;
     connection.ping().await
 }

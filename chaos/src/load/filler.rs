@@ -39,7 +39,7 @@ pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
     if tokio::time::timeout(SPACE_RECLAIM_TIMEOUT, retry).await.is_err() {
         context
             .recorder
-            .record_finding(format!("there is no room {SPACE_RECLAIM_TIMEOUT:?} after everything was deleted"));
+            .record_finding(format!("the disks are still full {SPACE_RECLAIM_TIMEOUT:?} after everything was deleted"));
     }
     filler.retained_count = 1;
     filler.delete_all(&mut rng).await;

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::sync::watch;
@@ -37,7 +38,7 @@ impl PersistentSubscriber {
         filter: &'static str,
         qos: u8,
         mut rng: SmallRng,
-    ) -> Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let connect = ConnectPacket {
             version: MqttVersion::V5,
             client_id: name.to_owned(),
@@ -54,12 +55,12 @@ impl PersistentSubscriber {
             link.flush().await?;
             match link.receive().await? {
                 InboundPacket::SubAck { codes } if codes == [qos] => Ok(link),
-                other => Err(ConnectionError::Malformed(format!("{other:?} instead of the SUBACK"))),
+                other => Err(ConnectionError::unexpected(other, "a successful SUBACK")),
             }
         };
         let link = tokio::time::timeout(SUBSCRIBE_TIMEOUT, subscribed).await;
-        let link =
-            link.map_err(|_| format!("{name} could not subscribe"))?.map_err(|error| format!("{name}: {error:?}"))?;
+        let link = link.with_context(|| format!("{name} timed out subscribing"))?;
+        let link = link.with_context(|| format!("{name} failed to subscribe"))?;
         Ok(Self { context: context.clone(), connect, filter, link, awaiting_pubrel: BTreeSet::new(), rng })
     }
 
@@ -70,7 +71,7 @@ impl PersistentSubscriber {
                 result = self.serve(&mut on_message) => result,
                 _ = stop.wait_for(|stop| *stop) => break,
             };
-            if let Err(ConnectionError::Malformed(violation)) = result {
+            if let Err(ConnectionError::Protocol(violation)) = result {
                 self.context.recorder.record_finding(format!("{} received {violation}", self.connect.client_id));
             }
             tokio::select! {
@@ -121,7 +122,7 @@ impl PersistentSubscriber {
             }
             InboundPacket::PingResp | InboundPacket::SubAck { .. } => return Ok(()),
             InboundPacket::Disconnect { code, .. } => return Err(ConnectionError::Disconnected(*code)),
-            other => return Err(ConnectionError::Malformed(format!("{other:?}, which a subscriber did not ask for"))),
+            other => return Err(ConnectionError::unexpected(other.clone(), "a PUBLISH or PUBREL")),
         };
         wire::reply(self.link.output(), reply);
         Ok(())

@@ -55,5 +55,5 @@ async fn stay_online(connection: &mut RecordedConnection, topic: &str, rng: &mut
     }
     let range = CONNECTION_LIFETIME_MS[usize::from(rng.random_bool(0.3))].clone();
     let lifetime_ms = rng.random_range(range);
-    connection.stay_until_storm(Duration::from_millis(lifetime_ms)).await.is_ok() && connection.ping().await.is_ok()
+    connection.idle_until_storm(Duration::from_millis(lifetime_ms)).await.is_ok() && connection.ping().await.is_ok()
 }

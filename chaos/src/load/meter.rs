@@ -71,6 +71,6 @@ async fn publish_readings(
             return Ok(());
         }
         moved = false;
-        connection.stay(Duration::from_millis(rng.random_range(READING_INTERVAL_MS))).await?;
+        connection.idle_for(Duration::from_millis(rng.random_range(READING_INTERVAL_MS))).await?;
     }
 }

@@ -197,7 +197,7 @@ impl AccessOperator<'_> {
         let status = request.send().await.map(|response| response.status());
         let acknowledged_at = recorder.now();
         if status.as_ref().is_ok_and(|status| *status == StatusCode::NOT_FOUND) {
-            recorder.record_finding(format!("P8: {path} was entered, and is not there at node-{node}"));
+            recorder.record_finding(format!("P8: {path} was created, but is missing on node-{node}"));
         }
         (requested_at, status.is_ok_and(|status| status.is_success()).then_some(acknowledged_at))
     }

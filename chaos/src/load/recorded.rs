@@ -76,7 +76,7 @@ impl RecordedConnection {
         context.recorder.record_operation(OperationKind::Connect, requested_at, opened.is_ok());
         let (link, connack) = opened?;
         let now = context.recorder.now();
-        let mut record = attempt.record.take().ok_or_else(|| ConnectionError::Closed("it was given up".into()))?;
+        let mut record = attempt.record.take().expect("the record is only taken once");
         record.granted_at = Some(now);
         record.last_alive_at = now;
         let context = context.clone();
@@ -130,14 +130,14 @@ impl RecordedConnection {
         let response = response.await;
         self.context.recorder.record_operation(OperationKind::Subscribe, started_at, response == Ok(true));
         self.record.subscribed[index].1 = response == Ok(true);
-        if response? { Ok(()) } else { Err(ConnectionError::Closed("the subscription was refused".into())) }
+        if response? { Ok(()) } else { Err(ConnectionError::Rejected("SUBSCRIBE")) }
     }
 
     /// Publishes at QoS 1 and waits for a successful PUBACK.
     pub async fn publish(&mut self, topic: &str, payload: &str, retain: bool) -> Result<(), ConnectionError> {
         let message = PublishPacket { retain, ..self.new_message(topic, payload) };
         wire::publish(self.link.output(), self.version, &message);
-        taken(self.wait_for_puback(&message).await?)
+        ensure_accepted(self.wait_for_puback(&message).await?)
     }
 
     /// Publishes with RETAIN at QoS 1, and returns whether the broker accepted the message. A broker without disk space
@@ -165,7 +165,7 @@ impl RecordedConnection {
             _ => None,
         });
         response.await?;
-        taken(all_accepted.into_inner())
+        ensure_accepted(all_accepted.into_inner())
     }
 
     /// Publishes at QoS 1 with a Message Expiry Interval of `seconds`.
@@ -177,7 +177,7 @@ impl RecordedConnection {
     ) -> Result<(), ConnectionError> {
         let message = self.new_message(topic, payload);
         wire::publish_with_expiry(self.link.output(), seconds, &message);
-        taken(self.wait_for_puback(&message).await?)
+        ensure_accepted(self.wait_for_puback(&message).await?)
     }
 
     fn new_message(&mut self, topic: &str, payload: &str) -> PublishPacket {
@@ -211,26 +211,26 @@ impl RecordedConnection {
     }
 
     /// Keeps the connection open for `duration`, and acknowledges incoming messages.
-    pub async fn stay(&mut self, duration: Duration) -> Result<(), ConnectionError> {
+    pub async fn idle_for(&mut self, duration: Duration) -> Result<(), ConnectionError> {
         self.wait_for(duration, |_| None::<()>).await.map(drop)
     }
 
     /// Keeps the connection open until it fails, and returns the error.
-    pub async fn stay_until_closed(&mut self) -> ConnectionError {
+    pub async fn idle_until_closed(&mut self) -> ConnectionError {
         loop {
-            if let Err(error) = self.stay(RESPONSE_TIMEOUT).await {
+            if let Err(error) = self.idle_for(RESPONSE_TIMEOUT).await {
                 return error;
             }
         }
     }
 
-    /// Like [`RecordedConnection::stay`], but returns early at the next reconnect storm or when the workload stops.
-    pub async fn stay_until_storm(&mut self, duration: Duration) -> Result<(), ConnectionError> {
+    /// Like [`RecordedConnection::idle_for`], but returns early at the next reconnect storm or when the workload stops.
+    pub async fn idle_until_storm(&mut self, duration: Duration) -> Result<(), ConnectionError> {
         let mut storm = self.context.storm_count.clone();
         let mut stop = self.context.stop.clone();
         storm.mark_unchanged();
         tokio::select! {
-            result = self.stay(duration) => result,
+            result = self.idle_for(duration) => result,
             _ = storm.changed() => Ok(()),
             _ = stop.wait_for(|stop| *stop) => Ok(()),
         }
@@ -283,7 +283,7 @@ impl RecordedConnection {
             self.record.late_subscribe = Some((sent_at, true));
         }
         // The error is already recorded as the end of the connection.
-        let _ = self.stay(max_wait).await;
+        let _ = self.idle_for(max_wait).await;
     }
 
     /// Sends DISCONNECT and waits for the broker to close, because closing first could overtake the packet. Returns
@@ -306,7 +306,7 @@ impl RecordedConnection {
             None => wire::disconnect(self.link.output()),
         }
         if self.flush().await.is_ok() {
-            self.end(ObservedEnd::ClientDisconnect);
+            self.record_end(ObservedEnd::ClientDisconnect);
         }
         self.record.ended_at
     }
@@ -323,7 +323,7 @@ impl RecordedConnection {
 
     async fn flush_and_await_close(mut self) -> RunTime {
         if self.flush().await.is_ok() {
-            self.end(ObservedEnd::ClientDisconnect);
+            self.record_end(ObservedEnd::ClientDisconnect);
             // Discard whatever still arrives.
             let _ = timeout(RESPONSE_TIMEOUT, async { while self.link.receive().await.is_ok() {} }).await;
         }
@@ -332,7 +332,7 @@ impl RecordedConnection {
 
     /// Closes the socket without a DISCONNECT, and returns the time.
     pub fn abort(mut self) -> RunTime {
-        self.end(ObservedEnd::ClientClosed);
+        self.record_end(ObservedEnd::ClientClosed);
         self.record.ended_at
     }
 
@@ -341,7 +341,7 @@ impl RecordedConnection {
         self.flush().await?;
         self.wait_for(RESPONSE_TIMEOUT, select)
             .await?
-            .ok_or_else(|| ConnectionError::Closed(format!("no answer within {RESPONSE_TIMEOUT:?}")))
+            .ok_or(ConnectionError::Timeout { expected: "a response", timeout: RESPONSE_TIMEOUT })
     }
 
     async fn wait_for<T>(
@@ -355,7 +355,7 @@ impl RecordedConnection {
             let packet = match timeout(remaining, self.link.receive()).await {
                 Err(_) => return Ok(None),
                 Ok(Ok(packet)) => packet,
-                Ok(Err(error)) => return Err(self.lost(error)),
+                Ok(Err(error)) => return Err(self.record_error(error)),
             };
             if let Some(found) = select(&packet) {
                 self.acknowledge(&packet).await?;
@@ -365,7 +365,7 @@ impl RecordedConnection {
             match packet {
                 InboundPacket::Disconnect { code, server_reference } => {
                     self.server_reference = server_reference;
-                    return Err(self.lost(ConnectionError::Disconnected(code)));
+                    return Err(self.record_error(ConnectionError::Disconnected(code)));
                 }
                 InboundPacket::Publish(message) => self.messages.push_back(message),
                 _ => {}
@@ -389,26 +389,30 @@ impl RecordedConnection {
         while let Ok(Ok(packet)) = timeout(DISCONNECT_READ_TIMEOUT, self.link.receive()).await {
             if let InboundPacket::Disconnect { code, server_reference } = packet {
                 self.server_reference = server_reference;
-                return Err(self.lost(ConnectionError::Disconnected(code)));
+                return Err(self.record_error(ConnectionError::Disconnected(code)));
             }
         }
-        Err(self.lost(error))
+        Err(self.record_error(error))
     }
 
     /// Records how the connection ended, and passes the error through.
-    fn lost(&mut self, lost: ConnectionError) -> ConnectionError {
-        match &lost {
-            ConnectionError::Disconnected(code) => self.end(ObservedEnd::BrokerDisconnect(*code)),
-            ConnectionError::Closed(_) | ConnectionError::Refused(_) => self.end(ObservedEnd::BrokerClosed),
-            ConnectionError::Malformed(violation) => {
+    fn record_error(&mut self, error: ConnectionError) -> ConnectionError {
+        match &error {
+            ConnectionError::Disconnected(code) => self.record_end(ObservedEnd::BrokerDisconnect(*code)),
+            ConnectionError::Io { .. }
+            | ConnectionError::Closed
+            | ConnectionError::Timeout { .. }
+            | ConnectionError::Refused(_)
+            | ConnectionError::Rejected(_) => self.record_end(ObservedEnd::BrokerClosed),
+            ConnectionError::Protocol(violation) => {
                 self.context.recorder.record_finding(format!("{} received {violation}", self.record.client_id));
-                self.end(ObservedEnd::BrokerClosed);
+                self.record_end(ObservedEnd::BrokerClosed);
             }
         }
-        lost
+        error
     }
 
-    fn end(&mut self, end: ObservedEnd) {
+    fn record_end(&mut self, end: ObservedEnd) {
         if !self.has_ended {
             self.has_ended = true;
             self.record.end = end;
@@ -417,8 +421,8 @@ impl RecordedConnection {
     }
 }
 
-fn taken(taken: bool) -> Result<(), ConnectionError> {
-    if taken { Ok(()) } else { Err(ConnectionError::Closed("the publish was refused".into())) }
+fn ensure_accepted(accepted: bool) -> Result<(), ConnectionError> {
+    if accepted { Ok(()) } else { Err(ConnectionError::Rejected("PUBLISH")) }
 }
 
 /// Records a CONNECT that failed, or whose future was dropped before the CONNACK.
@@ -438,7 +442,7 @@ impl Drop for ConnectAttempt<'_> {
 
 impl Drop for RecordedConnection {
     fn drop(&mut self) {
-        self.end(ObservedEnd::ClientClosed);
+        self.record_end(ObservedEnd::ClientClosed);
         let record = self.record.clone();
         self.context.recorder.update(|history| history.connections.push(record));
     }

@@ -100,6 +100,6 @@ async fn connect_stuck_member(
     link.flush().await?;
     match link.receive().await? {
         InboundPacket::SubAck { codes } if codes == [1] => Ok(link),
-        other => Err(ConnectionError::Closed(format!("{other:?} instead of the SUBACK"))),
+        other => Err(ConnectionError::unexpected(other, "a successful SUBACK")),
     }
 }

@@ -110,8 +110,8 @@ impl ExpiryProber<'_> {
 
     /// Sleeps for clearly less or clearly more than `ttl_secs`.
     async fn stay_offline(&self, ttl_secs: u32, rng: &mut SmallRng) {
-        let ttl_secs = u64::from(ttl_secs) * 1_000;
-        let offline_ms = if rng.random_bool(0.6) { 100..ttl_secs - 1_000 } else { ttl_secs + 2_500..ttl_secs + 5_000 };
+        let ttl_ms = u64::from(ttl_secs) * 1_000;
+        let offline_ms = if rng.random_bool(0.6) { 100..ttl_ms - 1_000 } else { ttl_ms + 2_500..ttl_ms + 5_000 };
         self.context.sleep_random(rng, offline_ms).await;
     }
 
@@ -131,8 +131,8 @@ impl ExpiryProber<'_> {
         present: bool,
     ) {
         let description = format!("{description} of {}", self.client_id);
-        let ttl_secs = Duration::from_secs(ttl_secs.into());
-        let probe = ExpiryProbe { description, ttl: ttl_secs, started_between, requested_at, responded_at, present };
+        let ttl = Duration::from_secs(ttl_secs.into());
+        let probe = ExpiryProbe { description, ttl, started_between, requested_at, responded_at, present };
         self.context.recorder.update(|history| history.expiry_probes.push(probe));
     }
 }

@@ -32,7 +32,7 @@ pub async fn run(context: LoadContext, id: usize, mut rng: SmallRng) {
         }
         let filter = format!("taken/{id}");
         let lifetime = Duration::from_millis(rng.random_range(20..600));
-        let alive = newer.subscribe(&filter, 1).await.is_ok() && newer.stay(lifetime).await.is_ok();
+        let alive = newer.subscribe(&filter, 1).await.is_ok() && newer.idle_for(lifetime).await.is_ok();
         match rng.random_range(0..10) {
             _ if !alive => {}
             0 => drop(newer.abort()),

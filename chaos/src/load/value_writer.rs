@@ -36,8 +36,7 @@ impl ValueWriter {
     pub async fn publish(&mut self, connection: &mut RecordedConnection, text: &str) -> Result<(), ConnectionError> {
         let sent_at = self.context.recorder.now();
         let result = timeout(PUBACK_TIMEOUT, connection.publish(&self.topic, text, true)).await;
-        let result =
-            result.unwrap_or_else(|_| Err(ConnectionError::Closed(format!("no PUBACK within {PUBACK_TIMEOUT:?}"))));
+        let result = result.unwrap_or(Err(ConnectionError::Timeout { expected: "a PUBACK", timeout: PUBACK_TIMEOUT }));
         if result.is_ok() {
             let value =
                 RetainedValue { settled_at: Some(self.context.recorder.now()), ..self.new_value(text, sent_at) };

@@ -51,7 +51,7 @@ impl WillClient<'_> {
             Err(_) => return self.record(String::new(), WillDisposition::Unknown, self.context.recorder.now()),
         };
         let peer = connection.peer().to_owned();
-        if connection.stay(Duration::from_millis(rng.random_range(10..1_500))).await.is_err() {
+        if connection.idle_for(Duration::from_millis(rng.random_range(10..1_500))).await.is_err() {
             let ended_at = connection.ended_at();
             return self.record(peer, WillDisposition::Ungraceful, ended_at);
         }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use anyhow::Context as _;
 use serde_json::Value;
 
 /// The fields of a lifecycle event that these checks use.
@@ -19,9 +20,9 @@ impl EventSummary {
     ///
     /// # Errors
     /// Fails if it has no `seq`.
-    pub fn from_json(event: &Value) -> Result<Self, String> {
+    pub fn from_json(event: &Value) -> anyhow::Result<Self> {
         let text = |field: &str| event[field].as_str().unwrap_or_default().to_owned();
-        let seq = event["seq"].as_u64().ok_or_else(|| format!("no seq in {event}"))?;
+        let seq = event["seq"].as_u64().with_context(|| format!("no seq in {event}"))?;
         let disconnected = event["event"] == "client.disconnected";
         Ok(Self { seq, disconnected, client: text("clientid"), reason: text("reason"), node: text("node") })
     }
@@ -51,11 +52,11 @@ pub fn check_disconnect_events(
         }
     }
     if let Some(example) = example {
-        violations.push(format!("{mismatches} ends are not {reason} by one of {reporters:?}: {example:?}"));
+        violations.push(format!("{mismatches} disconnects are not {reason} from one of {reporters:?}: {example:?}"));
     }
     let twice = times.values().filter(|times| **times > 1).count();
     if times.len() != count as usize || twice > 0 {
-        violations.push(format!("{} of {count} ends are in the log, {twice} more than once", times.len()));
+        violations.push(format!("{} of {count} disconnects are in the log, {twice} more than once", times.len()));
     }
     violations
 }

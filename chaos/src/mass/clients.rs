@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, bail};
 use clap::Args;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
@@ -47,7 +48,7 @@ pub struct MassClientsArgs {
 ///
 /// # Errors
 /// Fails if a client cannot connect.
-pub async fn run(arguments: &MassClientsArgs) -> Result<(), String> {
+pub async fn run(arguments: &MassClientsArgs) -> anyhow::Result<()> {
     sockets::raise_open_file_limit(u64::from(arguments.count) + EXTRA_OPEN_FILES)?;
     let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_CONNECTS));
     let mut connecting = JoinSet::new();
@@ -61,19 +62,17 @@ pub async fn run(arguments: &MassClientsArgs) -> Result<(), String> {
         };
         connecting.spawn(async move {
             let _permit = permits.acquire().await;
-            let mut last_error = ConnectionError::Closed("never tried".into());
-            for _ in 0..MAX_CONNECT_ATTEMPTS {
-                match open(source, port, &connect).await {
-                    Ok(link) => return Ok(link),
-                    Err(error) => last_error = error,
+            for _ in 1..MAX_CONNECT_ATTEMPTS {
+                if let Ok(link) = open(source, port, &connect).await {
+                    return Ok(link);
                 }
             }
-            Err(format!("{}: {last_error:?}", connect.client_id))
+            open(source, port, &connect).await.with_context(|| format!("{} failed to connect", connect.client_id))
         });
     }
     let mut links = Vec::new();
     while let Some(link) = connecting.join_next().await {
-        links.push(link.map_err(|error| error.to_string())??);
+        links.push(link??);
     }
     println!("{READY_LINE}");
     // The parent holds the other end of stdin, so this process ends when the parent dies.
@@ -98,8 +97,8 @@ impl ClientProcesses {
     ///
     /// # Errors
     /// Fails if a process fails or takes too long.
-    pub async fn start(port: u16, count: u32, processes: u8, prefix: &str) -> Result<Self, String> {
-        let program = std::env::current_exe().map_err(|error| error.to_string())?;
+    pub async fn start(port: u16, count: u32, processes: u8, prefix: &str) -> anyhow::Result<Self> {
+        let program = std::env::current_exe().context("failed to locate this program")?;
         let mut clients = Self { processes: Vec::new() };
         let per_process = count / u32::from(processes);
         let remainder = count % u32::from(processes);
@@ -113,22 +112,24 @@ impl ClientProcesses {
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .kill_on_drop(true);
-            clients.processes.push(command.spawn().map_err(|error| error.to_string())?);
+            clients.processes.push(command.spawn().context("failed to start a client process")?);
         }
         for process in &mut clients.processes {
-            let output = process.stdout.take().ok_or("a process without an output")?;
+            let output = process.stdout.take().context("the client process has no stdout")?;
             let line = timeout(CONNECT_ALL_TIMEOUT, BufReader::new(output).lines().next_line()).await;
             match line {
                 Ok(Ok(Some(line))) if line == READY_LINE => {}
-                Ok(Ok(_) | Err(_)) => return Err("a process of clients has failed".into()),
-                Err(_) => return Err(format!("not all clients are connected within {CONNECT_ALL_TIMEOUT:?}")),
+                Ok(Ok(_) | Err(_)) => bail!("a client process failed"),
+                Err(_) => bail!("not all clients are connected within {CONNECT_ALL_TIMEOUT:?}"),
             }
         }
         Ok(clients)
     }
 
     /// Sends SIGKILL to all processes.
-    pub fn kill(&mut self) -> Result<(), String> {
-        self.processes.iter_mut().try_for_each(|process| process.start_kill().map_err(|error| error.to_string()))
+    pub fn kill(&mut self) -> anyhow::Result<()> {
+        self.processes
+            .iter_mut()
+            .try_for_each(|process| process.start_kill().context("failed to kill a client process"))
     }
 }

@@ -33,11 +33,11 @@ impl ConnectProbes {
     }
 
     /// Stops the probes and returns their latencies, sorted by node.
-    pub async fn finish(mut self) -> Result<Vec<(usize, ConnectLatencies)>, String> {
+    pub async fn finish(mut self) -> anyhow::Result<Vec<(usize, ConnectLatencies)>> {
         self.stop.send_replace(true);
         let mut all = Vec::new();
         while let Some(latencies) = self.probing.join_next().await {
-            all.push(latencies.map_err(|error| error.to_string())?);
+            all.push(latencies?);
         }
         all.sort_by_key(|(node, _)| *node);
         Ok(all)

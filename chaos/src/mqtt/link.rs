@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::mqtt::wire::{self, ConnAckPacket, ConnectPacket, InboundPacket, MqttVersion};
+use crate::mqtt::wire::{self, ConnAckPacket, ConnectPacket, InboundPacket, MalformedPacket, MqttVersion};
 
 /// The timeout for connecting and writing. It covers a leader failure and an election, or a broker that stops reading.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -17,22 +17,60 @@ pub const PING_INTERVAL: Duration = Duration::from_secs(10);
 const READ_BUFFER_BYTES: usize = 4096;
 
 /// Why a connection ended or an operation on it failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectionError {
-    /// The connection was closed or timed out, as happens when a node dies.
-    Closed(String),
-    /// The CONNACK had this failure code.
+    /// A socket operation failed, as happens when a node dies. The error is kept as text so that results can be compared.
+    #[error("socket error: {message}")]
+    Io { message: String },
+    #[error("the broker closed the connection")]
+    Closed,
+    #[error("timed out after {timeout:?} waiting for {expected}")]
+    Timeout { expected: &'static str, timeout: Duration },
+    #[error("the broker refused the connection with reason code {0:#04x}")]
     Refused(u8),
-    /// The broker sent a DISCONNECT with this reason code.
+    #[error("the broker sent a DISCONNECT with reason code {0:#04x}")]
     Disconnected(u8),
-    /// The broker violated the protocol.
-    Malformed(String),
+    /// The acknowledgement of this type of request had a failure code.
+    #[error("the broker rejected the {0}")]
+    Rejected(&'static str),
+    #[error("the client received {0}")]
+    Protocol(ProtocolViolation),
+}
+
+/// Something that a broker must never send, whatever faults are injected.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProtocolViolation {
+    #[error("a malformed packet: {0}")]
+    Malformed(MalformedPacket),
+    #[error("{packet:?} instead of {expected}")]
+    UnexpectedPacket { packet: Box<InboundPacket>, expected: &'static str },
+}
+
+impl ConnectionError {
+    /// Builds the error for a well-formed packet that is not allowed at this point.
+    pub fn unexpected(packet: InboundPacket, expected: &'static str) -> Self {
+        Self::Protocol(ProtocolViolation::UnexpectedPacket { packet: Box::new(packet), expected })
+    }
 }
 
 impl From<std::io::Error> for ConnectionError {
     fn from(error: std::io::Error) -> Self {
-        Self::Closed(error.to_string())
+        Self::Io { message: error.to_string() }
     }
+}
+
+impl From<MalformedPacket> for ConnectionError {
+    fn from(error: MalformedPacket) -> Self {
+        Self::Protocol(ProtocolViolation::Malformed(error))
+    }
+}
+
+/// Runs `operation` with [`IO_TIMEOUT`]. `expected` describes it in the timeout error.
+async fn with_io_timeout<T>(
+    expected: &'static str,
+    operation: impl Future<Output = Result<T, ConnectionError>>,
+) -> Result<T, ConnectionError> {
+    timeout(IO_TIMEOUT, operation).await.unwrap_or(Err(ConnectionError::Timeout { expected, timeout: IO_TIMEOUT }))
 }
 
 /// An established MQTT connection.
@@ -55,7 +93,7 @@ impl MqttConnection {
             let local = stream.local_addr()?.to_string();
             Ok((stream, local))
         };
-        timeout(IO_TIMEOUT, dialed).await.unwrap_or_else(|_| Err(ConnectionError::Closed("no TCP connection".into())))
+        with_io_timeout("a TCP connection", dialed).await
     }
 
     /// Sends the CONNECT and waits for the CONNACK.
@@ -73,12 +111,10 @@ impl MqttConnection {
             match link.receive().await? {
                 InboundPacket::ConnAck(connack) if connack.code == 0 => Ok((link, connack)),
                 InboundPacket::ConnAck(connack) => Err(ConnectionError::Refused(connack.code)),
-                other => Err(ConnectionError::Malformed(format!("{other:?} before the CONNACK"))),
+                other => Err(ConnectionError::unexpected(other, "a CONNACK")),
             }
         };
-        timeout(IO_TIMEOUT, opened)
-            .await
-            .unwrap_or_else(|_| Err(ConnectionError::Closed(format!("no CONNACK within {IO_TIMEOUT:?}"))))
+        with_io_timeout("a CONNACK", opened).await
     }
 
     pub fn version(&self) -> MqttVersion {
@@ -92,8 +128,8 @@ impl MqttConnection {
 
     pub async fn flush(&mut self) -> Result<(), ConnectionError> {
         if !self.output.is_empty() {
-            let written = timeout(IO_TIMEOUT, self.stream.write_all(&self.output)).await;
-            written.map_err(|_| ConnectionError::Closed(format!("the broker reads nothing for {IO_TIMEOUT:?}")))??;
+            let write = async { Ok(self.stream.write_all(&self.output).await?) };
+            with_io_timeout("the broker to read", write).await?;
             self.output.clear();
         }
         Ok(())
@@ -107,7 +143,7 @@ impl MqttConnection {
             }
             self.input.reserve(READ_BUFFER_BYTES);
             if self.stream.read_buf(&mut self.input).await? == 0 {
-                return Err(ConnectionError::Closed("closed".into()));
+                return Err(ConnectionError::Closed);
             }
             self.last_received = Instant::now();
             self.pinged = false;
@@ -116,7 +152,7 @@ impl MqttConnection {
 
     /// Returns the next packet if it is already in the read buffer, without waiting.
     pub fn try_receive(&mut self) -> Result<Option<InboundPacket>, ConnectionError> {
-        match wire::decode(self.version, &self.input).map_err(ConnectionError::Malformed)? {
+        match wire::decode(self.version, &self.input)? {
             None => Ok(None),
             Some((packet, used)) => {
                 self.input.drain(..used);
@@ -131,7 +167,7 @@ impl MqttConnection {
             return Ok(());
         }
         if self.pinged {
-            return Err(ConnectionError::Closed(format!("no PINGRESP within {PING_INTERVAL:?}")));
+            return Err(ConnectionError::Timeout { expected: "a PINGRESP", timeout: PING_INTERVAL });
         }
         self.pinged = true;
         wire::ping(&mut self.output);

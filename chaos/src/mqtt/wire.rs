@@ -7,6 +7,7 @@
 pub const NEVER_EXPIRES: u32 = u32::MAX;
 /// Reason codes from this value on indicate a failure [MQTT-4.13].
 pub const MIN_FAILURE_CODE: u8 = 0x80;
+const MAX_VARINT_BYTES: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MqttVersion {
@@ -227,32 +228,66 @@ fn write_empty_properties(output: &mut Vec<u8>, version: MqttVersion) {
     }
 }
 
+/// Bytes from the broker that are not a packet that it may send.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{cause} in packet {first_byte:02x} {body:02x?}")]
+pub struct MalformedPacket {
+    pub cause: MalformedCause,
+    pub first_byte: u8,
+    /// The packet's body, or its length field if that is what is invalid.
+    pub body: Vec<u8>,
+}
+
+/// What makes a packet malformed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum MalformedCause {
+    #[error("variable byte integer of more than four bytes")]
+    VarintTooLong,
+    #[error("packet type or flags that a broker must not send")]
+    InvalidFixedHeader,
+    #[error("property {0:#04x} not allowed")]
+    InvalidProperty(u8),
+    #[error("invalid topic: {0}")]
+    InvalidTopic(#[from] std::str::Utf8Error),
+    #[error("QoS 3")]
+    InvalidQos,
+    #[error("packet id 0")]
+    ZeroPacketId,
+    #[error("truncated body")]
+    Truncated,
+}
+
 /// Decodes the first packet in `input`, and returns it with its length in bytes. Returns `None` if it is incomplete.
 ///
 /// # Errors
 /// Fails if the bytes are not a packet that a broker may send.
-pub fn decode(version: MqttVersion, input: &[u8]) -> Result<Option<(InboundPacket, usize)>, String> {
+pub fn decode(version: MqttVersion, input: &[u8]) -> Result<Option<(InboundPacket, usize)>, MalformedPacket> {
     let Some((&first_byte, after)) = input.split_first() else { return Ok(None) };
-    let Some((length, used)) = decode_varint(after)? else { return Ok(None) };
+    let malformed = |cause, body: &[u8]| MalformedPacket { cause, first_byte, body: body.to_vec() };
+    let remaining_length = decode_varint(after).map_err(|cause| malformed(cause, &after[..MAX_VARINT_BYTES]))?;
+    let Some((length, used)) = remaining_length else { return Ok(None) };
     let Some(body) = after.get(used..used + length) else { return Ok(None) };
-    let packet = parse_packet(version, first_byte, &mut BodyReader(body))
-        .map_err(|error| format!("{error} in {first_byte:02x} {body:02x?}"))?;
+    let packet = parse_packet(version, first_byte, &mut BodyReader(body)).map_err(|cause| malformed(cause, body))?;
     Ok(Some((packet, 1 + used + length)))
 }
 
 /// Decodes a variable byte integer, and returns it with its length in bytes. Returns `None` if it is incomplete.
-fn decode_varint(input: &[u8]) -> Result<Option<(usize, usize)>, String> {
+fn decode_varint(input: &[u8]) -> Result<Option<(usize, usize)>, MalformedCause> {
     let mut value = 0;
-    for (index, byte) in input.iter().take(4).enumerate() {
+    for (index, byte) in input.iter().take(MAX_VARINT_BYTES).enumerate() {
         value |= usize::from(byte & 0x7F) << (7 * index);
         if byte & 0x80 == 0 {
             return Ok(Some((value, index + 1)));
         }
     }
-    if input.len() < 4 { Ok(None) } else { Err("a variable byte integer of more than four bytes".into()) }
+    if input.len() < MAX_VARINT_BYTES { Ok(None) } else { Err(MalformedCause::VarintTooLong) }
 }
 
-fn parse_packet(version: MqttVersion, first_byte: u8, body: &mut BodyReader<'_>) -> Result<InboundPacket, String> {
+fn parse_packet(
+    version: MqttVersion,
+    first_byte: u8,
+    body: &mut BodyReader<'_>,
+) -> Result<InboundPacket, MalformedCause> {
     match first_byte {
         0x20 => parse_connack(version, body).map(InboundPacket::ConnAck),
         0x30..=0x3F => parse_publish(version, first_byte, body).map(InboundPacket::Publish),
@@ -269,11 +304,11 @@ fn parse_packet(version: MqttVersion, first_byte: u8, body: &mut BodyReader<'_>)
         }
         0xD0 => Ok(InboundPacket::PingResp),
         0xE0 if version == MqttVersion::V5 => parse_disconnect(body),
-        _ => Err("a packet that a broker does not send".into()),
+        _ => Err(MalformedCause::InvalidFixedHeader),
     }
 }
 
-fn parse_connack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<ConnAckPacket, String> {
+fn parse_connack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<ConnAckPacket, MalformedCause> {
     let session_present = body.u8()? & 1 == 1;
     let code = body.u8()?;
     let mut connack = ConnAckPacket { session_present, code, receive_maximum: u16::MAX };
@@ -290,14 +325,14 @@ fn parse_connack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<Conn
                     properties.prefixed()?;
                     properties.prefixed()?;
                 }
-                other => return Err(format!("property {other:#04x}, which a CONNACK does not have,")),
+                other => return Err(MalformedCause::InvalidProperty(other)),
             }
         }
     }
     Ok(connack)
 }
 
-fn parse_disconnect(body: &mut BodyReader<'_>) -> Result<InboundPacket, String> {
+fn parse_disconnect(body: &mut BodyReader<'_>) -> Result<InboundPacket, MalformedCause> {
     let code = body.reason_code()?;
     let mut server_reference = None;
     // The length may be left out where there are no properties [MQTT-3.14.2.2.1].
@@ -310,22 +345,26 @@ fn parse_disconnect(body: &mut BodyReader<'_>) -> Result<InboundPacket, String> 
                 properties.prefixed()?;
                 properties.prefixed()?;
             }
-            other => return Err(format!("property {other:#04x}, which a broker's DISCONNECT does not have,")),
+            other => return Err(MalformedCause::InvalidProperty(other)),
         }
     }
     Ok(InboundPacket::Disconnect { code, server_reference })
 }
 
-fn parse_publish(version: MqttVersion, first_byte: u8, body: &mut BodyReader<'_>) -> Result<PublishPacket, String> {
+fn parse_publish(
+    version: MqttVersion,
+    first_byte: u8,
+    body: &mut BodyReader<'_>,
+) -> Result<PublishPacket, MalformedCause> {
     let qos = first_byte >> 1 & 3;
-    let topic = std::str::from_utf8(body.prefixed()?).map_err(|error| error.to_string())?.to_owned();
+    let topic = std::str::from_utf8(body.prefixed()?)?.to_owned();
     let packet_id = match qos {
         0 => 0,
         1 | 2 => body.u16()?,
-        _ => return Err("QoS 3".into()),
+        _ => return Err(MalformedCause::InvalidQos),
     };
     if qos > 0 && packet_id == 0 {
-        return Err("packet id 0".into());
+        return Err(MalformedCause::ZeroPacketId);
     }
     if version == MqttVersion::V5 {
         body.properties()?;
@@ -335,7 +374,7 @@ fn parse_publish(version: MqttVersion, first_byte: u8, body: &mut BodyReader<'_>
     Ok(PublishPacket { qos, duplicate, retain, packet_id, topic, payload: body.0.to_vec() })
 }
 
-fn parse_ack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<AckPacket, String> {
+fn parse_ack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<AckPacket, MalformedCause> {
     let packet_id = body.u16()?;
     let code = if version == MqttVersion::V5 { body.reason_code()? } else { 0 };
     Ok(AckPacket { packet_id, code })
@@ -345,35 +384,35 @@ fn parse_ack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<AckPacke
 struct BodyReader<'a>(&'a [u8]);
 
 impl<'a> BodyReader<'a> {
-    fn bytes(&mut self, count: usize) -> Result<&'a [u8], String> {
-        let (taken, remaining) = self.0.split_at_checked(count).ok_or("an end too early")?;
+    fn bytes(&mut self, count: usize) -> Result<&'a [u8], MalformedCause> {
+        let (head, remaining) = self.0.split_at_checked(count).ok_or(MalformedCause::Truncated)?;
         self.0 = remaining;
-        Ok(taken)
+        Ok(head)
     }
 
-    fn u8(&mut self) -> Result<u8, String> {
+    fn u8(&mut self) -> Result<u8, MalformedCause> {
         Ok(self.bytes(1)?[0])
     }
 
-    fn u16(&mut self) -> Result<u16, String> {
+    fn u16(&mut self) -> Result<u16, MalformedCause> {
         let bytes = self.bytes(2)?;
         Ok(u16::from_be_bytes([bytes[0], bytes[1]]))
     }
 
     /// Reads a string or binary field with a two-byte length prefix.
-    fn prefixed(&mut self) -> Result<&'a [u8], String> {
+    fn prefixed(&mut self) -> Result<&'a [u8], MalformedCause> {
         let length = self.u16()?;
         self.bytes(length.into())
     }
 
-    fn properties(&mut self) -> Result<&'a [u8], String> {
-        let (length, used) = decode_varint(self.0)?.ok_or("an end too early")?;
+    fn properties(&mut self) -> Result<&'a [u8], MalformedCause> {
+        let (length, used) = decode_varint(self.0)?.ok_or(MalformedCause::Truncated)?;
         self.bytes(used)?;
         self.bytes(length)
     }
 
     /// Reads a reason code, which may be omitted if it is Success.
-    fn reason_code(&mut self) -> Result<u8, String> {
+    fn reason_code(&mut self) -> Result<u8, MalformedCause> {
         if self.0.is_empty() { Ok(0) } else { self.u8() }
     }
 }

@@ -34,9 +34,9 @@ fn find_inode(table: &str, local: &str, remote: &str) -> Option<String> {
 }
 
 fn holds_socket(pid: u32, inode: &str) -> bool {
-    let wanted = format!("socket:[{inode}]");
+    let socket_link = format!("socket:[{inode}]");
     let Ok(open) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-    open.flatten().any(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == Path::new(&wanted)))
+    open.flatten().any(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == Path::new(&socket_link)))
 }
 
 #[cfg(test)]
@@ -47,10 +47,11 @@ mod tests {
 
     #[test]
     fn owner_of_the_peer_socket_is_found() {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let _client = TcpStream::connect(listener.local_addr().expect("bound")).expect("it listens");
-        let (server, peer_address) = listener.accept().expect("a connection");
-        let own_address = server.local_addr().expect("connected");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind");
+        let _client = TcpStream::connect(listener.local_addr().expect("failed to get the local address"))
+            .expect("failed to connect");
+        let (server, peer_address) = listener.accept().expect("failed to accept");
+        let own_address = server.local_addr().expect("failed to get the local address");
         assert_eq!(find_owner(peer_address, own_address, &[None, Some(1), Some(std::process::id())]), Some(2));
         assert_eq!(find_owner(peer_address, own_address, &[None]), None);
     }

@@ -16,11 +16,11 @@ struct EchoNet {
 
 impl EchoNet {
     async fn start() -> Self {
-        let echo = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let echo_port = echo.local_addr().expect("bound").port();
+        let echo = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
+        let echo_port = echo.local_addr().expect("failed to get the local address").port();
         let mut ports = PortBlock::reserve();
         let relay_ports = std::array::from_fn(|_| ports.take(1));
-        let net = FaultyNetwork::start(&relay_ports, &[echo_port; 3]).await.expect("free ports");
+        let net = FaultyNetwork::start(&relay_ports, &[echo_port; 3]).await.expect("failed to start the relays");
         net.register_process(0, std::process::id());
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = echo.accept().await {
@@ -34,7 +34,7 @@ impl EchoNet {
     }
 
     async fn connect(&self, node: usize) -> TcpStream {
-        TcpStream::connect(("127.0.0.1", self.relay_ports[node])).await.expect("the relay listens")
+        TcpStream::connect(("127.0.0.1", self.relay_ports[node])).await.expect("failed to connect to the relay")
     }
 
     /// Asserts that nothing arrives on `stream` while later bytes make several round trips to node 2.
@@ -48,12 +48,12 @@ impl EchoNet {
 }
 
 async fn send(stream: &mut TcpStream) {
-    stream.write_all(b"x").await.expect("the connection is open");
+    stream.write_all(b"x").await.expect("failed to write");
 }
 
 /// Returns the next byte, or `None` if the connection is closed.
 async fn receive(stream: &mut TcpStream) -> Option<u8> {
-    tokio::time::timeout(HANG_TIMEOUT, stream.read_u8()).await.expect("a byte or the end arrives").ok()
+    tokio::time::timeout(HANG_TIMEOUT, stream.read_u8()).await.expect("timed out waiting for a byte or a close").ok()
 }
 
 async fn assert_echoes(stream: &mut TcpStream) {

@@ -63,7 +63,9 @@ impl ReconnectingDevice {
             session_expiry_secs,
             ..clean_connect(format!("device-{number}"), version)
         };
-        let (context, stats, node) = (context.clone(), Arc::clone(stats), number % context.active_node_count());
+        let node = number % context.active_node_count();
+        let context = context.clone();
+        let stats = Arc::clone(stats);
         Self { connect, context, stats, node, disconnected_at: None }
     }
 
@@ -128,5 +130,5 @@ impl ReconnectingDevice {
 }
 
 async fn ping_until_closed(connection: &mut RecordedConnection) {
-    while connection.stay(PING_INTERVAL).await.is_ok() && connection.ping().await.is_ok() {}
+    while connection.idle_for(PING_INTERVAL).await.is_ok() && connection.ping().await.is_ok() {}
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::check::p9_rolling_restart::{CLOSE_DETECTION_DELAY, GO_AWAY_CODES, LoggedReasons, disconnect_reasons};
-use crate::check::{self, Verdict};
+use crate::check::{self, Verdict, fail_on_violations};
 use crate::history::{ConnectionRecord, DrainRecord, ObservedEnd, RunHistory};
 use crate::run::{format_percentiles, percentile};
 
@@ -24,7 +24,7 @@ pub fn check_and_print(
     history: &RunHistory,
     reconnect_times: &[Duration],
     max_reconnect_secs: f64,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let mut violations = check_drains(history);
     let [p50, p99, max] = format_percentiles(reconnect_times);
     println!(
@@ -32,7 +32,7 @@ pub fn check_and_print(
         reconnect_times.len()
     );
     if percentile(reconnect_times, 0.99).is_none_or(|p99| p99.as_secs_f64() > max_reconnect_secs) {
-        violations.push(format!("99 % of the clients must be back within {max_reconnect_secs} s"));
+        violations.push(format!("99 % of the clients must reconnect within {max_reconnect_secs} s"));
     }
     if let Some(durable) = &history.durable {
         let audit = check::p4_majority_of_disks::audit_deliveries(durable);
@@ -50,7 +50,7 @@ pub fn check_and_print(
             violations.push(format!("{promise}: {}", examples.join("; ")));
         }
     }
-    if violations.is_empty() { Ok(()) } else { Err(violations.join("\n")) }
+    fail_on_violations(&violations)
 }
 
 /// Runs the checkers of the promises that this command exercises.
@@ -69,7 +69,7 @@ fn check_drains(history: &RunHistory) -> Vec<String> {
     let mut violations = Vec::new();
     println!(
         "\n{:<10} {:>9} {:>9} {:>22} {:>14} {:>15}",
-        "drained", "took s", "clients", "5.0 report go_away", "3.1.1 closed", "go_away events"
+        "drained", "took s", "clients", "5.0 got go_away", "3.1.1 closed", "go_away events"
     );
     for drain in &history.drains {
         let report = summarize_drain(history, drain, &reasons);
@@ -83,7 +83,7 @@ fn check_drains(history: &RunHistory) -> Vec<String> {
             report.go_away_events
         );
         if all == 0 || report.v5_notified != report.v5_clients || report.go_away_events != all {
-            violations.push(format!("not all clients of node-{} were report: {report:?}", drain.node));
+            violations.push(format!("not all clients of node-{} were notified: {report:?}", drain.node));
         }
     }
     let others = history.connections.iter().filter(|connection| was_closed_without_drain(history, connection)).count();
@@ -139,8 +139,8 @@ mod tests {
         };
         for (number, (is_v5, end, reason)) in ends.iter().enumerate() {
             let client = format!("device-{number}");
-            let gone = event(number as u64 + 1, LoggedEventKind::Disconnected, &client, 1);
-            history.events.push(LoggedEvent { reason: (*reason).into(), ..gone });
+            let disconnect = event(number as u64 + 1, LoggedEventKind::Disconnected, &client, 1);
+            history.events.push(LoggedEvent { reason: (*reason).into(), ..disconnect });
             history.connections.push(ConnectionRecord { is_v5: *is_v5, end: *end, ..connection(&client, 1, 11) });
         }
         history

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use anyhow::anyhow;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -65,7 +66,7 @@ impl ClientPool {
         scenario: &Scenario,
         seed: u64,
         recorder: &Arc<RunRecorder>,
-    ) -> Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let mut rng = SmallRng::seed_from_u64(seed);
         let stop_workers = watch::channel(false).0;
         let stop_listeners = watch::channel(false).0;
@@ -157,7 +158,7 @@ impl ClientPool {
     ///
     /// # Errors
     /// Fails if a client panics or does not stop in time.
-    pub async fn finish(mut self) -> Result<EventWatchers, String> {
+    pub async fn finish(mut self) -> anyhow::Result<EventWatchers> {
         self.stop_workers.send_replace(true);
         join_with_timeout(&mut self.workers, STOP_TIMEOUT).await?;
         self.durable.finish(&self.recorder).await?;
@@ -174,7 +175,7 @@ async fn start_listeners(
     stop: &watch::Sender<bool>,
     mqtt_watch: &Arc<Mutex<EventWatch>>,
     rng: &mut SmallRng,
-) -> Result<JoinSet<()>, String> {
+) -> anyhow::Result<JoinSet<()>> {
     let mut listeners = JoinSet::new();
     for node in 0..context.permanent_nodes {
         listeners.spawn(value_observer::run(context.clone(), node, stop.subscribe()));
@@ -205,14 +206,14 @@ async fn wait_for_last_wills(recorder: &RunRecorder) {
     }
 }
 
-async fn join_with_timeout(tasks: &mut JoinSet<()>, timeout: Duration) -> Result<(), String> {
+async fn join_with_timeout(tasks: &mut JoinSet<()>, timeout: Duration) -> anyhow::Result<()> {
     let joining = async {
         while let Some(result) = tasks.join_next().await {
-            result.map_err(|error| error.to_string())?;
+            result?;
         }
         Ok(())
     };
-    let timed_out = |_| Err(format!("a client has not come to an end within {timeout:?}"));
+    let timed_out = |_| Err(anyhow!("a client did not stop within {timeout:?}"));
     tokio::time::timeout(timeout, joining).await.unwrap_or_else(timed_out)
 }
 
@@ -225,12 +226,12 @@ pub struct EventWatchers {
 
 impl EventWatchers {
     /// Stops the watchers and returns what each of them received.
-    pub async fn finish(mut self) -> Result<Vec<EventWatch>, String> {
+    pub async fn finish(mut self) -> anyhow::Result<Vec<EventWatch>> {
         tokio::time::sleep(LAST_EVENT_WAIT).await;
         self.stop.send_replace(true);
         let mut watches = vec![self.mqtt_watch];
         while let Some(watch) = self.event_streams.join_next().await {
-            watches.push(watch.map_err(|error| error.to_string())?);
+            watches.push(watch?);
         }
         Ok(watches)
     }

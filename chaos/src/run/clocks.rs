@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use anyhow::Context as _;
+
 use crate::cluster::ChaosCluster;
 use crate::history::FaultSpan;
 use crate::net::LinkCondition;
@@ -21,7 +23,7 @@ impl ChaosInjector {
         cluster: &mut ChaosCluster,
         planned: &PlannedFault,
         node: usize,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let [before, leading, last] = planned.clock_offsets_secs;
         self.set_clock_offset(cluster, node, before)?;
         tokio::time::sleep(planned.duration / 4).await;
@@ -35,17 +37,14 @@ impl ChaosInjector {
         Ok(())
     }
 
-    fn set_clock_offset(&self, cluster: &ChaosCluster, node: usize, seconds: i64) -> Result<(), String> {
-        self.set_status(format!("the clock of node-{node} is wrong by {seconds} s"));
-        cluster
-            .clock(node)
-            .map(|clock| clock.set_offset(seconds))
-            .ok_or_else(|| "the clocks cannot be made to jump".into())
+    fn set_clock_offset(&self, cluster: &ChaosCluster, node: usize, seconds: i64) -> anyhow::Result<()> {
+        self.set_status(format!("the clock of node-{node} is off by {seconds} s"));
+        cluster.clock(node).map(|clock| clock.set_offset(seconds)).context("the clocks do not support fault injection")
     }
 
     /// Partitions the leader until `node` is elected. Each partition is recorded as a separate fault, because the
     /// checkers excuse nothing for a clock jump.
-    async fn make_leader(&self, cluster: &mut ChaosCluster, node: usize) -> Result<(), String> {
+    async fn make_leader(&self, cluster: &mut ChaosCluster, node: usize) -> anyhow::Result<()> {
         for _ in 0..MAX_ELECTIONS {
             let current_leader = leader_or_first_node(cluster).await?;
             if current_leader == node {
@@ -53,7 +52,7 @@ impl ChaosInjector {
                 return Ok(());
             }
             let started_at = self.recorder.now();
-            let net = cluster.net().ok_or("there is no network to break")?;
+            let net = cluster.net().context("the network does not support fault injection")?;
             net.set_all_links_of(current_leader, LinkCondition::CUT);
             tokio::time::sleep(ELECTION_WAIT).await;
             net.heal();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::Context as _;
 use tokio::time::sleep;
 
 use crate::cluster::ChaosCluster;
@@ -12,12 +13,12 @@ use crate::run::schedule::{FaultKind, PlannedFault};
 /// How soon a node must exit after its disk has failed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-fn faulty_disk(cluster: &ChaosCluster, node: usize) -> Result<FaultyDisk, String> {
-    cluster.faulty_disk(node).cloned().ok_or_else(|| "the disks cannot be made to fail".to_owned())
+fn faulty_disk(cluster: &ChaosCluster, node: usize) -> anyhow::Result<FaultyDisk> {
+    cluster.faulty_disk(node).cloned().context("the disks do not support fault injection")
 }
 
 /// Makes a node's syncs hang or take longer for the fault's duration.
-pub(super) async fn delay_syncs(cluster: &ChaosCluster, planned: &PlannedFault, node: usize) -> Result<(), String> {
+pub(super) async fn delay_syncs(cluster: &ChaosCluster, planned: &PlannedFault, node: usize) -> anyhow::Result<()> {
     let disk = faulty_disk(cluster, node)?;
     if planned.fault == FaultKind::HangingDisk {
         disk.hang();
@@ -35,7 +36,7 @@ pub(super) async fn fail_syncs(
     planned: &PlannedFault,
     node: usize,
     recorder: &RunRecorder,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let disk = faulty_disk(cluster, node)?;
     disk.inject_error(DiskOperation::Sync, InjectedErrno::Io);
     if !cluster.exits_within(node, EXIT_TIMEOUT).await {
@@ -49,7 +50,7 @@ pub(super) async fn fail_syncs(
 }
 
 /// Kills a node, truncates its log or flips a bit in one of its files, and restarts it.
-pub(super) async fn damage_file(cluster: &mut ChaosCluster, planned: &PlannedFault, node: usize) -> Result<(), String> {
+pub(super) async fn damage_file(cluster: &mut ChaosCluster, planned: &PlannedFault, node: usize) -> anyhow::Result<()> {
     cluster.kill(node)?;
     let data_dir = cluster.data_dir(node);
     let damaged = if planned.fault == FaultKind::TruncatedLog {
@@ -58,21 +59,21 @@ pub(super) async fn damage_file(cluster: &mut ChaosCluster, planned: &PlannedFau
         let dir = damage::REPLICATED_DIRS[planned.duration.as_millis() as usize % damage::REPLICATED_DIRS.len()];
         damage::flip_bit(&data_dir.join(dir)).map(drop)
     };
-    damaged.map_err(|error| format!("the files of node-{node} cannot be damaged: {error}"))?;
+    damaged.with_context(|| format!("failed to damage the files of node-{node}"))?;
     sleep(planned.duration).await;
     cluster.spawn(node)
 }
 
 /// Copies a node's data, lets it run on, and then restarts it from the older copy.
-pub(super) async fn roll_back(cluster: &mut ChaosCluster, planned: &PlannedFault, node: usize) -> Result<(), String> {
-    let failed = |error| format!("the files of node-{node} cannot be copied: {error}");
-    let volume_snapshot = tempfile::tempdir().map_err(failed)?;
+pub(super) async fn roll_back(cluster: &mut ChaosCluster, planned: &PlannedFault, node: usize) -> anyhow::Result<()> {
+    let failed = || format!("failed to copy the files of node-{node}");
+    let volume_snapshot = tempfile::tempdir().with_context(failed)?;
     cluster.kill(node)?;
-    damage::copy_replicated(cluster.data_dir(node), volume_snapshot.path()).map_err(failed)?;
+    damage::copy_replicated(cluster.data_dir(node), volume_snapshot.path()).with_context(failed)?;
     cluster.spawn(node)?;
     cluster.wait_until_ready(node).await?;
     sleep(planned.duration).await;
     cluster.kill(node)?;
-    damage::copy_replicated(volume_snapshot.path(), cluster.data_dir(node)).map_err(failed)?;
+    damage::copy_replicated(volume_snapshot.path(), cluster.data_dir(node)).with_context(failed)?;
     cluster.spawn(node)
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use crate::disk::{DiskOperation, InjectedErrno};
+use anyhow::{Context as _, anyhow, bail};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -51,7 +52,7 @@ impl ChaosInjector {
         cluster: &mut ChaosCluster,
         mut schedule: FaultSchedule,
         duration: Duration,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         self.wait_for_recovery(cluster, self.recorder.now()).await?;
         let injection_started_at = self.recorder.now();
         while let Some(next) = schedule.next() {
@@ -74,13 +75,13 @@ impl ChaosInjector {
             self.set_status(format!("recovering from {}", planned.fault.name()));
             self.wait_for_recovery(cluster, healed_at)
                 .await
-                .map_err(|error| format!("after {}: {error}", planned.fault.name()))?;
+                .with_context(|| format!("no recovery from {}", planned.fault.name()))?;
             let span =
                 FaultSpan { fault: planned.fault, nodes, started_at, healed_at, recovered_at: self.recorder.now() };
             self.recorder.update(|history| history.spans.push(span));
             "no fault".clone_into(&mut self.status.lock());
         }
-        Err("there is no fault that fits".into())
+        Err(anyhow!("no selected fault fits into a run this short"))
     }
 
     /// Prints `status` and makes it the description of the current fault.
@@ -90,7 +91,7 @@ impl ChaosInjector {
     }
 
     /// Waits until all nodes are ready, and a probe that started after `healed_at` has succeeded on each of them.
-    pub(super) async fn wait_for_recovery(&self, cluster: &mut ChaosCluster, healed_at: RunTime) -> Result<(), String> {
+    pub(super) async fn wait_for_recovery(&self, cluster: &mut ChaosCluster, healed_at: RunTime) -> anyhow::Result<()> {
         cluster.wait_until_all_ready().await?;
         loop {
             let behind = self.recorder.read(|history| {
@@ -102,7 +103,7 @@ impl ChaosInjector {
             });
             let Some(node) = behind else { return Ok(()) };
             if self.recorder.now() > healed_at + RECOVERY_TIMEOUT {
-                return Err(format!("no client succeeds at node-{node} within {RECOVERY_TIMEOUT:?}"));
+                bail!("no client succeeds at node-{node} within {RECOVERY_TIMEOUT:?}");
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -114,7 +115,7 @@ impl ChaosInjector {
         cluster: &mut ChaosCluster,
         planned: &PlannedFault,
         nodes: &[usize],
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         match planned.fault {
             FaultKind::Kill | FaultKind::KillAll | FaultKind::ZoneLoss => {
                 nodes.iter().try_for_each(|&node| cluster.kill(node))?;
@@ -142,7 +143,7 @@ impl ChaosInjector {
             | FaultKind::Distance
             | FaultKind::Lossy => {
                 let size = cluster.size();
-                let net = cluster.net().ok_or("there is no network to break")?;
+                let net = cluster.net().context("the network does not support fault injection")?;
                 break_network(net, size, planned, nodes).await;
                 net.heal();
                 Ok(())
@@ -164,7 +165,7 @@ impl ChaosInjector {
             }
             FaultKind::DiskFull => {
                 for &node in nodes {
-                    let disk = cluster.faulty_disk(node).ok_or("the disks cannot be made to fail")?.clone();
+                    let disk = cluster.faulty_disk(node).context("the disks do not support fault injection")?.clone();
                     disk.inject_error(DiskOperation::Write, InjectedErrno::Full);
                     tokio::time::sleep(planned.duration).await;
                     // A node may exit when its disk fails. Most keep running without their connections.
@@ -177,7 +178,7 @@ impl ChaosInjector {
         }
     }
 
-    async fn drain(&self, cluster: &mut ChaosCluster, node: usize) -> Result<(), String> {
+    async fn drain(&self, cluster: &mut ChaosCluster, node: usize) -> anyhow::Result<()> {
         let started_at = self.recorder.now();
         cluster.drain(node).await?;
         let drained = DrainRecord { node, started_at, exited_at: self.recorder.now() };
@@ -185,7 +186,7 @@ impl ChaosInjector {
         Ok(())
     }
 
-    async fn restart_all_nodes(&self, cluster: &mut ChaosCluster, planned: &PlannedFault) -> Result<(), String> {
+    async fn restart_all_nodes(&self, cluster: &mut ChaosCluster, planned: &PlannedFault) -> anyhow::Result<()> {
         for &node in &planned.node_order {
             self.drain(cluster, node).await?;
             cluster.spawn(node)?;
@@ -197,7 +198,7 @@ impl ChaosInjector {
 }
 
 /// Returns the nodes into which a fault is injected.
-async fn select_targets(cluster: &ChaosCluster, planned: &PlannedFault) -> Result<Vec<usize>, String> {
+async fn select_targets(cluster: &ChaosCluster, planned: &PlannedFault) -> anyhow::Result<Vec<usize>> {
     Ok(match planned.fault {
         FaultKind::Kill | FaultKind::Pause | FaultKind::LongPause | FaultKind::DiskFull | FaultKind::Drain => {
             planned.node_order[..planned.target_count].to_vec()
@@ -231,7 +232,7 @@ async fn select_targets(cluster: &ChaosCluster, planned: &PlannedFault) -> Resul
     })
 }
 
-pub(super) async fn leader_or_first_node(cluster: &ChaosCluster) -> Result<usize, String> {
+pub(super) async fn leader_or_first_node(cluster: &ChaosCluster) -> anyhow::Result<usize> {
     // During an election there is no leader, and any node may become the next one.
     Ok(cluster.leader().await?.unwrap_or(0))
 }

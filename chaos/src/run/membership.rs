@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, bail};
 use serde_json::Value;
 
 use crate::client::RumqttClient;
@@ -28,7 +29,7 @@ impl ChaosInjector {
         &self,
         cluster: &mut ChaosCluster,
         planned: &PlannedFault,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let spare = cluster.spare_node_index();
         let api_node = planned.node_order[0];
         let before = group_sizes(&cluster.get(api_node, "cluster").await?)?;
@@ -37,7 +38,7 @@ impl ChaosInjector {
         cluster.wait_until_ready(spare).await?;
         wait_until_serving(cluster.mqtt_ports()[spare])
             .await
-            .map_err(|error| format!("node-{spare}, which has joined: {error}"))?;
+            .with_context(|| format!("node-{spare} has joined but does not serve"))?;
         self.set_status(format!("node-{spare} has joined, for {:.1} s", planned.duration.as_secs_f32()));
         self.nodes.store(spare + 1, Ordering::Relaxed);
         tokio::time::sleep(planned.duration).await;
@@ -47,7 +48,7 @@ impl ChaosInjector {
         self.recorder.update(|history| history.watches.push(watch));
         self.nodes.store(spare, Ordering::Relaxed);
         let started_at = self.recorder.now();
-        self.set_status(format!("node-{spare} is removed"));
+        self.set_status(format!("removing node-{spare}"));
         cluster.delete(api_node, &format!("nodes/node-{spare}")).await?;
         cluster.wait_for_clean_exit(spare, REBALANCE_TIMEOUT).await?;
         let drained = DrainRecord { node: spare, started_at, exited_at: self.recorder.now() };
@@ -61,7 +62,7 @@ impl ChaosInjector {
         cluster: &mut ChaosCluster,
         node: usize,
         downtime: Duration,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let before = group_sizes(&cluster.get(node, "cluster").await?)?;
         cluster.kill(node)?;
         cluster.wipe(node)?;
@@ -73,7 +74,7 @@ impl ChaosInjector {
     }
 }
 
-async fn wait_until_serving(port: u16) -> Result<(), String> {
+async fn wait_until_serving(port: u16) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
         let served = async {
@@ -87,7 +88,7 @@ async fn wait_until_serving(port: u16) -> Result<(), String> {
         match served {
             Ok(()) => return Ok(()),
             Err(error) if started.elapsed() > SERVE_TIMEOUT => {
-                return Err(format!("no client succeeds there: {error:?}"));
+                bail!("no client succeeded within {SERVE_TIMEOUT:?}: {error}");
             }
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
@@ -99,7 +100,7 @@ async fn wait_for_original_membership(
     cluster: &ChaosCluster,
     api_node: usize,
     before: &GroupSizes,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let started = Instant::now();
     let expected: Vec<String> = (0..cluster.size()).map(|node| format!("node-{node}")).collect();
     loop {
@@ -109,7 +110,7 @@ async fn wait_for_original_membership(
             return Ok(());
         }
         if started.elapsed() > REBALANCE_TIMEOUT {
-            return Err(format!("the cluster is not as it was within {REBALANCE_TIMEOUT:?}: {nodes:?}, {view}"));
+            bail!("the original membership was not restored within {REBALANCE_TIMEOUT:?}: {nodes:?}, {view}");
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -127,8 +128,8 @@ fn sorted_node_names(nodes: &Value) -> Vec<String> {
     names
 }
 
-fn group_sizes(view: &Value) -> Result<GroupSizes, String> {
-    let groups = view["groups"].as_array().ok_or_else(|| format!("no groups in {view}"))?;
+fn group_sizes(view: &Value) -> anyhow::Result<GroupSizes> {
+    let groups = view["groups"].as_array().with_context(|| format!("no groups in {view}"))?;
     let count = |group: &Value, role: &str| group[role].as_array().map_or(0, Vec::len);
     let size_of_group = |group: &Value| {
         (group["group"].as_str().unwrap_or_default().to_owned(), (count(group, "voters"), count(group, "learners")))

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, anyhow, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -42,11 +43,11 @@ impl PresenceScript {
     ///
     /// # Errors
     /// Fails if the script cannot be written to a temporary directory.
-    pub fn start(cluster: &ChaosCluster) -> Result<Option<Self>, String> {
-        let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    pub fn start(cluster: &ChaosCluster) -> anyhow::Result<Option<Self>> {
+        let dir = tempfile::tempdir().context("failed to create a temp dir")?;
         let wrapper = dir.path().join("watch.py");
         for (path, text) in [(&wrapper, WRAPPER_SCRIPT), (&dir.path().join("presence.py"), PRESENCE_EXAMPLE)] {
-            std::fs::write(path, text).map_err(|error| error.to_string())?;
+            std::fs::write(path, text).with_context(|| format!("failed to write {}", path.display()))?;
         }
         let urls = cluster.http_ports()[..cluster.size()]
             .iter()
@@ -58,7 +59,7 @@ impl PresenceScript {
             println!("chaos: left out here: docs/presence.py, as there is no python3");
             return Ok(None);
         };
-        let output = child.stdout.take().ok_or("its output is not piped")?;
+        let output = child.stdout.take().context("docs/presence.py has no stdout")?;
         Ok(Some(Self { child, lines: BufReader::new(output).lines(), _dir: dir }))
     }
 
@@ -66,14 +67,14 @@ impl PresenceScript {
     ///
     /// # Errors
     /// Fails if the tables differ, or the script has exited because it missed an event.
-    pub async fn compare_with_cluster(mut self, cluster: &ChaosCluster) -> Result<(), String> {
+    pub async fn compare_with_cluster(mut self, cluster: &ChaosCluster) -> anyhow::Result<()> {
         let mut connections = Vec::new();
         for (number, port) in (0..ONLINE_CLIENT_COUNT).zip(cluster.mqtt_ports()[..cluster.size()].iter().cycle()) {
             let opened = async {
                 let (stream, _) = MqttConnection::dial(*port).await?;
                 MqttConnection::open(stream, &clean_connect(format!("stays-{number}"), MqttVersion::V5)).await
             };
-            connections.push(opened.await.map_err(|error| format!("a client that stays: {error:?}"))?);
+            connections.push(opened.await.context("failed to connect a client")?);
         }
         let started = Instant::now();
         let result = loop {
@@ -83,7 +84,7 @@ impl PresenceScript {
                 break Ok(());
             }
             if started.elapsed() > CATCH_UP_TIMEOUT {
-                break Err(format!("docs/presence.py has {reported:?}, the cluster {actual:?}"));
+                break Err(anyhow!("docs/presence.py has {reported:?}, the cluster {actual:?}"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
@@ -94,24 +95,25 @@ impl PresenceScript {
     }
 
     /// Makes the script print its table, with SIGUSR1, and parses it.
-    async fn read_table(&mut self) -> Result<OnlineTable, String> {
-        if let Some(status) = self.child.try_wait().map_err(|error| error.to_string())? {
-            return Err(format!("docs/presence.py ended by {status}; it has said why"));
+    async fn read_table(&mut self) -> anyhow::Result<OnlineTable> {
+        if let Some(status) = self.child.try_wait()? {
+            bail!("docs/presence.py exited with {status}; its error is printed above");
         }
-        let pid = self.child.id().and_then(|id| Pid::from_raw(id as i32)).ok_or("it has ended")?;
-        kill_process(pid, Signal::USR1).map_err(|error| error.to_string())?;
-        let line =
-            timeout(CATCH_UP_TIMEOUT, self.lines.next_line()).await.map_err(|_| "docs/presence.py says nothing")?;
-        let line = line.map_err(|error| error.to_string())?.ok_or("docs/presence.py has ended")?;
-        let reported: Value = serde_json::from_str(&line).map_err(|error| format!("{line}: {error}"))?;
-        let online = reported["online"].as_object().ok_or_else(|| format!("no table in {reported}"))?;
+        let pid = self.child.id().and_then(|id| Pid::from_raw(id as i32)).context("docs/presence.py has exited")?;
+        kill_process(pid, Signal::USR1).context("failed to signal docs/presence.py")?;
+        let line = timeout(CATCH_UP_TIMEOUT, self.lines.next_line())
+            .await
+            .context("docs/presence.py did not print its table")?;
+        let line = line?.context("docs/presence.py has exited")?;
+        let reported: Value = serde_json::from_str(&line).with_context(|| format!("failed to parse {line:?}"))?;
+        let online = reported["online"].as_object().with_context(|| format!("no table in {reported}"))?;
         Ok(online.iter().filter_map(|(client_id, epoch)| Some((client_id.clone(), epoch.as_u64()?))).collect())
     }
 }
 
-async fn fetch_online_table(cluster: &ChaosCluster) -> Result<OnlineTable, String> {
+async fn fetch_online_table(cluster: &ChaosCluster) -> anyhow::Result<OnlineTable> {
     let page = cluster.get(0, "sessions?online=true&limit=1000").await?;
-    let items = page["items"].as_array().ok_or_else(|| format!("no items in {page}"))?;
+    let items = page["items"].as_array().with_context(|| format!("no items in {page}"))?;
     let entries = items.iter().map(|item| Some((item["clientid"].as_str()?.to_owned(), item["epoch"].as_u64()?)));
-    entries.collect::<Option<OnlineTable>>().ok_or_else(|| format!("no client ids in {page}"))
+    entries.collect::<Option<OnlineTable>>().with_context(|| format!("no client ids in {page}"))
 }

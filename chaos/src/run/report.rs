@@ -3,6 +3,7 @@
 use std::fmt::Write;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use clap::ValueEnum;
 
 use crate::check::Verdict;
@@ -69,7 +70,7 @@ fn write_deliveries(text: &mut String, history: &RunHistory) -> std::fmt::Result
         history.connection_limit, history.disk_full_count
     )?;
     let changes = history.revocations.len();
-    writeln!(text, "{changes} changes of who may be here; connections that had to end, from the answer on:")?;
+    writeln!(text, "{changes} access changes; time from their acknowledgement to the disconnect:")?;
     for (name, latencies) in ["in touch with the leader", "elsewhere"].iter().zip(disconnect_latencies(history)) {
         let [p50, p99, max] = format_percentiles(&latencies);
         writeln!(text, "  {name}: {}, p50 {p50}, p99 {p99}, longest {max}", latencies.len())?;
@@ -113,23 +114,23 @@ fn write_promises(text: &mut String, verdicts: &[Verdict]) -> std::fmt::Result {
 ///
 /// # Errors
 /// Fails if too little happened to prove anything.
-pub fn ensure_enough_activity(history: &RunHistory, time: Duration) -> Result<(), String> {
+pub fn ensure_enough_activity(history: &RunHistory, time: Duration) -> anyhow::Result<()> {
     let acknowledged = history.operations.iter().filter(|operation| operation.latency.is_some()).count();
     if (acknowledged as f64) < MIN_OPERATIONS_PER_SECOND * time.as_secs_f64() {
-        return Err(format!("only {acknowledged} operations were answered, which says nothing"));
+        bail!("only {acknowledged} operations were acknowledged, too few for a meaningful run");
     }
-    if history.spans.is_empty() { Err("no fault was injected".into()) } else { Ok(()) }
+    if history.spans.is_empty() { Err(anyhow!("no fault was injected")) } else { Ok(()) }
 }
 
 /// Checks that the workload of persistent sessions made enough progress.
 ///
 /// # Errors
 /// Fails if fewer than `min` of its messages were acknowledged.
-pub fn ensure_enough_acknowledged(history: &RunHistory, min: u64) -> Result<(), String> {
+pub fn ensure_enough_acknowledged(history: &RunHistory, min: u64) -> anyhow::Result<()> {
     let published = history.durable.iter().flat_map(|durable| durable.sent.0.values());
     let acknowledged = published.flatten().flatten().count() as u64;
     if acknowledged < min {
-        return Err(format!("only {acknowledged} messages were acknowledged; a meaningful run needs {min}"));
+        bail!("only {acknowledged} messages were acknowledged; a meaningful run needs {min}");
     }
     Ok(())
 }

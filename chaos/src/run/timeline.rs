@@ -170,7 +170,7 @@ mod tests {
         let buckets = bucket_operations(&RunHistory { operations, ..RunHistory::default() }, secs(1));
         let ms = |ms| Some(Duration::from_millis(ms));
         assert_eq!(buckets[0], TimeBucket { per_second: 2.0, p50: ms(4), p99: ms(8) });
-        assert_eq!(buckets[1], TimeBucket::default(), "what was not answered is no throughput");
+        assert_eq!(buckets[1], TimeBucket::default(), "failed operations do not count as throughput");
         assert_eq!(buckets[2].per_second, 1.0);
     }
 

@@ -55,9 +55,9 @@ fn connect_encodes_the_will() {
     let mut old = Vec::new();
     connect(&mut old, &ConnectPacket { clean_start: true, will: will.clone(), ..persistent(MqttVersion::V311) });
     assert_eq!(old, b"\x10\x14\x00\x04MQTT\x04\x16\x00\x3C\x00\x02id\x00\x01w\x00\x01x");
-    let kept = will.clone().map(|will| WillMessage { qos: 1, retain: true, ..will });
+    let retained = will.clone().map(|will| WillMessage { qos: 1, retain: true, ..will });
     old.clear();
-    connect(&mut old, &ConnectPacket { clean_start: true, will: kept, ..persistent(MqttVersion::V311) });
+    connect(&mut old, &ConnectPacket { clean_start: true, will: retained, ..persistent(MqttVersion::V311) });
     assert_eq!(old, b"\x10\x14\x00\x04MQTT\x04\x2E\x00\x3C\x00\x02id\x00\x01w\x00\x01x");
     let mut new = Vec::new();
     connect(
