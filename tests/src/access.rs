@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use crate::cluster::TestCluster;
 use crate::events::{events_of_client, string_field};
-use crate::patience::until;
+use crate::wait::until;
 
 /// The password in every [`user_options`].
 pub const PASSWORD: &str = "secret";
@@ -28,18 +28,18 @@ pub async fn may_publish(client: &mut RawClient, topic: &str) -> bool {
 /// Sends a PUT to `/api/v1/{path}` on the first node.
 pub async fn put(cluster: &TestCluster, path: &str, body: Value) -> StatusCode {
     let response = cluster.nodes[0].api().request(Method::PUT, &format!("/api/v1/{path}"), Some(&body)).await;
-    response.expect("an answer").status()
+    response.expect("PUT failed").status()
 }
 
 /// Sends a DELETE to `/api/v1/{path}` on the first node.
 pub async fn delete(cluster: &TestCluster, path: &str) -> StatusCode {
     let response = cluster.nodes[0].api().request(Method::DELETE, &format!("/api/v1/{path}"), None).await;
-    response.expect("an answer").status()
+    response.expect("DELETE failed").status()
 }
 
 /// Connects and returns the reason code of the CONNACK.
 pub async fn connack_reason(cluster: &TestCluster, node: usize, options: &ClientOptions) -> ReasonCode {
-    RawClient::try_connect(cluster.nodes[node].mqtt(), options).await.expect("a CONNACK").1.reason
+    RawClient::try_connect(cluster.nodes[node].mqtt(), options).await.expect("no CONNACK").1.reason
 }
 
 /// Retries connecting until `node` accepts the client. Use it when the change was made through another node.
@@ -54,7 +54,7 @@ pub async fn wait_until_accepted(cluster: &TestCluster, node: usize, options: &C
 /// Waits until the client's latest event is a disconnect, and returns that event.
 pub async fn wait_for_disconnect_event(cluster: &TestCluster, client_id: &str) -> Value {
     until(&format!("the end of {client_id}"), HANG_TIMEOUT, || async {
-        let last = cluster.nodes.last().expect("a node");
+        let last = cluster.nodes.last().expect("the cluster has no nodes");
         let events = events_of_client(&last.api().events_after(0).await, client_id);
         let last = events.last().filter(|event| string_field(event, "event") == "client.disconnected");
         last.cloned().ok_or_else(|| format!("{events:?}"))
@@ -71,7 +71,7 @@ pub fn with_windows_encoding(text: &str) -> String {
 pub async fn wait_for_file_warnings(cluster: &TestCluster, parts: &[&str]) {
     until(&format!("warnings with {parts:?}"), HANG_TIMEOUT, || async {
         let status = cluster.nodes[0].api().get("cluster").await?;
-        let all = status["warnings"].as_array().expect("a list").iter();
+        let all = status["warnings"].as_array().expect("warnings is not an array").iter();
         let texts: Vec<_> = all
             .filter(|warning| warning["about"] == "access_file")
             .map(|warning| warning["text"].to_string())

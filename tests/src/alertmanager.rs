@@ -8,9 +8,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::binary::workspace_root;
-use crate::patience::until;
 use crate::ports;
 use crate::receiver::WebhookReceiver;
+use crate::wait::until;
 
 /// An Alertmanager process, which is killed when this is dropped.
 pub struct Alertmanager {
@@ -27,10 +27,11 @@ impl Alertmanager {
     /// It groups alerts for five seconds instead of thirty, and no less: tests evaluate the rules faster than
     /// production does, but leases and elections take just as long.
     pub async fn start() -> Self {
-        let dir = tempfile::Builder::new().prefix("rollcall-alertmanager-").tempdir().expect("a temporary folder");
+        let dir =
+            tempfile::Builder::new().prefix("rollcall-alertmanager-").tempdir().expect("failed to create temp dir");
         let on_call = WebhookReceiver::start().await;
-        let shipped =
-            fs::read_to_string(workspace_root().join("helm/rollcall/files/alertmanager.yaml")).expect("it is there");
+        let shipped = fs::read_to_string(workspace_root().join("helm/rollcall/files/alertmanager.yaml"))
+            .expect("failed to read alertmanager.yaml");
         let mut config = shipped.clone();
         let webhook =
             format!("  - name: now\n    webhook_configs: [{{ url: '{}', send_resolved: false }}]\n", on_call.url);
@@ -42,9 +43,9 @@ impl Alertmanager {
             assert_eq!(config.matches(from).count(), 1, "{from} in {shipped}");
             config = config.replace(from, to);
         }
-        fs::write(dir.path().join("config.yaml"), config).expect("the configuration is written");
+        fs::write(dir.path().join("config.yaml"), config).expect("failed to write the configuration");
         let port = ports::reserve_consecutive(1);
-        let log = fs::File::create(dir.path().join("log")).expect("a log file");
+        let log = fs::File::create(dir.path().join("log")).expect("failed to create the log file");
         let child = Command::new("prometheus-alertmanager")
             .current_dir(dir.path())
             .args(["--config.file=config.yaml", "--storage.path=data", "--cluster.listen-address="])
@@ -59,7 +60,7 @@ impl Alertmanager {
         let alertmanager = Alertmanager { child, port, on_call, _dir: dir };
         until("Alertmanager is ready", Duration::from_secs(20), || async {
             let response = reqwest::get(format!("http://{}/-/ready", alertmanager.address())).await;
-            response.and_then(reqwest::Response::error_for_status).map(drop).map_err(|error| error.to_string())
+            response.and_then(reqwest::Response::error_for_status).map(drop)
         })
         .await;
         alertmanager

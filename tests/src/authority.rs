@@ -33,13 +33,13 @@ pub struct IssuedCertificate {
 impl TestCa {
     /// Creates a CA. Its certificate (`{name}.pem`) and all that it issues are written to `dir`.
     pub fn new(dir: &Path, name: &str) -> Self {
-        let mut params = CertificateParams::new(Vec::new()).expect("no names are no wrong names");
+        let mut params = CertificateParams::new(Vec::new()).expect("invalid certificate parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().expect("a key");
-        let certificate = params.self_signed(&key).expect("it signs itself");
-        std::fs::write(dir.join(format!("{name}.pem")), certificate.pem()).expect("its certificate is written");
+        let key = KeyPair::generate().expect("failed to generate a key");
+        let certificate = params.self_signed(&key).expect("failed to sign the CA certificate");
+        std::fs::write(dir.join(format!("{name}.pem")), certificate.pem()).expect("failed to write the CA certificate");
         let certificate = certificate.der().clone();
         TestCa { dir: dir.into(), issuer: Issuer::new(params, key), certificate }
     }
@@ -56,15 +56,15 @@ impl TestCa {
 
     /// Like [`Self::issue`], for a certificate that expires after `validity`.
     pub fn issue_with_validity(&self, name: &str, validity: Duration) -> IssuedCertificate {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("it is later than 1970");
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("the clock is before 1970");
         self.issue_with(name, |params| params.not_after = date_time_ymd(1970, 1, 1) + now + validity)
     }
 
     /// Returns a PEM revocation list with these certificates.
     pub fn revoke(&self, revoked: &[&IssuedCertificate]) -> String {
         let serial = |issued: &&IssuedCertificate| {
-            let der = CertificateDer::from_pem_file(&issued.cert).expect("a certificate");
-            let (_, parsed) = X509Certificate::from_der(&der).expect("it is one");
+            let der = CertificateDer::from_pem_file(&issued.cert).expect("failed to read the certificate");
+            let (_, parsed) = X509Certificate::from_der(&der).expect("failed to parse the certificate");
             SerialNumber::from_slice(parsed.raw_serial())
         };
         let revoked = revoked.iter().map(|issued| RevokedCertParams {
@@ -81,20 +81,23 @@ impl TestCa {
             revoked_certs: revoked.collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        list.signed_by(&self.issuer).expect("it is signed").pem().expect("PEM")
+        list.signed_by(&self.issuer)
+            .expect("failed to sign the revocation list")
+            .pem()
+            .expect("failed to encode the revocation list")
     }
 
     fn issue_with(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> IssuedCertificate {
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-        let mut params = CertificateParams::new(names).expect("valid names");
+        let mut params = CertificateParams::new(names).expect("invalid certificate names");
         change(&mut params);
         params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().expect("a key");
-        let certificate = params.signed_by(&key, &self.issuer).expect("it is signed");
+        let key = KeyPair::generate().expect("failed to generate a key");
+        let certificate = params.signed_by(&key, &self.issuer).expect("failed to sign the certificate");
         let issued =
             IssuedCertificate { cert: self.dir.join(format!("{name}.crt")), key: self.dir.join(format!("{name}.key")) };
-        std::fs::write(&issued.key, key.serialize_pem()).expect("the key is written");
-        std::fs::write(&issued.cert, certificate.pem()).expect("the certificate is written");
+        std::fs::write(&issued.key, key.serialize_pem()).expect("failed to write the key");
+        std::fs::write(&issued.cert, certificate.pem()).expect("failed to write the certificate");
         issued
     }
 
@@ -105,9 +108,9 @@ impl TestCa {
         identity: &IssuedCertificate,
         key: &IssuedCertificate,
     ) -> Arc<ClientConfig> {
-        let cert = CertificateDer::from_pem_file(&identity.cert).expect("a certificate");
-        let key = PrivateKeyDer::from_pem_file(&key.key).expect("a key");
-        let signer = ring::sign::any_supported_type(&key).expect("it can sign");
+        let cert = CertificateDer::from_pem_file(&identity.cert).expect("failed to read the certificate");
+        let key = PrivateKeyDer::from_pem_file(&key.key).expect("failed to read the key");
+        let signer = ring::sign::any_supported_type(&key).expect("unsupported key type");
         let mut config = (*self.client_config(&TLS13, None)).clone();
         config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![cert], signer)));
         Arc::new(config)
@@ -120,14 +123,15 @@ impl TestCa {
         identity: Option<&IssuedCertificate>,
     ) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
-        roots.add(self.certificate.clone()).expect("a certificate");
+        roots.add(self.certificate.clone()).expect("invalid CA certificate");
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-        let builder = builder.with_protocol_versions(&[version]).expect("a version").with_root_certificates(roots);
+        let builder =
+            builder.with_protocol_versions(&[version]).expect("unsupported TLS version").with_root_certificates(roots);
         Arc::new(match identity {
             Some(IssuedCertificate { cert, key }) => {
-                let cert = CertificateDer::from_pem_file(cert).expect("a certificate");
-                let key = PrivateKeyDer::from_pem_file(key).expect("a key");
-                builder.with_client_auth_cert(vec![cert], key).expect("they fit")
+                let cert = CertificateDer::from_pem_file(cert).expect("failed to read the certificate");
+                let key = PrivateKeyDer::from_pem_file(key).expect("failed to read the key");
+                builder.with_client_auth_cert(vec![cert], key).expect("the key does not match the certificate")
             }
             None => builder.with_no_client_auth(),
         })

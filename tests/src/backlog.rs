@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use crate::client::{ClientOptions, RawClient, Received};
 use crate::cluster::TestCluster;
 use crate::footprint::{disk_usage_bytes, peak_memory_bytes};
-use crate::patience::until;
+use crate::wait::until;
 
 /// The limit per publisher.
 const MAX_IN_FLIGHT: u32 = 200;
@@ -63,20 +63,23 @@ impl BacklogScenario {
         let cluster = TestCluster::start_with(self.nodes, &settings.each_ref().map(String::as_str)).await;
         self.create_offline_sessions(&cluster).await;
         let disk_before_bytes = max_disk_usage(&cluster);
-        log_progress(&format!("{} sessions are away; {} of disk", self.sessions, format_mib(disk_before_bytes)));
+        log_progress(&format!("{} sessions are offline; {} of disk", self.sessions, format_mib(disk_before_bytes)));
         let started = Instant::now();
         self.queue(&cluster).await;
         let queue_time = started.elapsed();
         let disk_full_bytes = max_disk_usage(&cluster);
         let total = u64::from(self.sessions) * u64::from(self.messages);
-        log_progress(&format!("{total} messages wait after {queue_time:.1?}; {} of disk", format_mib(disk_full_bytes)));
+        log_progress(&format!(
+            "{total} messages are queued after {queue_time:.1?}; {} of disk",
+            format_mib(disk_full_bytes)
+        ));
         let started = Instant::now();
         self.drain(&cluster).await;
         let drain_time = started.elapsed();
-        log_progress(&format!("all of them came in {drain_time:.1?}"));
+        log_progress(&format!("all were delivered in {drain_time:.1?}"));
         let peak_memory_bytes =
             cluster.nodes.iter().map(|node| peak_memory_bytes(node.pid())).max().unwrap_or_default();
-        let disk_after_bytes = until("the disk is given back", DISK_RECLAIM_TIMEOUT, || {
+        let disk_after_bytes = until("disk space is reclaimed", DISK_RECLAIM_TIMEOUT, || {
             let now = max_disk_usage(&cluster);
             let is_reclaimed = now <= disk_before_bytes + MAX_RESIDUAL_DISK_BYTES;
             async move { if is_reclaimed { Ok(now) } else { Err(format_mib(now)) } }
@@ -131,7 +134,7 @@ impl BacklogScenario {
 
     async fn drain(self, cluster: &TestCluster) {
         for_each_session(self.sessions, cluster, move |session, node| async move {
-            let (mut client, ack) = RawClient::try_connect(node, &session_options(session)).await.expect("a CONNACK");
+            let (mut client, ack) = RawClient::try_connect(node, &session_options(session)).await.expect("no CONNACK");
             assert!(ack.session_present, "{session}");
             for number in 0..self.messages {
                 let message = client.next_message(MESSAGE_TIMEOUT).await;
@@ -158,7 +161,7 @@ where
     let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_SESSIONS));
     let mut tasks = JoinSet::new();
     for session in 0..sessions {
-        let permit = permits.clone().acquire_owned().await.expect("the semaphore stays open");
+        let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
         let acting = act(session, cluster.nodes[session as usize % cluster.nodes.len()].mqtt());
         tasks.spawn(async move {
             acting.await;

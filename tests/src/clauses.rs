@@ -139,15 +139,15 @@ pub fn coverage_errors(clauses: &[(&str, Vec<Clause>)], coverage: &TestsByClause
         clauses.iter().flat_map(|(_, version_clauses)| version_clauses).map(|c| (&*c.id, c)).collect();
     let mut errors = Vec::new();
     if all.len() < clauses.iter().map(|(_, version_clauses)| version_clauses.len()).sum() {
-        errors.push("an id is there twice".to_owned());
+        errors.push("a clause id is listed twice".to_owned());
     }
     for (id, locations) in coverage.iter().filter(|(id, _)| !all.contains_key(&***id)) {
-        errors.push(format!("{id} is no statement of MQTT, but {locations:?} carry it"));
+        errors.push(format!("{id} is not an MQTT clause, but {locations:?} name it"));
     }
     for (id, clause) in all {
         match (coverage.contains_key(id), clause.exemption.is_empty()) {
             (false, true) => errors.push(format!("{id} has neither a test nor a reason: {}", clause.statement)),
-            (true, false) => errors.push(format!("{id} has tests, and the reason for none: {}", clause.exemption)),
+            (true, false) => errors.push(format!("{id} has both tests and an exemption: {}", clause.exemption)),
             (true, true) | (false, false) => {}
         }
     }

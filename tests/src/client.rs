@@ -79,7 +79,7 @@ impl RawClient {
         client.send(&Packet::Connect(Box::new(connect))).await?;
         match client.receive(HANG_TIMEOUT).await {
             Received::Packet(Packet::ConnAck(ack)) => Ok((client, *ack)),
-            Received::Packet(other) => Err(io::Error::other(format!("{other:?} came instead of a CONNACK"))),
+            Received::Packet(other) => Err(io::Error::other(format!("{other:?} arrived instead of a CONNACK"))),
             Received::Closed => Err(io::ErrorKind::ConnectionReset.into()),
             Received::TimedOut => Err(io::ErrorKind::TimedOut.into()),
         }
@@ -140,10 +140,10 @@ impl RawClient {
                     None => self.buffered.push_back(packet),
                 },
                 Received::Closed => {
-                    panic!("{}: closed instead of {description}; before it came {:?}", self.name, self.buffered)
+                    panic!("{}: closed instead of {description}; buffered packets: {:?}", self.name, self.buffered)
                 }
                 Received::TimedOut => {
-                    panic!("{}: no {description} within {timeout:?}; before it came {:?}", self.name, self.buffered)
+                    panic!("{}: no {description} within {timeout:?}; buffered packets: {:?}", self.name, self.buffered)
                 }
             }
         }
@@ -159,7 +159,7 @@ impl RawClient {
         let packet_id = self.next_packet_id();
         let filters = vec![(ByteString::from(filter), SubscribeOptions { qos, ..Default::default() })];
         let packet = Subscribe { packet_id, filters, properties: SubscribeProperties::default() };
-        self.send(&Packet::Subscribe(Box::new(packet))).await.expect("SUBSCRIBE is sent");
+        self.send(&Packet::Subscribe(Box::new(packet))).await.expect("failed to send SUBSCRIBE");
         let reasons = self
             .wait_for("SUBACK", timeout, |packet| match packet {
                 Packet::SubAck(ack) if ack.packet_id == packet_id => Some(ack.reasons.clone()),
@@ -174,7 +174,7 @@ impl RawClient {
         let packet_id = self.next_packet_id();
         let filters = vec![ByteString::from(filter)];
         let packet = Unsubscribe { packet_id, filters, properties: UnsubscribeProperties::default() };
-        self.send(&Packet::Unsubscribe(Box::new(packet))).await.expect("UNSUBSCRIBE is sent");
+        self.send(&Packet::Unsubscribe(Box::new(packet))).await.expect("failed to send UNSUBSCRIBE");
         self.wait_for("UNSUBACK", HANG_TIMEOUT, |packet| match packet {
             Packet::UnsubAck(ack) if ack.packet_id == packet_id => Some(()),
             _ => None,
@@ -195,7 +195,7 @@ impl RawClient {
     /// Publishes at QoS 1; the PUBACK is left to the caller.
     pub async fn publish_without_waiting(&mut self, topic: &str, payload: &[u8]) {
         let packet = self.publish_packet(topic, payload, QoS::AtLeastOnce);
-        self.send(&Packet::Publish(packet)).await.expect("PUBLISH is sent");
+        self.send(&Packet::Publish(packet)).await.expect("failed to send PUBLISH");
     }
 
     /// Publishes at QoS 1, and returns whether a successful PUBACK arrived before the connection ended. Other packets
@@ -210,7 +210,7 @@ impl RawClient {
                 Received::Packet(Packet::PubAck(ack)) => return ack.reason == ReasonCode::Success,
                 Received::Packet(packet) => self.buffered.push_back(packet),
                 Received::Closed => return false,
-                Received::TimedOut => panic!("{}: neither a PUBACK nor an end", self.name),
+                Received::TimedOut => panic!("{}: timed out waiting for a PUBACK or a close", self.name),
             }
         }
     }
@@ -227,20 +227,20 @@ impl RawClient {
         match self.receive(timeout).await {
             Received::Packet(Packet::Publish(message)) => Some(self.acknowledge(message).await),
             Received::TimedOut => None,
-            other => panic!("{}: {other:?} came instead of a PUBLISH", self.name),
+            other => panic!("{}: {other:?} arrived instead of a PUBLISH", self.name),
         }
     }
 
     async fn acknowledge(&mut self, message: Publish) -> Publish {
         match (message.qos, message.packet_id) {
-            (QoS::AtLeastOnce, Some(id)) => self.send(&Packet::PubAck(ack(id))).await.expect("PUBACK is sent"),
+            (QoS::AtLeastOnce, Some(id)) => self.send(&Packet::PubAck(ack(id))).await.expect("failed to send PUBACK"),
             (QoS::ExactlyOnce, Some(id)) => {
-                self.send(&Packet::PubRec(ack(id))).await.expect("PUBREC is sent");
+                self.send(&Packet::PubRec(ack(id))).await.expect("failed to send PUBREC");
                 self.wait_for("PUBREL", HANG_TIMEOUT, |p| {
                     matches!(p, Packet::PubRel(rel) if rel.packet_id == id).then_some(())
                 })
                 .await;
-                self.send(&Packet::PubComp(ack(id))).await.expect("PUBCOMP is sent");
+                self.send(&Packet::PubComp(ack(id))).await.expect("failed to send PUBCOMP");
             }
             (QoS::AtMostOnce, None) => {}
             invalid => panic!("a PUBLISH with {invalid:?}"),
@@ -250,7 +250,7 @@ impl RawClient {
 
     /// Sends a PINGREQ and waits for the PINGRESP. Packets that arrive before it are buffered.
     pub async fn ping(&mut self) {
-        self.send(&Packet::PingReq).await.expect("PINGREQ is sent");
+        self.send(&Packet::PingReq).await.expect("failed to send PINGREQ");
         self.wait_for("PINGRESP", HANG_TIMEOUT, |packet| matches!(packet, Packet::PingResp).then_some(())).await;
     }
 
@@ -280,7 +280,7 @@ impl RawClient {
     /// Like [`Self::disconnect`], with another reason code.
     pub async fn disconnect_with(mut self, reason: ReasonCode) {
         let packet = Disconnect { reason, properties: DisconnectProperties::default() };
-        self.send(&Packet::Disconnect(Box::new(packet))).await.expect("DISCONNECT is sent");
+        self.send(&Packet::Disconnect(Box::new(packet))).await.expect("failed to send DISCONNECT");
         self.wait_for_close(HANG_TIMEOUT).await;
     }
 
@@ -317,7 +317,7 @@ impl RawClient {
 
     fn next_packet_id(&mut self) -> PacketId {
         self.last_packet_id = self.last_packet_id.checked_add(1).unwrap_or(1);
-        PacketId::new(self.last_packet_id).expect("counted from one")
+        PacketId::new(self.last_packet_id).expect("packet ids start at 1")
     }
 }
 

@@ -12,8 +12,8 @@ use crate::events;
 use crate::external::command;
 use crate::http::ApiClient;
 use crate::node::{NodeSpec, TestNode};
-use crate::patience::until;
 use crate::ports::PortBlock;
+use crate::wait::until;
 
 /// Nodes `node-0`, `node-1`, … that form one cluster.
 ///
@@ -46,7 +46,7 @@ impl TestCluster {
 
     /// Like [`TestCluster::start_customized`], without waiting for the nodes to be ready.
     pub fn spawn_customized(count: u16, settings: &[&str], customize: impl Fn(&mut NodeSpec)) -> Self {
-        let dir = tempfile::Builder::new().prefix("rollcall-test-").tempdir().expect("a temporary folder");
+        let dir = tempfile::Builder::new().prefix("rollcall-test-").tempdir().expect("failed to create temp dir");
         let mut ports = PortBlock::reserve();
         let node_ports = NodePorts::allocate(&mut ports, count);
         let rpc_ports: Vec<u16> = node_ports.iter().map(|ports| ports.rpc).collect();
@@ -74,7 +74,8 @@ impl TestCluster {
         let mut spec = NodeSpec::new(self.dir.path(), self.nodes.len(), ports);
         spec.settings.extend(settings.iter().map(ToString::to_string));
         let specs = self.nodes.iter().map(|node| &node.spec).chain([&spec]);
-        let peers: Vec<&str> = specs.map(|spec| spec.setting("cluster.rpc_bind").expect("an RPC address")).collect();
+        let peers: Vec<&str> =
+            specs.map(|spec| spec.setting("cluster.rpc_bind").expect("a node has no RPC address")).collect();
         spec.settings.push(format!("cluster.peers={}", peers.join(",")));
         customize(&mut spec);
         self.nodes.push(TestNode::start(spec));
@@ -110,7 +111,7 @@ impl TestCluster {
         })
         .await;
         let index = self.nodes.iter().position(|node| node.spec.name == name);
-        index.unwrap_or_else(|| panic!("the leader {name:?} is none of ours"))
+        index.unwrap_or_else(|| panic!("the leader {name:?} is not a node of this cluster"))
     }
 
     /// Returns the index of a node that does not lead the roster.
@@ -162,10 +163,10 @@ impl TestCluster {
         let mut ctl =
             command(&rollcall_binary().display().to_string(), &["ctl", "--url", self.nodes[node].api().base()]);
         ctl.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut ctl = ctl.spawn().expect("it runs");
+        let mut ctl = ctl.spawn().expect("failed to start rollcall ctl");
         // The command may exit without reading its input.
-        let _ = ctl.stdin.take().expect("a pipe").write_all(input.as_bytes()).await;
-        ctl.wait_with_output().await.expect("it ends")
+        let _ = ctl.stdin.take().expect("stdin is piped").write_all(input.as_bytes()).await;
+        ctl.wait_with_output().await.expect("failed to wait for rollcall ctl")
     }
 
     fn reachable_apis(&self) -> Vec<ApiClient> {

@@ -39,9 +39,9 @@ pub fn assert_gap_free(events: &[Value]) {
 /// Panics at the first event in which two nodes differ.
 pub fn assert_identical(one: &[Value], other: &[Value]) {
     for (a, b) in one.iter().zip(other) {
-        assert_eq!(a, b, "two nodes tell different events");
+        assert_eq!(a, b, "two nodes report different events");
     }
-    assert_eq!(one.len(), other.len(), "two nodes tell different numbers of events");
+    assert_eq!(one.len(), other.len(), "two nodes report different numbers of events");
 }
 
 /// Panics unless each client's connect and disconnect events alternate, each pair has the same epoch and node, and

@@ -67,7 +67,7 @@ impl RunningProgram {
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap_or_else(|error| {
             panic!("{description} does not start ({error}): `cargo xtask` installs what a suite needs")
         });
-        let output = child.stdout.take().expect("its output is piped");
+        let output = child.stdout.take().expect("stdout is piped");
         Self { lines: BufReader::new(output).lines(), recent: VecDeque::new(), child, description }
     }
 
@@ -106,7 +106,10 @@ pub async fn run_bench(cluster: &TestCluster, arguments: &[&str]) -> serde_json:
     let nodes: Vec<String> = cluster.nodes.iter().map(|node| node.mqtt().to_string()).collect();
     let mut program = command(&rollcall_binary().display().to_string(), &["bench", "--json", "--to", &nodes.join(",")]);
     program.args(arguments);
-    let output = timeout(TIMEOUT, program.output()).await.expect("it ends in time").expect("it runs");
+    let output = timeout(TIMEOUT, program.output())
+        .await
+        .expect("rollcall bench timed out")
+        .expect("failed to run rollcall bench");
     assert!(output.status.success(), "{arguments:?}: {output:?}");
-    serde_json::from_slice(&output.stdout).expect("JSON")
+    serde_json::from_slice(&output.stdout).expect("the report is not JSON")
 }

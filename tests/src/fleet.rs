@@ -43,7 +43,7 @@ impl DeviceFleet {
     pub async fn start_customized(settings: &[&str], customize: impl Fn(&mut NodeSpec)) -> Self {
         let first_port = ports::reserve_consecutive(6);
         let cluster = TestCluster::start_customized(3, settings, |spec| {
-            let index: u16 = spec.name.trim_start_matches("node-").parse().expect("a number");
+            let index: u16 = spec.name.trim_start_matches("node-").parse().expect("the node name has no index");
             let mqtt = first_port + 2 * index;
             let http = first_port + 2 * index + 1;
             spec.settings.push("listeners.devices.dialect=alibaba".into());
@@ -65,7 +65,7 @@ impl DeviceFleet {
     /// Sends a PUT to `/api/v1/{path}` on the first node.
     pub async fn put(&self, path: &str, body: &Value) -> StatusCode {
         let response = self.api().request(Method::PUT, &format!("/api/v1/{path}"), Some(body)).await;
-        response.expect("an answer").status()
+        response.expect("PUT failed").status()
     }
 
     /// Returns the address of a node's MQTT listener for devices.
@@ -84,9 +84,11 @@ impl DeviceFleet {
         let url = format!("{}/api/v1/products/{PRODUCT_KEY}/devices/import", self.api().base());
         let request =
             reqwest::Client::new().post(url).header("content-type", "text/csv").body(lines.collect::<String>());
-        let response = request.send().await.expect("an answer").text().await.expect("text");
-        let report: Value = serde_json::from_str(&response).expect("JSON");
-        let created = report["items"].as_array().expect("a list").iter().filter(|item| item["result"] == "made");
+        let response =
+            request.send().await.expect("the import request failed").text().await.expect("failed to read the response");
+        let report: Value = serde_json::from_str(&response).expect("the response is not JSON");
+        let created =
+            report["items"].as_array().expect("items is not an array").iter().filter(|item| item["result"] == "made");
         assert_eq!(created.count(), devices.len(), "{report}");
     }
 
@@ -113,8 +115,7 @@ impl FleetDevice {
     pub fn options_with_id(&self, id: &str) -> ClientOptions {
         let content = format!("clientId{id}deviceName{}productKey{PRODUCT_KEY}timestamp789", self.0);
         let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, self.secret().as_bytes());
-        let sign: String =
-            hmac::sign(&key, content.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let sign = hex::encode(hmac::sign(&key, content.as_bytes()));
         let client_id = format!("{id}|securemode=3,signmethod=hmacsha1,timestamp=789|");
         ClientOptions::v311(client_id).credentials(&format!("{}&{PRODUCT_KEY}", self.0), &sign).keep_alive(60)
     }

@@ -24,7 +24,7 @@ pub fn wake_up_count(pid: u32) -> u64 {
 
 /// Sums one field of `schedstat` over all threads of a process.
 fn sum_schedstat_field(pid: u32, field: usize) -> u64 {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process runs");
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("failed to list the process's threads");
     let of_thread = |thread: std::io::Result<std::fs::DirEntry>| {
         // A thread may end while they are counted.
         let schedstat = std::fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
@@ -39,10 +39,10 @@ pub fn resident_memory_bytes(pid: u32) -> u64 {
 }
 
 fn read_status_bytes(pid: u32, key: &str) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process runs");
-    let line = status.lines().find_map(|line| line.strip_prefix(key)).expect("Linux tells it");
-    let kilobytes = line.trim().strip_suffix(" kB").expect("in kB");
-    kilobytes.parse::<u64>().expect("a number") << 10
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("failed to read the process's status");
+    let line = status.lines().find_map(|line| line.strip_prefix(key)).expect("the process's status lacks the field");
+    let kilobytes = line.trim().strip_suffix(" kB").expect("the size is not in kB");
+    kilobytes.parse::<u64>().expect("the size is not a number") << 10
 }
 
 /// Returns the disk space used below `dir`. Files that are deleted during the scan count as zero.

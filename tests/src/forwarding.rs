@@ -12,9 +12,10 @@ use reqwest::Method;
 use serde_json::Value;
 
 use crate::cluster::TestCluster;
-use crate::patience::until;
+use crate::http::{ApiError, ensure_success};
+use crate::wait::until;
 pub use kafka::TestKafka;
-pub use numbered::{NumberedLoad, PUBLISHER_COUNT};
+pub use numbered::{MessagesMissing, NumberedLoad, PUBLISHER_COUNT};
 pub use postgres::TestPostgres;
 pub use proxy::{FaultProxy, ProxyMode};
 
@@ -22,14 +23,14 @@ pub use proxy::{FaultProxy, ProxyMode};
 pub const SINK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends a request to `/api/v1/sinks/{path}` on the first node. An error contains the node's response.
-pub async fn sink_request(cluster: &TestCluster, method: Method, path: &str, body: Value) -> Result<(), String> {
+pub async fn sink_request(cluster: &TestCluster, method: Method, path: &str, body: Value) -> Result<(), ApiError> {
     let response = cluster.nodes[0].api().request(method, &format!("/api/v1/sinks/{path}"), Some(&body)).await?;
-    if response.status().is_success() { Ok(()) } else { Err(response.text().await.unwrap_or_default()) }
+    ensure_success(response).await.map(drop)
 }
 
 /// Creates or replaces a sink. Panics if the node rejects it.
 pub async fn set_sink(cluster: &TestCluster, name: &str, sink: Value) {
-    sink_request(cluster, Method::PUT, name, sink).await.expect("the sink is entered");
+    sink_request(cluster, Method::PUT, name, sink).await.expect("failed to set the sink");
 }
 
 /// Waits until the sink's status satisfies `predicate`, and returns it.
@@ -45,7 +46,8 @@ pub async fn wait_for_sink(cluster: &TestCluster, name: &str, predicate: impl Fn
 /// Kills the node that serves a sink, and starts it again when another one has taken over.
 pub async fn kill_node_of_sink(cluster: &mut TestCluster, name: &str) {
     let dead = wait_for_sink(cluster, name, |sink| sink["node"].is_string()).await["node"].clone();
-    let index = cluster.nodes.iter().position(|node| dead == node.spec.name).expect("a node of this cluster");
+    let index =
+        cluster.nodes.iter().position(|node| dead == node.spec.name).expect("the sink's node is not in this cluster");
     cluster.nodes[index].kill();
     let other = cluster.nodes[cluster.others(index)[0]].api();
     until("another node serves the sink", SINK_TIMEOUT, || async {

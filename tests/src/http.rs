@@ -1,13 +1,50 @@
 //! A test client for one node's admin HTTP API.
 
-use reqwest::{Client, Method, Response};
+use reqwest::{Client, Method, Response, StatusCode};
+use rollcall_util::percent;
 use serde_json::Value;
 
 use crate::client::HANG_TIMEOUT;
-use crate::patience::until;
+use crate::wait::until;
 
 /// How many events one request asks for.
 const EVENTS_PER_PAGE: usize = 1000;
+
+/// Why a request to a node or to Prometheus failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ApiError {
+    #[error(transparent)]
+    Transport(#[from] reqwest::Error),
+    #[error("{path} responded with {status}: {body}")]
+    Status { path: String, status: StatusCode, body: String },
+    #[error("{path} responded with invalid JSON ({source}): {body}")]
+    InvalidJson { path: String, source: serde_json::Error, body: String },
+    #[error("no {field} in {response}")]
+    MissingField { field: &'static str, response: Value },
+}
+
+impl ApiError {
+    pub(crate) fn missing(field: &'static str, response: &Value) -> Self {
+        Self::MissingField { field, response: response.clone() }
+    }
+}
+
+/// Lets a condition of [`until`] that describes the observed state as text use `?` on requests.
+impl From<ApiError> for String {
+    fn from(error: ApiError) -> Self {
+        error.to_string()
+    }
+}
+
+/// Turns a response without a success status into [`ApiError::Status`], which contains its body.
+pub(crate) async fn ensure_success(response: Response) -> Result<Response, ApiError> {
+    let status = response.status();
+    if status.is_success() {
+        return Ok(response);
+    }
+    let path = response.url().path().to_owned();
+    Err(ApiError::Status { path, status, body: response.text().await.unwrap_or_default() })
+}
 
 /// A client for one node's admin API. Cloning is cheap.
 #[derive(Debug, Clone)]
@@ -19,7 +56,7 @@ pub struct ApiClient {
 
 impl ApiClient {
     pub fn new(port: u16) -> Self {
-        let http = Client::builder().timeout(HANG_TIMEOUT).build().expect("an HTTP client");
+        let http = Client::builder().timeout(HANG_TIMEOUT).build().expect("failed to create an HTTP client");
         Self { http, base: format!("http://127.0.0.1:{port}"), token: None }
     }
 
@@ -29,7 +66,7 @@ impl ApiClient {
     }
 
     /// Sends one request; `path` begins with a slash.
-    pub async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Response, String> {
+    pub async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Response, ApiError> {
         let mut request = self.http.request(method, format!("{}{path}", self.base));
         if let Some(body) = body {
             request = request.json(body);
@@ -37,39 +74,34 @@ impl ApiClient {
         if let Some(token) = &self.token {
             request = request.bearer_auth(token);
         }
-        request.send().await.map_err(|error| error.to_string())
+        Ok(request.send().await?)
     }
 
     /// Sends a GET for `/api/v1/{path}` and returns the JSON response. Any status other than success is an error.
-    pub async fn get(&self, path: &str) -> Result<Value, String> {
+    pub async fn get(&self, path: &str) -> Result<Value, ApiError> {
         let response = self.request(Method::GET, &format!("/api/v1/{path}"), None).await?;
-        let status = response.status();
-        let text = response.text().await.map_err(|error| error.to_string())?;
-        if !status.is_success() {
-            return Err(format!("GET {path}: {status}: {text}"));
-        }
-        serde_json::from_str(&text).map_err(|error| format!("GET {path}: {error}: {text}"))
+        let body = ensure_success(response).await?.text().await?;
+        serde_json::from_str(&body).map_err(|source| ApiError::InvalidJson { path: path.to_owned(), source, body })
     }
 
     /// Fails unless `/readyz` reports that the node is ready.
-    pub async fn check_ready(&self) -> Result<(), String> {
+    pub async fn check_ready(&self) -> Result<(), ApiError> {
         let response = self.request(Method::GET, "/readyz", None).await?;
-        let status = response.status();
-        if status.is_success() { Ok(()) } else { Err(response.text().await.unwrap_or_else(|_| status.to_string())) }
+        ensure_success(response).await.map(drop)
     }
 
     /// Returns the name of the roster's leader, according to this node.
-    pub async fn leader(&self) -> Result<String, String> {
+    pub async fn leader(&self) -> Result<String, ApiError> {
         let cluster = self.get("cluster").await?;
         let roster = cluster["groups"].as_array().and_then(|groups| groups.iter().find(|g| g["group"] == "roster"));
         let leader = roster.map_or(&cluster["leader"], |group| &group["leader"]);
-        leader.as_str().map(str::to_owned).ok_or_else(|| format!("no leader in {cluster}"))
+        leader.as_str().map(str::to_owned).ok_or_else(|| ApiError::missing("leader", &cluster))
     }
 
     /// Returns the `seq` up to which this node has applied the log, or 0 if there is no event.
-    pub async fn last_seq(&self) -> Result<u64, String> {
+    pub async fn last_seq(&self) -> Result<u64, ApiError> {
         let page = self.get("sessions?limit=1").await?;
-        page["seq"].as_u64().ok_or_else(|| format!("sessions without seq: {page}"))
+        page["seq"].as_u64().ok_or_else(|| ApiError::missing("seq", &page))
     }
 
     /// Waits until this node has applied at least `count` events.
@@ -86,22 +118,29 @@ impl ApiClient {
         let mut all = Vec::new();
         loop {
             let page =
-                self.get(&format!("events?after={seq}&limit={EVENTS_PER_PAGE}")).await.expect("a page of events");
-            let items = page["items"].as_array().expect("events has items").clone();
+                self.get(&format!("events?after={seq}&limit={EVENTS_PER_PAGE}")).await.expect("failed to fetch events");
+            let items = page["items"].as_array().expect("the page has no items").clone();
             let Some(last) = items.last() else { return all };
-            seq = last["seq"].as_u64().expect("an event has seq");
+            seq = last["seq"].as_u64().expect("the event has no seq");
             all.extend(items);
         }
     }
 
     /// Returns a session as JSON, or `None` if this node does not know it.
     pub async fn session(&self, client_id: &str) -> Option<Value> {
-        let path = format!("/api/v1/sessions/{}", percent_encoded(client_id));
-        let response = self.request(Method::GET, &path, None).await.expect("the session is asked for");
-        if response.status() == reqwest::StatusCode::NOT_FOUND {
+        let path = format!("/api/v1/sessions/{}", percent::encode(client_id));
+        let response = self.request(Method::GET, &path, None).await.expect("failed to fetch the session");
+        if response.status() == StatusCode::NOT_FOUND {
             return None;
         }
-        Some(response.error_for_status().expect("a session or 404").json().await.expect("a session is JSON"))
+        Some(
+            response
+                .error_for_status()
+                .expect("expected a session or 404")
+                .json()
+                .await
+                .expect("the session is not JSON"),
+        )
     }
 
     /// Returns all sessions whose client id starts with `prefix`, from all pages.
@@ -109,11 +148,11 @@ impl ApiClient {
         let mut all = Vec::new();
         let mut cursor = String::new();
         loop {
-            let path = format!("sessions?prefix={}&limit=100{cursor}", percent_encoded(prefix));
-            let page = self.get(&path).await.expect("a page of sessions");
-            all.extend(page["items"].as_array().expect("sessions has items").iter().cloned());
+            let path = format!("sessions?prefix={}&limit=100{cursor}", percent::encode(prefix));
+            let page = self.get(&path).await.expect("failed to fetch sessions");
+            all.extend(page["items"].as_array().expect("the page has no items").iter().cloned());
             match page["next"].as_str() {
-                Some(next) => cursor = format!("&cursor={}", percent_encoded(next)),
+                Some(next) => cursor = format!("&cursor={}", percent::encode(next)),
                 None => return all,
             }
         }
@@ -121,26 +160,20 @@ impl ApiClient {
 
     /// Disconnects a client through the API, as an operator would.
     pub async fn kick(&self, client_id: &str) -> Response {
-        let path = format!("/api/v1/sessions/{}", percent_encoded(client_id));
-        self.request(Method::DELETE, &path, None).await.expect("the kick is answered")
+        let path = format!("/api/v1/sessions/{}", percent::encode(client_id));
+        self.request(Method::DELETE, &path, None).await.expect("the kick request failed")
     }
 
     /// Returns the value of an unlabelled metric, or 0 if it is not exported.
     pub async fn metric(&self, name: &str) -> f64 {
-        let response = self.request(Method::GET, "/metrics", None).await.expect("metrics");
-        let text = response.text().await.expect("text");
+        let response = self.request(Method::GET, "/metrics", None).await.expect("failed to fetch /metrics");
+        let text = response.text().await.expect("failed to read /metrics");
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        value.map_or(0.0, |value| value.parse().expect("a number"))
+        value.map_or(0.0, |value| value.parse().expect("the metric is not a number"))
     }
 
     /// Returns the base URL, without a trailing slash.
     pub fn base(&self) -> &str {
         &self.base
     }
-}
-
-/// `text` as one segment of a path or one value of a query.
-pub fn percent_encoded(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes().map(|b| if plain(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
 }

@@ -32,7 +32,7 @@ impl Default for LegacyHost {
 
 impl LegacyHost {
     pub fn new() -> Self {
-        Self(tempfile::tempdir().expect("a folder"))
+        Self(tempfile::tempdir().expect("failed to create temp dir"))
     }
 
     pub fn path(&self, path: &str) -> PathBuf {
@@ -42,12 +42,12 @@ impl LegacyHost {
     /// Writes a file and creates its parent directories. `ROOT` in `text` is replaced by the host's directory.
     pub fn write(&self, path: &str, text: &str) {
         let path = self.path(path);
-        fs::create_dir_all(path.parent().expect("a folder")).expect("it is made");
-        fs::write(path, text.replace("ROOT", &self.0.path().display().to_string())).expect("it is written");
+        fs::create_dir_all(path.parent().expect("the path has no parent")).expect("failed to create the directory");
+        fs::write(path, text.replace("ROOT", &self.0.path().display().to_string())).expect("failed to write the file");
     }
 
     pub fn read(&self, path: &str) -> String {
-        fs::read_to_string(self.path(path)).expect("a text file")
+        fs::read_to_string(self.path(path)).expect("failed to read the file")
     }
 
     /// Creates a command from a space-separated `line`, which runs in the host's directory.
@@ -63,15 +63,15 @@ impl LegacyHost {
     pub async fn run(&self, line: &str) -> String {
         // An import also waits for its cluster to start.
         let output = tokio::time::timeout(PROGRAM_TIMEOUT, self.command(line).output()).await;
-        let output = output.expect("it ends in time").unwrap_or_else(|error| panic!("{line}: {error}"));
+        let output = output.expect("the command timed out").unwrap_or_else(|error| panic!("{line}: {error}"));
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).expect("text")
+        String::from_utf8(output.stdout).expect("stdout is not UTF-8")
     }
 
     /// Runs a command that must exit with 1, and returns its stderr.
     pub async fn run_expecting_error(&self, line: &str) -> String {
-        let output = self.command(line).output().await.expect("it runs");
-        let error = String::from_utf8(output.stderr).expect("text");
+        let output = self.command(line).output().await.expect("failed to run the command");
+        let error = String::from_utf8(output.stderr).expect("stderr is not UTF-8");
         assert_eq!(output.status.code(), Some(1), "{line}: {error}");
         error
     }
@@ -104,10 +104,14 @@ impl LegacyHost {
         let dir = self.path("etc/rollcall/imported");
         let _ = fs::remove_dir_all(&dir);
         let printed = self.run(&documented_commands(broker)[0]).await;
-        let files = fs::read_dir(dir).expect("it is there").map(|entry| {
-            let path = entry.expect("a file").path();
-            assert_eq!(path.metadata().expect("a file").permissions().mode() & 0o777, 0o600, "{path:?}");
-            (path.clone(), fs::read_to_string(path).expect("text"))
+        let files = fs::read_dir(dir).expect("the import created no directory").map(|entry| {
+            let path = entry.expect("failed to list the imported files").path();
+            assert_eq!(
+                path.metadata().expect("failed to get the file's metadata").permissions().mode() & 0o777,
+                0o600,
+                "{path:?}"
+            );
+            (path.clone(), fs::read_to_string(path).expect("failed to read an imported file"))
         });
         (printed, files.collect())
     }
@@ -116,10 +120,10 @@ impl LegacyHost {
     pub fn export_emqx(&self, dir: &str, settings: &str) {
         self.write(&format!("{dir}/META.hocon"), "edition = ce\nversion = \"5.8.6\"\n");
         self.write(&format!("{dir}/cluster.hocon"), settings);
-        let file = fs::File::create(self.path("emqx-export.tar.gz")).expect("the archive is created");
+        let file = fs::File::create(self.path("emqx-export.tar.gz")).expect("failed to create the archive");
         let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::fast()));
-        archive.append_dir_all(dir, self.path(dir)).expect("the folder is packed");
-        archive.into_inner().and_then(GzEncoder::finish).expect("the archive is written");
+        archive.append_dir_all(dir, self.path(dir)).expect("failed to pack the directory");
+        archive.into_inner().and_then(GzEncoder::finish).expect("failed to write the archive");
     }
 
     /// Rewrites files as Windows editors save them, alternating between UTF-8 and UTF-16.
@@ -127,16 +131,22 @@ impl LegacyHost {
         for (index, path) in paths.iter().enumerate() {
             let text = format!("\u{feff}{}\r\n", self.read(path).replace('\n', " \t\r\n"));
             let wide = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-            fs::write(self.path(path), if index % 2 == 0 { text.into_bytes() } else { wide }).expect("it is written");
+            fs::write(self.path(path), if index % 2 == 0 { text.into_bytes() } else { wide })
+                .expect("failed to write the file");
         }
     }
 }
 
 /// Returns the two commands for `broker` from the migration guide, with paths relative to the working directory.
 pub fn documented_commands(broker: &str) -> [String; 2] {
-    let guide = fs::read_to_string(workspace_root().join("docs/migration.md")).expect("the guide");
+    let guide =
+        fs::read_to_string(workspace_root().join("docs/migration.md")).expect("failed to read docs/migration.md");
     let lines = guide.lines().map(str::trim).filter(|line| line.starts_with(&format!("rollcall import {broker} ")));
-    lines.map(|line| line.replace(" /", " ")).collect::<Vec<_>>().try_into().expect("two commands")
+    lines
+        .map(|line| line.replace(" /", " "))
+        .collect::<Vec<_>>()
+        .try_into()
+        .expect("the guide must have two commands for each broker")
 }
 
 /// Returns the guide's second command, which uploads the data, with the URL of `node`.

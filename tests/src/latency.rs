@@ -24,11 +24,11 @@ impl Latencies {
         self.0.is_empty()
     }
 
-    /// Returns the nearest-rank percentile for a `quantile` between 0 and 1, or zero if there are no samples.
-    pub fn quantile(&self, quantile: f64) -> Duration {
+    /// Returns the nearest-rank percentile for a `fraction` between 0 and 1, or zero if there are no samples.
+    pub fn quantile(&self, fraction: f64) -> Duration {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
-        let rank = (quantile * sorted.len() as f64).ceil() as usize;
+        let rank = (fraction * sorted.len() as f64).ceil() as usize;
         sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
     }
 }

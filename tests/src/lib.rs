@@ -41,4 +41,4 @@ pub mod samples;
 pub mod scram;
 pub mod tunnel;
 
-pub use rollcall_harness::{ports, receiver, wait as patience};
+pub use rollcall_harness::{ports, receiver, wait};

@@ -61,7 +61,7 @@ impl TestNode {
 
     #[track_caller]
     pub fn pid(&self) -> u32 {
-        self.process.pid().expect("the node is running")
+        self.process.pid().expect("the node is not running")
     }
 
     /// Sends SIGKILL and waits until the process is gone.

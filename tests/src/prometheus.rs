@@ -6,16 +6,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use rollcall_util::percent;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::alertmanager::Alertmanager;
 use crate::binary::workspace_root;
 use crate::cluster::TestCluster;
-use crate::http::percent_encoded;
+use crate::http::ApiError;
 use crate::node::TestNode;
-use crate::patience::until;
 use crate::ports;
+use crate::wait::until;
 
 /// Returns the path of the alert rules that the Helm chart ships.
 pub fn alerts_file() -> PathBuf {
@@ -41,7 +42,7 @@ pub fn minutes_to_seconds(rules: &str) -> String {
     rules.lines().map(line).collect()
 }
 
-/// A Prometheus process, which is killed when this is dropped.
+/// A Prometheus process. Dropping this kills it, and prints its log if the test is failing.
 pub struct Prometheus {
     child: Child,
     port: u16,
@@ -52,7 +53,7 @@ impl Prometheus {
     /// Starts Prometheus and waits until it has scraped all nodes. It scrapes them as one job and evaluates `rules`,
     /// both twice a second. Alerts go to `alertmanager`, if given.
     pub async fn start(cluster: &TestCluster, rules: &str, alertmanager: Option<&Alertmanager>) -> Self {
-        let dir = tempfile::Builder::new().prefix("rollcall-prometheus-").tempdir().expect("a temporary folder");
+        let dir = tempfile::Builder::new().prefix("rollcall-prometheus-").tempdir().expect("failed to create temp dir");
         let alertmanagers: Vec<String> = alertmanager.map(Alertmanager::address).into_iter().collect();
         let config = format!(
             "global: {{ scrape_interval: 500ms, scrape_timeout: 400ms, evaluation_interval: 500ms }}\n\
@@ -61,10 +62,10 @@ impl Prometheus {
              scrape_configs:\n  - job_name: rollcall\n    file_sd_configs: [{{ files: [targets.json] }}]\n"
         );
         write_targets(dir.path(), &cluster.nodes);
-        fs::write(dir.path().join("rules.yaml"), rules).expect("the rules are written");
-        fs::write(dir.path().join("prometheus.yaml"), config).expect("the configuration is written");
+        fs::write(dir.path().join("rules.yaml"), rules).expect("failed to write the rules");
+        fs::write(dir.path().join("prometheus.yaml"), config).expect("failed to write the configuration");
         let port = ports::reserve_consecutive(1);
-        let log = fs::File::create(dir.path().join("log")).expect("a log file");
+        let log = fs::File::create(dir.path().join("log")).expect("failed to create the log file");
         let child = Command::new("prometheus")
             .current_dir(dir.path())
             .args(["--config.file=prometheus.yaml", "--storage.tsdb.path=data"])
@@ -92,21 +93,20 @@ impl Prometheus {
     /// Runs an instant query and returns its samples.
     ///
     /// # Errors
-    /// Fails if the query is rejected, or with Prometheus's log if it is unreachable.
-    pub async fn query(&self, expression: &str) -> Result<Vec<Value>, String> {
-        let url = format!("http://127.0.0.1:{}/api/v1/query?query={}", self.port, percent_encoded(expression));
-        let response = reqwest::get(url).await.map_err(|error| format!("{error}; it logged {}", self.log()))?;
-        let response: Value = response.json().await.map_err(|error| error.to_string())?;
-        response["data"]["result"].as_array().cloned().ok_or_else(|| response.to_string())
+    /// Fails if the query is rejected or Prometheus is unreachable.
+    pub async fn query(&self, expression: &str) -> Result<Vec<Value>, ApiError> {
+        let url = format!("http://127.0.0.1:{}/api/v1/query?query={}", self.port, percent::encode(expression));
+        let response: Value = reqwest::get(url).await?.json().await?;
+        response["data"]["result"].as_array().cloned().ok_or_else(|| ApiError::missing("result", &response))
     }
 
     /// Returns the names of the alerts that have fired since Prometheus started.
     ///
     /// # Errors
     /// Fails like [`Self::query`].
-    pub async fn fired_alerts(&self) -> Result<BTreeSet<String>, String> {
-        let found = self.query("group by (alertname) (last_over_time(ALERTS{alertstate=\"firing\"}[1h]))").await?;
-        Ok(found.iter().filter_map(|sample| sample["metric"]["alertname"].as_str()).map(str::to_owned).collect())
+    pub async fn fired_alerts(&self) -> Result<BTreeSet<String>, ApiError> {
+        let samples = self.query("group by (alertname) (last_over_time(ALERTS{alertstate=\"firing\"}[1h]))").await?;
+        Ok(samples.iter().filter_map(|sample| sample["metric"]["alertname"].as_str()).map(str::to_owned).collect())
     }
 
     fn log(&self) -> String {
@@ -116,6 +116,9 @@ impl Prometheus {
 
 impl Drop for Prometheus {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("--- log of Prometheus ---\n{}", self.log());
+        }
         // It has no state worth a graceful shutdown.
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }
@@ -125,7 +128,7 @@ impl Drop for Prometheus {
 fn write_targets(dir: &Path, nodes: &[TestNode]) {
     let addresses: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.spec.http_port)).collect();
     let targets = json!([{ "targets": addresses }]).to_string();
-    fs::write(dir.join("targets.json"), targets).expect("the targets are written");
+    fs::write(dir.join("targets.json"), targets).expect("failed to write the targets");
 }
 
 /// Runs `promtool` on `file` and returns its output. Panics with that output if it fails.

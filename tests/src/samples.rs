@@ -39,8 +39,8 @@ fn parse_label(text: &str) -> Option<(String, String)> {
 
 /// Scrapes a node and returns all samples. Panics on a line that cannot be parsed.
 pub async fn fetch_samples(api: &ApiClient) -> Vec<MetricSample> {
-    let response = api.request(Method::GET, "/metrics", None).await.expect("an answer");
-    let text = response.text().await.expect("text");
+    let response = api.request(Method::GET, "/metrics", None).await.expect("failed to fetch /metrics");
+    let text = response.text().await.expect("failed to read /metrics");
     let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.map(|line| MetricSample::parse(line).unwrap_or_else(|| panic!("no sample: {line}"))).collect()
 }

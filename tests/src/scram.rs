@@ -44,10 +44,12 @@ impl ScramClient {
 
     /// Computes the response to the server-first message `challenge`.
     pub fn client_final(&self, challenge: &[u8]) -> ClientFinal {
-        let challenge = std::str::from_utf8(challenge).expect("text");
-        let part = |name: &str| challenge.split(',').find_map(|part| part.strip_prefix(name)).expect("it has one");
-        let salt = BASE64_STANDARD.decode(part("s=")).expect("base64");
-        let iterations = part("i=").parse().expect("a number");
+        let challenge = std::str::from_utf8(challenge).expect("the challenge is not UTF-8");
+        let part = |name: &str| {
+            challenge.split(',').find_map(|part| part.strip_prefix(name)).expect("the challenge lacks an attribute")
+        };
+        let salt = BASE64_STANDARD.decode(part("s=")).expect("the salt is not base64");
+        let iterations = part("i=").parse().expect("invalid iteration count");
         let mut salted = [0; 32];
         pbkdf2::derive(PBKDF2_HMAC_SHA256, iterations, &salt, self.password.as_bytes(), &mut salted);
         let client_key = sign(&salted, b"Client Key");

@@ -28,17 +28,17 @@ use crate::authority::IssuedCertificate;
 pub async fn connect_tls(node: SocketAddr, config: Arc<ClientConfig>) -> io::Result<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(node).await?;
     stream.set_nodelay(true)?;
-    let name = ServerName::try_from("localhost").expect("a name");
+    let name = ServerName::try_from("localhost").expect("localhost is a valid name");
     TlsConnector::from(config).connect(name, stream).await
 }
 
 /// Returns a local address that forwards one plain connection to `node` over TLS, until either side closes.
 pub async fn tls(node: SocketAddr, config: Arc<ClientConfig>) -> SocketAddr {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
-    let address = listener.local_addr().expect("it is bound");
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("failed to bind");
+    let address = listener.local_addr().expect("failed to get the local address");
     tokio::spawn(async move {
-        let (mut inner, _) = listener.accept().await.expect("a client comes");
-        inner.set_nodelay(true).expect("it is connected");
+        let (mut inner, _) = listener.accept().await.expect("failed to accept");
+        inner.set_nodelay(true).expect("failed to set TCP_NODELAY");
         if let Ok(mut outer) = connect_tls(node, config).await {
             // When one side closes, the other sees the end of its stream.
             let _ = copy_bidirectional(&mut inner, &mut outer).await;
@@ -54,10 +54,10 @@ pub async fn websocket(server: SocketAddr, path: &str, tls: Option<Arc<ClientCon
         Some(config) => self::tls(server, config).await,
         None => server,
     };
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
-    let address = listener.local_addr().expect("it is bound");
-    let mut request = format!("ws://localhost{path}").into_client_request().expect("a URL");
-    request.headers_mut().insert("sec-websocket-protocol", "mqtt".parse().expect("a header"));
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("failed to bind");
+    let address = listener.local_addr().expect("failed to get the local address");
+    let mut request = format!("ws://localhost{path}").into_client_request().expect("invalid WebSocket URL");
+    request.headers_mut().insert("sec-websocket-protocol", "mqtt".parse().expect("mqtt is a valid header value"));
     tokio::spawn(async move {
         let (mut inner, _) = listener.accept().await.ok()?;
         inner.set_nodelay(true).ok()?;
@@ -82,14 +82,15 @@ pub async fn websocket(server: SocketAddr, path: &str, tls: Option<Arc<ClientCon
 
 /// Returns a local address that accepts TLS connections with the certificate `identity`, and forwards them to `plain`.
 pub async fn terminate_tls(plain: SocketAddr, identity: &IssuedCertificate) -> SocketAddr {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
-    let address = listener.local_addr().expect("it is bound");
-    let certificate = CertificateDer::from_pem_file(&identity.cert).expect("a certificate");
-    let key = PrivateKeyDer::from_pem_file(&identity.key).expect("its key");
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("failed to bind");
+    let address = listener.local_addr().expect("failed to get the local address");
+    let certificate = CertificateDer::from_pem_file(&identity.cert).expect("failed to read the certificate");
+    let key = PrivateKeyDer::from_pem_file(&identity.key).expect("failed to read the key");
     let config =
         ServerConfig::builder_with_provider(Arc::new(ring::default_provider())).with_safe_default_protocol_versions();
-    let config = config.expect("versions").with_no_client_auth().with_single_cert(vec![certificate], key);
-    let acceptor = TlsAcceptor::from(Arc::new(config.expect("they fit")));
+    let config =
+        config.expect("unsupported TLS versions").with_no_client_auth().with_single_cert(vec![certificate], key);
+    let acceptor = TlsAcceptor::from(Arc::new(config.expect("the key does not match the certificate")));
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let acceptor = acceptor.clone();

@@ -35,7 +35,7 @@ impl BenchClient {
     pub async fn connect(target: &TargetBroker, name: &str, is_clean: bool) -> Result<BenchClient, BenchError> {
         let client_id = format!("{}-{name}", target.prefix);
         let address = target.next_address().to_owned();
-        let opening = timeout(target.patience, dial(&address, target.tls.as_ref())).await;
+        let opening = timeout(target.response_timeout, dial(&address, target.tls.as_ref())).await;
         let stream = opening.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let stream = stream.map_err(|cause| BenchError::Unreachable { address: address.clone(), cause })?;
         let connect = Connect {
@@ -53,7 +53,7 @@ impl BenchClient {
         let decoder = Decoder::with_version(MQTT_VERSION, MAX_PACKET_BYTES);
         let inbound = BytesMut::new();
         let outbound = BytesMut::new();
-        let response_timeout = target.patience;
+        let response_timeout = target.response_timeout;
         let mut client = BenchClient { client_id, stream, decoder, inbound, outbound, response_timeout };
         client.enqueue(&Packet::Connect(Box::new(connect)));
         client.flush().await?;

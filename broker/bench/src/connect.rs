@@ -21,8 +21,8 @@ pub struct ConnectBenchmark {
     #[arg(long, default_value_t = 1_000)]
     clients: u32,
     /// How many connect at the same time
-    #[arg(long, default_value_t = 100)]
-    at_once: usize,
+    #[arg(long = "at-once", value_name = "AT_ONCE", default_value_t = 100)]
+    concurrency: usize,
     /// How long the clients stay connected after the results are printed
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration_arg)]
     stay: Duration,
@@ -37,8 +37,8 @@ pub struct TakeoverBenchmark {
     #[arg(long, default_value_t = 1_000)]
     clients: u32,
     /// How many of the first clients connect at the same time
-    #[arg(long, default_value_t = 100)]
-    at_once: usize,
+    #[arg(long = "at-once", value_name = "AT_ONCE", default_value_t = 100)]
+    concurrency: usize,
 }
 
 /// Connects `clients` clients, at most `concurrency` at a time.
@@ -85,7 +85,7 @@ impl ConnectBenchmark {
     /// Connects the clients and prints the report before they disconnect, so that the broker can be inspected
     /// meanwhile.
     pub async fn run(&self, target: &TargetBroker, print: impl Fn(&Value)) -> Result<(), BenchError> {
-        let ConnectBenchmark { clients, at_once: concurrency, stay, leave_sessions } = *self;
+        let ConnectBenchmark { clients, concurrency, stay, leave_sessions } = *self;
         let (connected, latencies, elapsed) =
             connect_clients(target, clients, concurrency, !leave_sessions, !leave_sessions).await?;
         print(&build_report(clients, latencies, elapsed));
@@ -97,7 +97,7 @@ impl ConnectBenchmark {
 impl TakeoverBenchmark {
     /// Connects the clients, then connects all of them again at the same time, and reports on the second round.
     pub async fn run(&self, target: &Arc<TargetBroker>) -> Result<Value, BenchError> {
-        let (older, ..) = connect_clients(target, self.clients, self.at_once, true, true).await?;
+        let (older, ..) = connect_clients(target, self.clients, self.concurrency, true, true).await?;
         target.start_second_round();
         let closed = older.into_iter().map(|mut client| async move { while client.read_more().await.is_ok() {} });
         let closed =
@@ -107,14 +107,14 @@ impl TakeoverBenchmark {
         let started = Instant::now();
         let expected = "the older connections' end";
         let timeout_error =
-            || BenchError::Timeout { client_id: target.prefix.clone(), expected, timeout: target.patience };
+            || BenchError::Timeout { client_id: target.prefix.clone(), expected, timeout: target.response_timeout };
         // The task neither panics nor is aborted.
-        let _ = tokio::time::timeout(target.patience, closed).await.map_err(|_| timeout_error())?;
+        let _ = tokio::time::timeout(target.response_timeout, closed).await.map_err(|_| timeout_error())?;
         let mut report = build_report(self.clients, latencies, elapsed);
         report["all_older_closed_s"] = rounded_seconds(elapsed + started.elapsed());
         stream::iter(newer)
             .map(BenchClient::disconnect)
-            .buffer_unordered(self.at_once.max(1))
+            .buffer_unordered(self.concurrency.max(1))
             .try_collect::<()>()
             .await?;
         Ok(report)

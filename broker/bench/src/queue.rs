@@ -131,7 +131,7 @@ impl QueueBenchmark {
             if stats.received >= self.messages {
                 break;
             }
-            match timeout(target.patience, client.read_more()).await {
+            match timeout(target.response_timeout, client.read_more()).await {
                 Ok(filled) => filled?,
                 // What has not arrived by now is lost.
                 Err(_) => break,

@@ -25,9 +25,9 @@ pub struct TargetBroker {
     /// The beginning of all client ids and topics
     #[arg(long, default_value = "bench", global = true)]
     pub prefix: String,
-    /// How long to wait for an answer
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration_arg, global = true)]
-    pub patience: Duration,
+    /// How long to wait for a response
+    #[arg(long = "patience", value_name = "DURATION", default_value = "10s", value_parser = parse_duration_arg, global = true)]
+    pub response_timeout: Duration,
     /// Use TLS, and trust the authorities in this PEM file
     #[arg(long, value_name = "FILE", global = true)]
     ca: Option<PathBuf>,

@@ -1,5 +1,6 @@
 //! Polls for conditions in other processes, with a timeout.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -29,15 +30,16 @@ impl Deadline {
 }
 
 /// Calls `poll` until it returns `Ok`. Panics with `condition` and the last error if that takes longer than `timeout`.
-pub async fn until<T, F>(condition: &str, timeout: Duration, mut poll: impl FnMut() -> F) -> T
+pub async fn until<T, E, F>(condition: &str, timeout: Duration, mut poll: impl FnMut() -> F) -> T
 where
-    F: Future<Output = Result<T, String>>,
+    E: Display,
+    F: Future<Output = Result<T, E>>,
 {
     let deadline = Deadline::after(timeout);
     loop {
         let error = match poll().await {
             Ok(value) => return value,
-            Err(error) => error,
+            Err(error) => error.to_string(),
         };
         assert!(deadline.next_poll().await, "timed out after {timeout:?} waiting until {condition}: {error}");
     }

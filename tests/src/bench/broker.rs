@@ -15,7 +15,7 @@ use super::TlsEndpoint;
 use crate::client::{ClientOptions, RawClient};
 use crate::cluster::TestCluster;
 use crate::footprint::resident_memory_bytes;
-use crate::patience::until;
+use crate::wait::until;
 
 /// The unit of CPU time in `/proc/PID/stat`, which is the same on all Linux systems.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
@@ -68,8 +68,8 @@ impl BenchBroker {
     pub(super) async fn start_third_party(name: String, first_port: u16, commands: Vec<Command>, dir: TempDir) -> Self {
         let nodes = commands.len() as u16;
         let start = |(index, mut command): (usize, Command)| {
-            let log = File::create(dir.path().join(format!("log-{index}"))).expect("a file for its output");
-            let errors = log.try_clone().expect("the file opens twice");
+            let log = File::create(dir.path().join(format!("log-{index}"))).expect("failed to create the log file");
+            let errors = log.try_clone().expect("failed to duplicate the log file handle");
             let child = command.stdin(Stdio::null()).stdout(log).stderr(errors).spawn();
             child.unwrap_or_else(|error| panic!("{command:?} does not start ({error}): is its package installed?"))
         };
@@ -80,7 +80,7 @@ impl BenchBroker {
             nodes,
             addresses: (0..nodes).map(address).collect(),
             tls: None,
-            pids: processes.iter().map(|process| process.id().expect("it runs")).collect(),
+            pids: processes.iter().map(|process| process.id().expect("the broker has exited")).collect(),
             resources: vec![Box::new(processes), Box::new(dir)],
         };
         for &address in &broker.addresses {
@@ -131,9 +131,9 @@ pub(super) fn display_name(broker: &str, nodes: u16) -> String {
 }
 
 fn process_cpu_time(pid: u32) -> Duration {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("the broker runs");
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("failed to read the broker's /proc entry");
     // The command name is in parentheses and may contain spaces, so count the fields after it.
-    let (_, fields) = stat.rsplit_once(')').expect("a stat line");
+    let (_, fields) = stat.rsplit_once(')').expect("malformed stat line");
     let ticks: u32 = fields.split_whitespace().skip(11).take(2).map(|field| field.parse::<u32>().unwrap_or(0)).sum();
     CLOCK_TICK * ticks
 }

@@ -15,7 +15,7 @@ impl BenchBroker {
 
     /// Starts FlashMQ with the largest possible queue per client.
     pub async fn flashmq() -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         let port = ports::reserve_consecutive(1);
         let file = dir.path().join("flashmq.conf");
         let text = format!(
@@ -26,7 +26,7 @@ impl BenchBroker {
             u16::MAX,
             i32::MAX,
         );
-        std::fs::write(&file, text).expect("its configuration is written");
+        std::fs::write(&file, text).expect("failed to write the configuration");
         let command = command(FLASHMQ_PROGRAM, &["--config-file", &file.display().to_string()]);
         Self::start_third_party(FLASHMQ_PROGRAM.into(), port, vec![command], dir).await
     }

@@ -7,7 +7,7 @@ use crate::ports;
 impl BenchBroker {
     /// Starts Mosquitto with these additional configuration `lines`.
     pub async fn mosquitto(lines: &[&str]) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         let port = ports::reserve_consecutive(1);
         let file = dir.path().join("mosquitto.conf");
         let text = format!(
@@ -16,7 +16,7 @@ impl BenchBroker {
             dir.path().display(),
             lines.join("\n"),
         );
-        std::fs::write(&file, text).expect("its configuration is written");
+        std::fs::write(&file, text).expect("failed to write the configuration");
         let command = command("mosquitto", &["-c", &file.display().to_string()]);
         Self::start_third_party("mosquitto".into(), port, vec![command], dir).await
     }

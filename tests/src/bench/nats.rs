@@ -9,7 +9,7 @@ impl BenchBroker {
     /// Starts NATS with at most `in_flight` unacknowledged messages per subscription. By default, each stream is
     /// replicated on up to three nodes.
     pub async fn nats(nodes: u16, in_flight: u16) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         let mqtt = ports::reserve_consecutive(nodes);
         let client = ports::reserve_consecutive(nodes);
         let route = ports::reserve_consecutive(nodes);
@@ -29,7 +29,7 @@ impl BenchBroker {
                 text += &format!("cluster {{ name: bench, listen: \"127.0.0.1:{listen}\", routes: [{routes}] }}\n");
             }
             let file = dir.path().join(format!("node-{index}.conf"));
-            std::fs::write(&file, text).expect("its configuration is written");
+            std::fs::write(&file, text).expect("failed to write the configuration");
             command("nats-server", &["-c", &file.display().to_string()])
         };
         let commands = (0..nodes).map(start).collect();

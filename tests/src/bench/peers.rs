@@ -9,7 +9,7 @@ use crate::ports;
 impl BenchBroker {
     /// Starts the program `name` from `tests/peers`, with at most `in_flight` unacknowledged messages per client.
     pub async fn peer(name: &str, in_flight: u16) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         let port = ports::reserve_consecutive(1);
         let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/target/release").join(name);
         let command = command(&program.display().to_string(), &[&port.to_string(), &in_flight.to_string()]);

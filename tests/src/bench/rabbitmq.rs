@@ -17,7 +17,7 @@ const RABBITMQ_PROGRAM: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 impl BenchBroker {
     /// Starts RabbitMQ with at most `in_flight` unacknowledged messages per subscriber.
     pub async fn rabbitmq(nodes: u16, in_flight: u16) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         write_erlang_cookie(dir.path());
         let mqtt = ports::reserve_consecutive(nodes);
         let amqp = ports::reserve_consecutive(nodes);
@@ -28,9 +28,9 @@ impl BenchBroker {
         let helper = helper.unwrap_or_else(|error| panic!("epmd does not start ({error}): is erlang-base installed?"));
         let start = |index| {
             let node_dir = dir.path().join(format!("node-{index}"));
-            std::fs::create_dir(&node_dir).expect("a folder for a node");
+            std::fs::create_dir(&node_dir).expect("failed to create the node's directory");
             let text = configuration(nodes, mqtt + index, in_flight);
-            std::fs::write(node_dir.join("rabbitmq.conf"), text).expect("its configuration is written");
+            std::fs::write(node_dir.join("rabbitmq.conf"), text).expect("failed to write the configuration");
             let mut command = node_command(dir.path(), &node_dir, index, &mapper);
             command.env("RABBITMQ_NODE_PORT", (amqp + index).to_string());
             command.env("RABBITMQ_DIST_PORT", (distribution + index).to_string());
@@ -78,6 +78,7 @@ fn configuration(nodes: u16, mqtt: u16, in_flight: u16) -> String {
 fn write_erlang_cookie(dir: &Path) {
     let file = dir.join(".erlang.cookie");
     let secret: u128 = rand::random();
-    std::fs::write(&file, format!("{secret:032x}")).expect("the cookie is written");
-    std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o400)).expect("it is ours alone");
+    std::fs::write(&file, format!("{secret:032x}")).expect("failed to write the Erlang cookie");
+    std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o400))
+        .expect("failed to restrict the Erlang cookie");
 }

@@ -26,7 +26,7 @@ impl Default for TlsEndpoint {
 impl TlsEndpoint {
     /// Reserves a port and issues a certificate for it.
     pub fn new() -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         let authority = TestCa::new(dir.path(), "ca");
         let identity = authority.issue("broker");
         let address = SocketAddr::from(([127, 0, 0, 1], ports::reserve_consecutive(1)));

@@ -9,7 +9,7 @@ use clap::Parser;
 use rollcall_tests::backlog::BacklogScenario;
 
 #[derive(Debug, Parser)]
-#[command(about = "Queues messages for absent sessions and drains them; says what that takes.")]
+#[command(about = "Queues messages for offline sessions, drains them, and reports time, memory and disk usage.")]
 struct BacklogArgs {
     #[arg(long, default_value_t = 3)]
     nodes: u16,
@@ -25,13 +25,13 @@ struct BacklogArgs {
     #[arg(long, default_value_t = 64)]
     inbox_memory: u64,
     /// Maximum memory of a node, in MiB.
-    #[arg(long, default_value_t = 1_024)]
-    most_memory: u64,
+    #[arg(long = "most-memory", value_name = "MOST_MEMORY", default_value_t = 1_024)]
+    max_memory_mib: u64,
 }
 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> ExitCode {
-    let BacklogArgs { nodes, sessions, messages, payload: payload_bytes, inbox_memory, most_memory: max_memory_mib } =
+    let BacklogArgs { nodes, sessions, messages, payload: payload_bytes, inbox_memory, max_memory_mib } =
         BacklogArgs::parse();
     let backlog = BacklogScenario { nodes, sessions, messages, payload_bytes, inbox_memory_bytes: inbox_memory << 20 };
     let report = backlog.run(|progress| eprintln!("{progress}")).await;

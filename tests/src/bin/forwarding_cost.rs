@@ -82,13 +82,13 @@ impl TargetStore {
             TargetStore::Kafka(kafka, topic) => {
                 let mut config = kafka.client_config();
                 config.set("enable.idempotence", "true").set("compression.type", "lz4").set("linger.ms", "2");
-                StoreWriter::Kafka(config.create().expect("a producer"), topic.clone())
+                StoreWriter::Kafka(config.create().expect("failed to create the producer"), topic.clone())
             }
             TargetStore::Postgres(postgres) => {
-                let client = postgres.client().await.expect("a connection");
+                let client = postgres.client().await.expect("failed to connect to PostgreSQL");
                 let insert =
                     client.prepare("INSERT INTO readings SELECT now(), * FROM unnest($1::text[], $2::bytea[])").await;
-                StoreWriter::Postgres(client, insert.expect("a statement"))
+                StoreWriter::Postgres(client, insert.expect("failed to prepare the INSERT"))
             }
         }
     }
@@ -99,13 +99,14 @@ impl StoreWriter {
         match self {
             StoreWriter::Kafka(producer, topic) => {
                 let send = |message| producer.send_result(record(topic, message)).map_err(|(error, _)| error);
-                let deliveries: Vec<_> = messages.iter().map(|message| send(message).expect("it is queued")).collect();
-                assert!(try_join_all(deliveries).await.expect("reports").iter().all(Result::is_ok));
+                let deliveries: Vec<_> =
+                    messages.iter().map(|message| send(message).expect("failed to enqueue a record")).collect();
+                assert!(try_join_all(deliveries).await.expect("no delivery reports").iter().all(Result::is_ok));
             }
             StoreWriter::Postgres(client, insert) => {
                 let (topics, payloads): (Vec<&str>, Vec<&[u8]>) =
                     messages.iter().map(|message| (&*message.topic, &*message.payload)).unzip();
-                client.execute(insert, &[&topics, &payloads]).await.expect("PostgreSQL takes them");
+                client.execute(insert, &[&topics, &payloads]).await.expect("the INSERT failed");
             }
         }
     }
@@ -127,7 +128,10 @@ fn record<'a>(topic: &'a str, message: &'a Publish) -> FutureRecord<'a, str, [u8
 
 /// Returns the CPU time of the Kafka client's threads in this process.
 fn kafka_client_cpu() -> Duration {
-    let threads = std::fs::read_dir("/proc/self/task").expect("Linux").flatten().map(|thread| thread.path());
+    let threads = std::fs::read_dir("/proc/self/task")
+        .expect("failed to list /proc/self/task")
+        .flatten()
+        .map(|thread| thread.path());
     let read = |path: PathBuf| std::fs::read_to_string(path).unwrap_or_default();
     let of_client = threads
         .filter(|thread| ["rdk:", "producer poll"].iter().any(|prefix| read(thread.join("comm")).starts_with(prefix)));
@@ -138,28 +142,35 @@ fn kafka_client_cpu() -> Duration {
 
 /// Forwards all messages as a plain consumer. Returns the CPU time of this thread and of the Kafka client's threads.
 async fn consume(node: SocketAddr, store: &TargetStore, subscribed: oneshot::Sender<()>) -> Duration {
-    let cpu = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a duration") + kafka_client_cpu();
+    let cpu =
+        || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("negative CPU time") + kafka_client_cpu();
     let writer = store.writer().await;
     let mut client = RawClient::connect(node, &ClientOptions::v5("consumer").persistent()).await;
     client.subscribe("meters/#", QoS::AtLeastOnce).await;
-    subscribed.send(()).expect("the publishers wait");
+    subscribed.send(()).expect("the publishers stopped waiting");
     let (mut socket, mut unread) = client.into_parts();
     let mut decoder = Decoder::with_version(Version::V5, 1 << 20);
     let before = cpu();
     let mut count = 0;
     while count < MESSAGE_LOAD.messages {
         unread.reserve(1 << 18);
-        assert!(timeout(SINK_TIMEOUT, socket.read_buf(&mut unread)).await.expect("in time").expect("messages") > 0);
+        assert!(
+            timeout(SINK_TIMEOUT, socket.read_buf(&mut unread))
+                .await
+                .expect("timed out waiting for messages")
+                .expect("failed to read")
+                > 0
+        );
         let mut messages = Vec::new();
         let mut acks = BytesMut::new();
         let lingering = sleep(BATCH_LINGER);
-        while let Some(Packet::Publish(message)) = decoder.decode(&mut unread).expect("a packet") {
-            codec::encode(&Packet::PubAck(ack(message.packet_id.expect("QoS 1"))), Version::V5, &mut acks)
-                .expect("a PUBACK");
+        while let Some(Packet::Publish(message)) = decoder.decode(&mut unread).expect("malformed packet") {
+            codec::encode(&Packet::PubAck(ack(message.packet_id.expect("no packet id"))), Version::V5, &mut acks)
+                .expect("failed to encode a PUBACK");
             messages.push(message);
         }
         writer.write(&messages).await;
-        socket.write_all(&acks).await.expect("they are sent");
+        socket.write_all(&acks).await.expect("failed to send the PUBACKs");
         count += messages.len() as u64;
         lingering.await;
     }
@@ -174,18 +185,18 @@ async fn measure(name: &str, by_sink: bool) -> [f64; 2] {
     let before = cpu();
     let of_consumer = if by_sink {
         set_sink(&cluster, "cost", store.sink()).await;
-        MESSAGE_LOAD.publish(&cluster).await.expect("all are published");
+        MESSAGE_LOAD.publish(&cluster).await.expect("a publisher panicked");
         wait_for_sink(&cluster, "cost", |sink| sink["position"]["delivered"].as_u64() >= Some(MESSAGE_LOAD.messages))
             .await;
         Duration::ZERO
     } else {
         let (subscribed, ready) = oneshot::channel();
         let node = cluster.nodes[0].mqtt();
-        let runtime = || Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let runtime = || Builder::new_current_thread().enable_all().build().expect("failed to create a runtime");
         let consumer = tokio::task::spawn_blocking(move || runtime().block_on(consume(node, &store, subscribed)));
-        ready.await.expect("it has subscribed");
-        MESSAGE_LOAD.publish(&cluster).await.expect("all are published");
-        consumer.await.expect("it has got them all")
+        ready.await.expect("the consumer failed to subscribe");
+        MESSAGE_LOAD.publish(&cluster).await.expect("a publisher panicked");
+        consumer.await.expect("the consumer panicked")
     };
     [cpu() - before, of_consumer].map(|time| time.as_secs_f64() * 1e6 / MESSAGE_LOAD.messages as f64)
 }

@@ -130,7 +130,7 @@ impl ScaledResource {
                 let to = cluster.nodes[0].mqtt().to_string();
                 let arguments = ["bench", "--to", &to, "connect", "--clients", &count, "--leave-sessions"];
                 let filled = command(&program, &arguments).stdout(Stdio::null()).status().await;
-                assert!(filled.expect("it runs").success(), "the sessions are not all there");
+                assert!(filled.expect("failed to run rollcall bench").success(), "the sessions are not all there");
             }
             ScaledResource::Retained => {
                 let retaining = (0..FILL_CONCURRENCY).map(async |worker| {
@@ -174,7 +174,7 @@ async fn put_entries(api: &ApiClient, count: usize, entry: impl Fn(usize) -> (St
 }
 
 async fn put(api: &ApiClient, path: &str, body: &serde_json::Value) {
-    let response = api.request(Method::PUT, &format!("/api/v1/{path}"), Some(body)).await.expect("an answer");
+    let response = api.request(Method::PUT, &format!("/api/v1/{path}"), Some(body)).await.expect("PUT failed");
     assert!(response.status().is_success(), "{path}: {}", response.text().await.unwrap_or_default());
 }
 

@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 #[derive(Debug, Parser)]
-#[command(about = "What a normal client feels of a crowd of idle and of hostile ones.")]
+#[command(about = "Measures how idle and misbehaving clients affect a normal client.")]
 struct HostileArgs {
     #[arg(long, default_value_t = 10_000)]
     idle: usize,
@@ -38,11 +38,11 @@ struct HostileArgs {
     #[arg(long, default_value_t = 20)]
     seconds: u64,
     /// Maximum p99 latency, as a multiple of the p99 without other clients.
-    #[arg(long, default_value_t = 4.0)]
-    most_slower: f64,
+    #[arg(long = "most-slower", value_name = "MOST_SLOWER", default_value_t = 4.0)]
+    max_slowdown: f64,
     /// Maximum memory of the broker, in MiB.
-    #[arg(long, default_value_t = 3_072)]
-    most_memory: u64,
+    #[arg(long = "most-memory", value_name = "MOST_MEMORY", default_value_t = 3_072)]
+    max_memory_mib: u64,
 }
 
 const FILTERS_PER_SUBSCRIBE: usize = 64;
@@ -72,7 +72,7 @@ async fn main() -> ExitCode {
     });
     let while_subscribing = measure(address, duration).await;
     println!("while they subscribe {while_subscribing}; {} MiB", resident_memory_bytes(pid) >> 20);
-    let (_idle, elapsed) = subscribing.await.expect("they subscribe");
+    let (_idle, elapsed) = subscribing.await.expect("the subscribing task panicked");
     let with_filters = measure(address, duration).await;
     println!(
         "{:>7} filters  {with_filters}; {} MiB, after {elapsed:.0?}",
@@ -103,7 +103,7 @@ async fn main() -> ExitCode {
     let worst = hostile.quantile(0.99).max(with_filters.quantile(0.99));
     let slowdown = worst.as_secs_f64() / baseline.quantile(0.99).as_secs_f64();
     println!("p99 {slowdown:.2} times the quiet one");
-    if slowdown > arguments.most_slower || peak > arguments.most_memory {
+    if slowdown > arguments.max_slowdown || peak > arguments.max_memory_mib {
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
@@ -131,7 +131,7 @@ async fn connect_idle(address: SocketAddr, count: usize) -> Vec<RawClient> {
     let mut idle = Vec::with_capacity(count);
     for number in 0..count {
         if connecting.len() >= FILTERS_PER_SUBSCRIBE {
-            idle.extend(connecting.join_next().await.map(|client| client.expect("it connects")));
+            idle.extend(connecting.join_next().await.map(|client| client.expect("an idle client failed to connect")));
         }
         connecting.spawn(async move {
             let mut client = RawClient::connect(address, &ClientOptions::v311(format!("idle-{number}"))).await;

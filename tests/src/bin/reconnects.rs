@@ -18,6 +18,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::RawClient;
 use rollcall_tests::fleet::{DeviceFleet, FleetAddresses, FleetDevice};
 use rollcall_tests::http::ApiClient;
+use rollcall_util::retry::Backoff;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
@@ -30,10 +31,11 @@ struct ReconnectsArgs {
     #[arg(long, default_value_t = 10)]
     outage: u64,
     /// Seconds after the outage within which all devices must have reconnected.
-    #[arg(long, default_value_t = 60)]
-    most: u64,
+    #[arg(long = "most", value_name = "MOST", default_value_t = 60)]
+    max_reconnect_secs: u64,
 }
 
+const INITIAL_RECONNECT_DELAY: Duration = Duration::from_secs(1);
 const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -48,11 +50,10 @@ async fn connect_with_backoff(
     outage_end: Option<Instant>,
     refused: &AtomicUsize,
 ) -> RawClient {
-    let mut pause = Duration::from_secs(1);
+    let mut backoff = Backoff::new(INITIAL_RECONNECT_DELAY, MAX_RECONNECT_DELAY);
     loop {
         if outage_end.is_some() {
-            sleep(pause).await;
-            pause = (pause * 2).min(MAX_RECONNECT_DELAY);
+            sleep(backoff.next_delay()).await;
         }
         if outage_end.is_none_or(|outage_end| Instant::now() >= outage_end) {
             match RawClient::try_connect(ports.mqtt[node % 3], &device.options()).await {
@@ -63,7 +64,7 @@ async fn connect_with_backoff(
             node += 1;
         }
         if outage_end.is_none() {
-            sleep(pause).await;
+            sleep(INITIAL_RECONNECT_DELAY).await;
         }
     }
 }
@@ -73,8 +74,9 @@ async fn track_peak_connections(api: ApiClient, stop: Arc<AtomicBool>) -> u64 {
     let mut peak = 0;
     while !stop.load(Ordering::Relaxed) {
         if let Ok(nodes) = api.get("nodes").await {
-            let held = nodes["items"].as_array().into_iter().flatten().filter_map(|node| node["connections"].as_u64());
-            peak = held.max().unwrap_or_default().max(peak);
+            let connections =
+                nodes["items"].as_array().into_iter().flatten().filter_map(|node| node["connections"].as_u64());
+            peak = connections.max().unwrap_or_default().max(peak);
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -107,8 +109,8 @@ async fn main() -> ExitCode {
         (connecting.join_all().await, started.elapsed())
     };
     let (old_clients, elapsed) = connect_all(None).await;
-    println!("{count} devices are there after {elapsed:.1?}");
-    let seq = fleet.api().last_seq().await.expect("a position");
+    println!("{count} devices are connected after {elapsed:.1?}");
+    let seq = fleet.api().last_seq().await.expect("failed to get the last seq");
     let network_back_at = Instant::now() + Duration::from_secs(arguments.outage);
     let (new_clients, _) = connect_all(Some(network_back_at)).await;
     let elapsed = network_back_at.elapsed();
@@ -120,7 +122,7 @@ async fn main() -> ExitCode {
     );
     sleep_until((Instant::now() + Duration::from_secs(1)).into()).await;
     stop.store(true, Ordering::Relaxed);
-    let peak = watching.await.expect("it watches");
+    let peak = watching.await.expect("the polling task panicked");
 
     let mut event_counts: BTreeMap<String, usize> = BTreeMap::new();
     for event in fleet.api().events_after(seq).await {
@@ -133,16 +135,16 @@ async fn main() -> ExitCode {
         event_counts.keys().all(|kind| kind == "client.connected" || allowed_reasons.contains(&kind.as_str()));
     let counts_match =
         event_counts.get("client.connected") == Some(&count) && event_counts.get("takeovered") == Some(&count);
-    let online = fleet.api().get("cluster").await.expect("the cluster")["connections"].as_u64();
+    let online = fleet.api().get("cluster").await.expect("failed to get the cluster status")["connections"].as_u64();
     drop((old_clients, new_clients));
     if are_known
         && counts_match
         && online == Some(count as u64)
         && peak <= node_limit as u64
-        && elapsed.as_secs() <= arguments.most
+        && elapsed.as_secs() <= arguments.max_reconnect_secs
     {
         return ExitCode::SUCCESS;
     }
-    println!("that is not right: {online:?} are online");
+    println!("FAILED: {online:?} are online");
     ExitCode::FAILURE
 }

@@ -11,7 +11,7 @@ use clap::Parser;
 use rollcall_proto::packet::{QoS, Version};
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 
 const NODE_COUNT: usize = 3;
 /// How long a node may take to drain, the feature level to rise, or an old node to be refused.
@@ -31,7 +31,7 @@ struct UpgradeArgs {
 async fn feature_levels(cluster: &TestCluster) -> Vec<Option<u64>> {
     let mut levels = Vec::new();
     for node in &cluster.nodes[..NODE_COUNT] {
-        let status = node.api().get("cluster").await.expect("the cluster");
+        let status = node.api().get("cluster").await.expect("failed to get the cluster status");
         levels.push(status["level"].as_u64());
     }
     levels
@@ -58,7 +58,7 @@ async fn publish_and_receive(cluster: &TestCluster, session: &ClientOptions, num
     let payload = format!("message {number}");
     let mut publisher = RawClient::connect(from.mqtt(), &ClientOptions::v5("publisher")).await;
     publisher.publish("upgrade/x", payload.as_bytes(), QoS::AtLeastOnce).await;
-    let (mut client, ack) = RawClient::try_connect(to.mqtt(), session).await.expect("a CONNACK");
+    let (mut client, ack) = RawClient::try_connect(to.mqtt(), session).await.expect("no CONNACK");
     assert!(ack.session_present, "the session is there");
     assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, payload.as_bytes());
 }
@@ -105,7 +105,7 @@ async fn main() {
     cluster.join_customized(&[], |spec| spec.program = Some(old));
     until("an old version is not let in any more", STEP_TIMEOUT, || async {
         let refused = cluster.nodes[NODE_COUNT].log_lines("its version is too old");
-        (!refused.is_empty()).then_some(()).ok_or("not refused".into())
+        (!refused.is_empty()).then_some(()).ok_or("not refused")
     })
     .await;
     println!("a newcomer of the older version is refused");

@@ -25,7 +25,7 @@ impl RawClient {
         let packet_id = self.next_packet_id();
         let filters = filters.iter().map(|(filter, options)| (ByteString::from(*filter), *options)).collect();
         let packet = Subscribe { packet_id, filters, properties };
-        self.send(&Packet::Subscribe(Box::new(packet))).await.expect("SUBSCRIBE is sent");
+        self.send(&Packet::Subscribe(Box::new(packet))).await.expect("failed to send SUBSCRIBE");
         let suback = |packet: &Packet| if let Packet::SubAck(ack) = packet { Some((**ack).clone()) } else { None };
         let suback = self.wait_for("SUBACK", HANG_TIMEOUT, suback).await;
         assert_eq!(suback.packet_id, packet_id, "the SUBACK of another SUBSCRIBE");
@@ -37,7 +37,7 @@ impl RawClient {
         let packet_id = self.next_packet_id();
         let filters = filters.iter().copied().map(ByteString::from).collect();
         let packet = Unsubscribe { packet_id, filters, properties: UnsubscribeProperties::default() };
-        self.send(&Packet::Unsubscribe(Box::new(packet))).await.expect("UNSUBSCRIBE is sent");
+        self.send(&Packet::Unsubscribe(Box::new(packet))).await.expect("failed to send UNSUBSCRIBE");
         let unsuback = |packet: &Packet| if let Packet::UnsubAck(ack) = packet { Some((**ack).clone()) } else { None };
         let unsuback = self.wait_for("UNSUBACK", HANG_TIMEOUT, unsuback).await;
         assert_eq!(unsuback.packet_id, packet_id, "the UNSUBACK of another UNSUBSCRIBE");
@@ -50,14 +50,14 @@ impl RawClient {
         message.packet_id = (message.qos != QoS::AtMostOnce).then(|| self.next_packet_id());
         let qos = message.qos;
         let packet_id = message.packet_id;
-        self.send(&Packet::Publish(message)).await.expect("PUBLISH is sent");
+        self.send(&Packet::Publish(message)).await.expect("failed to send PUBLISH");
         let Some(id) = packet_id else { return ReasonCode::Success };
         if qos == QoS::AtLeastOnce {
             return self.puback(id).await.reason;
         }
         let reason = self.pubrec(id).await.reason;
         if !reason.is_error() {
-            self.send(&Packet::PubRel(ack(id))).await.expect("PUBREL is sent");
+            self.send(&Packet::PubRel(ack(id))).await.expect("failed to send PUBREL");
             self.pubcomp(id).await;
         }
         reason
@@ -72,7 +72,7 @@ impl RawClient {
             for message in window {
                 let id = self.next_packet_id();
                 let message = Publish { qos: QoS::AtLeastOnce, packet_id: Some(id), ..message.clone() };
-                self.send(&Packet::Publish(message)).await.expect("PUBLISH is sent");
+                self.send(&Packet::Publish(message)).await.expect("failed to send PUBLISH");
                 ids.push(id);
             }
             for id in ids {

@@ -59,7 +59,7 @@ impl PacketStream {
             match self.decoder.decode(&mut self.inbound) {
                 Ok(Some(packet)) => return Received::Packet(packet),
                 Ok(None) => {}
-                Err(error) => panic!("the broker sent what is no packet: {error}"),
+                Err(error) => panic!("the broker sent a malformed packet: {error}"),
             }
             match timeout_at(deadline, self.stream.read_buf(&mut self.inbound)).await {
                 // A broker that closes the socket with unread input causes a reset instead of an EOF.

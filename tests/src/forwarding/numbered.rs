@@ -30,6 +30,14 @@ pub struct NumberedLoad {
     pub duration: Duration,
 }
 
+/// Not all messages of a [`NumberedLoad`] have arrived yet.
+#[derive(Debug, thiserror::Error)]
+#[error("only {arrived} of {expected} messages have arrived")]
+pub struct MessagesMissing {
+    arrived: u64,
+    expected: u64,
+}
+
 impl NumberedLoad {
     /// Starts the publishers in the background. They reconnect and resend until every message is acknowledged.
     pub fn publish(self, cluster: &TestCluster) -> JoinHandle<Vec<()>> {
@@ -55,7 +63,8 @@ impl NumberedLoad {
                     Some(connected) => send_window(connected, meter, first, &mut unacknowledged).await,
                     None => {
                         sleep(RECONNECT_DELAY).await;
-                        let connected = RawClient::try_connect(nodes.next().expect("a node"), &options).await;
+                        let connected =
+                            RawClient::try_connect(nodes.next().expect("the cluster has no nodes"), &options).await;
                         connected.ok().filter(|(_, ack)| !ack.reason.is_error()).map(|(client, _)| client)
                     }
                 };
@@ -68,17 +77,21 @@ impl NumberedLoad {
     ///
     /// # Errors
     /// Fails while the last messages are missing.
-    pub fn verify(self, lines: &[String]) -> Result<u64, String> {
+    pub fn verify(self, lines: &[String]) -> Result<u64, MessagesMissing> {
         let mut expected = BTreeMap::<&str, u64>::new();
         for line in lines {
-            let (client, number) = line.split_once(' ').expect("a client and a number");
-            let number: u64 = number.parse().expect("a number");
+            let (client, number) = line.split_once(' ').expect("the line is not CLIENT PAYLOAD");
+            let number: u64 = number.parse().expect("the payload is not a number");
             let next = expected.entry(client).or_default();
             assert!(number <= *next, "{client}: {number} has come before {next}");
             *next += u64::from(number == *next);
         }
         let arrived: u64 = expected.values().sum();
-        if arrived == self.messages { Ok(lines.len() as u64 - arrived) } else { Err(format!("{arrived} have arrived")) }
+        if arrived == self.messages {
+            Ok(lines.len() as u64 - arrived)
+        } else {
+            Err(MessagesMissing { arrived, expected: self.messages })
+        }
     }
 }
 
@@ -94,7 +107,7 @@ async fn send_window(
     for number in unacknowledged.iter() {
         let message = new_publish(format!("meters/{meter}"), format!("{number:064}"), QoS::AtLeastOnce);
         let message = Publish { packet_id: PacketId::new((number - first + 1) as u16), ..message };
-        codec::encode(&Packet::Publish(message), Version::V5, &mut bytes).expect("a packet");
+        codec::encode(&Packet::Publish(message), Version::V5, &mut bytes).expect("failed to encode a PUBLISH");
     }
     client.send_raw(&bytes).await.ok()?;
     while !unacknowledged.is_empty() {

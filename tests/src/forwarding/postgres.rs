@@ -13,8 +13,8 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 use super::SINK_TIMEOUT;
 use crate::authority::TestCa;
 use crate::external::run_successfully;
-use crate::patience::until;
 use crate::ports;
+use crate::wait::until;
 
 /// PostgreSQL refuses to run as root.
 const NOBODY_UID: u32 = 65_534;
@@ -31,12 +31,13 @@ impl TestPostgres {
 
     /// Initializes a database and starts the server.
     pub async fn start() -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         let issued = TestCa::new(dir.path(), "ca").issue("server");
-        std::fs::set_permissions(&issued.key, std::fs::Permissions::from_mode(0o600)).expect("the key is private");
-        std::fs::write(dir.path().join("password"), Self::PASSWORD).expect("it is written");
+        std::fs::set_permissions(&issued.key, std::fs::Permissions::from_mode(0o600))
+            .expect("failed to restrict the key");
+        std::fs::write(dir.path().join("password"), Self::PASSWORD).expect("failed to write the password file");
         for path in [dir.path(), &issued.key] {
-            chown(path, geteuid().is_root().then_some(NOBODY_UID), None).expect("it belongs to the server");
+            chown(path, geteuid().is_root().then_some(NOBODY_UID), None).expect("failed to change the owner");
         }
         let mut postgres = TestPostgres { port: ports::reserve_consecutive(1), server: None, dir };
         let mut initdb = postgres.program("initdb");
@@ -48,16 +49,19 @@ impl TestPostgres {
             issued.cert.display(),
             issued.key.display()
         );
-        std::fs::write(postgres.dir.path().join("data/postgresql.auto.conf"), settings).expect("it is written");
+        std::fs::write(postgres.dir.path().join("data/postgresql.auto.conf"), settings)
+            .expect("failed to write the settings");
         postgres.start_server().await;
         postgres
     }
 
     fn program(&self, name: &str) -> Command {
-        let versions = std::fs::read_dir("/usr/lib/postgresql").expect("the package postgresql is installed");
-        let programs = versions.map(|version| version.expect("a version").path().join("bin").join(name));
-        let mut command =
-            Command::new(programs.filter(|program| program.exists()).max().expect("the server is installed"));
+        let versions = std::fs::read_dir("/usr/lib/postgresql").expect("the package postgresql is not installed");
+        let programs = versions
+            .map(|version| version.expect("failed to list the PostgreSQL versions").path().join("bin").join(name));
+        let mut command = Command::new(
+            programs.filter(|program| program.exists()).max().expect("the PostgreSQL server is not installed"),
+        );
         if geteuid().is_root() {
             command.uid(NOBODY_UID).gid(NOBODY_UID);
         }
@@ -67,14 +71,14 @@ impl TestPostgres {
 
     /// Starts the server on its existing data, and waits until it accepts connections.
     pub async fn start_server(&mut self) {
-        self.server = Some(self.program("postgres").stderr(Stdio::null()).spawn().expect("it starts"));
-        until("PostgreSQL answers", SINK_TIMEOUT, || self.client()).await;
+        self.server = Some(self.program("postgres").stderr(Stdio::null()).spawn().expect("failed to start PostgreSQL"));
+        until("PostgreSQL is up", SINK_TIMEOUT, || self.client()).await;
     }
 
     /// Stops the server, which aborts all connections and running statements.
     pub async fn stop(&mut self) {
         self.signal(Signal::INT);
-        self.server.take().expect("it runs").wait().await.expect("it ends");
+        self.server.take().expect("PostgreSQL is not running").wait().await.expect("failed to wait for PostgreSQL");
     }
 
     fn signal(&self, signal: Signal) {
@@ -97,17 +101,22 @@ impl TestPostgres {
     }
 
     /// Opens a connection without TLS.
-    pub async fn client(&self) -> Result<Client, String> {
-        let mut config: tokio_postgres::Config = self.url().parse().expect("a URL");
-        let (client, socket) =
-            config.password(Self::PASSWORD).connect(NoTls).await.map_err(|error| error.to_string())?;
+    pub async fn client(&self) -> Result<Client, tokio_postgres::Error> {
+        let mut config: tokio_postgres::Config = self.url().parse().expect("invalid PostgreSQL URL");
+        let (client, socket) = config.password(Self::PASSWORD).connect(NoTls).await?;
         tokio::spawn(socket);
         Ok(client)
     }
 
     /// Runs SQL, and returns each row with spaces between its values.
     pub async fn sql(&self, text: &str) -> Vec<String> {
-        let responses = self.client().await.expect("a connection").simple_query(text).await.expect("it works");
+        let responses = self
+            .client()
+            .await
+            .expect("failed to connect to PostgreSQL")
+            .simple_query(text)
+            .await
+            .expect("the SQL query failed");
         let rows = responses
             .iter()
             .filter_map(|response| if let SimpleQueryMessage::Row(row) = response { Some(row) } else { None });

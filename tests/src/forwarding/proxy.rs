@@ -26,8 +26,8 @@ pub struct FaultProxy {
 
 impl FaultProxy {
     pub async fn start(target: SocketAddr) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("it is bound");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
+        let address = listener.local_addr().expect("failed to get the local address");
         let (mode, watched) = watch::channel(ProxyMode::Forward);
         let accepting = async move {
             let mut connections = JoinSet::new();

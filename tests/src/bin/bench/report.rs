@@ -58,7 +58,7 @@ impl ComparisonReport {
     pub fn write(&self, document: &Path) {
         doc_section::rewrite(document, "measured", &self.to_string());
         let plot = document.with_extension("svg");
-        std::fs::write(plot, plot::render(&self.brokers, &self.rows)).expect("the plot is written");
+        std::fs::write(plot, plot::render(&self.brokers, &self.rows)).expect("failed to write the plot");
     }
 }
 

@@ -163,7 +163,7 @@ impl Workload {
         let memory = broker.resident_memory_bytes().saturating_sub(baseline_memory_bytes);
         let idle = if self.metrics.contains(&Idle) { idle_cpu_percent(broker).await } else { 0.0 };
         let metric = |metric: &WorkloadMetric| match *metric {
-            Cpu(of) => cpu.as_secs_f64() * 1e6 / count(of).max(1.0),
+            Cpu(field) => cpu.as_secs_f64() * 1e6 / count(field).max(1.0),
             Memory => memory as f64 / count("clients"),
             Idle => idle,
             Reported(name, _) => count(name),
@@ -186,12 +186,12 @@ impl Workload {
         broker.wait_until_idle().await;
         let cpu = broker.cpu_time();
         let baseline_memory_bytes = broker.resident_memory_bytes();
-        let mut generator = bench_args.stdout(Stdio::piped()).spawn().expect("the load generator starts");
+        let mut generator = bench_args.stdout(Stdio::piped()).spawn().expect("failed to start rollcall bench");
         let mut lines = BufReader::new(generator.stdout.as_mut()?).lines();
         // If the load generator fails, it has printed the error itself.
-        let report = timeout(WORKLOAD_TIMEOUT, lines.next_line()).await.ok()?.expect("it prints text")?;
+        let report = timeout(WORKLOAD_TIMEOUT, lines.next_line()).await.ok()?.expect("failed to read the report")?;
         Some(WorkloadRun {
-            report: serde_json::from_str(&report).expect("JSON"),
+            report: serde_json::from_str(&report).expect("the report is not JSON"),
             cpu: broker.cpu_time() - cpu,
             baseline_memory_bytes,
             generator,

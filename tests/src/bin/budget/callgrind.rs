@@ -46,10 +46,10 @@ impl CostCounts {
                 Some(("cfn", name)) => callee = resolve(&mut names, name),
                 Some(("calls", rest)) if is_allocation(caller, callee) => {
                     let times = rest.split(' ').next().and_then(|times| times.parse::<f64>().ok());
-                    counts.allocations += times.expect("a number of calls");
+                    counts.allocations += times.expect("invalid call count");
                 }
                 Some(("totals", total)) => {
-                    counts.instructions = total.trim().parse().expect("a number of instructions")
+                    counts.instructions = total.trim().parse().expect("invalid instruction count")
                 }
                 _ => {}
             }
@@ -84,7 +84,7 @@ pub struct CallgrindNode {
 
 impl CallgrindNode {
     pub async fn start() -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         let program = dir.path().join("rollcall");
         let counts = dir.path().join("counts");
         // With several worker threads, the count would depend on which of them happens to find work.
@@ -93,8 +93,9 @@ impl CallgrindNode {
             counts.display(),
             rollcall_binary().display()
         );
-        std::fs::write(&program, script).expect("a script");
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).expect("it can be run");
+        std::fs::write(&program, script).expect("failed to write the wrapper script");
+        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755))
+            .expect("failed to make the wrapper script executable");
         let cluster = TestCluster::start_customized(1, &[], |spec| spec.program = Some(program.clone())).await;
         CallgrindNode { cluster, dir }
     }
@@ -115,17 +116,18 @@ impl CallgrindNode {
     /// Returns the counts since the last reset. If `profile` is given, the per-function profile is saved there.
     pub async fn dump_counts(&self, profile: Option<PathBuf>) -> CostCounts {
         self.send_monitor_command("dump").await;
-        let files = std::fs::read_dir(self.dir.path()).expect("the folder is there");
-        let files: Vec<PathBuf> = files.map(|file| file.expect("a file").path()).collect();
+        let files = std::fs::read_dir(self.dir.path()).expect("failed to list the dumps");
+        let files: Vec<PathBuf> = files.map(|file| file.expect("failed to list the dumps").path()).collect();
         let written = files
             .iter()
             .find(|file| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("counts.")));
-        let written = written.expect("valgrind has written what it has counted");
-        let text = std::fs::read_to_string(written).expect("it is text");
-        std::fs::remove_file(written).expect("it can go");
+        let written = written.expect("valgrind wrote no dump");
+        let text = std::fs::read_to_string(written).expect("failed to read the dump");
+        std::fs::remove_file(written).expect("failed to remove the dump");
         if let Some(profile) = profile {
-            std::fs::create_dir_all(profile.parent().expect("a folder")).expect("the folder can be made");
-            std::fs::write(profile, &text).expect("the profile can be written");
+            std::fs::create_dir_all(profile.parent().expect("the profile has no parent directory"))
+                .expect("failed to create the profile directory");
+            std::fs::write(profile, &text).expect("failed to write the profile");
         }
         CostCounts::parse(&text)
     }

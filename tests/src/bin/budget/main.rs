@@ -64,7 +64,7 @@ async fn main() -> ExitCode {
             || allocations > path.max_allocations * BUDGET_TOLERANCE;
         if arguments.check && over_budget {
             eprintln!(
-                "{} may cost {} instructions and {} allocations",
+                "{} exceeds its budget of {} instructions and {} allocations",
                 path.name, path.max_instructions, path.max_allocations
             );
             within_budget = false;
@@ -76,7 +76,7 @@ async fn main() -> ExitCode {
     }
     if !within_budget {
         eprintln!(
-            "Look at what has become dearer (--profiles); if it is worth it, its line in tests/src/bin/budget/paths.rs says what it may cost."
+            "Use --profiles to find what became more expensive. If it is worth the cost, raise the budget in tests/src/bin/budget/paths.rs."
         );
     }
     if within_budget { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -4,6 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, anyhow, ensure};
 use bytes::BytesMut;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng as _};
@@ -20,7 +21,7 @@ const HANG_THRESHOLD: Duration = Duration::from_secs(2);
 type DecodeResult = (Vec<(Version, Packet)>, Option<DecodeError>);
 
 /// Checks random inputs for `duration`, and returns a summary.
-pub fn run(duration: Duration, seed: u64) -> Result<String, String> {
+pub fn run(duration: Duration, seed: u64) -> anyhow::Result<String> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let started = Instant::now();
     let mut inputs = 0_u64;
@@ -31,11 +32,10 @@ pub fn run(duration: Duration, seed: u64) -> Result<String, String> {
             let (known_version, bytes) = generate_input(&mut rng);
             let input_started = Instant::now();
             let result = catch_unwind(AssertUnwindSafe(|| check_input(known_version, &bytes)));
-            let found = |what: &str| format!("{what}: version {known_version:?}, bytes {bytes:02x?}");
-            let (decoded, error) = result.map_err(|_| found("a panic"))?.map_err(|what| found(&what))?;
-            if input_started.elapsed() > HANG_THRESHOLD {
-                return Err(found("a hang"));
-            }
+            let describe_input = || format!("version {known_version:?}, bytes {bytes:02x?}");
+            let result = result.unwrap_or_else(|_| Err(anyhow!("the codec panicked")));
+            let (decoded, error) = result.with_context(describe_input)?;
+            ensure!(input_started.elapsed() <= HANG_THRESHOLD, "{}: the codec hung", describe_input());
             inputs += 1;
             packets += decoded;
             refused += u64::from(error);
@@ -58,12 +58,10 @@ fn generate_input(rng: &mut SmallRng) -> (Option<Version>, Vec<u8>) {
 }
 
 /// Checks one input. Returns how many packets it has, and whether it ends with a decode error.
-fn check_input(known_version: Option<Version>, bytes: &[u8]) -> Result<(u64, bool), String> {
+fn check_input(known_version: Option<Version>, bytes: &[u8]) -> anyhow::Result<(u64, bool)> {
     let whole = decode(known_version, std::iter::once(bytes));
     let bytewise = decode(known_version, bytes.chunks(1));
-    if whole != bytewise {
-        return Err(format!("byte by byte it is {bytewise:?} instead of {whole:?}"));
-    }
+    ensure!(whole == bytewise, "decoding byte by byte gives {bytewise:?} instead of {whole:?}");
     for (version, packet) in &whole.0 {
         check_round_trip(*version, packet)?;
     }
@@ -90,16 +88,15 @@ fn decode<'a>(known_version: Option<Version>, chunks: impl Iterator<Item = &'a [
     (packets, None)
 }
 
-fn check_round_trip(version: Version, packet: &Packet) -> Result<(), String> {
+fn check_round_trip(version: Version, packet: &Packet) -> anyhow::Result<()> {
     let mut bytes = BytesMut::new();
-    encode(packet, version, &mut bytes).map_err(|error| format!("{packet:?} has no form: {error}"))?;
-    if encoded_len(packet, version) != Ok(bytes.len()) {
-        return Err(format!("{packet:?} is said to be of another length than {}", bytes.len()));
-    }
+    encode(packet, version, &mut bytes).with_context(|| format!("failed to encode {packet:?}"))?;
+    ensure!(encoded_len(packet, version) == Ok(bytes.len()), "encoded_len of {packet:?} is not {}", bytes.len());
     let mut decoder = match packet.packet_type() {
         PacketType::Connect => Decoder::new(usize::MAX),
         _ => Decoder::with_version(version, usize::MAX),
     };
     let decoded = decoder.decode(&mut bytes);
-    if decoded.as_ref() == Ok(&Some(packet.clone())) { Ok(()) } else { Err(format!("{packet:?} became {decoded:?}")) }
+    ensure!(decoded.as_ref() == Ok(&Some(packet.clone())), "a round trip turned {packet:?} into {decoded:?}");
+    Ok(())
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use anyhow::bail;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng as _};
 use rollcall_proto::packet::QoS;
@@ -30,7 +31,7 @@ const MAX_MEMORY_GROWTH_BYTES: u64 = 256 << 20;
 const WARM_UP_FRACTION: f64 = 0.25;
 
 /// Starts a node, fuzzes it for `duration`, and returns a summary.
-pub async fn run(duration: Duration, seed: u64) -> Result<String, String> {
+pub async fn run(duration: Duration, seed: u64) -> anyhow::Result<String> {
     let mut cluster = TestCluster::start_with(1, &["inbox.max_messages=100", "session.connect_timeout=1s"]).await;
     let address = cluster.nodes[0].mqtt();
     let stop = Arc::new(AtomicBool::new(false));
@@ -86,7 +87,7 @@ async fn send_mutated_packets(address: SocketAddr, rng: &mut SmallRng) {
 
 /// Runs the well-behaved client, and checks the broker's log and memory. Returns the slowest round trip and the memory
 /// growth in bytes.
-async fn monitor_broker(cluster: &mut TestCluster, duration: Duration) -> Result<(Duration, u64), String> {
+async fn monitor_broker(cluster: &mut TestCluster, duration: Duration) -> anyhow::Result<(Duration, u64)> {
     let address = cluster.nodes[0].mqtt();
     let pid = cluster.nodes[0].pid();
     let mut client = RawClient::connect(address, &ClientOptions::v5("keeps-the-rules")).await;
@@ -107,11 +108,11 @@ async fn monitor_broker(cluster: &mut TestCluster, duration: Duration) -> Result
     }
     let errors = cluster.nodes[0].log_lines("\"level\":\"ERROR\"");
     if let Some(first) = errors.first() {
-        return Err(format!("{} errors in the broker's log, the first: {first}", errors.len()));
+        bail!("{} errors in the broker's log, the first: {first}", errors.len());
     }
     let growth = resident_memory_bytes(pid).saturating_sub(warm_memory.unwrap_or_default());
     if growth > MAX_MEMORY_GROWTH_BYTES {
-        return Err(format!("the broker takes {} MiB more than when it was warm", growth >> 20));
+        bail!("the broker uses {} MiB more than after the warm-up", growth >> 20);
     }
     Ok((slowest, growth))
 }

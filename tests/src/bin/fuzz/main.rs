@@ -13,9 +13,10 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 
 #[derive(Debug, Parser)]
-#[command(about = "Bytes that are almost MQTT, against the codec or a live broker.")]
+#[command(about = "Fuzzes the codec or a live broker with mutated MQTT packets.")]
 struct FuzzArgs {
-    what: FuzzTarget,
+    #[arg(value_name = "WHAT")]
+    target: FuzzTarget,
     #[arg(long, default_value_t = 20)]
     seconds: u64,
     /// Random seed for the inputs. Timing still varies between runs.
@@ -35,7 +36,7 @@ async fn main() -> ExitCode {
     let seed = arguments.seed.unwrap_or_else(rand::random);
     let duration = Duration::from_secs(arguments.seconds);
     eprintln!("fuzz: seed {seed}, {} s", arguments.seconds);
-    let result = match arguments.what {
+    let result = match arguments.target {
         FuzzTarget::Codec => codec::run(duration, seed),
         FuzzTarget::Live => live::run(duration, seed).await,
     };
@@ -45,7 +46,7 @@ async fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            println!("fuzz: FOUND {error}");
+            println!("fuzz: FOUND {error:#}");
             ExitCode::FAILURE
         }
     }

@@ -26,7 +26,7 @@ pub fn random_version(rng: &mut SmallRng) -> Version {
 
 pub fn encode_to_vec(packet: &Packet, version: Version) -> Vec<u8> {
     let mut bytes = BytesMut::new();
-    encode(packet, version, &mut bytes).expect("a right packet has a form");
+    encode(packet, version, &mut bytes).expect("failed to encode a valid packet");
     bytes.to_vec()
 }
 
@@ -65,7 +65,7 @@ pub fn random_connect(version: Version, rng: &mut SmallRng) -> Packet {
 /// Returns any packet that a connected client may send.
 pub fn random_packet(version: Version, rng: &mut SmallRng) -> Packet {
     let is_v5 = version == Version::V5;
-    let packet_id = PacketId::new(rng.random_range(1..6)).expect("counted from one");
+    let packet_id = PacketId::new(rng.random_range(1..6)).expect("packet ids start at 1");
     let ack = Ack { packet_id, reason: ReasonCode::Success, properties: None };
     match rng.random_range(0..if is_v5 { 11 } else { 10 }) {
         0..3 => random_publish(is_v5, packet_id, rng),
