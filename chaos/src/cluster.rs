@@ -4,39 +4,42 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, ensure};
 use rollcall_harness::node::{NodePorts, NodeProcess, NodeSpec, Signal};
 use rollcall_harness::ports::PortBlock;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::check::fail_on_violations;
 use crate::clock::SkewedClock;
-use crate::process_stats;
-use crate::disk::{DiscardedChanges, PowerCut, SmallDisk, FaultyDisk};
+use crate::disk::{DiscardedChanges, FaultyDisk, PowerCut, SmallDisk};
 use crate::net::FaultyNetwork;
+use crate::process_stats;
 
 /// Longer than a drain may take by default.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Seconds by which clocks that can be made to jump are behind at first, as in gateways that ask the network for the time later.
+/// Adjustable clocks start 400 days behind, like those of gateways without a battery before they have synchronized.
 const INITIAL_CLOCK_OFFSET_SECS: i64 = -400 * 86_400;
 
-/// How many zones there are, if the nodes have any.
+/// The number of zones, if the nodes are assigned to zones.
 pub const ZONE_COUNT: usize = 3;
 
-/// The nodes' disks.
+/// How the nodes' disks behave.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum DiskMode {
-    /// The machine outlives its processes: what a killed node wrote is there.
+    /// Everything that a killed node wrote is kept, as after a process crash.
     #[default]
     Reliable,
     /// A killed node loses what it had not synced.
     LosePower,
-    /// A killed node loses all it had written since it was started: its disk has not synced, although it said so.
+    /// A killed node loses everything that it wrote since it started, as on a disk that ignores syncs.
     NeverSync,
-    /// Writes can be made to fail.
+    /// Writes and syncs can be made to fail, slow down or hang.
     MayFail,
 }
 
+/// A node process with its fault injectors.
 struct ChaosNode {
     process: NodeProcess,
     power: Option<PowerCut>,
@@ -44,42 +47,45 @@ struct ChaosNode {
     clock: Option<SkewedClock>,
 }
 
-/// What a cluster is started as.
+/// The configuration with which a [`ChaosCluster`] starts.
 pub struct ClusterSetup<'a> {
+    /// The path of the broker binary.
     pub rollcall: &'a Path,
+    /// The number of permanent nodes.
     pub size: usize,
-    /// Settings for each node beside its own, as `key=value`.
+    /// Additional `key=value` settings for every node.
     pub settings: &'a [String],
     pub disks: DiskMode,
-    /// Each node has a disk of its own of so many MiB.
+    /// Mounts a separate disk of this size for each node.
     pub disk_mib: Option<u32>,
-    /// The nodes reach each other through this program, which can cut them off.
+    /// Routes the traffic between nodes through a [`FaultyNetwork`].
     pub net: bool,
-    /// The nodes' wall clocks can be made to jump, and are wrong from the beginning.
+    /// Gives each node a [`SkewedClock`], which starts with a large offset.
     pub clocks: bool,
-    /// There is an address for a node more than the cluster has, which joins and leaves.
+    /// Reserves ports for one extra node, which can join and leave.
     pub spare_node: bool,
-    /// The nodes are put into [`ZONE_COUNT`] zones in turn.
+    /// Assigns the nodes to [`ZONE_COUNT`] zones, round robin.
     pub zones: bool,
-    /// The nodes' folders stay.
+    /// Keeps the nodes' directories after a successful run too.
     pub keep_dirs: bool,
 }
 
 impl ClusterSetup<'_> {
-    /// For how many nodes there are ports.
+    /// Returns the number of nodes including the spare one.
     fn node_slots(&self) -> usize {
         self.size + usize::from(self.spare_node)
     }
 }
 
+/// A cluster of `rollcall` processes on loopback, into which faults can be injected. Nodes are addressed by index.
 pub struct ChaosCluster {
-    /// The last one may be the guest.
+    /// The permanent nodes, followed by the spare node if there is one.
     nodes: Vec<ChaosNode>,
     size: usize,
     http: reqwest::Client,
     net: Option<FaultyNetwork>,
     discarded_changes: DiscardedChanges,
-    /// They are to go before the folder that they are in.
+    /// Declared before `dir`, so that the disks are unmounted before their directory is removed.
     disks: Vec<SmallDisk>,
     /// Removes itself when dropped, unless it is to be kept.
     dir: Option<TempDir>,
@@ -88,16 +94,20 @@ pub struct ChaosCluster {
 
 impl ChaosCluster {
     /// Starts the nodes, and waits until all are ready.
-    pub async fn start(setup: &ClusterSetup<'_>) -> Result<Self, String> {
+    pub async fn start(setup: &ClusterSetup<'_>) -> anyhow::Result<Self> {
         let size = setup.size;
-        let dir = tempfile::Builder::new().prefix("rollcall-chaos-").tempdir().map_err(|error| error.to_string())?;
+        let dir =
+            tempfile::Builder::new().prefix("rollcall-chaos-").tempdir().context("failed to create a temp dir")?;
         let node_slots = setup.node_slots() as u16;
         let mut ports = PortBlock::reserve();
         let node_ports = NodePorts::allocate(&mut ports, node_slots);
         let rpc_ports: Vec<u16> = node_ports.iter().map(|ports| ports.rpc).collect();
         let (net, advertised_ports) = if setup.net {
             let relay_ports: Vec<u16> = (0..node_slots).map(|_| ports.take(1)).collect();
-            (Some(FaultyNetwork::start(&relay_ports, &rpc_ports).await?), relay_ports)
+            (
+                Some(FaultyNetwork::start(&relay_ports, &rpc_ports).await.context("failed to start the relays")?),
+                relay_ports,
+            )
         } else {
             (None, rpc_ports)
         };
@@ -106,7 +116,7 @@ impl ChaosCluster {
         for (index, ports) in node_ports.into_iter().enumerate() {
             let mut spec = NodeSpec::new(dir.path(), index, ports);
             spec.settings.push(format!("cluster.rpc_advertise=127.0.0.1:{}", advertised_ports[index]));
-            // The guest lists itself and the permanent nodes. They do not list the guest.
+            // The spare node lists itself and the permanent nodes. They do not list the spare node.
             spec.set_peers(&advertised_ports[..size.max(index + 1)]);
             if setup.zones {
                 spec.settings.push(format!("node.zone=zone-{}", index % ZONE_COUNT));
@@ -116,10 +126,17 @@ impl ChaosCluster {
             }
             nodes.push(ChaosNode::new(spec, setup));
         }
-        let http = reqwest::Client::builder().timeout(Duration::from_secs(10)).build();
-        let http = http.map_err(|error| error.to_string())?;
-        let mut cluster =
-            Self { nodes, size, http, net, discarded_changes: DiscardedChanges::default(), disks, dir: Some(dir), _ports: ports };
+        let http = reqwest::Client::builder().timeout(Duration::from_secs(10)).build()?;
+        let mut cluster = Self {
+            nodes,
+            size,
+            http,
+            net,
+            discarded_changes: DiscardedChanges::default(),
+            disks,
+            dir: Some(dir),
+            _ports: ports,
+        };
         if setup.keep_dirs {
             cluster.keep_dirs();
         }
@@ -130,11 +147,11 @@ impl ChaosCluster {
         Ok(cluster)
     }
 
-    /// Stops all nodes and returns the run's result: `outcome`, plus an error for each node that has panicked.
+    /// Stops all nodes and returns `result`, plus an error for each node that has panicked.
     ///
     /// After a failure, it prints the end of each log and keeps the nodes' directories.
-    pub fn finish(mut self, result: Result<(), String>) -> Result<(), String> {
-        let mut errors: Vec<String> = result.err().into_iter().collect();
+    pub fn finish(mut self, result: anyhow::Result<()>) -> anyhow::Result<()> {
+        let mut errors: Vec<String> = result.err().into_iter().map(|error| format!("{error:#}")).collect();
         for node in &mut self.nodes {
             errors.extend(node.process.stop().err().map(|error| error.to_string()));
         }
@@ -145,35 +162,35 @@ impl ChaosCluster {
             node.process.print_log_tail();
         }
         self.keep_dirs();
-        Err(errors.join("\n"))
+        fail_on_violations(&errors)
     }
 
-    /// How many nodes it has, the guest not counted.
+    /// Returns the number of permanent nodes.
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// Number of the node that is not always there.
+    /// Returns the index of the spare node, which only runs while it is joined.
     pub fn spare_node_index(&self) -> usize {
         self.size
     }
 
-    /// Ports of all nodes, and last that of the guest, if there may be one.
+    /// Returns the MQTT ports by node index, including the spare node's.
     pub fn mqtt_ports(&self) -> Arc<[u16]> {
         self.nodes.iter().map(|node| node.process.spec.mqtt_port).collect()
     }
 
-    /// In the same order.
+    /// Returns the HTTP ports by node index, including the spare node's.
     pub fn http_ports(&self) -> Arc<[u16]> {
         (0..self.nodes.len()).map(|index| self.http_port(index)).collect()
     }
 
-    /// The network between the nodes, if it can be broken.
+    /// Returns the network between the nodes, if it supports fault injection.
     pub fn net(&self) -> Option<&FaultyNetwork> {
         self.net.as_ref()
     }
 
-    /// The disk of a node, if it can be made to fail.
+    /// Returns a node's disk, if it supports fault injection.
     pub fn faulty_disk(&self, index: usize) -> Option<&FaultyDisk> {
         self.nodes[index].faulty_disk.as_ref()
     }
@@ -182,169 +199,180 @@ impl ChaosCluster {
         &self.nodes[index].process.spec.data_dir
     }
 
-    /// Whether a node exits by itself within that time.
+    /// Returns whether a node exits by itself within `timeout`.
     pub async fn exits_within(&mut self, index: usize, timeout: Duration) -> bool {
         self.nodes[index].process.wait_for_exit(timeout).await.is_ok()
     }
 
-    /// The wall clock of a node, if it can be made to jump.
+    /// Returns a node's wall clock, if it is adjustable.
     pub fn clock(&self, index: usize) -> Option<&SkewedClock> {
         self.nodes[index].clock.as_ref()
     }
 
-    /// The nodes' folders and logs outlive this program.
+    /// Keeps the nodes' directories and logs after this program exits.
     fn keep_dirs(&mut self) {
         if let Some(dir) = self.dir.take() {
-            println!("chaos: the nodes' folders stay in {}", dir.keep().display());
+            println!("chaos: the nodes' directories are kept in {}", dir.keep().display());
             if !self.disks.is_empty() {
-                println!("chaos: their disks take memory until they are unmounted");
+                println!("chaos: their disks use memory until they are unmounted");
             }
             self.disks.drain(..).for_each(SmallDisk::keep);
         }
     }
 
-    pub fn spawn(&mut self, index: usize) -> Result<(), String> {
-        let pid = self.nodes[index].process.spawn().map_err(|error| error.to_string())?;
+    /// Starts or restarts a node without waiting for it.
+    pub fn spawn(&mut self, index: usize) -> anyhow::Result<()> {
+        let pid = self.nodes[index].process.spawn()?;
         if let Some(net) = &self.net {
             net.register_process(index, pid);
         }
         Ok(())
     }
 
-    pub fn kill(&mut self, index: usize) -> Result<(), String> {
-        self.nodes[index].process.kill().map_err(|error| error.to_string())?;
+    /// Kills a node with SIGKILL. With simulated power cuts, its unsynced changes are then discarded.
+    pub fn kill(&mut self, index: usize) -> anyhow::Result<()> {
+        self.nodes[index].process.kill()?;
         if let Some(power) = &self.nodes[index].power {
             self.discarded_changes.add(power.cut());
         }
         Ok(())
     }
 
-    /// What killed nodes had written and lost.
+    /// Returns how many unsynced changes the simulated power cuts have discarded.
     pub fn discarded_changes(&self) -> DiscardedChanges {
         self.discarded_changes
     }
 
-    /// Asks a node to stop and waits until it has.
+    /// Sends SIGTERM to a node and waits until it has drained and exited.
     ///
     /// # Errors
-    /// It does not, or not with success.
-    pub async fn drain(&mut self, index: usize) -> Result<(), String> {
+    /// Fails if the node does not exit in time, or exits with an error.
+    pub async fn drain(&mut self, index: usize) -> anyhow::Result<()> {
         self.signal(index, Signal::TERM)?;
         self.wait_for_clean_exit(index, DRAIN_TIMEOUT).await
     }
 
-    /// Waits until a node that was told to has ended.
+    /// Waits until a node that is shutting down has exited.
     ///
     /// # Errors
-    /// It does not, or not with success.
-    pub async fn wait_for_clean_exit(&mut self, index: usize, timeout: Duration) -> Result<(), String> {
-        let status = self.nodes[index].process.wait_for_exit(timeout).await.map_err(|error| error.to_string())?;
-        if status.success() { Ok(()) } else { Err(format!("node-{index} exited with {status}")) }
+    /// Fails if the node does not exit in time, or exits with an error.
+    pub async fn wait_for_clean_exit(&mut self, index: usize, timeout: Duration) -> anyhow::Result<()> {
+        let status = self.nodes[index].process.wait_for_exit(timeout).await?;
+        ensure!(status.success(), "node-{index} exited with {status}");
+        Ok(())
     }
 
-    pub fn pause(&self, index: usize) -> Result<(), String> {
+    /// Sends SIGSTOP to a node.
+    pub fn pause(&self, index: usize) -> anyhow::Result<()> {
         self.signal(index, Signal::STOP)
     }
 
-    pub fn resume(&self, index: usize) -> Result<(), String> {
+    /// Sends SIGCONT to a node.
+    pub fn resume(&self, index: usize) -> anyhow::Result<()> {
         self.signal(index, Signal::CONT)
     }
 
-    fn signal(&self, index: usize, signal: Signal) -> Result<(), String> {
-        self.nodes[index].process.signal(signal).map_err(|error| error.to_string())
+    fn signal(&self, index: usize, signal: Signal) -> anyhow::Result<()> {
+        Ok(self.nodes[index].process.signal(signal)?)
     }
 
-    pub async fn wait_until_all_ready(&mut self) -> Result<(), String> {
+    pub async fn wait_until_all_ready(&mut self) -> anyhow::Result<()> {
         for index in 0..self.size() {
             self.wait_until_ready(index).await?;
         }
         Ok(())
     }
 
-    pub async fn wait_until_ready(&mut self, index: usize) -> Result<(), String> {
-        self.nodes[index].process.wait_until_ready().await.map_err(|error| error.to_string())
+    pub async fn wait_until_ready(&mut self, index: usize) -> anyhow::Result<()> {
+        Ok(self.nodes[index].process.wait_until_ready().await?)
     }
 
-    /// All that a node that is not running had on its disk is gone.
-    pub fn wipe(&self, index: usize) -> Result<(), String> {
-        // The folder itself may be where its disk is mounted.
-        let entries = match std::fs::read_dir(&self.nodes[index].process.spec.data_dir) {
+    /// Deletes the contents of a stopped node's data directory.
+    pub fn wipe(&self, index: usize) -> anyhow::Result<()> {
+        let data_dir = self.data_dir(index);
+        // Keep the directory itself, which may be a mount point.
+        let entries = match std::fs::read_dir(data_dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-            entries => entries.map_err(|error| error.to_string())?,
+            entries => entries.with_context(|| format!("failed to list {}", data_dir.display()))?,
         };
         for entry in entries {
-            let path = entry.map_err(|error| error.to_string())?.path();
-            let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
-            removed.map_err(|error| error.to_string())?;
+            let path = entry?.path();
+            let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
+            removed.with_context(|| format!("failed to remove {}", path.display()))?;
         }
         Ok(())
     }
 
-    /// A node that ended unasked is a finding of its own.
-    pub fn ensure_running(&mut self, index: usize) -> Result<(), String> {
-        self.nodes[index].process.ensure_running().map_err(|error| error.to_string())
+    /// Fails if a node has exited unexpectedly.
+    pub fn ensure_running(&mut self, index: usize) -> anyhow::Result<()> {
+        Ok(self.nodes[index].process.ensure_running()?)
     }
 
-    /// What a GET of `/api/v1/{path}` on one node answers.
-    pub async fn get(&self, index: usize, path: &str) -> Result<Value, String> {
+    /// Sends a GET for `/api/v1/{path}` to a node, and returns the JSON response.
+    pub async fn get(&self, index: usize, path: &str) -> anyhow::Result<Value> {
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.http_port(index));
-        let response = self.http.get(url).send().await.and_then(reqwest::Response::error_for_status);
-        response.map_err(|error| error.to_string())?.json().await.map_err(|error| error.to_string())
+        let response = self.http.get(url).send().await?.error_for_status()?;
+        Ok(response.json().await?)
     }
 
-    /// Who leads the roster, as the first node knows it.
-    pub async fn leader(&self) -> Result<Option<usize>, String> {
+    /// Returns the index of the roster's leader, according to the first node.
+    pub async fn leader(&self) -> anyhow::Result<Option<usize>> {
         let view = self.get(0, "cluster").await?;
-        let groups = view["groups"].as_array().ok_or_else(|| format!("no groups in {view}"))?;
+        let groups = view["groups"].as_array().with_context(|| format!("no groups in {view}"))?;
         let roster = groups.iter().find(|group| group["group"] == "roster");
         let name = roster.and_then(|group| group["leader"].as_str()).and_then(|name| name.strip_prefix("node-"));
         Ok(name.and_then(|number| number.parse().ok()))
     }
 
-    /// A counter without labels in `/metrics` of one node; 0 as long as it has counted nothing.
-    pub async fn counter(&self, index: usize, name: &str) -> Result<u64, String> {
+    /// Returns an unlabelled counter from a node's `/metrics`, or 0 if the counter is not exported yet.
+    pub async fn counter(&self, index: usize, name: &str) -> anyhow::Result<u64> {
         let url = format!("http://127.0.0.1:{}/metrics", self.http_port(index));
-        let response = self.http.get(url).send().await.and_then(reqwest::Response::error_for_status);
-        let text = response.map_err(|error| error.to_string())?.text().await.map_err(|error| error.to_string())?;
+        let text = self.http.get(url).send().await?.error_for_status()?.text().await?;
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        value.map_or(Ok(0), |value| value.parse().map_err(|error| format!("{name}: {value:?}: {error}")))
+        value.map_or(Ok(0), |value| value.parse().with_context(|| format!("invalid value {value:?} of {name}")))
     }
 
-    /// CPU time that all nodes have used since they were started.
-    pub fn cpu_time(&self) -> Result<Duration, String> {
+    /// Returns the total CPU time of all running node processes.
+    pub fn cpu_time(&self) -> anyhow::Result<Duration> {
         self.nodes.iter().filter_map(|node| node.process.pid()).map(process_stats::cpu_time).sum()
     }
 
-    /// Resident, of each node, in MiB.
+    /// Returns the resident memory of each running node, in MiB.
     ///
     /// # Errors
-    /// One has ended.
-    pub fn resident_memory_mib(&self) -> Result<Vec<u64>, String> {
+    /// Fails if a node has exited.
+    pub fn resident_memory_mib(&self) -> anyhow::Result<Vec<u64>> {
         self.nodes.iter().filter_map(|node| node.process.pid()).map(process_stats::resident_memory_mib).collect()
     }
 
-    /// A POST of `/api/v1/{path}` on one node, without a body.
+    /// Sends a POST without a body for `/api/v1/{path}` to a node.
     ///
     /// # Errors
-    /// It is refused.
-    pub async fn post(&self, index: usize, path: &str) -> Result<(), String> {
+    /// Fails unless the response has a success status.
+    pub async fn post(&self, index: usize, path: &str) -> anyhow::Result<()> {
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.http_port(index));
-        let response = self.http.post(url).send().await.and_then(reqwest::Response::error_for_status);
-        response.map(drop).map_err(|error| error.to_string())
+        self.http.post(url).send().await?.error_for_status()?;
+        Ok(())
     }
 
-    /// A PUT of `/api/v1/{path}` on one node.
-    pub async fn put(&self, index: usize, path: &str, body: &Value) -> Result<(), String> {
+    /// Sends a PUT with a JSON body for `/api/v1/{path}` to a node.
+    pub async fn put(&self, index: usize, path: &str, body: &Value) -> anyhow::Result<()> {
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.http_port(index));
-        let response = self.http.put(url).json(body).send().await.and_then(reqwest::Response::error_for_status);
-        response.map(drop).map_err(|error| error.to_string())
+        self.http.put(url).json(body).send().await?.error_for_status()?;
+        Ok(())
     }
 
-    /// A DELETE of `/api/v1/{path}` on one node.
-    pub async fn delete(&self, index: usize, path: &str) -> Result<(), String> {
+    /// Sends a DELETE for `/api/v1/{path}` to a node.
+    pub async fn delete(&self, index: usize, path: &str) -> anyhow::Result<()> {
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.http_port(index));
-        let response = self.http.delete(url).send().await.map_err(|error| error.to_string())?;
-        if response.status().is_success() { Ok(()) } else { Err(response.text().await.unwrap_or_default()) }
+        let response = self.http.delete(url).send().await?;
+        let status = response.status();
+        ensure!(
+            status.is_success(),
+            "DELETE {path} failed with {status}: {}",
+            response.text().await.unwrap_or_default()
+        );
+        Ok(())
     }
 
     fn http_port(&self, index: usize) -> u16 {
@@ -379,7 +407,7 @@ impl ChaosNode {
     }
 }
 
-/// Both preload a library of their own.
+/// Merges two environments. Values of the same variable are joined with `:`, because both may set `LD_PRELOAD`.
 fn merge_env(mut env: Vec<(String, String)>, other: Vec<(String, String)>) -> Vec<(String, String)> {
     for (name, value) in other {
         match env.iter_mut().find(|(known, _)| *known == name) {

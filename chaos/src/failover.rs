@@ -1,42 +1,45 @@
-//! How soon clients are taken in elsewhere when the node that led the cluster dies, and how soon a node that was cut off
-//! serves again: each measured many times.
+//! The `failover` command: repeatedly measures how soon a client can connect to another node after the leader is
+//! killed, and how soon a partitioned node serves again.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use crate::net::LinkCondition;
+use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 
 use crate::client::RumqttClient;
-use crate::cluster::{ChaosCluster, DiskMode, ClusterSetup};
-use crate::run::{percentile, format_percentiles};
+use crate::cluster::{ChaosCluster, ClusterSetup, DiskMode};
+use crate::run::{format_percentiles, percentile};
 
-/// A client that is refused tries again after this.
+/// The delay before a refused client tries again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// Longer than a node may be silent before it is declared down.
+/// Long enough for the partitioned node to be declared down.
 const PARTITION_DURATION: Duration = Duration::from_secs(12);
-/// After which a cluster counts as broken.
+/// The run fails if no node accepts the client within this time.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub struct FailoverArgs {
-    /// The program to start the nodes with.
+    /// The broker binary.
     #[arg(long, env = "ROLLCALL_BIN", default_value = "target/debug/rollcall")]
     rollcall: PathBuf,
-    /// Deaths of the leader.
+    /// How many times the leader is killed.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..))]
     times: u16,
-    /// Times the leader is cut off until it has been declared down.
+    /// How many times the leader is partitioned until it is declared down.
     #[arg(long, default_value_t = 5)]
     partitions: u16,
-    /// Seconds within which 99 % of the clients must be taken in.
-    #[arg(long, default_value_t = 2.0)]
-    most: f64,
+    /// Seconds within which 99 % of the clients must have reconnected.
+    #[arg(long = "most", value_name = "MOST", default_value_t = 2.0)]
+    max_reconnect_secs: f64,
 }
 
+/// Runs the `failover` command.
+///
 /// # Errors
-/// A cluster that does not recover, or not soon enough.
-pub async fn run(arguments: &FailoverArgs) -> Result<(), String> {
+/// Fails if the cluster recovers too slowly or not at all.
+pub async fn run(arguments: &FailoverArgs) -> anyhow::Result<()> {
     let setup = ClusterSetup {
         rollcall: &arguments.rollcall,
         size: 3,
@@ -54,7 +57,7 @@ pub async fn run(arguments: &FailoverArgs) -> Result<(), String> {
     cluster.finish(result)
 }
 
-async fn measure(cluster: &mut ChaosCluster, arguments: &FailoverArgs) -> Result<(), String> {
+async fn measure(cluster: &mut ChaosCluster, arguments: &FailoverArgs) -> anyhow::Result<()> {
     let mut reconnect_times = Vec::new();
     for round in 0..arguments.times {
         reconnect_times.push(kill_leader(cluster, round).await?);
@@ -63,13 +66,18 @@ async fn measure(cluster: &mut ChaosCluster, arguments: &FailoverArgs) -> Result
     let mut recovery_times = Vec::new();
     for round in 0..arguments.partitions {
         recovery_times.push(partition_leader(cluster).await?);
-        eprintln!("failover: partition {} of {}: {:.2?}", round + 1, arguments.partitions, recovery_times[usize::from(round)]);
+        eprintln!(
+            "failover: partition {} of {}: {:.2?}",
+            round + 1,
+            arguments.partitions,
+            recovery_times[usize::from(round)]
+        );
     }
-    print_percentiles("the leader is killed, a client of it is taken in elsewhere", &reconnect_times);
-    print_percentiles("a partition heals, the node that was cut off serves again", &recovery_times);
+    print_percentiles("reconnect to another node after the leader is killed", &reconnect_times);
+    print_percentiles("readiness after a partition heals", &recovery_times);
     match percentile(&reconnect_times, 0.99) {
-        Some(p99) if p99.as_secs_f64() > arguments.most => {
-            Err(format!("99 % of the clients must be taken in within {} s", arguments.most))
+        Some(p99) if p99.as_secs_f64() > arguments.max_reconnect_secs => {
+            Err(anyhow!("99 % of the clients must reconnect within {} s", arguments.max_reconnect_secs))
         }
         Some(_) | None => Ok(()),
     }
@@ -80,15 +88,16 @@ fn print_percentiles(label: &str, values: &[Duration]) {
     println!("{label}, {} times: p50 {p50}, p99 {p99}, longest {max}", values.len());
 }
 
-async fn require_leader(cluster: &ChaosCluster) -> Result<usize, String> {
-    cluster.leader().await?.ok_or_else(|| "the cluster has no leader".to_owned())
+async fn require_leader(cluster: &ChaosCluster) -> anyhow::Result<usize> {
+    cluster.leader().await?.context("the cluster has no leader")
 }
 
-async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> Result<Duration, String> {
+/// Kills the leader, and returns how long one of its clients needs to connect to another node.
+async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> anyhow::Result<Duration> {
     let victim = require_leader(cluster).await?;
     let ports = cluster.mqtt_ports();
     let client_id = format!("device-{round}");
-    let client = RumqttClient::connect(&client_id, ports[victim]).await.map_err(|error| format!("{error:?}"))?;
+    let client = RumqttClient::connect(&client_id, ports[victim]).await.context("failed to connect to the leader")?;
     let others: Vec<u16> = (0..cluster.size()).filter(|node| *node != victim).map(|node| ports[node]).collect();
     cluster.kill(victim)?;
     let killed_at = Instant::now();
@@ -97,7 +106,9 @@ async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> Result<Duration,
     let reconnected = loop {
         match RumqttClient::connect(&client_id, others[attempt % others.len()]).await {
             Ok(client) => break client,
-            Err(error) if killed_at.elapsed() > FAILOVER_TIMEOUT => return Err(format!("nobody takes the client in: {error:?}")),
+            Err(error) if killed_at.elapsed() > FAILOVER_TIMEOUT => {
+                bail!("no node accepts the client: {error}");
+            }
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
         attempt += 1;
@@ -109,9 +120,10 @@ async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> Result<Duration,
     Ok(elapsed)
 }
 
-async fn partition_leader(cluster: &mut ChaosCluster) -> Result<Duration, String> {
+/// Partitions the leader, and returns how long all nodes need to be ready after the partition heals.
+async fn partition_leader(cluster: &mut ChaosCluster) -> anyhow::Result<Duration> {
     let victim = require_leader(cluster).await?;
-    let net = cluster.net().ok_or("this cluster's network cannot be cut")?;
+    let net = cluster.net().context("the network does not support fault injection")?;
     net.set_all_links_of(victim, LinkCondition::CUT);
     tokio::time::sleep(PARTITION_DURATION).await;
     net.heal();

@@ -1,5 +1,6 @@
-//! A rolling restart below thousands of clients (P9): node after node gets SIGTERM, ends, and is started again. Every client
-//! is told, is back at once, and nothing that was acknowledged is lost.
+//! The `rolling` command: restarts one node after another with SIGTERM while thousands of clients are connected (P9).
+//!
+//! Every client must be notified and reconnect quickly, and no acknowledged message may be lost.
 
 mod device;
 mod report;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, bail};
 use clap::Args;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -15,63 +17,67 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::cluster::ChaosCluster;
-use crate::durable::workload::DurableWorkload;
 use crate::durable::plan::StreamPlan;
+use crate::durable::workload::DurableWorkload;
 use crate::history::{DrainRecord, RunHistory, RunRecorder};
 use crate::load::LoadContext;
 use crate::options::ClusterArgs;
-use crate::rolling::device::{ReconnectingDevice, DeviceStats};
-use crate::run::{LARGE_INBOX_SETTINGS, BASE_SETTINGS};
+use crate::rolling::device::{DeviceStats, ReconnectingDevice};
+use crate::run::{BASE_SETTINGS, LARGE_INBOX_SETTINGS};
 use crate::{gather, sockets};
 
-/// Subscribers with queues: half of them are away until the end, as they are in other runs.
+/// The subscribers with persistent sessions. As in other runs, half of them are offline until the end.
 const SUBSCRIBER_COUNT: usize = 80;
 const PUBLISHER_COUNT: u16 = 4;
 const TOPICS_PER_PUBLISHER: u16 = 4;
 const MAX_IN_FLIGHT: usize = 16;
-/// Files of a process beside its clients' sockets.
+/// The file descriptors that a process needs in addition to its client sockets.
 const EXTRA_OPEN_FILES: u64 = 1_000;
-/// Clients that connect at the same moment in the beginning.
+/// Limits only the initial connects.
 const MAX_CONCURRENT_CONNECTS: usize = 200;
-/// Until all clients are there, in the beginning and after each restart.
+/// How long all clients may take to connect, initially and after each restart.
 const CONNECT_ALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Between two restarts, and before the first.
+/// The pause before each restart and after the last one.
 const RESTART_PAUSE: Duration = Duration::from_secs(3);
-/// Until all clients have left.
 const DISCONNECT_ALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 pub struct RollingArgs {
     #[command(flatten)]
     options: ClusterArgs,
-    /// Clients that are there all the time, two of five with persistent sessions, one of five speaking 3.1.1.
+    /// Number of permanently connected clients. Two in five have persistent sessions, and one in five uses MQTT 3.1.1.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     connections: u32,
     /// Messages per second for persistent sessions.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// Seconds within which 99 % of the clients must be back.
-    #[arg(long, default_value_t = 2.0)]
-    most: f64,
-    /// Chooses what each client of the queues does.
+    /// Seconds within which 99 % of the clients must have reconnected.
+    #[arg(long = "most", value_name = "MOST", default_value_t = 2.0)]
+    max_reconnect_secs: f64,
+    /// Random seed for the publishers and subscribers with persistent sessions.
     #[arg(long)]
     seed: Option<u64>,
 }
 
+/// Runs the `rolling` command.
+///
 /// # Errors
-/// Something that a rolling restart must not do.
-pub async fn run(arguments: &RollingArgs) -> Result<(), String> {
+/// Fails if a promise is violated or the clients reconnect too slowly.
+pub async fn run(arguments: &RollingArgs) -> anyhow::Result<()> {
     sockets::raise_open_file_limit(u64::from(arguments.connections) + EXTRA_OPEN_FILES)?;
     let settings = arguments.options.settings(&[&BASE_SETTINGS[..], &LARGE_INBOX_SETTINGS].concat());
     let mut cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
     let result = match execute(&mut cluster, arguments).await {
-        Ok((history, reconnect_times)) => report::check_and_print(&history, &reconnect_times, arguments.most),
+        Ok((history, reconnect_times)) => {
+            report::check_and_print(&history, &reconnect_times, arguments.max_reconnect_secs)
+        }
         Err(error) => Err(error),
     };
     cluster.finish(result)
 }
 
-async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> Result<(RunHistory, Vec<Duration>), String> {
+/// Runs the clients and the restarts. Returns the history and the time that each reconnect took.
+async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> anyhow::Result<(RunHistory, Vec<Duration>)> {
     let seed = arguments.seed.unwrap_or_else(rand::random);
     println!("rolling: seed {seed}, {} nodes, {} clients", cluster.size(), arguments.connections);
     let recorder = Arc::new(RunRecorder::default());
@@ -94,9 +100,14 @@ async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> Result<
     }
     let started = Instant::now();
     wait_until_all_connected(&stats, arguments).await?;
-    eprintln!("rolling: {} clients are there after {:.1?}", arguments.connections, started.elapsed());
+    eprintln!("rolling: {} clients are connected after {:.1?}", arguments.connections, started.elapsed());
     let mut rng = SmallRng::seed_from_u64(seed);
-    let plan = StreamPlan { root: "queues".into(), publishers: PUBLISHER_COUNT, topics: TOPICS_PER_PUBLISHER, subscribers: SUBSCRIBER_COUNT };
+    let plan = StreamPlan {
+        root: "queues".into(),
+        publishers: PUBLISHER_COUNT,
+        topics: TOPICS_PER_PUBLISHER,
+        subscribers: SUBSCRIBER_COUNT,
+    };
     let mut workload = DurableWorkload::new(plan, Arc::clone(&context.mqtt_ports), &mut rng);
     workload.subscribe_all().await?;
     workload.start(f64::from(arguments.rate), MAX_IN_FLIGHT, &mut rng);
@@ -104,7 +115,9 @@ async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> Result<
     workload.finish(&recorder).await?;
     stop.send_replace(true);
     let leaving = async { while devices.join_next().await.is_some() {} };
-    tokio::time::timeout(DISCONNECT_ALL_TIMEOUT, leaving).await.map_err(|_| format!("clients have not left within {DISCONNECT_ALL_TIMEOUT:?}"))?;
+    tokio::time::timeout(DISCONNECT_ALL_TIMEOUT, leaving)
+        .await
+        .with_context(|| format!("the clients did not disconnect within {DISCONNECT_ALL_TIMEOUT:?}"))?;
     gather::wait_until_nobody_online(cluster).await?;
     let (events, logs) = gather::fetch_event_logs(cluster).await?;
     gather::wait_for_identical_replicas(cluster).await?;
@@ -119,7 +132,7 @@ async fn restart_all_nodes(
     arguments: &RollingArgs,
     recorder: &RunRecorder,
     stats: &DeviceStats,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     for node in 0..cluster.size() {
         tokio::time::sleep(RESTART_PAUSE).await;
         let started_at = recorder.now();
@@ -131,7 +144,7 @@ async fn restart_all_nodes(
         cluster.wait_until_all_ready().await?;
         wait_until_all_connected(stats, arguments).await?;
         eprintln!(
-            "rolling: node-{node} drained in {drain_time:.1?}, all are there {:.1?} later",
+            "rolling: node-{node} drained in {drain_time:.1?}, all are connected {:.1?} later",
             recorder.now() - started_at - drain_time
         );
     }
@@ -139,13 +152,13 @@ async fn restart_all_nodes(
     Ok(())
 }
 
-async fn wait_until_all_connected(stats: &DeviceStats, arguments: &RollingArgs) -> Result<(), String> {
+async fn wait_until_all_connected(stats: &DeviceStats, arguments: &RollingArgs) -> anyhow::Result<()> {
     let started = Instant::now();
     let total = arguments.connections as usize;
     while stats.connected.load(Ordering::Relaxed) < total {
         if started.elapsed() > CONNECT_ALL_TIMEOUT {
             let connected = stats.connected.load(Ordering::Relaxed);
-            return Err(format!("{connected} of {total} clients are there within {CONNECT_ALL_TIMEOUT:?}"));
+            bail!("only {connected} of {total} clients connected within {CONNECT_ALL_TIMEOUT:?}");
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -1,5 +1,5 @@
-//! Lifecycle events that are given to a webhook which fails in every way, while the nodes that give them die: each has to arrive, those
-//! of a client in order.
+//! The `sinks` command: delivers lifecycle events to a webhook that fails in every way, while the delivering nodes are
+//! killed. Every event must arrive, in order per client.
 
 mod receiver;
 
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -16,12 +17,12 @@ use tokio::task::JoinSet;
 use crate::cluster::ChaosCluster;
 use crate::gather;
 use crate::load::recorded::clean_connect;
-use crate::mqtt::link::{MqttConnection, ConnectionError};
+use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{self, InboundPacket, MqttVersion};
 use crate::options::ClusterArgs;
 use receiver::{FaultyReceiver, ReceiverMode};
 
-/// The schedule of attempts, a hundred times as fast; and nothing is given up for being late.
+/// Makes the retries a hundred times faster than the defaults, and keeps the sink from giving up on an event.
 const NODE_SETTINGS: [&str; 5] = [
     "sinks.retry=100ms,300ms,600ms,3s,6s",
     "sinks.timeout=1s",
@@ -30,9 +31,9 @@ const NODE_SETTINGS: [&str; 5] = [
     "cluster.snapshot_after=1GiB",
 ];
 const CLIENT_COUNT: u64 = 48;
-/// Filters of one SUBSCRIBE, each of which is an event.
+/// Each filter of a SUBSCRIBE produces one event.
 const FILTERS_PER_SUBSCRIBE: u16 = 500;
-/// Until nothing waits any more after the last fault.
+/// How long the sink may take to deliver everything after the last fault.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(300);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Long enough for another node to be elected.
@@ -42,23 +43,25 @@ const LEADER_DOWNTIME: Duration = Duration::from_secs(3);
 pub struct SinksArgs {
     #[command(flatten)]
     options: ClusterArgs,
-    /// Connects and disconnects, together.
+    /// Total number of connects and disconnects.
     #[arg(long, default_value_t = 50_000)]
     transitions: u64,
-    /// How often the node that gives is killed meanwhile.
+    /// How many times the delivering node is killed.
     #[arg(long, default_value_t = 3)]
     kills: u32,
-    /// Instead: so many events that have gathered while nobody listened.
+    /// Instead of injecting faults, let this many events accumulate while the webhook is offline.
     #[arg(long, default_value_t = 0, value_name = "EVENTS")]
     backlog: u64,
-    /// Chooses how the webhook fails.
+    /// Random seed for the webhook's failures.
     #[arg(long)]
     seed: Option<u64>,
 }
 
+/// Runs the `sinks` command.
+///
 /// # Errors
-/// An event is missing, or came before an earlier one of its client.
-pub async fn run(arguments: &SinksArgs) -> Result<(), String> {
+/// Fails if an event is missing, or arrives before an earlier event of the same client.
+pub async fn run(arguments: &SinksArgs) -> anyhow::Result<()> {
     let settings = arguments.options.settings(&NODE_SETTINGS);
     let mut cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
     let result = if arguments.backlog > 0 {
@@ -69,14 +72,15 @@ pub async fn run(arguments: &SinksArgs) -> Result<(), String> {
     cluster.finish(result)
 }
 
-async fn create_sink(cluster: &ChaosCluster, receiver: &FaultyReceiver, mode: &str) -> Result<u64, String> {
-    let after = cluster.get(0, "cluster").await?["seq"].as_u64().ok_or("the cluster has no position")?;
+/// Creates the webhook sink, and returns the `seq` after which it starts.
+async fn create_sink(cluster: &ChaosCluster, receiver: &FaultyReceiver, mode: &str) -> anyhow::Result<u64> {
+    let after = cluster.get(0, "cluster").await?["seq"].as_u64().context("the cluster status has no seq")?;
     let url = format!("http://127.0.0.1:{}/", receiver.port());
     cluster.put(0, "sinks/hook", &json!({ "type": "webhook", "url": url, "mode": mode, "after": after })).await?;
     Ok(after)
 }
 
-async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> Result<(), String> {
+async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> anyhow::Result<()> {
     let seed = arguments.seed.unwrap_or_else(rand::random);
     println!("sinks: seed {seed}, {} transitions, {} kills", arguments.transitions, arguments.kills);
     let mut receiver = FaultyReceiver::start(ReceiverMode::Accept).await;
@@ -105,7 +109,7 @@ async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> R
         let transitions_done = done.load(Ordering::Relaxed) * 2;
         if last_progress.elapsed() > PROGRESS_INTERVAL {
             eprintln!(
-                "sinks: {transitions_done} of {} transitions, {} events came",
+                "sinks: {transitions_done} of {} transitions, {} events delivered",
                 arguments.transitions,
                 receiver.deliveries.lock().total
             );
@@ -118,11 +122,11 @@ async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> R
             restart_leader(cluster).await?;
         }
         while let Some(finished) = clients.try_join_next() {
-            finished.map_err(|error| error.to_string())?;
+            finished?;
         }
     }
     receiver.set_mode(ReceiverMode::Accept).await;
-    // What was just answered 400 is not among the dead letters yet.
+    // Wait first, because an event that just got a 400 is not a dead letter yet.
     wait_until_zero(cluster, &["lag", "waiting"]).await?;
     let dead = fetch_dead_letters(cluster).await?;
     cluster.post(0, "sinks/hook/dead-letters/retry").await?;
@@ -130,16 +134,17 @@ async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> R
     check_deliveries(cluster, &receiver, after, &dead, started).await
 }
 
-async fn restart_leader(cluster: &mut ChaosCluster) -> Result<(), String> {
+/// Kills the roster's leader, which delivers the events, and restarts it after another node has taken over.
+async fn restart_leader(cluster: &mut ChaosCluster) -> anyhow::Result<()> {
     let Some(leader) = cluster.leader().await? else { return Ok(()) };
-    eprintln!("sinks: node-{leader} gives, and is killed");
+    eprintln!("sinks: killing node-{leader}, which delivers the events");
     cluster.kill(leader)?;
     tokio::time::sleep(LEADER_DOWNTIME).await;
     cluster.spawn(leader)?;
     cluster.wait_until_ready(leader).await
 }
 
-/// Whatever is refused or lost is tried again, at the next node.
+/// Connects and disconnects `times` times. A failed attempt is retried on the next node.
 async fn connect_repeatedly(number: u64, ports: Arc<[u16]>, times: u64, done: Arc<AtomicU64>) {
     let connect = clean_connect(format!("device-{number}"), MqttVersion::V5);
     let mut ports = ports.iter().cycle().skip(number as usize);
@@ -150,7 +155,7 @@ async fn connect_repeatedly(number: u64, ports: Arc<[u16]>, times: u64, done: Ar
                 let (mut link, _) = MqttConnection::open(stream, &connect).await?;
                 wire::disconnect(link.output());
                 link.flush().await?;
-                // Closing first could overtake the DISCONNECT.
+                // Wait for the broker to close: closing first could overtake the DISCONNECT.
                 while link.receive().await.is_ok() {}
                 Ok::<(), ConnectionError>(())
             };
@@ -163,8 +168,8 @@ async fn connect_repeatedly(number: u64, ports: Arc<[u16]>, times: u64, done: Ar
     }
 }
 
-/// Those that were answered 400: they come when they are sent again, behind what came meanwhile.
-async fn fetch_dead_letters(cluster: &ChaosCluster) -> Result<Vec<u64>, String> {
+/// Returns the `seq` of the events that got a 400. When they are retried, they arrive after newer events.
+async fn fetch_dead_letters(cluster: &ChaosCluster) -> anyhow::Result<Vec<u64>> {
     let mut all = Vec::new();
     let mut cursor = String::new();
     loop {
@@ -175,8 +180,8 @@ async fn fetch_dead_letters(cluster: &ChaosCluster) -> Result<Vec<u64>, String> 
     }
 }
 
-/// Waits until the sink has none of these.
-async fn wait_until_zero(cluster: &ChaosCluster, counters: &[&str]) -> Result<(), String> {
+/// Waits until all these `counters` in the sink's status are zero.
+async fn wait_until_zero(cluster: &ChaosCluster, counters: &[&str]) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
         let sink = cluster.get(0, "sinks/hook").await?;
@@ -184,7 +189,7 @@ async fn wait_until_zero(cluster: &ChaosCluster, counters: &[&str]) -> Result<()
             return Ok(());
         }
         if started.elapsed() > DELIVERY_TIMEOUT {
-            return Err(format!("{DELIVERY_TIMEOUT:?} after the last fault there is still something to give: {sink}"));
+            bail!("events are still undelivered {DELIVERY_TIMEOUT:?} after the last fault: {sink}");
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
@@ -196,14 +201,14 @@ async fn check_deliveries(
     after: u64,
     dead: &[u64],
     started: Instant,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let log = gather::fetch_events_after(cluster, 0, after).await?;
     let deliveries = receiver.deliveries.lock();
     let seqs = log.iter().filter_map(|event: &Value| event["seq"].as_u64());
     let missing: Vec<u64> = seqs.filter(|seq| !deliveries.seen.contains(seq)).collect();
     let late: Vec<_> = deliveries.late.iter().filter(|(_, seq)| !dead.contains(seq)).collect();
     println!(
-        "{} events in {:.0} s: {} came, {} of them again; {} were refused for good and sent again; {} missing, {} out of order",
+        "{} events in {:.0} s: {} deliveries, {} of them duplicates; {} dead letters retried; {} missing, {} out of order",
         log.len(),
         started.elapsed().as_secs_f64(),
         deliveries.total,
@@ -214,25 +219,26 @@ async fn check_deliveries(
     );
     match (missing.first(), late.first()) {
         (None, None) => Ok(()),
-        (missing, late) => Err(format!("missing: {missing:?} and others; out of order: {late:?} and others")),
+        (missing, late) => Err(anyhow!("missing: {missing:?} and others; out of order: {late:?} and others")),
     }
 }
 
-async fn run_with_backlog(cluster: &ChaosCluster, events: u64) -> Result<(), String> {
+/// Accumulates `events` events while the webhook is offline, then measures their delivery and the nodes' memory.
+async fn run_with_backlog(cluster: &ChaosCluster, events: u64) -> anyhow::Result<()> {
     let mut receiver = FaultyReceiver::start(ReceiverMode::Offline).await;
     let after = create_sink(cluster, &receiver, "batch").await?;
     let started = Instant::now();
-    let (stream, _) = MqttConnection::dial(cluster.mqtt_ports()[0]).await.map_err(|error| format!("{error:?}"))?;
+    let (stream, _) = MqttConnection::dial(cluster.mqtt_ports()[0]).await?;
     let opened = MqttConnection::open(stream, &clean_connect("busy".into(), MqttVersion::V5)).await;
-    let (mut link, _) = opened.map_err(|error| format!("{error:?}"))?;
+    let (mut link, _) = opened?;
     let filters: Vec<String> = (0..FILTERS_PER_SUBSCRIBE).map(|number| format!("busy/{number}")).collect();
     for round in 0..events / u64::from(FILTERS_PER_SUBSCRIBE) {
-        // Another QoS makes it another subscription, and an event.
+        // Changing the QoS changes the subscriptions, so every round produces events.
         wire::subscribe_all(link.output(), MqttVersion::V5, 1, &filters, (round % 2) as u8);
-        link.flush().await.map_err(|error| format!("{error:?}"))?;
+        link.flush().await?;
         match link.receive().await {
             Ok(InboundPacket::SubAck { .. }) => {}
-            other => return Err(format!("{other:?} instead of the SUBACK")),
+            other => bail!("{other:?} instead of the SUBACK"),
         }
         if round % 400 == 0 {
             eprintln!("sinks: {} of {events} events", round * u64::from(FILTERS_PER_SUBSCRIBE));
@@ -240,25 +246,26 @@ async fn run_with_backlog(cluster: &ChaosCluster, events: u64) -> Result<(), Str
     }
     let backlog_memory = cluster.resident_memory_mib()?;
     println!(
-        "{events} events in {:.0} s while nobody listened; the nodes have {backlog_memory:?} MiB",
+        "{events} events in {:.0} s while the webhook was offline; the nodes use {backlog_memory:?} MiB",
         started.elapsed().as_secs_f64()
     );
     receiver.set_mode(ReceiverMode::Accept).await;
     let started = Instant::now();
     tokio::select! {
         delivered = wait_until_zero(cluster, &["lag", "waiting", "dead_letters"]) => delivered?,
-        failed = print_memory_periodically(cluster) => return Err(failed),
+        error = print_memory_periodically(cluster) => return Err(error),
     }
     let now = cluster.resident_memory_mib()?;
-    println!("given in {:.0} s; the nodes have {now:?} MiB now", started.elapsed().as_secs_f64());
+    println!("delivered in {:.0} s; the nodes use {now:?} MiB now", started.elapsed().as_secs_f64());
     check_deliveries(cluster, &receiver, after, &[], started).await
 }
 
-async fn print_memory_periodically(cluster: &ChaosCluster) -> String {
+/// Prints the memory of the nodes at regular intervals. Only returns if a node has exited.
+async fn print_memory_periodically(cluster: &ChaosCluster) -> anyhow::Error {
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         match cluster.resident_memory_mib() {
-            Ok(memory) => eprintln!("sinks: the nodes have {memory:?} MiB"),
+            Ok(memory) => eprintln!("sinks: the nodes use {memory:?} MiB"),
             Err(error) => return error,
         }
     }

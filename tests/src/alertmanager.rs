@@ -1,4 +1,4 @@
-//! An Alertmanager of the test's own, from the Debian package, with the configuration that is shipped.
+//! Runs Debian's Alertmanager with the configuration that the Helm chart ships.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -8,27 +8,30 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::binary::workspace_root;
-use crate::patience::until;
 use crate::ports;
 use crate::receiver::WebhookReceiver;
+use crate::wait::until;
 
-/// Runs until it is dropped.
+/// An Alertmanager process, which is killed when this is dropped.
 pub struct Alertmanager {
     child: Child,
     port: u16,
-    /// Whoever must look now.
+    /// Receives the notifications that would page the on-call engineer.
     on_call: WebhookReceiver,
     _dir: TempDir,
 }
 
 impl Alertmanager {
-    /// Waits for more alerts of the same cause for five seconds instead of half a minute: rules may be judged faster than in
-    /// production, but leases and elections are not.
+    /// Starts Alertmanager and waits until it is ready.
+    ///
+    /// It groups alerts for five seconds instead of thirty, and no less: tests evaluate the rules faster than
+    /// production does, but leases and elections take just as long.
     pub async fn start() -> Self {
-        let dir = tempfile::Builder::new().prefix("rollcall-alertmanager-").tempdir().expect("a temporary folder");
+        let dir =
+            tempfile::Builder::new().prefix("rollcall-alertmanager-").tempdir().expect("failed to create temp dir");
         let on_call = WebhookReceiver::start().await;
-        let shipped =
-            fs::read_to_string(workspace_root().join("helm/rollcall/files/alertmanager.yaml")).expect("it is there");
+        let shipped = fs::read_to_string(workspace_root().join("helm/rollcall/files/alertmanager.yaml"))
+            .expect("failed to read alertmanager.yaml");
         let mut config = shipped.clone();
         let webhook =
             format!("  - name: now\n    webhook_configs: [{{ url: '{}', send_resolved: false }}]\n", on_call.url);
@@ -40,9 +43,9 @@ impl Alertmanager {
             assert_eq!(config.matches(from).count(), 1, "{from} in {shipped}");
             config = config.replace(from, to);
         }
-        fs::write(dir.path().join("config.yaml"), config).expect("the configuration is written");
+        fs::write(dir.path().join("config.yaml"), config).expect("failed to write the configuration");
         let port = ports::reserve_consecutive(1);
-        let log = fs::File::create(dir.path().join("log")).expect("a log file");
+        let log = fs::File::create(dir.path().join("log")).expect("failed to create the log file");
         let child = Command::new("prometheus-alertmanager")
             .current_dir(dir.path())
             .args(["--config.file=config.yaml", "--storage.path=data", "--cluster.listen-address="])
@@ -57,18 +60,18 @@ impl Alertmanager {
         let alertmanager = Alertmanager { child, port, on_call, _dir: dir };
         until("Alertmanager is ready", Duration::from_secs(20), || async {
             let response = reqwest::get(format!("http://{}/-/ready", alertmanager.address())).await;
-            response.and_then(reqwest::Response::error_for_status).map(drop).map_err(|error| error.to_string())
+            response.and_then(reqwest::Response::error_for_status).map(drop)
         })
         .await;
         alertmanager
     }
 
-    /// Where Prometheus sends its alerts.
+    /// Returns the address to which Prometheus sends its alerts.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// The notifications of whoever must look now: each with the names of its alerts, sorted.
+    /// Returns the notifications for the on-call engineer, each as the sorted names of its alerts.
     pub fn notifications(&self) -> Vec<Vec<String>> {
         let names = |notification: Value| {
             let alerts = notification["alerts"].as_array().cloned().unwrap_or_default();
@@ -83,7 +86,7 @@ impl Alertmanager {
 
 impl Drop for Alertmanager {
     fn drop(&mut self) {
-        // It has nothing to save.
+        // It has no state worth a graceful shutdown.
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }

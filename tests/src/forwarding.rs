@@ -1,4 +1,5 @@
-//! The other ends of sinks, and numbered messages that show whether one was lost, repeated or overtaken.
+//! Helpers for tests of sinks: Kafka and PostgreSQL servers, a faulty proxy, and numbered messages that reveal loss,
+//! duplicates and reordering.
 
 mod kafka;
 mod numbered;
@@ -11,26 +12,28 @@ use reqwest::Method;
 use serde_json::Value;
 
 use crate::cluster::TestCluster;
-use crate::patience::until;
+use crate::http::{ApiError, ensure_success};
+use crate::wait::until;
 pub use kafka::TestKafka;
-pub use numbered::{NumberedLoad, PUBLISHER_COUNT};
+pub use numbered::{MessagesMissing, NumberedLoad, PUBLISHER_COUNT};
 pub use postgres::TestPostgres;
 pub use proxy::{FaultProxy, ProxyMode};
 
 /// Longer than a sink needs to come back after an outage.
 pub const SINK_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A request about a sink. The error is what the node has answered.
-pub async fn sink_request(cluster: &TestCluster, method: Method, path: &str, body: Value) -> Result<(), String> {
+/// Sends a request to `/api/v1/sinks/{path}` on the first node. An error contains the node's response.
+pub async fn sink_request(cluster: &TestCluster, method: Method, path: &str, body: Value) -> Result<(), ApiError> {
     let response = cluster.nodes[0].api().request(method, &format!("/api/v1/sinks/{path}"), Some(&body)).await?;
-    if response.status().is_success() { Ok(()) } else { Err(response.text().await.unwrap_or_default()) }
+    ensure_success(response).await.map(drop)
 }
 
+/// Creates or replaces a sink. Panics if the node rejects it.
 pub async fn set_sink(cluster: &TestCluster, name: &str, sink: Value) {
-    sink_request(cluster, Method::PUT, name, sink).await.expect("the sink is entered");
+    sink_request(cluster, Method::PUT, name, sink).await.expect("failed to set the sink");
 }
 
-/// Waits until the sink is as `is_wanted` says, and returns it.
+/// Waits until the sink's status satisfies `predicate`, and returns it.
 pub async fn wait_for_sink(cluster: &TestCluster, name: &str, predicate: impl Fn(&Value) -> bool) -> Value {
     let api = cluster.nodes[0].api();
     until(&format!("the sink {name} is as expected"), SINK_TIMEOUT, || async {
@@ -43,7 +46,8 @@ pub async fn wait_for_sink(cluster: &TestCluster, name: &str, predicate: impl Fn
 /// Kills the node that serves a sink, and starts it again when another one has taken over.
 pub async fn kill_node_of_sink(cluster: &mut TestCluster, name: &str) {
     let dead = wait_for_sink(cluster, name, |sink| sink["node"].is_string()).await["node"].clone();
-    let index = cluster.nodes.iter().position(|node| dead == node.spec.name).expect("a node of this cluster");
+    let index =
+        cluster.nodes.iter().position(|node| dead == node.spec.name).expect("the sink's node is not in this cluster");
     cluster.nodes[index].kill();
     let other = cluster.nodes[cluster.others(index)[0]].api();
     until("another node serves the sink", SINK_TIMEOUT, || async {

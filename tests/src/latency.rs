@@ -1,4 +1,4 @@
-//! Figures over many measured rounds.
+//! Collects latency samples and computes their percentiles.
 
 use std::fmt;
 use std::time::Duration;
@@ -24,11 +24,11 @@ impl Latencies {
         self.0.is_empty()
     }
 
-    /// The duration that `share` (0 to 1) of the rounds stayed within. Zero when nothing was measured.
-    pub fn quantile(&self, quantile: f64) -> Duration {
+    /// Returns the nearest-rank percentile for a `fraction` between 0 and 1, or zero if there are no samples.
+    pub fn quantile(&self, fraction: f64) -> Duration {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
-        let rank = (quantile * sorted.len() as f64).ceil() as usize;
+        let rank = (fraction * sorted.len() as f64).ceil() as usize;
         sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
     }
 }

@@ -1,15 +1,16 @@
-//! P1: at every position of the log a client id has at most one owner, and an older connection changes nothing any more
-//! once the newer one has its CONNACK.
+//! Checks P1: a client id has at most one owner at every position of the log, and an old connection cannot change the
+//! session once the new one has its CONNACK.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::check::verdict::Verdict;
-use crate::history::{LoggedEvent, RunHistory, LoggedEventKind};
+use crate::history::{LoggedEvent, LoggedEventKind, RunHistory};
 
-/// How long a connection that was taken over may stay open, time under faults not counted.
+/// How long a connection may stay open after a takeover, excluding time under faults.
 const MAX_CLOSE_DELAY: Duration = Duration::from_secs(5);
 
+/// Checks the event log, and what superseded connections were still able to do.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P1 one owner");
     check_event_log(&history.events, &mut verdict);
@@ -36,8 +37,8 @@ pub fn check(history: &RunHistory) -> Verdict {
     verdict
 }
 
-/// Connected and disconnected of each client id alternate, both with one epoch, each next one higher, at a takeover by
-/// one; in the end nobody is left connected.
+/// Checks that each client's connect and disconnect events alternate and share an epoch, that epochs rise (by exactly
+/// one at a takeover), and that no client is left connected.
 fn check_event_log(events: &[LoggedEvent], verdict: &mut Verdict) {
     let mut open: BTreeMap<&str, u64> = BTreeMap::new();
     // The epoch of the last connection, and whether it was taken over.
@@ -47,16 +48,18 @@ fn check_event_log(events: &[LoggedEvent], verdict: &mut Verdict) {
         match event.kind {
             LoggedEventKind::Connected => {
                 let has_two_owners = open.insert(client, event.epoch).is_some();
-                verdict.expect(!has_two_owners, || format!("two owners at once: {event:?}"));
+                verdict.expect(!has_two_owners, || format!("two simultaneous owners: {event:?}"));
                 let (previous_epoch, taken_over) = last.insert(client, (event.epoch, false)).unwrap_or_default();
                 let follows = event.epoch > previous_epoch && (!taken_over || event.epoch == previous_epoch + 1);
                 verdict.expect(follows, || format!("the epoch does not follow {previous_epoch}: {event:?}"));
             }
-            // A refused connection never was one.
+            // A refused connection never owned the session.
             LoggedEventKind::Disconnected if event.epoch == 0 => {}
             LoggedEventKind::Disconnected => {
-                let ended = open.remove(client);
-                verdict.expect(ended == Some(event.epoch), || format!("the end of what was not there: {event:?}"));
+                let open_epoch = open.remove(client);
+                verdict.expect(open_epoch == Some(event.epoch), || {
+                    format!("disconnect without a matching connect: {event:?}")
+                });
                 if let Some((_, taken_over)) = last.get_mut(client) {
                     *taken_over = event.reason == "takeovered";
                 }
@@ -67,7 +70,7 @@ fn check_event_log(events: &[LoggedEvent], verdict: &mut Verdict) {
             }
         }
     }
-    verdict.add_violations(open.len() as u64, || format!("connected without an end: {open:?}"));
+    verdict.add_violations(open.len() as u64, || format!("connect without a disconnect: {open:?}"));
 }
 
 #[cfg(test)]
@@ -101,20 +104,20 @@ mod tests {
         let off = Disconnected;
         assert_eq!(violations(vec![event(1, on, "a", 5), event(2, on, "a", 6), event(3, off, "a", 6)]), 1);
         let [first, second] = [event(1, on, "a", 5), event(2, off, "a", 5)];
-        let again = vec![first.clone(), second.clone(), event(3, on, "a", 5), event(4, off, "a", 5)];
-        assert_eq!(violations(again), 1);
-        let taken = LoggedEvent { reason: "takeovered".into(), ..second };
-        assert_eq!(violations(vec![first.clone(), taken, event(3, on, "a", 7), event(4, off, "a", 7)]), 1);
+        let repeated_epoch = vec![first.clone(), second.clone(), event(3, on, "a", 5), event(4, off, "a", 5)];
+        assert_eq!(violations(repeated_epoch), 1);
+        let takeover = LoggedEvent { reason: "takeovered".into(), ..second };
+        assert_eq!(violations(vec![first.clone(), takeover, event(3, on, "a", 7), event(4, off, "a", 7)]), 1);
         assert_eq!(violations(vec![event(1, off, "a", 5)]), 1);
-        assert_eq!(violations(vec![first]), 1, "without an end");
+        assert_eq!(violations(vec![first]), 1, "no disconnect");
     }
 
     #[test]
     fn subscribe_event_of_superseded_connection_is_a_violation() {
-        let taken = LoggedEvent { reason: "takeovered".into(), ..event(2, Disconnected, "a", 5) };
+        let takeover = LoggedEvent { reason: "takeovered".into(), ..event(2, Disconnected, "a", 5) };
         let events = vec![
             event(1, Connected, "a", 5),
-            taken,
+            takeover,
             event(3, Connected, "a", 6),
             event(4, Subscribed, "a", 5),
             event(5, Disconnected, "a", 6),
@@ -141,7 +144,10 @@ mod tests {
     #[test]
     fn superseded_connection_left_open_is_a_violation_unless_partitioned() {
         let mut history = RunHistory {
-            connections: vec![crate::history::ConnectionRecord { superseded_at: Some(secs(10)), ..connection("a", 5, 17) }],
+            connections: vec![crate::history::ConnectionRecord {
+                superseded_at: Some(secs(10)),
+                ..connection("a", 5, 17)
+            }],
             ..RunHistory::default()
         };
         assert_eq!(check(&history).violations, 1);

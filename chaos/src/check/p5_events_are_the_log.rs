@@ -1,10 +1,12 @@
-//! P5: each change yields exactly one event, in one order with a gap-free `seq`, the same on every node.
+//! Checks P5: each change yields exactly one event, and all nodes report the same events in the same order, with a
+//! gap-free `seq`.
 
 use std::collections::{BTreeMap, HashMap};
 
 use crate::check::verdict::Verdict;
-use crate::history::{ConnectionRecord, LoggedEvent, RunHistory, LoggedEventKind};
+use crate::history::{ConnectionRecord, LoggedEvent, LoggedEventKind, RunHistory};
 
+/// Compares the nodes' event logs with each other and with what the clients recorded.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P5 events are the log");
     check_logs_identical(&history.logs, &mut verdict);
@@ -17,26 +19,26 @@ fn check_logs_identical(logs: &[Vec<(u64, u64)>], verdict: &mut Verdict) {
     let Some(first) = logs.first() else { return };
     for (node, log) in logs.iter().enumerate() {
         for (position, (seq, _)) in (1..).zip(log) {
-            verdict.expect(*seq == position, || format!("node-{node} tells {seq} as its event number {position}"));
+            verdict.expect(*seq == position, || format!("node-{node} has seq {seq} at position {position}"));
         }
         let differs = first.iter().zip(log).find(|(one, other)| one != other);
         let same = differs.is_none() && first.len() == log.len();
         verdict.expect(same, || {
             let count = log.len();
             let expected_count = first.len();
-            format!("node-{node} tells {count} events, node-0 {expected_count}; the first that differ: {differs:?}")
+            format!("node-{node} has {count} events, node-0 has {expected_count}; first difference: {differs:?}")
         });
     }
 }
 
-/// Each connection that a client was granted is in the log once, and the log has none that no client asked for.
+/// Checks that each client has at least one connect event per accepted CONNECT, and at most one per attempt.
 fn check_connections(history: &RunHistory, verdict: &mut Verdict) {
     let connected = |event: &&LoggedEvent| event.kind == LoggedEventKind::Connected;
     let mut logged: HashMap<(&str, &str), u64> = HashMap::new();
     for event in history.events.iter().filter(connected) {
         *logged.entry((&event.client, &event.peer)).or_default() += 1;
     }
-    // An address may come again in a long run.
+    // Count per client and address, because a long run may reuse an address.
     let mut requested: HashMap<(&str, &str), (u64, u64)> = HashMap::new();
     for connection in &history.connections {
         let counts = requested.entry((&connection.client_id, &connection.peer)).or_default();
@@ -44,15 +46,17 @@ fn check_connections(history: &RunHistory, verdict: &mut Verdict) {
         counts.1 += 1;
     }
     for (key, (granted, attempts)) in requested {
-        let found = logged.get(&key).copied().unwrap_or_default();
+        let logged_count = logged.get(&key).copied().unwrap_or_default();
         let (client, peer) = key;
-        verdict.expect((granted..=attempts).contains(&found), || {
-            format!("{client} from {peer} was granted {granted} of {attempts} connections, {found} are in the log")
+        verdict.expect((granted..=attempts).contains(&logged_count), || {
+            format!(
+                "{client} from {peer} was granted {granted} of {attempts} connections, {logged_count} are in the log"
+            )
         });
     }
 }
 
-/// Each filter that had its SUBACK is in the log once per connection.
+/// Checks that each filter has at least one subscribe event per successful SUBACK, and at most one per request.
 fn check_subscriptions(history: &RunHistory, verdict: &mut Verdict) {
     let mut peers: BTreeMap<(&str, u64), &str> = BTreeMap::new();
     let mut logged: HashMap<(&str, &str, &str), u64> = HashMap::new();
@@ -68,7 +72,7 @@ fn check_subscriptions(history: &RunHistory, verdict: &mut Verdict) {
             LoggedEventKind::Disconnected | LoggedEventKind::Unsubscribed => {}
         }
     }
-    // The same address may come again, and ask for the same.
+    // A later connection may reuse the address and subscribe to the same filter.
     let mut requested: HashMap<(&str, &str, &str), (u64, u64)> = HashMap::new();
     for ConnectionRecord { client_id, peer, subscribed, .. } in &history.connections {
         for (filter, granted) in subscribed {
@@ -78,10 +82,12 @@ fn check_subscriptions(history: &RunHistory, verdict: &mut Verdict) {
         }
     }
     for (key, (granted, attempts)) in requested {
-        let found = logged.get(&key).copied().unwrap_or_default();
+        let logged_count = logged.get(&key).copied().unwrap_or_default();
         let (client, peer, filter) = key;
-        verdict.expect((granted..=attempts).contains(&found), || {
-            format!("{client} from {peer} was granted {filter} {granted} times of {attempts}, {found} are in the log")
+        verdict.expect((granted..=attempts).contains(&logged_count), || {
+            format!(
+                "{client} from {peer} was granted {filter} {granted} times of {attempts}, {logged_count} are in the log"
+            )
         });
     }
 }
@@ -114,15 +120,20 @@ mod tests {
         let filter = LoggedEvent { topic: "t".into(), ..event(2, Subscribed, "a", 1) };
         let mut subscriber = connection("a", 1, 2);
         subscriber.subscribed = vec![("t".into(), true)];
-        RunHistory { events: vec![event(1, Connected, "a", 1), filter], connections: vec![subscriber], ..RunHistory::default() }
+        RunHistory {
+            events: vec![event(1, Connected, "a", 1), filter],
+            connections: vec![subscriber],
+            ..RunHistory::default()
+        }
     }
 
     #[test]
     fn connection_and_subscription_logged_once_pass() {
         assert_eq!(check(&history()).violations, 0);
         let mut without_connack = history();
-        without_connack.connections[0] = ConnectionRecord { granted_at: None, subscribed: Vec::new(), ..connection("a", 1, 2) };
-        assert_eq!(check(&without_connack).violations, 0, "its CONNACK may have got lost");
+        without_connack.connections[0] =
+            ConnectionRecord { granted_at: None, subscribed: Vec::new(), ..connection("a", 1, 2) };
+        assert_eq!(check(&without_connack).violations, 0, "its CONNACK may have been lost");
     }
 
     #[test]

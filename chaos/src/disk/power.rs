@@ -1,5 +1,7 @@
-//! Power cuts for processes under test: a library preloaded into them (`chaos/disk/powercut.c`) notes how to undo what is
-//! not yet durable, and [`PowerCut::cut`] undoes it once they are dead.
+//! Simulates power cuts for processes under test.
+//!
+//! A preloaded library (`chaos/disk/powercut.c`) journals how to undo every change that is not durable yet.
+//! [`PowerCut::cut`] applies that journal once the processes are dead.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -9,7 +11,7 @@ use std::sync::OnceLock;
 
 use crate::disk::{compile_shared_library, path_to_string};
 
-/// Bytes before the payload of a note: six integers, as in `powercut.c`.
+/// The size of a journal record before its payload: six integers, as in `powercut.c`.
 const RECORD_HEADER_BYTES: usize = 48;
 
 const KIND_WRITE: u64 = 1;
@@ -20,17 +22,17 @@ const KIND_UNLINK: u64 = 5;
 const KIND_MKDIR: u64 = 6;
 const KIND_RMDIR: u64 = 7;
 
-/// Where spilled messages are, which nobody ever syncs.
+/// The subdirectory for spilled message bodies, which are never synced.
 const SPILL_DIR: &str = "bodies";
 
-/// A directory whose un-synced changes can be lost, and where they are noted.
+/// A directory whose unsynced changes can be discarded, as in a power cut.
 #[derive(Debug, Clone)]
 pub struct PowerCut {
     dir: PathBuf,
     journal: PathBuf,
 }
 
-/// What a power cut took away.
+/// The number of changes that a power cut has undone.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct DiscardedChanges {
     /// Writes, extensions and truncations of files.
@@ -47,15 +49,15 @@ impl DiscardedChanges {
 }
 
 impl PowerCut {
-    /// `dir` may not exist yet. The notes are kept beside it, in a folder of the same name and `.journal`.
+    /// Creates the simulation for `dir`, which need not exist yet. The journal is kept in `{dir}.journal`.
     pub fn for_data_dir(dir: &Path) -> Self {
         assert!(dir.is_absolute(), "{}", dir.display());
         let journal = PathBuf::from(format!("{}.journal", dir.display()));
-        fs::create_dir_all(&journal).expect("a folder for the journal");
+        fs::create_dir_all(&journal).expect("failed to create the journal directory");
         Self { dir: dir.into(), journal }
     }
 
-    /// The environment of a process whose un-synced changes can be lost.
+    /// Returns the environment variables that make a process journal its unsynced changes.
     pub fn env(&self) -> Vec<(String, String)> {
         vec![
             ("LD_PRELOAD".into(), path_to_string(preload_library())),
@@ -65,20 +67,23 @@ impl PowerCut {
         ]
     }
 
-    /// As [`PowerCut::env`], on a disk that does not sync although it says so: with it a test shows that it can fail.
+    /// Like [`PowerCut::env`], but syncs succeed without making anything durable. Tests use it to prove that they can
+    /// fail.
     pub fn env_ignoring_syncs(&self) -> Vec<(String, String)> {
         let mut env = self.env();
         env.push(("POWERCUT_IGNORE_SYNC".into(), "1".into()));
         env
     }
 
-    /// Undoes what was not durable when the processes died: all of them must be dead, and not ended by themselves. Spilled
-    /// messages are no promise, and the layer passes them over: nothing of them is left.
+    /// Undoes every change that was not durable when the processes died. All of them must have been killed, rather than
+    /// have exited.
+    ///
+    /// Spilled message bodies are not journaled and promise no durability, so all of them are removed.
     pub fn cut(&self) -> DiscardedChanges {
         let mut discarded = DiscardedChanges::default();
         let bodies = self.dir.join(SPILL_DIR);
         if bodies.exists() {
-            fs::remove_dir_all(bodies).expect("spilled messages can be removed");
+            fs::remove_dir_all(bodies).expect("failed to remove the spilled messages");
         }
         let journals = list_dir(&self.journal);
         for path in journals.iter().filter(|path| file_name(path).starts_with("data-")) {
@@ -90,13 +95,13 @@ impl PowerCut {
             discarded.dir_changes += records.iter().rev().filter(|record| undo_dir_change(record)).count();
         }
         for path in list_dir(&self.journal) {
-            fs::remove_file(path).expect("the journal can be emptied");
+            fs::remove_file(path).expect("failed to remove a journal file");
         }
         discarded
     }
 }
 
-/// One change and how it is undone.
+/// A journal record that describes how to undo one change.
 struct UndoRecord {
     kind: u64,
     offset: u64,
@@ -107,21 +112,25 @@ struct UndoRecord {
 }
 
 impl UndoRecord {
-    /// The names in it: of the changed thing, and what else its kind needs.
+    /// Returns the paths in the payload: the changed entry, followed by the others that its kind needs.
     fn paths(&self) -> Vec<PathBuf> {
-        let text = std::str::from_utf8(&self.payload).expect("the paths of tests are UTF-8");
+        let text = std::str::from_utf8(&self.payload).expect("the path is not UTF-8");
         text.split_terminator('\0').map(PathBuf::from).collect()
     }
 }
 
-/// The notes in a journal that are not void. One that is not whole is of a change that was not made.
+/// Returns the records of a journal that no later sync has made obsolete. An incomplete last record is dropped, because
+/// its change was never made.
 fn read_journal(path: &Path) -> Vec<UndoRecord> {
-    let bytes = fs::read(path).expect("the journal can be read");
+    let bytes = fs::read(path).expect("failed to read the journal");
     let mut found: Vec<(u64, UndoRecord)> = Vec::new();
     let mut offset = 0;
     while let Some(header) = bytes.get(offset..offset + RECORD_HEADER_BYTES) {
         let fields: Vec<u64> = header.chunks_exact(8).map(|field| field.iter().rev().fold(0, shift_in)).collect();
-        let Some(payload) = bytes.get(offset + RECORD_HEADER_BYTES..offset + RECORD_HEADER_BYTES + fields[5] as usize) else { break };
+        let Some(payload) = bytes.get(offset + RECORD_HEADER_BYTES..offset + RECORD_HEADER_BYTES + fields[5] as usize)
+        else {
+            break;
+        };
         if fields[0] == KIND_SYNCED {
             found.retain(|(record_offset, _)| *record_offset >= fields[1]);
         } else {
@@ -144,23 +153,23 @@ fn shift_in(sum: u64, byte: &u8) -> u64 {
     sum << 8 | u64::from(*byte)
 }
 
-/// Brings a file's content back; returns how many changes were undone.
+/// Restores a file's content, and returns how many changes were undone.
 fn undo_data(records: &[UndoRecord], path: &Path) -> usize {
     if records.is_empty() {
         return 0;
     }
-    let file = File::options().write(true).open(path).expect("a file that was written to can be opened");
+    let file = File::options().write(true).open(path).expect("failed to open a journaled file");
     for record in records.iter().rev() {
         assert_eq!(record.kind, KIND_WRITE, "{}", path.display());
         let zeros = vec![0; record.len as usize];
         let old = if record.payload.is_empty() { &zeros } else { &record.payload };
-        file.write_all_at(old, record.offset).expect("what was replaced can be written back");
-        file.set_len(record.size).expect("the old length can be set");
+        file.write_all_at(old, record.offset).expect("failed to restore the old content");
+        file.set_len(record.size).expect("failed to restore the old length");
     }
     records.len()
 }
 
-/// Undoes a change of names, if it was made.
+/// Undoes a creation, rename or removal. Returns `false` if the change had not been made.
 fn undo_dir_change(record: &UndoRecord) -> bool {
     let paths = record.paths();
     let path = &paths[0];
@@ -176,7 +185,7 @@ fn undo_dir_change(record: &UndoRecord) -> bool {
             Some(back.and_then(|()| replaced.map_or(Ok(()), |saved| fs::hard_link(saved, path))))
         }
         KIND_RMDIR | KIND_UNLINK | KIND_RENAME => None,
-        other => panic!("a note of kind {other}"),
+        other => panic!("unknown journal record kind {other}"),
     };
     match done {
         Some(Err(error)) if error.kind() == ErrorKind::NotFound => false, // the directory itself is gone by now
@@ -185,7 +194,7 @@ fn undo_dir_change(record: &UndoRecord) -> bool {
     }
 }
 
-/// `None` if there was nothing to remove.
+/// Maps a `NotFound` error to `None`.
 fn ignore_not_found(result: std::io::Result<()>) -> Option<std::io::Result<()>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -194,8 +203,8 @@ fn ignore_not_found(result: std::io::Result<()>) -> Option<std::io::Result<()>> 
 }
 
 fn list_dir(dir: &Path) -> Vec<PathBuf> {
-    let items = fs::read_dir(dir).expect("the journal can be listed");
-    items.map(|item| item.expect("the journal can be listed").path()).collect()
+    let items = fs::read_dir(dir).expect("failed to list the journal");
+    items.map(|item| item.expect("failed to list the journal").path()).collect()
 }
 
 fn file_name(path: &Path) -> &str {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use anyhow::anyhow;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -11,66 +12,70 @@ use tokio::task::JoinSet;
 
 use crate::durable::check::{DeliveryAudit, SentMessages};
 use crate::durable::dial::SessionDialer;
-use crate::durable::subscriber_session::SubscriberSession;
-use crate::durable::publisher_session::PublisherSession;
 use crate::durable::phase::WorkloadPhase;
 use crate::durable::plan::StreamPlan;
 use crate::durable::publisher::StreamPublisher;
-use crate::durable::subscriber::StreamSubscriber;
+use crate::durable::publisher_session::PublisherSession;
 use crate::durable::stats::WorkloadStats;
-use crate::history::{OperationKind, OperationRecord, DurableHistory, RunRecorder};
+use crate::durable::subscriber::StreamSubscriber;
+use crate::durable::subscriber_session::SubscriberSession;
+use crate::history::{DurableHistory, OperationKind, OperationRecord, RunRecorder};
 use crate::mqtt::wire::MqttVersion;
 
-/// Until every subscriber has its SUBACK.
+/// How long all subscribers together may take to get their SUBACKs.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long nothing new has come before what is missing counts as lost, at least.
+/// Missing messages count as lost once none of them has arrived for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// For the whole drain, or as long as the faults lasted if that is longer.
+/// The timeout of the final drain. If the workload ran for longer, its run time is used instead.
 const MIN_DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long nothing has come at all before the run is over: a late duplicate is still seen.
+/// The drain only ends after this long without any delivery, so that late duplicates are detected.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The publishers and subscribers with persistent sessions of one run.
+///
+/// Call [`Self::subscribe_all`], [`Self::start`] and [`Self::finish`] in this order.
 pub struct DurableWorkload {
     plan: Arc<StreamPlan>,
     ports: Arc<[u16]>,
     stats: Arc<WorkloadStats>,
     phase: watch::Sender<WorkloadPhase>,
     started: Instant,
-    inboxes: Vec<Arc<Mutex<SubscriberSession>>>,
+    sessions: Vec<Arc<Mutex<SubscriberSession>>>,
     subscribers: Vec<StreamSubscriber>,
     subscribing: JoinSet<()>,
     publishing: JoinSet<PublisherSession>,
 }
 
 impl DurableWorkload {
+    /// Creates the subscribers of `plan` without connecting them.
     pub fn new(plan: StreamPlan, ports: Arc<[u16]>, rng: &mut SmallRng) -> Self {
         let plan = Arc::new(plan);
         let stats = Arc::new(WorkloadStats::default());
         let (phase, _) = watch::channel(WorkloadPhase::Publishing);
-        let inboxes: Vec<Arc<Mutex<SubscriberSession>>> = (0..plan.subscribers).map(|_| Arc::default()).collect();
-        let subscriber = |(number, inbox): (usize, &Arc<Mutex<SubscriberSession>>)| {
+        let sessions: Vec<Arc<Mutex<SubscriberSession>>> = (0..plan.subscribers).map(|_| Arc::default()).collect();
+        let subscriber = |(number, session): (usize, &Arc<Mutex<SubscriberSession>>)| {
             let client_id = format!("{}-subscriber-{number}", plan.root);
             let version = plan.version(number);
             StreamSubscriber {
                 number,
                 plan: Arc::clone(&plan),
                 dialer: SessionDialer::new(client_id, version, &ports, &stats, SmallRng::from_rng(rng)),
-                state: Arc::clone(inbox),
+                state: Arc::clone(session),
                 phase: phase.subscribe(),
                 stats: Arc::clone(&stats),
                 rng: SmallRng::from_rng(rng),
                 link: None,
             }
         };
-        let subscribers = inboxes.iter().enumerate().map(subscriber).collect();
+        let subscribers = sessions.iter().enumerate().map(subscriber).collect();
         Self {
             plan,
             ports,
             stats,
             phase,
             started: Instant::now(),
-            inboxes,
+            sessions,
             subscribers,
             subscribing: JoinSet::new(),
             publishing: JoinSet::new(),
@@ -81,26 +86,27 @@ impl DurableWorkload {
         &self.stats
     }
 
-    /// Every subscriber begins its session and subscribes.
+    /// Creates every subscriber's session and subscription.
     ///
     /// # Errors
-    /// One could not.
-    pub async fn subscribe_all(&mut self) -> Result<(), String> {
+    /// Fails if a subscription is rejected or takes too long.
+    pub async fn subscribe_all(&mut self) -> anyhow::Result<()> {
         let mut tasks = JoinSet::new();
         for mut subscriber in self.subscribers.drain(..) {
             tasks.spawn(async move { subscriber.create_session().await.map(|()| subscriber) });
         }
         let all = async {
             while let Some(result) = tasks.join_next().await {
-                self.subscribers.push(result.map_err(|error| error.to_string())??);
+                self.subscribers.push(result??);
             }
             Ok(())
         };
-        let timed_out = |_| Err(format!("not all subscribers have their SUBACK within {SUBSCRIBE_TIMEOUT:?}"));
+        let timed_out = |_| Err(anyhow!("not all subscribers got their SUBACK within {SUBSCRIBE_TIMEOUT:?}"));
         tokio::time::timeout(SUBSCRIBE_TIMEOUT, all).await.unwrap_or_else(timed_out)
     }
 
-    /// Lets subscribers come and go, and publishers publish.
+    /// Starts the subscribers, and publishers that send `rate` messages per second in total, each with at most `window`
+    /// in flight.
     pub fn start(&mut self, rate: f64, max_in_flight: usize, rng: &mut SmallRng) {
         self.started = Instant::now();
         for subscriber in self.subscribers.drain(..) {
@@ -128,29 +134,39 @@ impl DurableWorkload {
     ///
     /// # Errors
     /// A client panicked.
-    pub async fn finish(mut self, recorder: &RunRecorder) -> Result<(), String> {
+    pub async fn finish(mut self, recorder: &RunRecorder) -> anyhow::Result<()> {
         let run_time = self.started.elapsed();
         self.phase.send_replace(WorkloadPhase::AwaitingAcks);
         let mut sent = SentMessages::default();
         let mut unacknowledged = 0;
         let mut operations = Vec::new();
-        while let Some(outbox) = self.publishing.join_next().await {
-            let outbox = outbox.map_err(|error| error.to_string())?;
-            unacknowledged += outbox.len();
-            sent.0.extend(outbox.sent.0);
-            for (at, latency) in outbox.ack_latencies {
-                operations.push(OperationRecord { kind: OperationKind::Queue, ended_at: recorder.to_run_time(at), latency: Some(latency) });
+        while let Some(publisher_state) = self.publishing.join_next().await {
+            let publisher_state = publisher_state?;
+            unacknowledged += publisher_state.len();
+            sent.0.extend(publisher_state.sent.0);
+            for (at, latency) in publisher_state.ack_latencies {
+                operations.push(OperationRecord {
+                    kind: OperationKind::Queue,
+                    ended_at: recorder.to_run_time(at),
+                    latency: Some(latency),
+                });
             }
         }
-        eprintln!("chaos: all publishers are done, all subscribers come");
+        eprintln!("chaos: all publishers are done, draining the subscribers");
         self.phase.send_replace(WorkloadPhase::Draining);
         self.drain(&sent, run_time.max(MIN_DRAIN_TIMEOUT)).await;
         self.phase.send_replace(WorkloadPhase::Done);
         while let Some(result) = self.subscribing.join_next().await {
-            result.map_err(|error| error.to_string())?;
+            result?;
         }
-        let received = self.inboxes.iter().map(|inbox| std::mem::take(&mut inbox.lock().received)).collect();
-        let durable = DurableHistory { started_at: recorder.to_run_time(self.started), plan: (*self.plan).clone(), sent, received, unacknowledged };
+        let received = self.sessions.iter().map(|session| std::mem::take(&mut session.lock().received)).collect();
+        let durable = DurableHistory {
+            started_at: recorder.to_run_time(self.started),
+            plan: (*self.plan).clone(),
+            sent,
+            received,
+            unacknowledged,
+        };
         recorder.update(|history| {
             history.durable = Some(durable);
             history.operations.extend(operations);
@@ -159,7 +175,8 @@ impl DurableWorkload {
         Ok(())
     }
 
-    /// Waits until nothing is owed any more, or nothing new has come for too long; then until nothing comes at all.
+    /// Waits until all acknowledged messages have arrived and deliveries have stopped, or until progress stalls or
+    /// `timeout` passes.
     async fn drain(&self, sent: &SentMessages, timeout: Duration) {
         let started = Instant::now();
         let mut missing = u64::MAX;
@@ -186,7 +203,7 @@ impl DurableWorkload {
     }
 
     fn audit(&self, sent: &SentMessages) -> DeliveryAudit {
-        let guards: Vec<_> = self.inboxes.iter().map(|inbox| inbox.lock()).collect();
-        DeliveryAudit::compute(&self.plan, sent, guards.iter().map(|inbox| &inbox.received))
+        let guards: Vec<_> = self.sessions.iter().map(|session| session.lock()).collect();
+        DeliveryAudit::compute(&self.plan, sent, guards.iter().map(|session| &session.received))
     }
 }

@@ -1,9 +1,10 @@
-//! One lifecycle event as the broker tells it.
+//! Lifecycle events, parsed from the broker's JSON.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde_json::Value;
 
+/// The type of a client lifecycle event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoggedEventKind {
     Connected,
@@ -12,6 +13,7 @@ pub enum LoggedEventKind {
     Unsubscribed,
 }
 
+/// The fields of a lifecycle event that the checkers use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoggedEvent {
     pub seq: u64,
@@ -19,7 +21,7 @@ pub struct LoggedEvent {
     pub client: String,
     /// 0 for a connection that was refused.
     pub epoch: u64,
-    /// Why a connection ended.
+    /// The disconnect reason, or empty for other events.
     pub reason: String,
     /// The client's address.
     pub peer: String,
@@ -27,18 +29,31 @@ pub struct LoggedEvent {
     pub topic: String,
 }
 
+/// Why an event's JSON could not be parsed.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidEvent {
+    #[error("event of an unknown type: {0}")]
+    UnknownType(Value),
+    #[error("event without a numeric {field}: {event}")]
+    MissingNumber { field: &'static str, event: Value },
+}
+
 impl LoggedEvent {
+    /// Parses an event of the HTTP API.
+    ///
     /// # Errors
-    /// It lacks what every event of its kind has.
-    pub fn from_json(value: &Value) -> Result<Self, String> {
+    /// Fails if the event type is unknown, or `seq` or `epoch` is missing.
+    pub fn from_json(value: &Value) -> Result<Self, InvalidEvent> {
         let text = |field: &str| value[field].as_str().unwrap_or_default().to_owned();
-        let number = |field: &str| value[field].as_u64().ok_or_else(|| format!("{field} is no number in {value}"));
+        let number = |field: &'static str| {
+            value[field].as_u64().ok_or_else(|| InvalidEvent::MissingNumber { field, event: value.clone() })
+        };
         let kind = match value["event"].as_str() {
             Some("client.connected") => LoggedEventKind::Connected,
             Some("client.disconnected") => LoggedEventKind::Disconnected,
             Some("client.subscribed") => LoggedEventKind::Subscribed,
             Some("client.unsubscribed") => LoggedEventKind::Unsubscribed,
-            _ => return Err(format!("an event of no known kind: {value}")),
+            _ => return Err(InvalidEvent::UnknownType(value.clone())),
         };
         let peer = if value["peername"].is_string() { text("peername") } else { text("peerhost") };
         Ok(Self {
@@ -53,7 +68,7 @@ impl LoggedEvent {
     }
 }
 
-/// The same for the same event, whoever tells it.
+/// Hashes an event's JSON, so that the copies from different nodes and watchers can be compared.
 pub fn event_digest(value: &Value) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.to_string().hash(&mut hasher);

@@ -1,41 +1,44 @@
-//! A client with a persistent session that is always there, on whatever node will have it, and takes what comes.
+//! A subscriber with a persistent session that stays online by reconnecting to any node. It receives the wills and the
+//! lifecycle events of a run.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::sync::watch;
 use tokio::time::interval;
 
 use crate::load::LoadContext;
-use crate::mqtt::link::{KEEP_ALIVE_SECS, MqttConnection, ConnectionError, PING_INTERVAL};
-use crate::mqtt::wire::{self, ConnectPacket, NEVER_EXPIRES, InboundPacket, PublishPacket, AckReply, MqttVersion};
+use crate::mqtt::link::{ConnectionError, KEEP_ALIVE_SECS, MqttConnection, PING_INTERVAL};
+use crate::mqtt::wire::{self, AckReply, ConnectPacket, InboundPacket, MqttVersion, NEVER_EXPIRES, PublishPacket};
 
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A persistent subscription that passes each message to a callback, QoS 2 messages exactly once.
 pub struct PersistentSubscriber {
     context: LoadContext,
     connect: ConnectPacket,
     filter: &'static str,
     link: MqttConnection,
-    /// QoS 2 messages that were taken and not yet released.
+    /// The packet ids of QoS 2 messages that were delivered but not yet released.
     awaiting_pubrel: BTreeSet<u16>,
     rng: SmallRng,
 }
 
 impl PersistentSubscriber {
-    /// Begins the session and subscribes.
+    /// Creates the session and subscribes.
     ///
     /// # Errors
-    /// It could not.
+    /// Fails if the subscription is not granted at `qos` in time.
     pub async fn start(
         context: &LoadContext,
         name: &str,
         filter: &'static str,
         qos: u8,
         mut rng: SmallRng,
-    ) -> Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let connect = ConnectPacket {
             version: MqttVersion::V5,
             client_id: name.to_owned(),
@@ -52,23 +55,23 @@ impl PersistentSubscriber {
             link.flush().await?;
             match link.receive().await? {
                 InboundPacket::SubAck { codes } if codes == [qos] => Ok(link),
-                other => Err(ConnectionError::Malformed(format!("{other:?} instead of the SUBACK"))),
+                other => Err(ConnectionError::unexpected(other, "a successful SUBACK")),
             }
         };
         let link = tokio::time::timeout(SUBSCRIBE_TIMEOUT, subscribed).await;
-        let link =
-            link.map_err(|_| format!("{name} could not subscribe"))?.map_err(|error| format!("{name}: {error:?}"))?;
+        let link = link.with_context(|| format!("{name} timed out subscribing"))?;
+        let link = link.with_context(|| format!("{name} failed to subscribe"))?;
         Ok(Self { context: context.clone(), connect, filter, link, awaiting_pubrel: BTreeSet::new(), rng })
     }
 
-    /// Until told that it is over.
+    /// Calls `on_message` for every message until `stop` becomes `true`. A lost session is recorded as a finding.
     pub async fn run(mut self, mut stop: watch::Receiver<bool>, mut on_message: impl FnMut(&PublishPacket)) {
         loop {
             let result = tokio::select! {
                 result = self.serve(&mut on_message) => result,
                 _ = stop.wait_for(|stop| *stop) => break,
             };
-            if let Err(ConnectionError::Malformed(violation)) = result {
+            if let Err(ConnectionError::Protocol(violation)) = result {
                 self.context.recorder.record_finding(format!("{} received {violation}", self.connect.client_id));
             }
             tokio::select! {
@@ -96,7 +99,11 @@ impl PersistentSubscriber {
         }
     }
 
-    fn handle_packet(&mut self, packet: &InboundPacket, on_message: &mut impl FnMut(&PublishPacket)) -> Result<(), ConnectionError> {
+    fn handle_packet(
+        &mut self,
+        packet: &InboundPacket,
+        on_message: &mut impl FnMut(&PublishPacket),
+    ) -> Result<(), ConnectionError> {
         let reply = match packet {
             InboundPacket::Publish(message) => {
                 let is_duplicate = message.qos == 2 && !self.awaiting_pubrel.insert(message.packet_id);
@@ -115,14 +122,14 @@ impl PersistentSubscriber {
             }
             InboundPacket::PingResp | InboundPacket::SubAck { .. } => return Ok(()),
             InboundPacket::Disconnect { code, .. } => return Err(ConnectionError::Disconnected(*code)),
-            other => return Err(ConnectionError::Malformed(format!("{other:?}, which a subscriber did not ask for"))),
+            other => return Err(ConnectionError::unexpected(other.clone(), "a PUBLISH or PUBREL")),
         };
         wire::reply(self.link.output(), reply);
         Ok(())
     }
 }
 
-/// Tries random nodes until one says yes; tells whether the session was there.
+/// Tries random nodes until one accepts. Returns the connection and Session Present.
 async fn dial(context: &LoadContext, connect: &ConnectPacket, rng: &mut SmallRng) -> (MqttConnection, bool) {
     loop {
         let node = context.random_node(rng);

@@ -1,4 +1,4 @@
-//! Clients that do nothing but be there, in processes of their own that can be killed.
+//! Idle clients for the `mass` command. They run in child processes, so that thousands can be killed with one signal.
 
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, bail};
 use clap::Args;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
@@ -14,41 +15,40 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::load::recorded::clean_connect;
-use crate::mqtt::link::{MqttConnection, ConnectionError};
+use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 use crate::sockets;
 
-/// Connects that a process has under way.
+/// The limit per process.
 const MAX_CONCURRENT_CONNECTS: usize = 64;
-/// Seconds: nobody pings.
+/// Long enough that the clients never need to ping.
 const KEEP_ALIVE_SECS: u16 = 3_600;
-/// Until all are connected.
 const CONNECT_ALL_TIMEOUT: Duration = Duration::from_secs(180);
 const EXTRA_OPEN_FILES: u64 = 100;
-/// A connect that failed is tried again, so often.
 const MAX_CONNECT_ATTEMPTS: usize = 5;
 const READY_LINE: &str = "ready";
 
 #[derive(Debug, Args)]
 pub struct MassClientsArgs {
-    /// Where they connect to.
+    /// The MQTT port to connect to.
     #[arg(long)]
     port: u16,
-    /// The address that they come from: one alone has too few ports for many.
+    /// The source address. Each process has its own, because one address has too few ports.
     #[arg(long)]
     source: Ipv4Addr,
+    /// Number of clients.
     #[arg(long)]
     count: u32,
-    /// What their client ids begin with.
+    /// The prefix of the client ids.
     #[arg(long)]
     prefix: String,
 }
 
-/// Connects all, says so, and keeps them until its input ends.
+/// Runs the `mass-clients` command: connects all clients, prints `ready`, and keeps them connected until stdin closes.
 ///
 /// # Errors
-/// One could not connect.
-pub async fn run(arguments: &MassClientsArgs) -> Result<(), String> {
+/// Fails if a client cannot connect.
+pub async fn run(arguments: &MassClientsArgs) -> anyhow::Result<()> {
     sockets::raise_open_file_limit(u64::from(arguments.count) + EXTRA_OPEN_FILES)?;
     let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_CONNECTS));
     let mut connecting = JoinSet::new();
@@ -56,25 +56,26 @@ pub async fn run(arguments: &MassClientsArgs) -> Result<(), String> {
         let permits = Arc::clone(&permits);
         let source = arguments.source;
         let port = arguments.port;
-        let connect = ConnectPacket { keep_alive_secs: KEEP_ALIVE_SECS, ..clean_connect(format!("{}{number}", arguments.prefix), MqttVersion::V5) };
+        let connect = ConnectPacket {
+            keep_alive_secs: KEEP_ALIVE_SECS,
+            ..clean_connect(format!("{}{number}", arguments.prefix), MqttVersion::V5)
+        };
         connecting.spawn(async move {
             let _permit = permits.acquire().await;
-            let mut last_error = ConnectionError::Closed("never tried".into());
-            for _ in 0..MAX_CONNECT_ATTEMPTS {
-                match open(source, port, &connect).await {
-                    Ok(link) => return Ok(link),
-                    Err(error) => last_error = error,
+            for _ in 1..MAX_CONNECT_ATTEMPTS {
+                if let Ok(link) = open(source, port, &connect).await {
+                    return Ok(link);
                 }
             }
-            Err(format!("{}: {last_error:?}", connect.client_id))
+            open(source, port, &connect).await.with_context(|| format!("{} failed to connect", connect.client_id))
         });
     }
     let mut links = Vec::new();
     while let Some(link) = connecting.join_next().await {
-        links.push(link.map_err(|error| error.to_string())??);
+        links.push(link??);
     }
     println!("{READY_LINE}");
-    // Whoever started it holds the other end: if that one dies, this ends too.
+    // The parent holds the other end of stdin, so this process ends when the parent dies.
     let _ = tokio::task::spawn_blocking(|| std::io::stdin().read(&mut [0])).await;
     drop(links);
     Ok(())
@@ -86,16 +87,18 @@ async fn open(source: Ipv4Addr, port: u16, connect: &ConnectPacket) -> Result<Mq
     Ok(MqttConnection::open(stream, connect).await?.0)
 }
 
-/// The processes, as their parent has them.
+/// The parent's handles of the client processes.
 pub struct ClientProcesses {
     processes: Vec<Child>,
 }
 
 impl ClientProcesses {
+    /// Starts `processes` child processes with `count` clients in total, and waits until all are connected.
+    ///
     /// # Errors
-    /// Not all of them could connect.
-    pub async fn start(port: u16, count: u32, processes: u8, prefix: &str) -> Result<Self, String> {
-        let program = std::env::current_exe().map_err(|error| error.to_string())?;
+    /// Fails if a process fails or takes too long.
+    pub async fn start(port: u16, count: u32, processes: u8, prefix: &str) -> anyhow::Result<Self> {
+        let program = std::env::current_exe().context("failed to locate this program")?;
         let mut clients = Self { processes: Vec::new() };
         let per_process = count / u32::from(processes);
         let remainder = count % u32::from(processes);
@@ -109,22 +112,24 @@ impl ClientProcesses {
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .kill_on_drop(true);
-            clients.processes.push(command.spawn().map_err(|error| error.to_string())?);
+            clients.processes.push(command.spawn().context("failed to start a client process")?);
         }
         for process in &mut clients.processes {
-            let output = process.stdout.take().ok_or("a process without an output")?;
+            let output = process.stdout.take().context("the client process has no stdout")?;
             let line = timeout(CONNECT_ALL_TIMEOUT, BufReader::new(output).lines().next_line()).await;
             match line {
                 Ok(Ok(Some(line))) if line == READY_LINE => {}
-                Ok(Ok(_) | Err(_)) => return Err("a process of clients has failed".into()),
-                Err(_) => return Err(format!("not all clients are connected within {CONNECT_ALL_TIMEOUT:?}")),
+                Ok(Ok(_) | Err(_)) => bail!("a client process failed"),
+                Err(_) => bail!("not all clients are connected within {CONNECT_ALL_TIMEOUT:?}"),
             }
         }
         Ok(clients)
     }
 
-    /// SIGKILL for all of them.
-    pub fn kill(&mut self) -> Result<(), String> {
-        self.processes.iter_mut().try_for_each(|process| process.start_kill().map_err(|error| error.to_string()))
+    /// Sends SIGKILL to all processes.
+    pub fn kill(&mut self) -> anyhow::Result<()> {
+        self.processes
+            .iter_mut()
+            .try_for_each(|process| process.start_kill().context("failed to kill a client process"))
     }
 }

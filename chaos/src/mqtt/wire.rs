@@ -1,10 +1,13 @@
-//! MQTT 3.1.1 and 5.0 on the wire, as much of it as the workloads need. Written for them alone: a library's client keeps
-//! its session state to itself, and here that state is what is checked.
+//! Encodes and decodes the subset of MQTT 3.1.1 and 5.0 that the workloads need.
+//!
+//! A client library would hide its session state, which is exactly what the workloads check. Each encoding function
+//! appends one packet to `output`.
 
-/// The session of a 5.0 client never expires.
+/// The Session Expiry Interval of a session that never expires.
 pub const NEVER_EXPIRES: u32 = u32::MAX;
-/// Refused, wherever a reason code is [MQTT-4.13]: from here on a code is a failure.
+/// Reason codes from this value on indicate a failure [MQTT-4.13].
 pub const MIN_FAILURE_CODE: u8 = 0x80;
+const MAX_VARINT_BYTES: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MqttVersion {
@@ -12,22 +15,23 @@ pub enum MqttVersion {
     V5,
 }
 
-/// What a client asks for when it connects.
+/// The fields of a CONNECT packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectPacket {
     pub version: MqttVersion,
     pub client_id: String,
     /// Clean Start; in 3.1.1 Clean Session.
     pub clean_start: bool,
-    /// Seconds that the session outlives the connection, if the client speaks 5.0.
+    /// The Session Expiry Interval (MQTT 5.0 only).
     pub session_expiry_secs: u32,
     pub keep_alive_secs: u16,
-    /// How many QoS 1 and 2 messages the broker may have in flight, if the client speaks 5.0.
+    /// How many QoS 1 and 2 messages the broker may have in flight (MQTT 5.0 only).
     pub receive_maximum: u16,
     pub will: Option<WillMessage>,
     pub login: Option<Login>,
 }
 
+/// The username and password of a CONNECT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Login {
     pub username: String,
@@ -40,7 +44,7 @@ pub struct WillMessage {
     pub retain: bool,
     pub topic: String,
     pub payload: Vec<u8>,
-    /// Seconds, if the client speaks 5.0.
+    /// The Will Delay Interval (MQTT 5.0 only).
     pub delay_secs: u32,
 }
 
@@ -48,7 +52,7 @@ pub struct WillMessage {
 pub struct ConnAckPacket {
     pub session_present: bool,
     pub code: u8,
-    /// How many QoS 1 and 2 messages the broker takes in flight.
+    /// How many QoS 1 and 2 messages the client may have in flight.
     pub receive_maximum: u16,
 }
 
@@ -62,14 +66,15 @@ pub struct PublishPacket {
     pub payload: Vec<u8>,
 }
 
+/// The fields of a received PUBACK, PUBREC, PUBREL or PUBCOMP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AckPacket {
     pub packet_id: u16,
-    /// 0 for a 3.1.1 broker, whose acknowledgements cannot refuse.
+    /// The reason code. It is always 0 in MQTT 3.1.1, whose acknowledgements cannot report a failure.
     pub code: u8,
 }
 
-/// What a broker sends.
+/// A packet that a broker can send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InboundPacket {
     ConnAck(ConnAckPacket),
@@ -82,14 +87,14 @@ pub enum InboundPacket {
         codes: Vec<u8>,
     },
     PingResp,
-    /// With the server that the client is to use instead, if it is told one.
+    /// A DISCONNECT, with the server that the client should use instead, if any.
     Disconnect {
         code: u8,
         server_reference: Option<String>,
     },
 }
 
-/// PUBACK, PUBREC, PUBREL, PUBCOMP: a packet id and no more.
+/// An acknowledgement that the client sends, with its packet id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AckReply {
     PubAck(u16),
@@ -135,7 +140,7 @@ pub fn publish(output: &mut Vec<u8>, version: MqttVersion, message: &PublishPack
     write_publish(output, message, if version == MqttVersion::V5 { &[0] } else { &[] });
 }
 
-/// A message of a 5.0 client that nobody wants any more after so many seconds.
+/// Encodes an MQTT 5.0 PUBLISH with a Message Expiry Interval of `seconds`.
 pub fn publish_with_expiry(output: &mut Vec<u8>, seconds: u32, message: &PublishPacket) {
     let [a, b, c, d] = seconds.to_be_bytes();
     write_publish(output, message, &[5, 0x02, a, b, c, d]);
@@ -152,11 +157,12 @@ fn write_publish(output: &mut Vec<u8>, message: &PublishPacket, properties: &[u8
     write_packet(output, 0x30 | u8::from(message.duplicate) << 3 | message.qos << 1 | u8::from(message.retain), &body);
 }
 
-/// A SUBSCRIBE to one filter. At QoS 2 every message comes at the QoS of its publish.
+/// Encodes a SUBSCRIBE for one filter. With `qos` 2, every message is delivered at the QoS of its publish.
 pub fn subscribe(output: &mut Vec<u8>, version: MqttVersion, packet_id: u16, filter: &str, qos: u8) {
     subscribe_all(output, version, packet_id, &[filter], qos);
 }
 
+/// Encodes one SUBSCRIBE for several filters.
 pub fn subscribe_all(output: &mut Vec<u8>, version: MqttVersion, packet_id: u16, filters: &[impl AsRef<str>], qos: u8) {
     let mut body = Vec::with_capacity(64);
     body.extend(packet_id.to_be_bytes());
@@ -186,12 +192,12 @@ pub fn disconnect(output: &mut Vec<u8>) {
     write_packet(output, 0xE0, &[]);
 }
 
-/// The DISCONNECT of a 5.0 client that wants its will published (code 0x04).
+/// Encodes an MQTT 5.0 DISCONNECT that requests the will (reason code 0x04).
 pub fn disconnect_with_will(output: &mut Vec<u8>) {
     write_packet(output, 0xE0, &[4]);
 }
 
-/// The DISCONNECT of a 5.0 client that changes how many seconds its session outlives the connection.
+/// Encodes an MQTT 5.0 DISCONNECT that changes the Session Expiry Interval.
 pub fn disconnect_with_expiry(output: &mut Vec<u8>, session_expiry_secs: u32) {
     let [a, b, c, d] = session_expiry_secs.to_be_bytes();
     write_packet(output, 0xE0, &[0, 5, 0x11, a, b, c, d]);
@@ -222,32 +228,66 @@ fn write_empty_properties(output: &mut Vec<u8>, version: MqttVersion) {
     }
 }
 
-/// The first packet in what has come, and how many bytes it takes; `None` while it is not complete.
+/// Bytes from the broker that are not a packet that it may send.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{cause} in packet {first_byte:02x} {body:02x?}")]
+pub struct MalformedPacket {
+    pub cause: MalformedCause,
+    pub first_byte: u8,
+    /// The packet's body, or its length field if that is what is invalid.
+    pub body: Vec<u8>,
+}
+
+/// What makes a packet malformed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum MalformedCause {
+    #[error("variable byte integer of more than four bytes")]
+    VarintTooLong,
+    #[error("packet type or flags that a broker must not send")]
+    InvalidFixedHeader,
+    #[error("property {0:#04x} not allowed")]
+    InvalidProperty(u8),
+    #[error("invalid topic: {0}")]
+    InvalidTopic(#[from] std::str::Utf8Error),
+    #[error("QoS 3")]
+    InvalidQos,
+    #[error("packet id 0")]
+    ZeroPacketId,
+    #[error("truncated body")]
+    Truncated,
+}
+
+/// Decodes the first packet in `input`, and returns it with its length in bytes. Returns `None` if it is incomplete.
 ///
 /// # Errors
-/// What is wrong with it. A broker must not send such bytes, so this is a finding.
-pub fn decode(version: MqttVersion, input: &[u8]) -> Result<Option<(InboundPacket, usize)>, String> {
+/// Fails if the bytes are not a packet that a broker may send.
+pub fn decode(version: MqttVersion, input: &[u8]) -> Result<Option<(InboundPacket, usize)>, MalformedPacket> {
     let Some((&first_byte, after)) = input.split_first() else { return Ok(None) };
-    let Some((length, used)) = decode_varint(after)? else { return Ok(None) };
+    let malformed = |cause, body: &[u8]| MalformedPacket { cause, first_byte, body: body.to_vec() };
+    let remaining_length = decode_varint(after).map_err(|cause| malformed(cause, &after[..MAX_VARINT_BYTES]))?;
+    let Some((length, used)) = remaining_length else { return Ok(None) };
     let Some(body) = after.get(used..used + length) else { return Ok(None) };
-    let packet =
-        parse_packet(version, first_byte, &mut BodyReader(body)).map_err(|error| format!("{error} in {first_byte:02x} {body:02x?}"))?;
+    let packet = parse_packet(version, first_byte, &mut BodyReader(body)).map_err(|cause| malformed(cause, body))?;
     Ok(Some((packet, 1 + used + length)))
 }
 
-/// A variable byte integer and its length.
-fn decode_varint(input: &[u8]) -> Result<Option<(usize, usize)>, String> {
+/// Decodes a variable byte integer, and returns it with its length in bytes. Returns `None` if it is incomplete.
+fn decode_varint(input: &[u8]) -> Result<Option<(usize, usize)>, MalformedCause> {
     let mut value = 0;
-    for (index, byte) in input.iter().take(4).enumerate() {
+    for (index, byte) in input.iter().take(MAX_VARINT_BYTES).enumerate() {
         value |= usize::from(byte & 0x7F) << (7 * index);
         if byte & 0x80 == 0 {
             return Ok(Some((value, index + 1)));
         }
     }
-    if input.len() < 4 { Ok(None) } else { Err("a variable byte integer of more than four bytes".into()) }
+    if input.len() < MAX_VARINT_BYTES { Ok(None) } else { Err(MalformedCause::VarintTooLong) }
 }
 
-fn parse_packet(version: MqttVersion, first_byte: u8, body: &mut BodyReader<'_>) -> Result<InboundPacket, String> {
+fn parse_packet(
+    version: MqttVersion,
+    first_byte: u8,
+    body: &mut BodyReader<'_>,
+) -> Result<InboundPacket, MalformedCause> {
     match first_byte {
         0x20 => parse_connack(version, body).map(InboundPacket::ConnAck),
         0x30..=0x3F => parse_publish(version, first_byte, body).map(InboundPacket::Publish),
@@ -264,11 +304,11 @@ fn parse_packet(version: MqttVersion, first_byte: u8, body: &mut BodyReader<'_>)
         }
         0xD0 => Ok(InboundPacket::PingResp),
         0xE0 if version == MqttVersion::V5 => parse_disconnect(body),
-        _ => Err("a packet that a broker does not send".into()),
+        _ => Err(MalformedCause::InvalidFixedHeader),
     }
 }
 
-fn parse_connack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<ConnAckPacket, String> {
+fn parse_connack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<ConnAckPacket, MalformedCause> {
     let session_present = body.u8()? & 1 == 1;
     let code = body.u8()?;
     let mut connack = ConnAckPacket { session_present, code, receive_maximum: u16::MAX };
@@ -285,14 +325,14 @@ fn parse_connack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<Conn
                     properties.prefixed()?;
                     properties.prefixed()?;
                 }
-                other => return Err(format!("property {other:#04x}, which a CONNACK does not have,")),
+                other => return Err(MalformedCause::InvalidProperty(other)),
             }
         }
     }
     Ok(connack)
 }
 
-fn parse_disconnect(body: &mut BodyReader<'_>) -> Result<InboundPacket, String> {
+fn parse_disconnect(body: &mut BodyReader<'_>) -> Result<InboundPacket, MalformedCause> {
     let code = body.reason_code()?;
     let mut server_reference = None;
     // The length may be left out where there are no properties [MQTT-3.14.2.2.1].
@@ -305,22 +345,26 @@ fn parse_disconnect(body: &mut BodyReader<'_>) -> Result<InboundPacket, String> 
                 properties.prefixed()?;
                 properties.prefixed()?;
             }
-            other => return Err(format!("property {other:#04x}, which a broker's DISCONNECT does not have,")),
+            other => return Err(MalformedCause::InvalidProperty(other)),
         }
     }
     Ok(InboundPacket::Disconnect { code, server_reference })
 }
 
-fn parse_publish(version: MqttVersion, first_byte: u8, body: &mut BodyReader<'_>) -> Result<PublishPacket, String> {
+fn parse_publish(
+    version: MqttVersion,
+    first_byte: u8,
+    body: &mut BodyReader<'_>,
+) -> Result<PublishPacket, MalformedCause> {
     let qos = first_byte >> 1 & 3;
-    let topic = std::str::from_utf8(body.prefixed()?).map_err(|error| error.to_string())?.to_owned();
+    let topic = std::str::from_utf8(body.prefixed()?)?.to_owned();
     let packet_id = match qos {
         0 => 0,
         1 | 2 => body.u16()?,
-        _ => return Err("QoS 3".into()),
+        _ => return Err(MalformedCause::InvalidQos),
     };
     if qos > 0 && packet_id == 0 {
-        return Err("packet id 0".into());
+        return Err(MalformedCause::ZeroPacketId);
     }
     if version == MqttVersion::V5 {
         body.properties()?;
@@ -330,44 +374,45 @@ fn parse_publish(version: MqttVersion, first_byte: u8, body: &mut BodyReader<'_>
     Ok(PublishPacket { qos, duplicate, retain, packet_id, topic, payload: body.0.to_vec() })
 }
 
-fn parse_ack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<AckPacket, String> {
+fn parse_ack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<AckPacket, MalformedCause> {
     let packet_id = body.u16()?;
     let code = if version == MqttVersion::V5 { body.reason_code()? } else { 0 };
     Ok(AckPacket { packet_id, code })
 }
 
-/// What is left of a packet's body.
+/// The unread rest of a packet's body.
 struct BodyReader<'a>(&'a [u8]);
 
 impl<'a> BodyReader<'a> {
-    fn bytes(&mut self, count: usize) -> Result<&'a [u8], String> {
-        let (taken, remaining) = self.0.split_at_checked(count).ok_or("an end too early")?;
+    fn bytes(&mut self, count: usize) -> Result<&'a [u8], MalformedCause> {
+        let (head, remaining) = self.0.split_at_checked(count).ok_or(MalformedCause::Truncated)?;
         self.0 = remaining;
-        Ok(taken)
+        Ok(head)
     }
 
-    fn u8(&mut self) -> Result<u8, String> {
+    fn u8(&mut self) -> Result<u8, MalformedCause> {
         Ok(self.bytes(1)?[0])
     }
 
-    fn u16(&mut self) -> Result<u16, String> {
+    fn u16(&mut self) -> Result<u16, MalformedCause> {
         let bytes = self.bytes(2)?;
         Ok(u16::from_be_bytes([bytes[0], bytes[1]]))
     }
 
-    fn prefixed(&mut self) -> Result<&'a [u8], String> {
+    /// Reads a string or binary field with a two-byte length prefix.
+    fn prefixed(&mut self) -> Result<&'a [u8], MalformedCause> {
         let length = self.u16()?;
         self.bytes(length.into())
     }
 
-    fn properties(&mut self) -> Result<&'a [u8], String> {
-        let (length, used) = decode_varint(self.0)?.ok_or("an end too early")?;
+    fn properties(&mut self) -> Result<&'a [u8], MalformedCause> {
+        let (length, used) = decode_varint(self.0)?.ok_or(MalformedCause::Truncated)?;
         self.bytes(used)?;
         self.bytes(length)
     }
 
-    /// A reason code, which may be left out when it is success.
-    fn reason_code(&mut self) -> Result<u8, String> {
+    /// Reads a reason code, which may be omitted if it is Success.
+    fn reason_code(&mut self) -> Result<u8, MalformedCause> {
         if self.0.is_empty() { Ok(0) } else { self.u8() }
     }
 }

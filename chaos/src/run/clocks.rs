@@ -1,6 +1,9 @@
-//! Wrong wall clocks: a node's clock is set to anything, and whoever else leads is cut off until that node does.
+//! Injects the clock-jump fault: sets a node's wall clock to arbitrary offsets, and partitions other leaders until that
+//! node leads.
 
 use std::time::Duration;
+
+use anyhow::Context as _;
 
 use crate::cluster::ChaosCluster;
 use crate::history::FaultSpan;
@@ -10,12 +13,17 @@ use crate::run::schedule::{FaultKind, PlannedFault};
 
 /// Longer than an election takes.
 const ELECTION_WAIT: Duration = Duration::from_millis(1_500);
-/// Elections until the node leads; each may go to another one.
+/// The attempts to make the node the leader. Each election may choose another node.
 const MAX_ELECTIONS: usize = 4;
 
 impl ChaosInjector {
-    /// In the end the clock is right, as after a late answer from a time server.
-    pub(super) async fn inject_clock_jumps(&self, cluster: &mut ChaosCluster, planned: &PlannedFault, node: usize) -> Result<(), String> {
+    /// Sets three offsets in turn, and finally corrects the clock, as a late response from a time server would.
+    pub(super) async fn inject_clock_jumps(
+        &self,
+        cluster: &mut ChaosCluster,
+        planned: &PlannedFault,
+        node: usize,
+    ) -> anyhow::Result<()> {
         let [before, leading, last] = planned.clock_offsets_secs;
         self.set_clock_offset(cluster, node, before)?;
         tokio::time::sleep(planned.duration / 4).await;
@@ -29,13 +37,14 @@ impl ChaosInjector {
         Ok(())
     }
 
-    fn set_clock_offset(&self, cluster: &ChaosCluster, node: usize, seconds: i64) -> Result<(), String> {
-        self.set_status(format!("the clock of node-{node} is wrong by {seconds} s"));
-        cluster.clock(node).map(|clock| clock.set_offset(seconds)).ok_or_else(|| "the clocks cannot be made to jump".into())
+    fn set_clock_offset(&self, cluster: &ChaosCluster, node: usize, seconds: i64) -> anyhow::Result<()> {
+        self.set_status(format!("the clock of node-{node} is off by {seconds} s"));
+        cluster.clock(node).map(|clock| clock.set_offset(seconds)).context("the clocks do not support fault injection")
     }
 
-    /// A cut is a fault of its own in the history: a wrong clock is no excuse for anything.
-    async fn make_leader(&self, cluster: &mut ChaosCluster, node: usize) -> Result<(), String> {
+    /// Partitions the leader until `node` is elected. Each partition is recorded as a separate fault, because the
+    /// checkers excuse nothing for a clock jump.
+    async fn make_leader(&self, cluster: &mut ChaosCluster, node: usize) -> anyhow::Result<()> {
         for _ in 0..MAX_ELECTIONS {
             let current_leader = leader_or_first_node(cluster).await?;
             if current_leader == node {
@@ -43,14 +52,19 @@ impl ChaosInjector {
                 return Ok(());
             }
             let started_at = self.recorder.now();
-            let net = cluster.net().ok_or("there is no network to break")?;
+            let net = cluster.net().context("the network does not support fault injection")?;
             net.set_all_links_of(current_leader, LinkCondition::CUT);
             tokio::time::sleep(ELECTION_WAIT).await;
             net.heal();
             let healed_at = self.recorder.now();
             self.wait_for_recovery(cluster, healed_at).await?;
-            let span =
-                FaultSpan { fault: FaultKind::PartitionLeader, nodes: vec![current_leader], started_at, healed_at, recovered_at: self.recorder.now() };
+            let span = FaultSpan {
+                fault: FaultKind::PartitionLeader,
+                nodes: vec![current_leader],
+                started_at,
+                healed_at,
+                recovered_at: self.recorder.now(),
+            };
             self.recorder.update(|history| history.spans.push(span));
         }
         Ok(())

@@ -1,9 +1,10 @@
-//! Faults that change who is in the cluster: a node that joins and is removed, and one that comes back without its disk.
+//! Injects the membership faults: a node that joins and is removed, and a node that restarts with an empty disk.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, bail};
 use serde_json::Value;
 
 use crate::client::RumqttClient;
@@ -13,35 +14,41 @@ use crate::history::{DrainRecord, EventWatch};
 use crate::run::inject::ChaosInjector;
 use crate::run::schedule::PlannedFault;
 
-/// Until every replica has moved, one at a time, on a busy machine.
+/// How long it may take to move every replica, one at a time, on a busy machine.
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Until a client succeeds at the new node: the crowd may take all connections for a while.
+/// How long it may take until a client succeeds on the new node. The crowd may hold all connection slots for a while.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How many voters and learners each group has.
+/// The numbers of voters and learners of each Raft group.
 type GroupSizes = BTreeMap<String, (usize, usize)>;
 
 impl ChaosInjector {
-    /// Clients go to the new node as to the others while it is there.
-    pub(super) async fn join_and_remove(&self, cluster: &mut ChaosCluster, planned: &PlannedFault) -> Result<(), String> {
+    /// Adds the spare node, lets the clients use it for the fault's duration, and removes it again.
+    pub(super) async fn join_and_remove(
+        &self,
+        cluster: &mut ChaosCluster,
+        planned: &PlannedFault,
+    ) -> anyhow::Result<()> {
         let spare = cluster.spare_node_index();
         let api_node = planned.node_order[0];
         let before = group_sizes(&cluster.get(api_node, "cluster").await?)?;
         cluster.wipe(spare)?;
         cluster.spawn(spare)?;
         cluster.wait_until_ready(spare).await?;
-        wait_until_serving(cluster.mqtt_ports()[spare]).await.map_err(|error| format!("node-{spare}, which has joined: {error}"))?;
+        wait_until_serving(cluster.mqtt_ports()[spare])
+            .await
+            .with_context(|| format!("node-{spare} has joined but does not serve"))?;
         self.set_status(format!("node-{spare} has joined, for {:.1} s", planned.duration.as_secs_f32()));
         self.nodes.store(spare + 1, Ordering::Relaxed);
         tokio::time::sleep(planned.duration).await;
-        // It must have all that was before it came, as the others do.
+        // The new node must also have all events from before it joined.
         let seen = gather::fetch_event_digests(cluster, spare).await?;
         let watch = EventWatch { name: format!("node-{spare}"), after: 0, allows_duplicates: false, seen };
         self.recorder.update(|history| history.watches.push(watch));
         self.nodes.store(spare, Ordering::Relaxed);
         let started_at = self.recorder.now();
-        self.set_status(format!("node-{spare} is removed"));
+        self.set_status(format!("removing node-{spare}"));
         cluster.delete(api_node, &format!("nodes/node-{spare}")).await?;
         cluster.wait_for_clean_exit(spare, REBALANCE_TIMEOUT).await?;
         let drained = DrainRecord { node: spare, started_at, exited_at: self.recorder.now() };
@@ -49,19 +56,25 @@ impl ChaosInjector {
         wait_for_original_membership(cluster, api_node, &before).await
     }
 
-    pub(super) async fn replace(&self, cluster: &mut ChaosCluster, node: usize, downtime: Duration) -> Result<(), String> {
+    /// Kills a node, wipes its disk, restarts it after `downtime`, and waits until it holds its replicas again.
+    pub(super) async fn replace(
+        &self,
+        cluster: &mut ChaosCluster,
+        node: usize,
+        downtime: Duration,
+    ) -> anyhow::Result<()> {
         let before = group_sizes(&cluster.get(node, "cluster").await?)?;
         cluster.kill(node)?;
         cluster.wipe(node)?;
         tokio::time::sleep(downtime).await;
         cluster.spawn(node)?;
         cluster.wait_until_all_ready().await?;
-        // Until then the cluster may be one death away from losing its majority.
+        // Until then, one more failure could cost the cluster its majority.
         wait_for_original_membership(cluster, node, &before).await
     }
 }
 
-async fn wait_until_serving(port: u16) -> Result<(), String> {
+async fn wait_until_serving(port: u16) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
         let served = async {
@@ -74,14 +87,20 @@ async fn wait_until_serving(port: u16) -> Result<(), String> {
         let served: Result<(), crate::client::RumqttError> = served.await;
         match served {
             Ok(()) => return Ok(()),
-            Err(error) if started.elapsed() > SERVE_TIMEOUT => return Err(format!("no client succeeds there: {error:?}")),
+            Err(error) if started.elapsed() > SERVE_TIMEOUT => {
+                bail!("no client succeeded within {SERVE_TIMEOUT:?}: {error}");
+            }
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-/// The same nodes by name, and as many replicas of everything.
-async fn wait_for_original_membership(cluster: &ChaosCluster, api_node: usize, before: &GroupSizes) -> Result<(), String> {
+/// Waits until the cluster has its original node names, and every group its original size.
+async fn wait_for_original_membership(
+    cluster: &ChaosCluster,
+    api_node: usize,
+    before: &GroupSizes,
+) -> anyhow::Result<()> {
     let started = Instant::now();
     let expected: Vec<String> = (0..cluster.size()).map(|node| format!("node-{node}")).collect();
     loop {
@@ -91,7 +110,7 @@ async fn wait_for_original_membership(cluster: &ChaosCluster, api_node: usize, b
             return Ok(());
         }
         if started.elapsed() > REBALANCE_TIMEOUT {
-            return Err(format!("the cluster is not as it was within {REBALANCE_TIMEOUT:?}: {nodes:?}, {view}"));
+            bail!("the original membership was not restored within {REBALANCE_TIMEOUT:?}: {nodes:?}, {view}");
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -109,8 +128,8 @@ fn sorted_node_names(nodes: &Value) -> Vec<String> {
     names
 }
 
-fn group_sizes(view: &Value) -> Result<GroupSizes, String> {
-    let groups = view["groups"].as_array().ok_or_else(|| format!("no groups in {view}"))?;
+fn group_sizes(view: &Value) -> anyhow::Result<GroupSizes> {
+    let groups = view["groups"].as_array().with_context(|| format!("no groups in {view}"))?;
     let count = |group: &Value, role: &str| group[role].as_array().map_or(0, Vec::len);
     let size_of_group = |group: &Value| {
         (group["group"].as_str().unwrap_or_default().to_owned(), (count(group, "voters"), count(group, "learners")))

@@ -1,10 +1,13 @@
-//! The program of `docs/presence.py`, which keeps a table of who is online, beside everything else: no position may be left out, and
-//! in the end its table has to be the cluster's.
+//! Runs the documented example `docs/presence.py` during a run (P6).
+//!
+//! The script keeps a table of the online clients from the event stream. It must skip no `seq`, and its final table
+//! must equal the cluster's.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, anyhow, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -19,31 +22,32 @@ use crate::mqtt::wire::MqttVersion;
 
 const PRESENCE_EXAMPLE: &str = include_str!("../../../docs/presence.py");
 const WRAPPER_SCRIPT: &str = include_str!("../../scripts/presence.py");
-/// Clients that are there when the tables are compared.
+/// How many clients are connected while the tables are compared.
 const ONLINE_CLIENT_COUNT: u16 = 5;
-/// Until it has the last event: its next try, at the last node it asks.
+/// How long the script may need to get the last event, including retries on all nodes.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// A running Python process with the example script.
 pub struct PresenceScript {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
     _dir: TempDir,
 }
 
-/// Client ids and epochs.
+/// The epoch of each online client id.
 type OnlineTable = BTreeMap<String, u64>;
 
 impl PresenceScript {
-    /// `None` where there is no Python.
+    /// Starts the script. Returns `None` if Python is not installed.
     ///
     /// # Errors
-    /// It cannot be written down.
-    pub fn start(cluster: &ChaosCluster) -> Result<Option<Self>, String> {
-        let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    /// Fails if the script cannot be written to a temporary directory.
+    pub fn start(cluster: &ChaosCluster) -> anyhow::Result<Option<Self>> {
+        let dir = tempfile::tempdir().context("failed to create a temp dir")?;
         let wrapper = dir.path().join("watch.py");
         for (path, text) in [(&wrapper, WRAPPER_SCRIPT), (&dir.path().join("presence.py"), PRESENCE_EXAMPLE)] {
-            std::fs::write(path, text).map_err(|error| error.to_string())?;
+            std::fs::write(path, text).with_context(|| format!("failed to write {}", path.display()))?;
         }
         let urls = cluster.http_ports()[..cluster.size()]
             .iter()
@@ -55,22 +59,22 @@ impl PresenceScript {
             println!("chaos: left out here: docs/presence.py, as there is no python3");
             return Ok(None);
         };
-        let output = child.stdout.take().ok_or("its output is not piped")?;
+        let output = child.stdout.take().context("docs/presence.py has no stdout")?;
         Ok(Some(Self { child, lines: BufReader::new(output).lines(), _dir: dir }))
     }
 
-    /// Compares its table with the cluster's, with a few clients online.
+    /// Connects a few clients, and waits until the script's table equals the cluster's.
     ///
     /// # Errors
-    /// They differ, or a position was left out.
-    pub async fn compare_with_cluster(mut self, cluster: &ChaosCluster) -> Result<(), String> {
+    /// Fails if the tables differ, or the script has exited because it missed an event.
+    pub async fn compare_with_cluster(mut self, cluster: &ChaosCluster) -> anyhow::Result<()> {
         let mut connections = Vec::new();
         for (number, port) in (0..ONLINE_CLIENT_COUNT).zip(cluster.mqtt_ports()[..cluster.size()].iter().cycle()) {
             let opened = async {
                 let (stream, _) = MqttConnection::dial(*port).await?;
                 MqttConnection::open(stream, &clean_connect(format!("stays-{number}"), MqttVersion::V5)).await
             };
-            connections.push(opened.await.map_err(|error| format!("a client that stays: {error:?}"))?);
+            connections.push(opened.await.context("failed to connect a client")?);
         }
         let started = Instant::now();
         let result = loop {
@@ -80,7 +84,7 @@ impl PresenceScript {
                 break Ok(());
             }
             if started.elapsed() > CATCH_UP_TIMEOUT {
-                break Err(format!("docs/presence.py has {reported:?}, the cluster {actual:?}"));
+                break Err(anyhow!("docs/presence.py has {reported:?}, the cluster {actual:?}"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
@@ -90,23 +94,26 @@ impl PresenceScript {
         result
     }
 
-    async fn read_table(&mut self) -> Result<OnlineTable, String> {
-        if let Some(status) = self.child.try_wait().map_err(|error| error.to_string())? {
-            return Err(format!("docs/presence.py ended by {status}; it has said why"));
+    /// Makes the script print its table, with SIGUSR1, and parses it.
+    async fn read_table(&mut self) -> anyhow::Result<OnlineTable> {
+        if let Some(status) = self.child.try_wait()? {
+            bail!("docs/presence.py exited with {status}; its error is printed above");
         }
-        let pid = self.child.id().and_then(|id| Pid::from_raw(id as i32)).ok_or("it has ended")?;
-        kill_process(pid, Signal::USR1).map_err(|error| error.to_string())?;
-        let line = timeout(CATCH_UP_TIMEOUT, self.lines.next_line()).await.map_err(|_| "docs/presence.py says nothing")?;
-        let line = line.map_err(|error| error.to_string())?.ok_or("docs/presence.py has ended")?;
-        let reported: Value = serde_json::from_str(&line).map_err(|error| format!("{line}: {error}"))?;
-        let online = reported["online"].as_object().ok_or_else(|| format!("no table in {reported}"))?;
+        let pid = self.child.id().and_then(|id| Pid::from_raw(id as i32)).context("docs/presence.py has exited")?;
+        kill_process(pid, Signal::USR1).context("failed to signal docs/presence.py")?;
+        let line = timeout(CATCH_UP_TIMEOUT, self.lines.next_line())
+            .await
+            .context("docs/presence.py did not print its table")?;
+        let line = line?.context("docs/presence.py has exited")?;
+        let reported: Value = serde_json::from_str(&line).with_context(|| format!("failed to parse {line:?}"))?;
+        let online = reported["online"].as_object().with_context(|| format!("no table in {reported}"))?;
         Ok(online.iter().filter_map(|(client_id, epoch)| Some((client_id.clone(), epoch.as_u64()?))).collect())
     }
 }
 
-async fn fetch_online_table(cluster: &ChaosCluster) -> Result<OnlineTable, String> {
+async fn fetch_online_table(cluster: &ChaosCluster) -> anyhow::Result<OnlineTable> {
     let page = cluster.get(0, "sessions?online=true&limit=1000").await?;
-    let items = page["items"].as_array().ok_or_else(|| format!("no items in {page}"))?;
+    let items = page["items"].as_array().with_context(|| format!("no items in {page}"))?;
     let entries = items.iter().map(|item| Some((item["clientid"].as_str()?.to_owned(), item["epoch"].as_u64()?)));
-    entries.collect::<Option<OnlineTable>>().ok_or_else(|| format!("no client ids in {page}"))
+    entries.collect::<Option<OnlineTable>>().with_context(|| format!("no client ids in {page}"))
 }

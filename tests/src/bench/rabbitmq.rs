@@ -1,4 +1,5 @@
-//! RabbitMQ's MQTT as a yardstick: a persistent session is a quorum queue, its own kind of Raft group.
+//! Starts RabbitMQ for the broker comparison. Each persistent session is a quorum queue, which is a Raft group of its
+//! own.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -10,26 +11,26 @@ use super::broker::display_name;
 use crate::external::command;
 use crate::ports;
 
-/// Debian's own `rabbitmq-server` changes to another user; this is what it starts.
+/// The script behind Debian's `rabbitmq-server`, which would switch to another user.
 const RABBITMQ_PROGRAM: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 
 impl BenchBroker {
-    /// `in_flight` messages unacknowledged for one subscriber.
+    /// Starts RabbitMQ with at most `in_flight` unacknowledged messages per subscriber.
     pub async fn rabbitmq(nodes: u16, in_flight: u16) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         write_erlang_cookie(dir.path());
         let mqtt = ports::reserve_consecutive(nodes);
         let amqp = ports::reserve_consecutive(nodes);
         let distribution = ports::reserve_consecutive(nodes);
-        // Erlang's port mapper, which a node would otherwise start for itself and leave running.
+        // Start Erlang's port mapper here, because a node would start its own and leave it running.
         let mapper = ports::reserve_consecutive(1).to_string();
         let helper = command("epmd", &["-port", &mapper, "-address", "127.0.0.1"]).spawn();
         let helper = helper.unwrap_or_else(|error| panic!("epmd does not start ({error}): is erlang-base installed?"));
         let start = |index| {
             let node_dir = dir.path().join(format!("node-{index}"));
-            std::fs::create_dir(&node_dir).expect("a folder for a node");
+            std::fs::create_dir(&node_dir).expect("failed to create the node's directory");
             let text = configuration(nodes, mqtt + index, in_flight);
-            std::fs::write(node_dir.join("rabbitmq.conf"), text).expect("its configuration is written");
+            std::fs::write(node_dir.join("rabbitmq.conf"), text).expect("failed to write the configuration");
             let mut command = node_command(dir.path(), &node_dir, index, &mapper);
             command.env("RABBITMQ_NODE_PORT", (amqp + index).to_string());
             command.env("RABBITMQ_DIST_PORT", (distribution + index).to_string());
@@ -54,7 +55,7 @@ fn node_command(dir: &Path, node_dir: &Path, index: u16, mapper: &str) -> Comman
         .env("RABBITMQ_LOG_BASE", node_dir)
         .env("RABBITMQ_PID_FILE", node_dir.join("pid"))
         .env("ERL_EPMD_PORT", mapper)
-        // The script then becomes the broker instead of waiting for it: killing it kills the broker.
+        // This makes the script `exec` the broker, so that killing the process kills the broker.
         .env("RUNNING_UNDER_SYSTEMD", "true");
     command
 }
@@ -73,10 +74,11 @@ fn configuration(nodes: u16, mqtt: u16, in_flight: u16) -> String {
     text
 }
 
-/// What the nodes know each other by. Erlang insists that nobody else can read it.
+/// Writes the shared secret of the Erlang nodes. Erlang requires that only its owner can read it.
 fn write_erlang_cookie(dir: &Path) {
     let file = dir.join(".erlang.cookie");
     let secret: u128 = rand::random();
-    std::fs::write(&file, format!("{secret:032x}")).expect("the cookie is written");
-    std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o400)).expect("it is ours alone");
+    std::fs::write(&file, format!("{secret:032x}")).expect("failed to write the Erlang cookie");
+    std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o400))
+        .expect("failed to restrict the Erlang cookie");
 }

@@ -1,5 +1,6 @@
-//! The Kafka broker that the variable `KAFKA` names, or else the small one that is part of librdkafka. kcat reads and
-//! writes it, so that the client library of the nodes does not judge itself.
+//! A Kafka broker for tests: the one in the variable `KAFKA`, or else librdkafka's built-in mock broker.
+//!
+//! Tests read and write it with kcat, so that the nodes' client library is not checked against itself.
 
 use std::process::Stdio;
 
@@ -13,8 +14,9 @@ use tokio::time::timeout;
 use super::SINK_TIMEOUT;
 use crate::client::HANG_TIMEOUT;
 use crate::external::{command, run_successfully};
-use crate::patience::until;
+use crate::wait::until;
 
+/// The address of a Kafka broker, and its process if the test started it.
 pub struct TestKafka {
     /// `host:port`.
     pub address: String,
@@ -23,9 +25,10 @@ pub struct TestKafka {
 }
 
 impl TestKafka {
-    /// As many as librdkafka's broker gives each topic.
+    /// The number of partitions that librdkafka's mock broker gives each topic.
     pub const PARTITIONS: i32 = 4;
 
+    /// Uses the broker in the variable `KAFKA`, or else starts the built-in one.
     pub async fn start() -> Self {
         match std::env::var("KAFKA") {
             Ok(address) => TestKafka { address, creates_topics_on_demand: false, _process: None },
@@ -33,12 +36,17 @@ impl TestKafka {
         }
     }
 
-    /// It keeps the last 5 MB of each partition.
+    /// Starts librdkafka's built-in mock broker in a kcat process. It keeps the last 5 MB of each partition.
     pub async fn start_builtin() -> Self {
         let mut kcat = command("kcat", &["-P", "-t", "unused", "-b", "127.0.0.1", "-X", "test.mock.num.brokers=1"]);
-        let mut child = kcat.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("kcat is installed");
-        let mut log = BufReader::new(child.stderr.as_mut().expect("its log")).lines();
-        let line = timeout(HANG_TIMEOUT, log.next_line()).await.expect("in time").expect("text").expect("a line");
+        let mut child =
+            kcat.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("failed to start kcat; is it installed?");
+        let mut log = BufReader::new(child.stderr.as_mut().expect("stderr is piped")).lines();
+        let line = timeout(HANG_TIMEOUT, log.next_line())
+            .await
+            .expect("timed out waiting for kcat")
+            .expect("failed to read kcat's log")
+            .expect("kcat exited without a log line");
         let (_, address) = line.split_once("replaced with ").unwrap_or_else(|| panic!("no address in {line}"));
         TestKafka { address: address.to_owned(), creates_topics_on_demand: true, _process: Some(child) }
     }
@@ -58,45 +66,49 @@ impl TestKafka {
         config
     }
 
-    /// Creates a topic whose name begins like this.
+    /// Creates a topic with a unique name that starts with `name`, and returns that name.
     pub async fn create_topic(&self, name: &str) -> String {
         let topic = format!("{name}-{:08x}", rand::random::<u32>());
         if self.creates_topics_on_demand {
             run_successfully(command("kcat", &["-L", "-b", &self.address, "-t", &topic])).await;
         } else {
-            let admin: AdminClient<_> = self.client_config().create().expect("a client");
+            let admin: AdminClient<_> = self.client_config().create().expect("failed to create the admin client");
             let new = NewTopic::new(&topic, Self::PARTITIONS, TopicReplication::Fixed(1));
-            let mut created = admin.create_topics([&new], &AdminOptions::new()).await.expect("Kafka answers");
-            created.remove(0).expect("a topic");
+            let mut created =
+                admin.create_topics([&new], &AdminOptions::new()).await.expect("the CreateTopics request failed");
+            created.remove(0).expect("failed to create the topic");
         }
         topic
     }
 
     /// Writes lines of `KEY:VALUE`, to the partitions that Kafka's Java client would choose.
     pub async fn write(&self, topic: &str, lines: &str, options: &[&str]) {
-        let file = tempfile::NamedTempFile::new().expect("a file");
-        std::fs::write(&file, lines).expect("it is written");
+        let file = tempfile::NamedTempFile::new().expect("failed to create temp file");
+        std::fs::write(&file, lines).expect("failed to write temp file");
         let mut kcat = command("kcat", &["-P", "-b", &self.address, "-t", topic, "-K:", "-X", "partitioner=murmur2"]);
         kcat.args(options).arg("-l").arg(file.path());
         run_successfully(kcat).await;
     }
 
-    /// All records, one on each line, as these options of kcat print them.
+    /// Returns all records of a topic, one per line, as kcat prints them with these `options`.
     pub async fn read(&self, topic: &str, options: &[&str]) -> Vec<String> {
         let mut kcat = command("kcat", &["-C", "-q", "-e", "-b", &self.address, "-t", topic, "-X", "check.crcs=true"]);
-        let output = timeout(SINK_TIMEOUT, kcat.args(options).output()).await.expect("in time").expect("kcat runs");
+        let output = timeout(SINK_TIMEOUT, kcat.args(options).output())
+            .await
+            .expect("kcat timed out")
+            .expect("failed to run kcat");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect()
     }
 
-    /// Waits until the topic has exactly so many records, and returns them with their headers as an object.
+    /// Waits until the topic has exactly `count` records, and returns them as JSON with their headers as an object.
     pub async fn wait_for_records(&self, topic: &str, count: usize) -> Vec<Value> {
         let lines = until("the topic has all records", 3 * HANG_TIMEOUT, || async {
             let lines = self.read(topic, &["-J"]).await;
             if lines.len() == count { Ok(lines) } else { Err(lines.join("\n")) }
         });
         let record = |line: &String| {
-            let mut record: Value = serde_json::from_str(line).expect("JSON");
+            let mut record: Value = serde_json::from_str(line).expect("the record is not JSON");
             let headers: Vec<String> = serde_json::from_value(record["headers"].take()).unwrap_or_default();
             record["headers"] = headers.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
             record

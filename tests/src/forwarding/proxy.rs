@@ -7,6 +7,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+/// How the proxy treats its connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyMode {
     Forward,
@@ -16,7 +17,7 @@ pub enum ProxyMode {
     Refuse,
 }
 
-/// Stops when it is dropped.
+/// A TCP proxy whose [`ProxyMode`] can be changed at any time. It stops when it is dropped.
 pub struct FaultProxy {
     pub address: SocketAddr,
     mode: watch::Sender<ProxyMode>,
@@ -25,8 +26,8 @@ pub struct FaultProxy {
 
 impl FaultProxy {
     pub async fn start(target: SocketAddr) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("it is bound");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
+        let address = listener.local_addr().expect("failed to get the local address");
         let (mode, watched) = watch::channel(ProxyMode::Forward);
         let accepting = async move {
             let mut connections = JoinSet::new();

@@ -1,4 +1,4 @@
-//! A node that valgrind counts for.
+//! Runs a node under valgrind's callgrind, and reads its instruction and allocation counts.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -10,10 +10,11 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{command, run_successfully};
 use tempfile::TempDir;
 
+/// The cost of some work, in instructions and allocations.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CostCounts {
     pub instructions: f64,
-    /// How often memory was asked for.
+    /// The number of calls to the allocator.
     pub allocations: f64,
 }
 
@@ -33,6 +34,7 @@ impl CostCounts {
         }
     }
 
+    /// Extracts the totals from a callgrind output file.
     fn parse(text: &str) -> Self {
         let mut names = HashMap::new();
         let mut counts = CostCounts::default();
@@ -44,10 +46,10 @@ impl CostCounts {
                 Some(("cfn", name)) => callee = resolve(&mut names, name),
                 Some(("calls", rest)) if is_allocation(caller, callee) => {
                     let times = rest.split(' ').next().and_then(|times| times.parse::<f64>().ok());
-                    counts.allocations += times.expect("a number of calls");
+                    counts.allocations += times.expect("invalid call count");
                 }
                 Some(("totals", total)) => {
-                    counts.instructions = total.trim().parse().expect("a number of instructions")
+                    counts.instructions = total.trim().parse().expect("invalid instruction count")
                 }
                 _ => {}
             }
@@ -57,7 +59,7 @@ impl CostCounts {
     }
 }
 
-/// A name is written out once, with a number that stands for it from then on.
+/// Expands callgrind's name compression: a name is written once with a number, and only as that number afterwards.
 fn resolve<'a>(names: &mut HashMap<&'a str, &'a str>, written: &'a str) -> &'a str {
     match written.split_once(' ') {
         Some((number, name)) => {
@@ -68,12 +70,13 @@ fn resolve<'a>(names: &mut HashMap<&'a str, &'a str>, written: &'a str) -> &'a s
     }
 }
 
-/// Calls from outside of the allocator, to whichever of its functions.
+/// Returns whether a call enters one of the allocator's allocation functions from outside the allocator.
 fn is_allocation(caller: &str, callee: &str) -> bool {
     let is_allocator_function = |name: &str| name.trim_start_matches('_').starts_with("mi_");
     is_allocator_function(callee) && callee.contains("alloc") && !is_allocator_function(caller)
 }
 
+/// A single-node cluster that runs under callgrind.
 pub struct CallgrindNode {
     cluster: TestCluster,
     dir: TempDir,
@@ -81,7 +84,7 @@ pub struct CallgrindNode {
 
 impl CallgrindNode {
     pub async fn start() -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         let program = dir.path().join("rollcall");
         let counts = dir.path().join("counts");
         // With several worker threads, the count would depend on which of them happens to find work.
@@ -90,8 +93,9 @@ impl CallgrindNode {
             counts.display(),
             rollcall_binary().display()
         );
-        std::fs::write(&program, script).expect("a script");
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).expect("it can be run");
+        std::fs::write(&program, script).expect("failed to write the wrapper script");
+        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755))
+            .expect("failed to make the wrapper script executable");
         let cluster = TestCluster::start_customized(1, &[], |spec| spec.program = Some(program.clone())).await;
         CallgrindNode { cluster, dir }
     }
@@ -104,25 +108,26 @@ impl CallgrindNode {
         run_successfully(command("vgdb", &[&format!("--pid={}", self.cluster.nodes[0].pid()), monitor_command])).await;
     }
 
-    /// Counts from nothing again.
+    /// Resets the counts to zero.
     pub async fn reset(&self) {
         self.send_monitor_command("zero").await;
     }
 
-    /// What it has counted since. `profile`: where to keep the counts of each function.
+    /// Returns the counts since the last reset. If `profile` is given, the per-function profile is saved there.
     pub async fn dump_counts(&self, profile: Option<PathBuf>) -> CostCounts {
         self.send_monitor_command("dump").await;
-        let files = std::fs::read_dir(self.dir.path()).expect("the folder is there");
-        let files: Vec<PathBuf> = files.map(|file| file.expect("a file").path()).collect();
+        let files = std::fs::read_dir(self.dir.path()).expect("failed to list the dumps");
+        let files: Vec<PathBuf> = files.map(|file| file.expect("failed to list the dumps").path()).collect();
         let written = files
             .iter()
             .find(|file| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("counts.")));
-        let written = written.expect("valgrind has written what it has counted");
-        let text = std::fs::read_to_string(written).expect("it is text");
-        std::fs::remove_file(written).expect("it can go");
+        let written = written.expect("valgrind wrote no dump");
+        let text = std::fs::read_to_string(written).expect("failed to read the dump");
+        std::fs::remove_file(written).expect("failed to remove the dump");
         if let Some(profile) = profile {
-            std::fs::create_dir_all(profile.parent().expect("a folder")).expect("the folder can be made");
-            std::fs::write(profile, &text).expect("the profile can be written");
+            std::fs::create_dir_all(profile.parent().expect("the profile has no parent directory"))
+                .expect("failed to create the profile directory");
+            std::fs::write(profile, &text).expect("failed to write the profile");
         }
         CostCounts::parse(&text)
     }

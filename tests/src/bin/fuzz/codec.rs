@@ -1,24 +1,27 @@
-//! Against the codec: no bytes may panic; bytes one at a time are the same packets; and what is decoded has a form, which
-//! decodes to the same.
+//! Fuzzes the codec. No input may panic or hang, decoding byte by byte must give the same packets, and every decoded
+//! packet must survive a round trip.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, anyhow, ensure};
 use bytes::BytesMut;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng as _};
 use rollcall_proto::codec::{DecodeError, Decoder, encode, encoded_len};
 use rollcall_proto::packet::{Packet, PacketType, Version};
 
-use crate::mutate::{random_connect, encode_to_vec, mutate, random_packet, random_version};
+use crate::mutate::{encode_to_vec, mutate, random_connect, random_packet, random_version};
 
 const MAX_PACKET_BYTES: usize = 4_096;
-/// A few kilobytes take microseconds; this is a hang.
+/// A few kilobytes take microseconds to decode, so this much means a hang.
 const HANG_THRESHOLD: Duration = Duration::from_secs(2);
 
+/// The packets decoded from an input, and the error that ended it, if any.
 type DecodeResult = (Vec<(Version, Packet)>, Option<DecodeError>);
 
-pub fn run(duration: Duration, seed: u64) -> Result<String, String> {
+/// Checks random inputs for `duration`, and returns a summary.
+pub fn run(duration: Duration, seed: u64) -> anyhow::Result<String> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let started = Instant::now();
     let mut inputs = 0_u64;
@@ -29,11 +32,10 @@ pub fn run(duration: Duration, seed: u64) -> Result<String, String> {
             let (known_version, bytes) = generate_input(&mut rng);
             let input_started = Instant::now();
             let result = catch_unwind(AssertUnwindSafe(|| check_input(known_version, &bytes)));
-            let found = |what: &str| format!("{what}: version {known_version:?}, bytes {bytes:02x?}");
-            let (decoded, error) = result.map_err(|_| found("a panic"))?.map_err(|what| found(&what))?;
-            if input_started.elapsed() > HANG_THRESHOLD {
-                return Err(found("a hang"));
-            }
+            let describe_input = || format!("version {known_version:?}, bytes {bytes:02x?}");
+            let result = result.unwrap_or_else(|_| Err(anyhow!("the codec panicked")));
+            let (decoded, error) = result.with_context(describe_input)?;
+            ensure!(input_started.elapsed() <= HANG_THRESHOLD, "{}: the codec hung", describe_input());
             inputs += 1;
             packets += decoded;
             refused += u64::from(error);
@@ -42,11 +44,12 @@ pub fn run(duration: Duration, seed: u64) -> Result<String, String> {
     Ok(format!("{inputs} inputs, {packets} packets in them, {refused} refused"))
 }
 
-/// Bytes for a connection whose version is known, or for one that begins.
+/// Generates mutated bytes, either for a connection with a known version or starting with a CONNECT.
 fn generate_input(rng: &mut SmallRng) -> (Option<Version>, Vec<u8>) {
     let version = random_version(rng);
     let known_version = rng.random_bool(0.7).then_some(version);
-    let mut bytes = if known_version.is_none() { encode_to_vec(&random_connect(version, rng), version) } else { Vec::new() };
+    let mut bytes =
+        if known_version.is_none() { encode_to_vec(&random_connect(version, rng), version) } else { Vec::new() };
     for _ in 0..rng.random_range(0..4) {
         bytes.extend(encode_to_vec(&random_packet(version, rng), version));
     }
@@ -54,12 +57,11 @@ fn generate_input(rng: &mut SmallRng) -> (Option<Version>, Vec<u8>) {
     (known_version, bytes)
 }
 
-fn check_input(known_version: Option<Version>, bytes: &[u8]) -> Result<(u64, bool), String> {
+/// Checks one input. Returns how many packets it has, and whether it ends with a decode error.
+fn check_input(known_version: Option<Version>, bytes: &[u8]) -> anyhow::Result<(u64, bool)> {
     let whole = decode(known_version, std::iter::once(bytes));
     let bytewise = decode(known_version, bytes.chunks(1));
-    if whole != bytewise {
-        return Err(format!("byte by byte it is {bytewise:?} instead of {whole:?}"));
-    }
+    ensure!(whole == bytewise, "decoding byte by byte gives {bytewise:?} instead of {whole:?}");
     for (version, packet) in &whole.0 {
         check_round_trip(*version, packet)?;
     }
@@ -86,16 +88,15 @@ fn decode<'a>(known_version: Option<Version>, chunks: impl Iterator<Item = &'a [
     (packets, None)
 }
 
-fn check_round_trip(version: Version, packet: &Packet) -> Result<(), String> {
+fn check_round_trip(version: Version, packet: &Packet) -> anyhow::Result<()> {
     let mut bytes = BytesMut::new();
-    encode(packet, version, &mut bytes).map_err(|error| format!("{packet:?} has no form: {error}"))?;
-    if encoded_len(packet, version) != Ok(bytes.len()) {
-        return Err(format!("{packet:?} is said to be of another length than {}", bytes.len()));
-    }
+    encode(packet, version, &mut bytes).with_context(|| format!("failed to encode {packet:?}"))?;
+    ensure!(encoded_len(packet, version) == Ok(bytes.len()), "encoded_len of {packet:?} is not {}", bytes.len());
     let mut decoder = match packet.packet_type() {
         PacketType::Connect => Decoder::new(usize::MAX),
         _ => Decoder::with_version(version, usize::MAX),
     };
     let decoded = decoder.decode(&mut bytes);
-    if decoded.as_ref() == Ok(&Some(packet.clone())) { Ok(()) } else { Err(format!("{packet:?} became {decoded:?}")) }
+    ensure!(decoded.as_ref() == Ok(&Some(packet.clone())), "a round trip turned {packet:?} into {decoded:?}");
+    Ok(())
 }

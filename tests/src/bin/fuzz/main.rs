@@ -1,5 +1,5 @@
-//! Bytes that are almost MQTT: against the codec, and against a broker that other clients use meanwhile. Ends with a
-//! failure at the first crash, hang, wrong answer or growth, and prints what led to it.
+//! Fuzzes the codec or a running broker with mutated MQTT packets. It fails at the first crash, hang, wrong result or
+//! memory growth, and prints the cause.
 //!
 //! `cargo run --release -p rollcall-tests --features tools --bin fuzz -- codec|live --seconds 600`
 
@@ -13,12 +13,13 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 
 #[derive(Debug, Parser)]
-#[command(about = "Bytes that are almost MQTT, against the codec or a live broker.")]
+#[command(about = "Fuzzes the codec or a live broker with mutated MQTT packets.")]
 struct FuzzArgs {
-    what: FuzzTarget,
+    #[arg(value_name = "WHAT")]
+    target: FuzzTarget,
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// Chooses the bytes; who is faster than whom stays open.
+    /// Random seed for the inputs. Timing still varies between runs.
     #[arg(long)]
     seed: Option<u64>,
 }
@@ -35,7 +36,7 @@ async fn main() -> ExitCode {
     let seed = arguments.seed.unwrap_or_else(rand::random);
     let duration = Duration::from_secs(arguments.seconds);
     eprintln!("fuzz: seed {seed}, {} s", arguments.seconds);
-    let result = match arguments.what {
+    let result = match arguments.target {
         FuzzTarget::Codec => codec::run(duration, seed),
         FuzzTarget::Live => live::run(duration, seed).await,
     };
@@ -45,7 +46,7 @@ async fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            println!("fuzz: FOUND {error}");
+            println!("fuzz: FOUND {error:#}");
             ExitCode::FAILURE
         }
     }
