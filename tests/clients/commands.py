@@ -175,14 +175,14 @@ def names():
         (re.escape(CODE.get("code", "no code")), "5d41402abc4b2a76b9719d911017c592"),
         (r"^(seq|time|sequence): .*", r"\1: 42"),
         (r"(?<=monday\.rollcall: )[\d.]+", "2.38"),
-        (r"(^nodes: |there, on )node-.*", r"\g<1>node-0, node-1, node-2"),
+        (r"(^nodes: |stored on )node-.*", r"\g<1>node-0, node-1, node-2"),
         (re.escape(str(FOLDER)), "."),
         (re.escape(str(FOLDER.parent)), "/var/lib/rollcall"),
     ]
 
 
 # Of tables: whatever is in them.
-MOVING = {"LEADER": "node-0", "TERM": "1", "APPLIED": "42", "RECEIVED/S": "12", "SENT/S": "34", "PROCESSOR": "2 %", "MEMORY": "61 MiB", "NODES": "node-0, node-1, node-2", "SEQ": "42", "CONNECTIONS": "1"}
+MOVING = {"LEADER": "node-0", "TERM": "1", "APPLIED": "42", "RECEIVED/S": "12", "SENT/S": "34", "CPU": "2 %", "MEMORY": "61 MiB", "NODES": "node-0, node-1, node-2", "SEQ": "42", "CONNECTIONS": "1"}
 
 
 def tidy(text):

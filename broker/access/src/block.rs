@@ -1,6 +1,6 @@
 //! Block rules, which ban clients by client id, username or address regardless of any policy.
 
-use rollcall_util::addresses::AddressMatcher;
+use rollcall_util::addresses::{AddressMatcher, InvalidAddressMatcher};
 use rollcall_util::glob;
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ pub enum BlockRuleError {
     #[error("give one of client_id, username and ip")]
     NotOneCriterion,
     #[error("ip: {0}")]
-    InvalidIp(Box<dyn std::error::Error + Send + Sync>),
+    InvalidIp(InvalidAddressMatcher),
 }
 
 /// A rule that bans clients. Set exactly one of `client_id`, `username` and `ip`. Each may contain the wildcards `*`
@@ -61,7 +61,7 @@ impl BlockRule {
             return Err(BlockRuleError::NotOneCriterion);
         }
         if let Some(ip) = &self.ip {
-            ip.validate().map_err(|error| BlockRuleError::InvalidIp(error.into()))?;
+            ip.validate().map_err(BlockRuleError::InvalidIp)?;
         }
         Ok(())
     }

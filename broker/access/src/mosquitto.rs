@@ -198,7 +198,7 @@ fn policy_for_all_topics(priority: u32, effect: PolicyEffect, actions: &[PolicyA
 }
 
 /// Splits off the first word. Returns `None` if there is only one.
-fn split_first_word(text: &str) -> Option<(&str, &str)> {
+pub fn split_first_word(text: &str) -> Option<(&str, &str)> {
     text.split_once([' ', '\t']).map(|(word, rest)| (word, rest.trim_ascii()))
 }
 

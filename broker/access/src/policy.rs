@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rollcall_proto::topic::{self, TopicError};
 use rollcall_state::roster::level::{LISTENER_POLICIES, MIGRATION};
-use rollcall_util::addresses::AddressMatcher;
+use rollcall_util::addresses::{AddressMatcher, InvalidAddressMatcher};
 use rollcall_util::template::{Segment, segments};
 use serde::{Deserialize, Serialize};
 
@@ -124,7 +124,7 @@ pub enum PolicyError {
     #[error("listeners: {0:?} is not the name of a listener")]
     InvalidListenerName(String),
     #[error("ip: {0}")]
-    InvalidIp(Box<dyn std::error::Error + Send + Sync>),
+    InvalidIp(InvalidAddressMatcher),
     #[error("resources: {0}")]
     InvalidResource(#[from] ResourceError),
 }
@@ -204,7 +204,7 @@ impl Policy {
             return Err(PolicyError::InvalidListenerName(name.clone()));
         }
         if let Some(ip) = &self.ip {
-            ip.validate().map_err(|error| PolicyError::InvalidIp(error.into()))?;
+            ip.validate().map_err(PolicyError::InvalidIp)?;
         }
         for resource in &self.resources {
             check_resource(resource)?;

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use rollcall_config::{Changes, Config, ConfigErrors, ConfigSources, EffectiveConfig, SettingView};
+use rollcall_config::{Config, ConfigChanges, ConfigErrors, ConfigSources, EffectiveConfig, SettingView};
 use tokio::{task::spawn_blocking, time::interval};
 
 type ApplyConfig = dyn Fn(&Config) -> Result<(), ConfigErrors> + Send + Sync;
@@ -31,13 +31,13 @@ impl ConfigReloader {
     ///
     /// # Errors
     /// Returns all problems of an invalid configuration. Nothing is changed in that case.
-    pub async fn reload(self: &Arc<Self>) -> Result<Changes, ConfigErrors> {
+    pub async fn reload(self: &Arc<Self>) -> Result<ConfigChanges, ConfigErrors> {
         let reloader = self.clone();
         // Reading the file blocks. The task can only fail by panicking.
         let reloaded = spawn_blocking(move || reloader.reload_blocking()).await;
         let reloaded = reloaded.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match &reloaded {
-            Ok(Changes { applied, needs_restart, only_seeds }) => {
+            Ok(ConfigChanges { applied, needs_restart, only_seeds }) => {
                 let [applied, needs_restart, only_seeds] =
                     [applied, needs_restart, only_seeds].map(|keys| keys.join(", "));
                 tracing::info!(applied, needs_restart, only_seeds, "reloaded configuration");
@@ -70,7 +70,7 @@ impl ConfigReloader {
         }
     }
 
-    fn reload_blocking(&self) -> Result<Changes, ConfigErrors> {
+    fn reload_blocking(&self) -> Result<ConfigChanges, ConfigErrors> {
         // Hold the lock throughout, so that concurrent reloads cannot partly undo each other.
         let mut effective = self.effective.lock();
         let (next, changes) = effective.apply_reload(&EffectiveConfig::load(&self.sources)?)?;

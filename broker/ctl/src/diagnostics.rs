@@ -39,7 +39,12 @@ impl AdminClient<'_> {
         let mut table = TextTable::new(&["key", "value", "origin"]);
         let is_shown = |setting: &&Value| !changed || setting["is_default"] == false;
         for setting in list["items"].as_array().into_iter().flatten().filter(is_shown) {
-            self.print(setting, |setting| table.push_json(setting));
+            self.print(setting, |setting| {
+                let is_former_name = setting["replaced_by"].is_string();
+                if !is_former_name {
+                    table.push_json(setting);
+                }
+            });
         }
         self.print_table(&table);
         Ok(())

@@ -23,7 +23,7 @@ pub enum ImportError {
     #[error("the configuration was written, but you have to correct it before a node can start\n{0}")]
     NodeStart(#[from] NodeStartError),
     #[error("the configuration was written, but you have to correct it before a node can start\n{0}")]
-    Bridge(Box<dyn std::error::Error + Send + Sync>),
+    Bridge(rollcall_sinks::bridge::BridgeConfigError),
     #[error("{0}\nThe import is not complete. If you run it again, it continues where it stopped")]
     Cluster(#[from] ctl::CtlError),
 }

@@ -51,7 +51,7 @@ fn validate(file: &Path) -> Result<(), ImportError> {
     let EffectiveConfig { config, .. } =
         EffectiveConfig::load(&ConfigSources { file: Some(file.into()), ..ConfigSources::default() })?;
     check_files(&config)?;
-    check_bridges(&config).map_err(|error| ImportError::Bridge(error.into()))
+    check_bridges(&config).map_err(ImportError::Bridge)
 }
 
 fn render_config(plan: &ImportPlan, dir: &Path) -> String {

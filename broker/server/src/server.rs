@@ -1,7 +1,7 @@
 //! Starts and runs a complete node. This is the only place that wires the core, sinks, clouds and admin API together.
 
 use std::convert::Infallible;
-use std::error::Error;
+
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -43,7 +43,7 @@ pub enum StartError {
     SecretsKey(#[from] SecretsKeyError),
     /// A bridge in the configuration is invalid.
     #[error(transparent)]
-    Bridge(Box<dyn Error + Send + Sync>),
+    Bridge(#[from] rollcall_sinks::bridge::BridgeConfigError),
     #[error(transparent)]
     Node(#[from] NodeStartError),
 }
@@ -135,7 +135,7 @@ async fn start_node(
 ) -> Result<(Arc<BrokerNode>, Arc<SinkManager>), StartError> {
     // Validate the configuration before the node opens its data directory.
     let seal = SecretCipher::new(&config.node)?;
-    config_sync::check_bridges(config).map_err(|error| StartError::Bridge(error.into()))?;
+    config_sync::check_bridges(config)?;
     alibaba.bind(&config.device_http)?;
     let directory = Arc::new(AccessDirectory::new(config, Some(alibaba.device_registry())));
     let joined = JoinedNode::join(config, directory.clone()).await?;

@@ -36,11 +36,6 @@ pub fn read(path: &Path) -> io::Result<String> {
     decode(&std::fs::read(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// The bytes as lower-case hexadecimal digits.
-pub fn hex(bytes: &[u8]) -> String {
-    hex::encode(bytes)
-}
-
 /// Returns whether a terminal would act on the character instead of showing it: a control character, a line separator,
 /// or a character that reorders the text around it.
 pub fn is_terminal_control(character: char) -> bool {

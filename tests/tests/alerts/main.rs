@@ -18,9 +18,9 @@ use rollcall_chaos::net::LinkCondition;
 use rollcall_tests::authority::{IssuedCertificate, TestCa};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::node::NodeSpec;
-use rollcall_tests::patience::until;
 use rollcall_tests::ports;
 use rollcall_tests::prometheus::{Prometheus, alerts_file, minutes_to_seconds};
+use rollcall_tests::wait::until;
 
 /// How long an alert may take to fire.
 ///
@@ -117,7 +117,7 @@ async fn every_alert_fires_on_its_cause() {
     let disks = disks.into_inner().expect("mutex poisoned");
     let rules = std::fs::read_to_string(alerts_file()).expect("failed to read alert rules");
     let prometheus = Prometheus::start(&cluster, &minutes_to_seconds(&rules), None).await;
-    assert_eq!(prometheus.fired_alerts().await, Ok(BTreeSet::new()), "no alert fires on a healthy cluster");
+    assert_eq!(prometheus.fired_alerts().await.unwrap(), BTreeSet::new(), "no alert fires on a healthy cluster");
     files::assert_runbooks_are_served(&cluster.nodes[0], &rules).await;
 
     causes::fill_disabled_sink(&cluster).await;
@@ -158,5 +158,5 @@ async fn every_alert_fires_on_its_cause() {
 
     cause_node_loss_alerts(&mut cluster, &prometheus, leader, faulty).await;
     let all: BTreeSet<String> = files::alert_names(&rules).into_iter().collect();
-    assert_eq!(prometheus.fired_alerts().await, Ok(all), "this test must trigger every alert");
+    assert_eq!(prometheus.fired_alerts().await.unwrap(), all, "this test must trigger every alert");
 }

@@ -8,8 +8,8 @@ use rollcall_chaos::disk::SmallDisk;
 use rollcall_chaos::net::LinkCondition;
 use rollcall_tests::alertmanager::Alertmanager;
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
 use rollcall_tests::prometheus::{Prometheus, alerts_file, minutes_to_seconds};
+use rollcall_tests::wait::until;
 use tokio::time::sleep;
 
 use crate::{network, wait_for_alerts};

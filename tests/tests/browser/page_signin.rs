@@ -14,7 +14,7 @@ use reqwest::{Client, Method, Response};
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{RunningProgram, clients_dir, command};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
 use crate::page::send_line;

@@ -5,7 +5,7 @@ use rollcall_tests::bench::BenchBroker;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{clients_dir, python, run_successfully};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use tokio::process::Command;
 
 fn python_script(name: &str) -> Command {

@@ -7,7 +7,7 @@ use rollcall_tests::binary::workspace_root;
 use rollcall_tests::client::HANG_TIMEOUT;
 use rollcall_tests::external::{RunningProgram, command, run_successfully};
 use rollcall_tests::fleet::{DeviceFleet, FleetDevice, PRODUCT_KEY};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -114,7 +114,7 @@ async fn alibaba_sdks_connect_publish_answer_calls_and_upgrade_firmware() {
     let file = dir.path().join("firmware.bin");
     std::fs::write(&file, vec![7_u8; 100_000]).expect("failed to write file");
     let uploaded = ctl(&["ota", "upload", PRODUCT_KEY, "2.0", &file.display().to_string()]).await;
-    assert!(uploaded.starts_with("2.0 is there, on node-"), "{uploaded}");
+    assert!(uploaded.starts_with("2.0 is stored on node-"), "{uploaded}");
     let report = ctl(&["ota", "start", "go", "--product", PRODUCT_KEY, "--version", "2.0"]).await;
     assert!(report.contains("go is finished\n") && report.contains("\nsucceeded: 2\n"), "{report}");
     for running in &mut running {

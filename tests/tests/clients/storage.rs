@@ -14,8 +14,8 @@ use rollcall_tests::binary::rollcall_binary;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{RunningProgram, clients_dir, command, run_successfully};
-use rollcall_tests::patience::until;
 use rollcall_tests::ports;
+use rollcall_tests::wait::until;
 
 const ACCESS_KEY_ID: &str = "somebody";
 const SECRET_ACCESS_KEY: &str = "who-may-write";

@@ -10,7 +10,7 @@ use rollcall_tests::access::{connack_reason, delete, put, wait_for_disconnect_ev
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::string_field;
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::json;
 use tokio::time::sleep;
 

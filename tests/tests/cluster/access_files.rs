@@ -13,7 +13,7 @@ use rollcall_tests::access::{
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::node::NodeSpec;
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 
@@ -104,7 +104,7 @@ async fn invalid_users_file_fails_only_first_start_and_unsetting_it_removes_user
         until(part, HANG_TIMEOUT, || async { cluster.nodes[0].log_lines(part).pop().ok_or_else(String::new) }).await
     };
     node.spawn();
-    is_logged(&cluster, "now in force").await;
+    is_logged(&cluster, "activated this node's access file").await;
     cluster.nodes[0].kill();
     fs::write(&file, "alice").expect("failed to write file");
     cluster.nodes[0].spawn();
@@ -113,6 +113,6 @@ async fn invalid_users_file_fails_only_first_start_and_unsetting_it_removes_user
     cluster.nodes[0].kill();
     cluster.nodes[0].spec.settings.pop();
     cluster.nodes[0].spawn();
-    is_logged(&cluster, "no longer in force").await;
+    is_logged(&cluster, "deactivated access file").await;
     assert_eq!(connack_reason(&cluster, 0, &user_options("alice")).await, ReasonCode::BadUserNameOrPassword);
 }

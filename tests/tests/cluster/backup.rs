@@ -16,7 +16,7 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{assert_alternating, assert_gap_free};
 use rollcall_tests::external::command;
 use rollcall_tests::node::NodeSpec;
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::task::JoinSet;

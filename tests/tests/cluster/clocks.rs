@@ -8,7 +8,7 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 

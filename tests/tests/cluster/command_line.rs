@@ -8,7 +8,7 @@ use rollcall_tests::access::{delete, put};
 use rollcall_tests::binary::rollcall_binary;
 use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::external::command;
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 

@@ -5,7 +5,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{event_summary, string_field};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use tokio::task::JoinSet;
 
 use crate::PROFILE;

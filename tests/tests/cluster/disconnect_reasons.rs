@@ -7,8 +7,8 @@ use rollcall_tests::access::put;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{string_field, u64_field};
-use rollcall_tests::patience::until;
 use rollcall_tests::profile::SHORT_LEASES;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

@@ -6,8 +6,8 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
 use rollcall_tests::profile::SHORT_LEASES;
+use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 
@@ -47,7 +47,7 @@ async fn wait_for_disk_failure(cluster: &TestCluster, node: usize) -> String {
     until("the node reports a failed disk", HANG_TIMEOUT, || {
         let api = api.clone();
         async move {
-            match api.check_ready().await {
+            match api.check_ready().await.map_err(String::from) {
                 Err(error) if error.contains("the disk failed") => Ok(error),
                 other => Err(format!("{other:?}")),
             }
@@ -145,7 +145,7 @@ async fn leader_with_stalled_disk_hands_over_and_exits() {
     }
     assert!(!cluster.nodes[faulty].wait_for_exit(HANG_TIMEOUT).await.success());
     let log = cluster.nodes[faulty].log_tail(100);
-    assert!(log.contains("handing over all groups") && log.contains("disk.stall_timeout"), "{log}");
+    assert!(log.contains("transferring all leadership") && log.contains("disk.stall_timeout"), "{log}");
     client.ping().await;
 }
 

@@ -7,7 +7,7 @@ use rollcall_proto::packet::{Packet, Publish};
 use rollcall_tests::client::{HANG_TIMEOUT, RawClient, Received};
 use rollcall_tests::events::string_field;
 use rollcall_tests::fleet::{FleetAddresses, FleetDevice, PRODUCT_KEY};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 

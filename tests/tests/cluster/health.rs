@@ -10,8 +10,8 @@ use rollcall_tests::access::put;
 use rollcall_tests::authority::TestCa;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
 use rollcall_tests::samples::{fetch_samples, sum_samples};
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;
@@ -112,7 +112,7 @@ async fn health_reports_failing_sink_open_listener_and_expired_certificate() {
     wait_for_health_text(&cluster, "the sink backend takes nothing", true).await;
     let listed = stdout_text(&cluster.ctl(0, &["sinks", "list"], "").await);
     assert!(listed.contains("FAILING_SINCE") && listed.contains("127.0.0.1:1"), "{listed}");
-    assert!(!node.log_lines("a sink takes nothing").is_empty());
+    assert!(!node.log_lines("sink is failing").is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

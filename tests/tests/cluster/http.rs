@@ -8,7 +8,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::events::{event_summary, string_field, u64_field};
 use rollcall_tests::http::ApiClient;
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;
@@ -39,7 +39,7 @@ async fn sessions_are_paginated_with_event_seq() {
             ids.extend(items.iter().map(|session| string_field(session, "clientid").to_owned()));
             pages += 1;
             match page["next"].as_str() {
-                Some(next) => cursor = format!("&cursor={}", rollcall_tests::http::percent_encoded(next)),
+                Some(next) => cursor = format!("&cursor={}", rollcall_util::percent::encode(next)),
                 None => break,
             }
         }

@@ -10,8 +10,8 @@ use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
 use rollcall_tests::ports;
+use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 use crate::disk_faults::{QUEUED_TOPIC, assert_queued, create_offline_session};

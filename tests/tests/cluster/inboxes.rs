@@ -9,7 +9,7 @@ use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::json;
 
 use crate::PROFILE;
@@ -305,7 +305,7 @@ async fn queued_message_expires_by_log_time() {
     // The leader consults the other nodes before it advances log time.
     until("log time has advanced", HANG_TIMEOUT, || async {
         let is_reported =
-            cluster.nodes.iter().any(|node| !node.log_lines("the cluster was away for so long").is_empty());
+            cluster.nodes.iter().any(|node| !node.log_lines("advancing log time after cluster downtime").is_empty());
         if is_reported { Ok(()) } else { Err("log time has not advanced".to_owned()) }
     })
     .await;

@@ -6,7 +6,7 @@ use rollcall_tests::access::{BCRYPT_HASH, may_publish, put, user_options, wait_f
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::import::{LegacyHost, can_connect, free_address};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::json;
 
 use crate::PROFILE;
@@ -72,7 +72,7 @@ async fn listener_files_override_shared_files_and_changes_reach_every_node() {
         }
     }
     until("the shared users file applies again", HANG_TIMEOUT, || async {
-        if can_connect(own, &user_options("ann")).await { Ok(()) } else { Err("ann is refused".into()) }
+        if can_connect(own, &user_options("ann")).await { Ok(()) } else { Err("ann is refused") }
     })
     .await;
 }

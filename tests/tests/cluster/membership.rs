@@ -13,8 +13,8 @@ use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{events_of_client, string_field};
 use rollcall_tests::external::command;
-use rollcall_tests::patience::until;
 use rollcall_tests::profile::SHORT_LEASES;
+use rollcall_tests::wait::until;
 use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -107,7 +107,7 @@ async fn drain_through_another_node_redirects_clients() {
     assert!(combined_output(&unknown).contains("there are node-0, node-1, node-2"), "{}", combined_output(&unknown));
     // A node can also be drained through its own API.
     let output = ctl(&cluster, 0, &["drain", "node-0", "--no-wait"]).await;
-    assert!(combined_output(&output).contains("node-0 is asked to drain"), "{}", combined_output(&output));
+    assert!(combined_output(&output).contains("node-0 has started to drain"), "{}", combined_output(&output));
     assert!(cluster.nodes[0].wait_for_exit(REPLICA_MOVE_TIMEOUT).await.success());
 }
 

@@ -8,8 +8,8 @@ use rollcall_proto::properties::{PublishProperties, SubscribeProperties};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack, new_publish};
 use rollcall_tests::node::TestNode;
-use rollcall_tests::patience::until;
 use rollcall_tests::samples::{fetch_samples, sum_samples};
+use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 

@@ -4,7 +4,7 @@ use reqwest::{Method, Response};
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::http::ApiClient;
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 

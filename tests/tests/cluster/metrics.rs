@@ -10,9 +10,9 @@ use rollcall_tests::access::put;
 use rollcall_tests::authority::TestCa;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
 use rollcall_tests::ports;
 use rollcall_tests::samples::{MetricSample, fetch_samples, sum_samples};
+use rollcall_tests::wait::until;
 use serde_json::json;
 
 use crate::PROFILE;

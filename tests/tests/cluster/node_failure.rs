@@ -11,7 +11,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{assert_alternating, event_summary, events_of_client, string_field};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::Value;
 use tokio::task::JoinSet;
 

@@ -5,8 +5,8 @@ use rollcall_tests::authority::{IssuedCertificate, TestCa};
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::node::{NodeSpec, TestNode};
-use rollcall_tests::patience::until;
 use rollcall_tests::ports;
+use rollcall_tests::wait::until;
 use tempfile::TempDir;
 
 use crate::PROFILE;
@@ -107,7 +107,7 @@ async fn only_nodes_with_certificates_of_cluster_ca_can_join() {
     other.push("cluster.name=other".to_owned());
     let node = start_extra_node(&cluster, "other", &other);
     wait_for_log_line(&node, "correct cluster.name").await;
-    wait_for_log_line(&cluster.nodes[0], "another node was refused").await;
+    wait_for_log_line(&cluster.nodes[0], "rejected hello from incompatible node").await;
     assert!(node.api().check_ready().await.is_err());
 }
 
@@ -134,7 +134,7 @@ async fn node_certificates_are_renewed_without_downtime() {
         std::fs::rename(renewed.cert, place("crt")).expect("failed to replace certificate");
     }
     for node in &cluster.nodes {
-        wait_for_log_line(node, "other certificates are in use").await;
+        wait_for_log_line(node, "reloaded TLS certificates").await;
     }
     client.ping().await;
     cluster.nodes[2].kill();

@@ -12,7 +12,7 @@ use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::assert_gap_free;
 use rollcall_tests::node::NodeSpec;
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use tar::Archive;
 
 use crate::PROFILE;

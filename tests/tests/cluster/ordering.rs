@@ -15,8 +15,8 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{events_of_client, string_field};
-use rollcall_tests::patience::until;
 use rollcall_tests::profile::use_short_leases;
+use rollcall_tests::wait::until;
 use serde_json::json;
 use tokio::time::sleep;
 

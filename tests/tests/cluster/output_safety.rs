@@ -6,8 +6,8 @@ use rollcall_tests::access::put;
 use rollcall_tests::binary::rollcall_binary;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::external::command;
-use rollcall_tests::patience::until;
 use rollcall_tests::receiver::WebhookReceiver;
+use rollcall_tests::wait::until;
 use serde_json::json;
 
 use crate::PROFILE;

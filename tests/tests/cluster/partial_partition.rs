@@ -3,8 +3,8 @@
 use rollcall_chaos::net::LinkCondition;
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::patience::until;
 use rollcall_tests::profile::use_short_leases;
+use rollcall_tests::wait::until;
 
 use crate::network;
 
@@ -24,7 +24,7 @@ async fn partial_partition_fences_node_with_fewer_connections_until_healed() {
     net.set_pair(fuller, emptier, LinkCondition::CUT);
     assert!(losing.is_closed_within(HANG_TIMEOUT).await, "the fenced node closes its connections");
     until("the fenced node reports that it has no lease", HANG_TIMEOUT, || async {
-        let readiness = cluster.nodes[emptier].api().check_ready().await;
+        let readiness = cluster.nodes[emptier].api().check_ready().await.map_err(String::from);
         if readiness.as_ref().is_err_and(|reason| reason.contains("has no lease")) {
             Ok(())
         } else {

@@ -9,7 +9,7 @@ use reqwest::{Client, StatusCode};
 use rollcall_tests::access::put;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

@@ -140,7 +140,7 @@ async fn anonymous_clients_are_refused_and_reported_when_disabled() {
         let client = send_first_bytes(&cluster, version, &connect_bytes(version, CLEAN_FLAG, "anybody", None)).await;
         assert_eq!(refusal_code(client).await, Some(ReasonCode::BadUserNameOrPassword), "{version:?}");
     }
-    let refusals = rollcall_tests::patience::until("both refusals have events", HANG_TIMEOUT, || async {
+    let refusals = rollcall_tests::wait::until("both refusals have events", HANG_TIMEOUT, || async {
         let events = api.events_after(0).await;
         if events.len() == 2 { Ok(events) } else { Err(format!("{events:?}")) }
     })

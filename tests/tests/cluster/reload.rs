@@ -14,8 +14,8 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::http::ApiClient;
-use rollcall_tests::patience::until;
 use rollcall_tests::ports;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -74,7 +74,7 @@ impl ReloadFixture {
     async fn assert_applied(&self, mut keys: Vec<&str>) {
         keys.sort_unstable();
         self.write_file();
-        let expected = json!({ "applied": keys, "needs_restart": [], "only_seeds": [] });
+        let expected = json!({ "applied": keys.into_iter().flat_map(rollcall_config::key_names).collect::<BTreeSet<_>>(), "needs_restart": [], "only_seeds": [] });
         assert_eq!(self.reload().await, (StatusCode::OK, expected));
     }
 
@@ -102,7 +102,7 @@ impl ReloadFixture {
 fn documented_reloadable_keys() -> BTreeSet<String> {
     let reference = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
     let reference = std::fs::read_to_string(reference).expect("failed to read configuration reference");
-    let rows = reference.lines().filter(|line| line.contains(" | reload | "));
+    let rows = reference.lines().filter(|line| line.contains("|reload|"));
     rows.filter_map(|row| row.split('`').nth(1)).map(|key| key.replace("NAME", "tcp")).collect()
 }
 
@@ -371,7 +371,8 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
     let seen = fixture
         .tested_keys
         .iter()
-        .map(|key| key.replace(".ws.", ".tcp.").replace(".proxied.", ".tcp.").replace(".mutual.", ".tcp."));
+        .map(|key| key.replace(".ws.", ".tcp.").replace(".proxied.", ".tcp.").replace(".mutual.", ".tcp."))
+        .map(|key| rollcall_config::key_names(&key).remove(0));
     assert_eq!(
         seen.collect::<BTreeSet<_>>(),
         documented_reloadable_keys(),
@@ -387,20 +388,23 @@ async fn check_http_token_keys(fixture: &mut ReloadFixture) {
     let nobody = node.api();
     let [admin, viewer, metrics] = ["a", "v", "m"].map(|token| node.api().with_token(token));
     fixture.set(&[("http.token", "\"a\""), ("http.viewer_token", "\"v\""), ("http.metrics_token", "\"m\"")]).await;
-    assert!(nobody.get("cluster").await.is_err_and(|error| error.contains("401")));
-    assert!(metrics.get("cluster").await.is_err_and(|error| error.contains("403")));
+    assert!(nobody.get("cluster").await.is_err_and(|error| error.to_string().contains("401")));
+    assert!(metrics.get("cluster").await.is_err_and(|error| error.to_string().contains("403")));
     assert!(viewer.get("cluster").await.is_ok());
     fixture.api = admin.clone();
     check_sign_in_keys(fixture).await;
     fixture.unset(&["http.viewer_token", "http.metrics_token"]).await;
-    assert!(viewer.get("cluster").await.is_err_and(|error| error.contains("401")));
+    assert!(viewer.get("cluster").await.is_err_and(|error| error.to_string().contains("401")));
     // Removing the last token is refused unless `http.open` is set.
     fixture.unset(&["http.open"]).await;
     fixture.values.remove("http.token");
     fixture.write_file();
     let (status, problem) = fixture.reload().await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{problem}");
-    assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains("http.open = true")), "{problem}");
+    assert!(
+        problem["detail"].as_str().is_some_and(|detail| detail.contains("http.allow_unauthenticated = true")),
+        "{problem}"
+    );
     assert!(nobody.get("cluster").await.is_err(), "nothing was changed");
     fixture.values.insert("http.open".into(), "true".into());
     fixture.tested_keys.insert("http.open".into());

@@ -9,8 +9,8 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::access::{BCRYPT_HASH, connack_reason, delete, put, user_options};
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
 use rollcall_tests::receiver::WebhookReceiver;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

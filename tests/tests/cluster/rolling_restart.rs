@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 

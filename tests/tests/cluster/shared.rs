@@ -7,8 +7,8 @@ use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
 use rollcall_tests::profile::SHORT_LEASES;
+use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 

@@ -7,8 +7,8 @@ use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::{SINK_TIMEOUT, set_sink, wait_for_sink};
-use rollcall_tests::patience::until;
 use rollcall_tests::receiver::WebhookReceiver;
+use rollcall_tests::wait::until;
 use serde_json::json;
 
 const SINK_NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
@@ -71,6 +71,7 @@ async fn sink_blocked_by_full_dead_letters_reports_error() {
         .await
         .publish("m", b"bad", QoS::AtLeastOnce)
         .await;
-    wait_for_sink(&cluster, "full", |sink| sink["position"]["error"].to_string().contains("sinks.dead_letters")).await;
+    wait_for_sink(&cluster, "full", |sink| sink["position"]["error"].to_string().contains("sinks.max_dead_letters"))
+        .await;
     assert_eq!(cluster.nodes[0].api().metric("rollcall_sink_failing{sink=\"full\"}").await, 1.0);
 }

@@ -16,9 +16,9 @@ use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::u64_field;
 use rollcall_tests::external::command;
-use rollcall_tests::patience::until;
 use rollcall_tests::receiver::WebhookReceiver;
 use rollcall_tests::tunnel;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

@@ -5,7 +5,7 @@ use reqwest::Method;
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -82,7 +82,7 @@ async fn node_behind_purged_log_installs_snapshot_and_earlier_events() {
     wait_for_same_state_hash(&cluster).await;
     let log = cluster.nodes[2].log_tail(usize::MAX);
     assert!(
-        log.contains("took over a snapshot"),
+        log.contains("installed snapshot from leader"),
         "the node did not install a snapshot:\n{}",
         cluster.nodes[2].log_tail(30)
     );

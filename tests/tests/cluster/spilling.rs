@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 

@@ -156,7 +156,7 @@ async fn data_directory_of_another_cluster_or_node_is_refused_untouched() {
     // The original node can still start on it.
     let mut node = TestNode::start(spec);
     let api = node.api();
-    rollcall_tests::patience::until("the node is ready", HANG_TIMEOUT, || async { api.check_ready().await }).await;
+    rollcall_tests::wait::until("the node is ready", HANG_TIMEOUT, || async { api.check_ready().await }).await;
     node.kill();
     drop(cluster);
 }

@@ -11,7 +11,7 @@ use rollcall_tests::authority::{IssuedCertificate, TestCa};
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{events_of_client, string_field};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use rollcall_tests::{ports, tunnel};
 use rustls::version::{TLS12, TLS13};
 use serde_json::Value;

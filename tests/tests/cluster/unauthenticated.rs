@@ -58,7 +58,7 @@ async fn idle_http_connections_are_evicted_for_new_requests() {
             .expect("failed to read status line");
         held.push(stream);
     }
-    assert_eq!(cluster.nodes[0].api().check_ready().await, Ok(()));
+    cluster.nodes[0].api().check_ready().await.expect("the node is not ready");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

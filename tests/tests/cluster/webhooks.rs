@@ -13,9 +13,9 @@ use rollcall_proto::properties::PublishProperties;
 use rollcall_tests::access::put;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
 use rollcall_tests::profile::SHORT_LEASES;
 use rollcall_tests::receiver::{ValidationPolicy, WebhookCall, WebhookReceiver};
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

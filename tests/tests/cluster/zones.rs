@@ -3,7 +3,7 @@
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 use crate::disk_faults::{QUEUED_TOPIC, assert_queued, create_offline_session};

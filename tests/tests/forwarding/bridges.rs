@@ -137,7 +137,7 @@ async fn configured_bridge_uses_mqtt_3_with_client_certificate_and_keeps_retain(
         let message = connect_subscriber(broker, topic).await.next_message(HANG_TIMEOUT).await;
         assert_eq!((message.retain, &*message.payload), (true, payload.as_bytes()));
     }
-    assert_eq!(test_delivery(&cluster, "site").await, Ok(()));
+    test_delivery(&cluster, "site").await.expect("the test delivery failed");
     assert_delivered_once_at_each_broker(&[cluster.nodes[0].mqtt(), mosquitto.node(0)], "same").await;
 }
 

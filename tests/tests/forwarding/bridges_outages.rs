@@ -8,7 +8,7 @@ use rollcall_tests::bench::BenchBroker;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::{FaultProxy, ProxyMode, SINK_TIMEOUT, set_sink, wait_for_sink};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
 use crate::{merge_json, publish};

@@ -14,8 +14,8 @@ use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::{FaultProxy, ProxyMode, SINK_TIMEOUT, TestPostgres, set_sink, wait_for_sink};
-use rollcall_tests::patience::until;
 use rollcall_tests::receiver::WebhookReceiver;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
 use crate::kafka_faults::{KAFKA_TOPIC, start_mock};

@@ -9,8 +9,8 @@ use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{RunningProgram, clients_dir, command, run_successfully};
 use rollcall_tests::forwarding::{NumberedLoad, SINK_TIMEOUT, TestKafka, kill_node_of_sink, set_sink, wait_for_sink};
-use rollcall_tests::patience::until;
 use rollcall_tests::receiver::WebhookReceiver;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 
@@ -171,7 +171,7 @@ async fn sink_authenticates_with_each_sasl_mechanism_and_retries_wrong_password(
         json!({ "sasl": "oauthbearer", "secret": "x", "token_url": provider.url, "scope": "kafka" }),
     ] {
         set_sink(&cluster, "secure", merge_json(&sink, change.clone())).await;
-        assert_eq!(test_delivery(&cluster, "secure").await, Ok(()), "{change}");
+        test_delivery(&cluster, "secure").await.unwrap_or_else(|error| panic!("{change}: {error}"));
     }
     let request = &provider.calls()[0];
     assert_eq!(

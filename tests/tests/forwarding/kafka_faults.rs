@@ -13,7 +13,7 @@ use rollcall_proto::properties::PublishProperties;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::{SINK_TIMEOUT, TestKafka, set_sink, wait_for_sink};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
 use crate::publish;

@@ -34,7 +34,7 @@ fn merge_json(base: &Value, more: Value) -> Value {
     [base, &more].into_iter().flat_map(|fields| fields.as_object().expect("expected a JSON object").clone()).collect()
 }
 
-async fn test_delivery(cluster: &TestCluster, name: &str) -> Result<(), String> {
+async fn test_delivery(cluster: &TestCluster, name: &str) -> Result<(), rollcall_tests::http::ApiError> {
     sink_request(cluster, Method::POST, &format!("{name}/test"), json!({})).await
 }
 

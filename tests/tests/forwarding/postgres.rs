@@ -6,7 +6,7 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::{
     NumberedLoad, SINK_TIMEOUT, TestPostgres, kill_node_of_sink, set_sink, wait_for_sink,
 };
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::json;
 
 use crate::{ctl_sinks, env_or, merge_json, publish, read_or_empty, test_delivery};
@@ -60,7 +60,7 @@ async fn templates_fill_columns_over_tls_and_invalid_row_is_dead_lettered() {
         (json!({ "columns": columns }), "has no column Room"),
     ] {
         set_sink(&cluster, "events", merge_json(&server, change)).await;
-        let refusal = test_delivery(&cluster, "events").await.expect_err(expected_error);
+        let refusal = test_delivery(&cluster, "events").await.expect_err(expected_error).to_string();
         assert!(refusal.contains(expected_error), "{refusal}");
     }
     let plain = format!("{}?sslmode=disable", postgres.url());

@@ -6,7 +6,7 @@ use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{command, run_successfully};
 use rollcall_tests::forwarding::{SINK_TIMEOUT, TestPostgres, set_sink, wait_for_sink};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
 use crate::{merge_json, publish};

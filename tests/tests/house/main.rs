@@ -101,7 +101,7 @@ fn only_one_file_uses_sled() {
     let without_comment = |line: &str| line.split("//").next().unwrap_or_default().contains("sled::");
     let names_it = |path: &PathBuf| !is_test(path) && read_source(path).lines().any(without_comment);
     let found: Vec<PathBuf> = rust_files().into_iter().filter(names_it).collect();
-    assert_eq!(found, [PathBuf::from("storage/src/bodies.rs")]);
+    assert_eq!(found, [PathBuf::from("storage/src/spill.rs")]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, connack_reason, may_publish, put, user_options};
 use rollcall_tests::client::{HANG_TIMEOUT, RawClient};
 use rollcall_tests::external::{command, run_successfully};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::json;
 
 use crate::PROFILE;

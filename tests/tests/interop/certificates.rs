@@ -8,8 +8,8 @@ use std::process::Command;
 
 use rollcall_tests::authority::{IssuedCertificate, TestCa};
 use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::patience::until;
 use rollcall_tests::ports;
+use rollcall_tests::wait::until;
 use rustls::version::TLS13;
 use serde_json::json;
 

@@ -9,7 +9,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{event_summary, events_of_client};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 

@@ -9,7 +9,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{command, run_successfully};
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use serde_json::Value;
 
 use crate::{files_ending_with, read_json, released_path};

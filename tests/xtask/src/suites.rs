@@ -6,6 +6,7 @@ mod browser;
 mod budget;
 mod chaos;
 mod clients;
+mod docs;
 mod forwarding;
 mod fuzz;
 mod helm;
@@ -33,6 +34,7 @@ pub struct Suite {
 /// suites are still compiling then.
 pub const SUITES: &[Suite] = &[
     lint::SUITE,
+    docs::SUITE,
     chaos::SUITE,
     alerts::SUITE,
     helm::SUITE,

@@ -3,7 +3,7 @@
 use axum::{Json, extract::State, http::StatusCode};
 use rollcall_cluster::Cluster;
 use rollcall_cluster::balance::ConnectionMove;
-use rollcall_config::Changes;
+use rollcall_config::ConfigChanges;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::{NodeRecord, NodeState};
 use rollcall_state::roster::Roster;
@@ -226,12 +226,12 @@ fn node_view(cluster: &Cluster, id: NodeId, name: &str) -> Result<Json<NodeView>
 #[utoipa::path(
     post, path = "/api/v1/reload", tag = "nodes",
     responses(
-        (status = 200, description = "The changed keys, grouped by whether the new value is in effect", body = Changes),
+        (status = 200, description = "The changed keys, grouped by whether the new value is in effect", body = ConfigChanges),
         (status = 422, description = "The configuration is not valid; nothing was changed"),
         NodeStarting,
     )
 )]
-pub async fn reload(State(state): State<AdminState>) -> Result<Json<Changes>, Problem> {
+pub async fn reload(State(state): State<AdminState>) -> Result<Json<ConfigChanges>, Problem> {
     let changes = state.reloader()?.reload().await;
     changes.map(Json).map_err(Problem::configuration_refused)
 }

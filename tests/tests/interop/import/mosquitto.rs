@@ -17,7 +17,7 @@ use rollcall_tests::external::RunningProgram;
 use rollcall_tests::import::{
     LegacyHost, assert_contains_all, can_connect, documented_commands, section_under, upload_command,
 };
-use rollcall_tests::patience::until;
+use rollcall_tests::wait::until;
 use rollcall_tests::{ports, tunnel};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};

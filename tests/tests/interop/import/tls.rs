@@ -10,8 +10,8 @@ use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::command;
 use rollcall_tests::import::{LegacyHost, assert_contains_all, can_connect, free_address, section_under};
-use rollcall_tests::patience::until;
 use rollcall_tests::tunnel;
+use rollcall_tests::wait::until;
 use rustls::version::{TLS12, TLS13};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
@@ -78,11 +78,7 @@ async fn chain_in_cafile_is_served_and_renewed() {
     let expected = [pki.certificate("renewed"), pki.certificate("next-issuer")];
     until("the new chain is served", HANG_TIMEOUT, || async {
         let stream = tunnel::connect_tls(address, pki.client(&TLS13, None)).await.map_err(|error| error.to_string())?;
-        if stream.get_ref().1.peer_certificates() == Some(&expected) {
-            Ok(())
-        } else {
-            Err("the old chain is served".into())
-        }
+        if stream.get_ref().1.peer_certificates() == Some(&expected) { Ok(()) } else { Err("the old chain is served") }
     })
     .await;
 
