@@ -18,7 +18,7 @@ use tempfile::TempDir;
 const SCRIPT_ENV_VAR: &str = "POWERCUT_TEST_SCRIPT";
 const DIR_ENV_VAR: &str = "POWERCUT_TEST_FOLDER";
 /// The test that a child process is started with. It calls [`run_script_if_child`] first.
-const CHILD_ENTRY_TEST: &str = "a_process_without_the_layer_is_left_alone";
+const CHILD_ENTRY_TEST: &str = "process_without_layer_is_unaffected";
 
 /// In a child process, runs its script and then dies by SIGKILL. Otherwise does nothing.
 fn run_script_if_child() {

@@ -18,7 +18,7 @@ pub fn alert_names(rules: &str) -> Vec<String> {
 fn load_dashboards() -> Vec<(String, Value)> {
     let dir = workspace_root().join("helm/rollcall/files/dashboards");
     let files =
-        fs::read_dir(dir).expect("failed to list dashboards").map(|file| file.expect("failed to access file").path());
+        fs::read_dir(dir).expect("failed to list dashboards").map(|file| file.expect("failed to read entry").path());
     let read = |path: std::path::PathBuf| {
         let text = fs::read_to_string(&path).expect("failed to read dashboard");
         let name = path.file_name().expect("missing name").to_string_lossy().into_owned();

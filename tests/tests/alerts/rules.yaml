@@ -1,4 +1,4 @@
-# Each alert with its real durations: when it fires and what it says, and when it does not fire yet. `promtool test rules` runs them.
+# `promtool test rules` cases: each alert with its real durations, both firing (with its annotations) and not yet firing.
 rule_files: [../../../helm/rollcall/files/alerts.yaml]
 evaluation_interval: 30s
 tests:

@@ -24,7 +24,7 @@ async fn home_assistant_zigbee2mqtt_and_frigate_startup_sequences_work() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emqx_api_client_library_lists_clients() {
-    let file = tempfile::NamedTempFile::new().expect("failed to access file");
+    let file = tempfile::NamedTempFile::new().expect("failed to create temp file");
     std::fs::write(&file, "monitor:s3cret:viewer\n").expect("failed to write file");
     let keys = format!("http.api_keys_file={}", file.path().display());
     let cluster = TestCluster::start_with(1, &["http.token=adm1n", &keys]).await;

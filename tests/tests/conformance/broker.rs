@@ -62,7 +62,7 @@ const SMALL_LIMITS_SETTINGS: [(&str, &str); 3] =
     [("max_packet", "1KiB"), ("client_id_policy", "alphanumeric"), ("client_id_max_length", "23")];
 /// The configured name of each of [`LISTENERS`].
 const LISTENER_NAMES: [&str; LISTENERS.len()] = ["tcp", "narrow", "small"];
-/// Only catches hangs.
+/// How long the nodes may take to start. It only catches hangs.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A cluster in this process that all cases share.

@@ -75,7 +75,7 @@ async fn events_are_replayed_and_invalid_definitions_are_rejected() {
     wait_for_sink(&cluster, "audit", |sink| sink["position"]["after"] == 2).await;
     ctl_sinks(&cluster, &["replay", "audit", "--after", "1"], "").await;
     wait_for_file_values(&cluster, "audit", "seq", json!([1, 2, 2])).await;
-    // Before the position is stored the next time.
+    // Update the sink before its position is stored again.
     set_sink(&cluster, "audit", json!({ "type": "file", "mode": "json" })).await;
     wait_for_sink(&cluster, "audit", |sink| sink["position"]["after"] == 2).await;
     publish(&cluster, &[]).await;

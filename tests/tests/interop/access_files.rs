@@ -135,7 +135,7 @@ async fn acl_file_grants_same_permissions_as_in_mosquitto() {
     assert!(expected.contains("alice reads queued plant/x") && !expected.contains("alice reads live plant/secret"));
     for path in [&users, &acl] {
         fs::write(path, with_windows_encoding(&fs::read_to_string(path).expect("failed to read text")))
-            .expect("failed to access file");
+            .expect("failed to write file");
     }
     let settings =
         [&format!("access.users_file={users_at}"), &format!("access.acl_file={acl_at}"), "access.forbidden=drop"];

@@ -22,7 +22,7 @@ const USERS_PATH: &str = "v5/authentication/password_based%3Abuilt_in_database/u
 struct EmqxApiClient {
     http: reqwest::Client,
     base: String,
-    /// `FILE_NAME_FORMAT:SECRET`, or a token.
+    /// `NAME:SECRET` of an API key, or a bearer token.
     credentials: String,
 }
 
@@ -74,7 +74,7 @@ async fn wait_for_connect_result(cluster: &TestCluster, options: ClientOptions, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emqx_api_manages_cluster_within_role_and_is_audited() {
-    let file = tempfile::NamedTempFile::new().expect("failed to access file");
+    let file = tempfile::NamedTempFile::new().expect("failed to create temp file");
     std::fs::write(&file, API_KEYS_FILE).expect("failed to write file");
     let keys = format!("http.api_keys_file={}", file.path().display());
     let cluster = PROFILE.start_with(3, &["http.token=adm1n", &keys]).await;
