@@ -28,12 +28,6 @@ pub struct Clause {
     pub exemption: String,
 }
 
-impl Clause {
-    fn chapter(&self) -> &str {
-        self.id.trim_start_matches("MQTT-").split('.').next().unwrap_or_default()
-    }
-}
-
 /// The file and function name of a test.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TestLocation {
@@ -159,35 +153,22 @@ pub fn render_document(clauses: &[(&str, Vec<Clause>)], coverage: &TestsByClause
     let mut out = String::from(INTRODUCTION);
     for (version, version_clauses) in clauses {
         // Writing to a String cannot fail.
-        let _ = write!(out, "\n## MQTT {version}\n\n{COUNTS_HEADER}");
-        let mut chapters: Vec<&str> = version_clauses.iter().map(Clause::chapter).collect();
-        chapters.dedup();
-        for chapter in &chapters {
-            let version_clauses: Vec<&Clause> =
-                version_clauses.iter().filter(|clause| clause.chapter() == *chapter).collect();
-            let _ = writeln!(out, "| {chapter} | {} |", format_counts(&version_clauses));
-        }
-        let _ = writeln!(out, "| all | {} |", format_counts(&version_clauses.iter().collect::<Vec<_>>()));
-        for chapter in chapters {
-            let _ = write!(out, "\n### {version}, chapter {chapter}\n\n| | | tests |\n|---|---|---|\n");
-            for clause in version_clauses.iter().filter(|clause| clause.chapter() == chapter) {
-                let _ = writeln!(
-                    out,
-                    "| {} | {} | {} |",
-                    short_id(&clause.id),
-                    clause.statement,
-                    format_evidence(clause, coverage)
-                );
-            }
+        let counts = format_counts(version_clauses);
+        let _ = write!(out, "\n## MQTT {version}\n\n{counts}\n\n| Clause | Statement | Tests |\n|---|---|---|\n");
+        for clause in version_clauses {
+            let evidence = format_evidence(clause, coverage);
+            let _ = writeln!(out, "| {} | {} | {evidence} |", short_id(&clause.id), clause.statement);
         }
     }
     out
 }
 
-fn format_counts(clauses: &[&Clause]) -> String {
+fn format_counts(clauses: &[Clause]) -> String {
     let tested = clauses.iter().filter(|clause| clause.exemption.is_empty()).count();
     let not_yet = clauses.iter().filter(|clause| clause.exemption == NO_TEST_YET).count();
-    format!("{} | {tested} | {} | {not_yet}", clauses.len(), clauses.len() - tested - not_yet)
+    let total = clauses.len();
+    let exempt = total - tested - not_yet;
+    format!("Of {total} statements, {tested} are tested, {exempt} do not apply, and {not_yet} have no test yet.")
 }
 
 fn short_id(id: &str) -> &str {
@@ -196,22 +177,15 @@ fn short_id(id: &str) -> &str {
 
 fn format_evidence(clause: &Clause, coverage: &TestsByClause) -> String {
     let Some(locations) = coverage.get(&clause.id) else { return format!("*{}*", clause.exemption) };
-    let location = |location: &TestLocation| format!("[`{}`](../{})", location.function, location.file);
+    let location = |location: &TestLocation| format!("`{}`", location.function);
     locations.iter().map(location).collect::<Vec<_>>().join("<br>")
 }
 
-const INTRODUCTION: &str = "# Conformance
+const INTRODUCTION: &str = "# MQTT conformance
 
-Every numbered statement of MQTT 5.0 and of MQTT 3.1.1 (their Appendix B), in our own words, and the tests that prove it.
-Generated from `tests/clauses` and the ids that tests carry (`UPDATE=1 cargo test -p rollcall-tests --test house` writes
-it anew). MQTT 3.1 has no numbered statements; most cases of `tests/tests/conformance` run for it too.
-
-A statement without a test has a reason instead: it is about clients alone, or about something that Rollcall does not
-do. Where a test could be and is not, that is counted apart.
+The numbered statements of MQTT 5.0 and 3.1.1, paraphrased, with their tests or the reason why they do not apply. Most cases also run
+for MQTT 3.1. `UPDATE=1 cargo test` generates this page from `tests/clauses` and the ids in the tests.
 ";
-
-const COUNTS_HEADER: &str =
-    "| chapter | statements | with tests | with reasons | no test yet |\n|---|---|---|---|---|\n";
 
 #[cfg(test)]
 mod tests {

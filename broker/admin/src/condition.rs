@@ -36,10 +36,10 @@ pub struct ClusterCondition {
 impl ClusterCondition {
     /// Summarizes the node's readiness and its `warnings`, which must be ordered by descending severity.
     pub fn new(readiness: Result<(), NotReadyReason>, warnings: &[ClusterWarning]) -> Self {
-        let most_severe = warnings.first();
+        let worst_warning = warnings.first();
         // A node with a failing disk also loses its majority. Report the cause, not that effect.
         let has_own_cause = matches!(readiness, Err(NotReadyReason::DiskStalled | NotReadyReason::Failed(_)));
-        if (has_own_cause || most_severe.is_none_or(|most_severe| most_severe.about != WarningKind::NoMajority))
+        if (has_own_cause || worst_warning.is_none_or(|worst_warning| worst_warning.about != WarningKind::NoMajority))
             && let Some((text, runbook)) = readiness.err().and_then(describe_not_ready)
         {
             return ClusterCondition {
@@ -49,7 +49,7 @@ impl ClusterCondition {
                 runbook: Some(runbook),
             };
         }
-        let Some(most_severe) = most_severe else {
+        let Some(worst_warning) = worst_warning else {
             return ClusterCondition {
                 state: ConditionState::Serving,
                 text: "Serving".into(),
@@ -57,18 +57,18 @@ impl ClusterCondition {
                 runbook: None,
             };
         };
-        let same_kind = warnings.iter().filter(|warning| warning.about == most_severe.about);
-        let state = if most_severe.about == WarningKind::NoMajority {
+        let same_kind = warnings.iter().filter(|warning| warning.about == worst_warning.about);
+        let state = if worst_warning.about == WarningKind::NoMajority {
             ConditionState::NotServing
         } else {
             ConditionState::Impaired
         };
-        let text = summarize_warnings(most_severe.about, same_kind.clone().count());
+        let text = summarize_warnings(worst_warning.about, same_kind.clone().count());
         ClusterCondition {
             state,
             text,
             since: same_kind.filter_map(|warning| warning.since).min(),
-            runbook: most_severe.runbook,
+            runbook: worst_warning.runbook,
         }
     }
 }
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn condition_reports_the_most_severe_warning_and_its_count() {
+    fn condition_reports_the_worst_warning_and_its_count() {
         let condition_of = |readiness, warnings: &[ClusterWarning]| {
             let condition = ClusterCondition::new(readiness, warnings);
             (condition.state, condition.text, condition.since)

@@ -150,7 +150,7 @@ const INTRODUCTION: &str = "
 Reason codes are for MQTT 5.0, with those for 3.x in parentheses. If a code can stand for several limits, the packet's reason string
 names the limit. One limit is fixed: while wills being published take more than 256 MiB, a CONNECT with a will is refused (0x97).
 
-|Limit|Effect|Visible in|
+| Limit | Effect | Visible in |
 |---|---|---|
 ";
 
@@ -159,7 +159,7 @@ pub(super) fn limits_reference() -> String {
     let mut out = String::from(INTRODUCTION);
     for LimitEffect { keys, effect, signals } in LIMIT_EFFECTS {
         // Writing to a String cannot fail.
-        let _ = writeln!(out, "|`{}`|{effect}|{signals}|", keys.join("`, `"));
+        let _ = writeln!(out, "| `{}` | {effect} | {signals} |", keys.join("`, `"));
     }
     out
 }

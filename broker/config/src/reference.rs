@@ -46,7 +46,7 @@ pub fn markdown_reference() -> String {
     out += RENAMED_KEYS_INTRODUCTION;
     for key in keys() {
         if let Some(former_name) = key.former_name(&key.name) {
-            let _ = writeln!(out, "|`{former_name}`|`{}`|", key.name);
+            let _ = writeln!(out, "| `{former_name}` | `{}` |", key.name);
         }
     }
     out
@@ -61,10 +61,10 @@ fn key_row(key: &KeySpec) -> String {
     let values = key.value_type.summarize_allowed();
     let change = key.reload_behavior.as_str();
     let description = key.description.replace('|', "\\|");
-    format!("|`{}`|{values}|{default}|{change}|{description}|\n", key.name)
+    format!("| `{}` | {values} | {default} | {change} | {description} |\n", key.name)
 }
 
-const KEY_TABLE_HEADER: &str = "|Key|Values|Default|Change|Description|\n|---|---|---|---|---|\n";
+const KEY_TABLE_HEADER: &str = "| Key | Values | Default | Change | Description |\n|---|---|---|---|---|\n";
 
 const INTRODUCTION: &str = "# Configuration reference
 
@@ -87,18 +87,18 @@ The *Change* column says when a new value takes effect:
 
 ## Value types
 
-|Type|Format|
+| Type | Format |
 |---|---|
-|duration|An integer with `ms`, `s`, `m`, `h` or `d`.|
-|size|An integer with `B`, `KiB`, `MiB` or `GiB`.|
-|list|A TOML array, or comma-separated text.|
-|name|1 to 64 of the characters `a-z A-Z 0-9 . _ -`.|
-|IP:port|`127.0.0.1:1883` or `[::]:1883`.|
-|network|An address, network or pattern: `10.0.0.0/8`, `10.0.*`.|
-|URL|Begins with `https://` or `http://`.|
-|text|Printable characters.|
-|secret|Printable ASCII without spaces, but not `<redacted>`.|
-|password|Printable text, but not `<redacted>`.|
+| duration | An integer with `ms`, `s`, `m`, `h` or `d`. |
+| size | An integer with `B`, `KiB`, `MiB` or `GiB`. |
+| list | A TOML array, or comma-separated text. |
+| name | 1 to 64 of the characters `a-z A-Z 0-9 . _ -`. |
+| IP:port | `127.0.0.1:1883` or `[::]:1883`. |
+| network | An address, network or pattern: `10.0.0.0/8`, `10.0.*`. |
+| URL | Begins with `https://` or `http://`. |
+| text | Printable characters. |
+| secret | Printable ASCII without spaces, but not `<redacted>`. |
+| password | Printable text, but not `<redacted>`. |
 
 An empty string unsets an optional key.
 ";
@@ -109,6 +109,6 @@ const RENAMED_KEYS_INTRODUCTION: &str = "
 Former names work in the file, the environment, `--set` and the Helm chart, and the API lists both names. Giving both names different
 values in the same place is an error. Earlier versions only accept the former names, so keep those until all nodes are upgraded.
 
-|Former name|Current name|
+| Former name | Current name |
 |---|---|
 ";

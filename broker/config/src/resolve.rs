@@ -213,18 +213,18 @@ fn unknown_key_error(settings: &SettingsByName, name: String, origin: ValueOrigi
     }
     let (section, leaf) = name.rsplit_once('.').unwrap_or(("", &name));
     let same_leaf = || settings.keys().find(|key| key.rsplit('.').next() == Some(leaf)).cloned();
-    let nearest = most_similar(&name, settings.keys().map(String::as_str)).or_else(same_leaf);
+    let nearest = closest_match(&name, settings.keys().map(String::as_str)).or_else(same_leaf);
     let siblings = if nearest.is_some() { Vec::new() } else { keys_in(section) };
     ConfigError::UnknownKey { key: name, origin, nearest, siblings }
 }
 
 fn nearest_choice(value_type: ValueType, raw: &RawValue) -> Option<String> {
     let (ValueType::Choice(words), RawValue::Text(text)) = (value_type, raw) else { return None };
-    most_similar(text, words.iter().copied())
+    closest_match(text, words.iter().copied())
 }
 
 /// Returns the candidate that `input` is most likely a typo of, if any is similar enough.
-fn most_similar<'a>(input: &str, candidates: impl Iterator<Item = &'a str>) -> Option<String> {
+fn closest_match<'a>(input: &str, candidates: impl Iterator<Item = &'a str>) -> Option<String> {
     const MIN_SIMILARITY: f64 = 0.7;
     candidates
         .map(|candidate| (strsim::normalized_damerau_levenshtein(input, candidate), candidate))

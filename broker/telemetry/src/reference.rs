@@ -10,17 +10,18 @@ pub fn markdown_reference() -> String {
     let mut out = String::from(INTRODUCTION);
     for (section, metrics) in SECTIONS {
         // Writing to a String cannot fail.
-        let _ = write!(out, "\n## {section}\n\n|Metric|Type|Unit|Labels|Description|\n|---|---|---|---|---|\n");
+        let _ =
+            write!(out, "\n## {section}\n\n| Metric | Type | Unit | Labels | Description |\n|---|---|---|---|---|\n");
         for metric in *metrics {
             let kind = metric.kind.as_str();
             let labels = labels(metric);
             let MetricSpec { name, unit, description, .. } = metric;
-            let _ = writeln!(out, "|`{name}`|{kind}|{unit}|{labels}|{description}|");
+            let _ = writeln!(out, "| `{name}` | {kind} | {unit} | {labels} | {description} |");
         }
     }
-    let _ = write!(out, "\n## Labels\n\n|Label|Values|\n|---|---|\n");
+    let _ = write!(out, "\n## Labels\n\n| Label | Values |\n|---|---|\n");
     for (name, values) in all_labels() {
-        let _ = writeln!(out, "|{name}|{values}|");
+        let _ = writeln!(out, "| {name} | {values} |");
     }
     let _ = writeln!(out, "\n## Histogram buckets\n\nThe upper bounds are {}.", all_buckets().join("; or "));
     out

@@ -106,6 +106,7 @@ impl FaultKind {
                 | Self::Slow
                 | Self::Lossy
                 | Self::Distance
+                | Self::ClockJump
         )
     }
 

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn starting_node_votes_only_for_most_up_to_date_known_log() {
+    fn starting_node_votes_only_for_newest_known_log() {
         let guard = VoteGuard::default();
         assert_eq!(allowed(&guard), [false; 3]);
         guard.update(ahead(10), None);

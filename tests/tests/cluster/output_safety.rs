@@ -38,7 +38,7 @@ async fn audit_log_has_backups_and_purges_and_cannot_be_flooded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn secrets_in_urls_are_redacted_everywhere() {
+async fn secrets_in_urls_are_redacted_in_all_outputs() {
     let server = WebhookReceiver::start_responding(|_| StatusCode::BAD_REQUEST).await;
     let url = format!("{}?key=HUSH", server.url.replace("//", "//ann:HUSH@"));
     let jwks = format!("access.jwt.jwks={url}");

@@ -102,7 +102,7 @@ impl ReloadFixture {
 fn documented_reloadable_keys() -> BTreeSet<String> {
     let reference = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
     let reference = std::fs::read_to_string(reference).expect("failed to read configuration reference");
-    let rows = reference.lines().filter(|line| line.contains("|reload|"));
+    let rows = reference.lines().filter(|line| line.contains(" | reload | "));
     rows.filter_map(|row| row.split('`').nth(1)).map(|key| key.replace("NAME", "tcp")).collect()
 }
 

@@ -1,13 +1,6 @@
 //! Style rules that Clippy has no lint for: errors are not strings, and a `let` does not pack several bindings.
 
-use std::path::Path;
-
 use rollcall_tests::binary::{read_source, rust_files};
-
-/// The one function whose signature may have `Result<_, String>`, and its file.
-///
-/// The `Err` of the condition that it polls only describes the last state, for the message of a timeout.
-const EXEMPT_FUNCTION: (&str, &str) = ("until", "tests/harness/src/wait.rs");
 
 const BRACKETS: &[[&str; 2]] = &[["(", ")"], ["[", "]"], ["{", "}"]];
 
@@ -101,13 +94,11 @@ fn packed_let_pattern(tokens: &[&str]) -> Option<String> {
 }
 
 /// Returns a description of each violation in one file.
-fn violations(path: &Path, source: &str) -> Vec<String> {
+fn violations(source: &str) -> Vec<String> {
     let tokens = tokenize(source);
     let mut found = Vec::new();
     for start in 0..tokens.len() {
-        if let Some(name) = function_with_string_error(&tokens[start..])
-            && (name, path) != (EXEMPT_FUNCTION.0, Path::new(EXEMPT_FUNCTION.1))
-        {
+        if let Some(name) = function_with_string_error(&tokens[start..]) {
             found.push(format!("`fn {name}` has a `String` error: use an error type"));
         }
         if let Some(pattern) = packed_let_pattern(&tokens[start..]) {
@@ -121,7 +112,7 @@ fn violations(path: &Path, source: &str) -> Vec<String> {
 fn no_signature_has_string_error_and_no_let_packs_bindings() {
     let mut errors = Vec::new();
     for path in rust_files() {
-        let found = violations(&path, &read_source(&path));
+        let found = violations(&read_source(&path));
         errors.extend(found.iter().map(|violation| format!("{}: {violation}", path.display())));
     }
     assert!(errors.is_empty(), "{}", errors.join("\n"));
@@ -134,7 +125,7 @@ fn violations_are_detected_only_in_code() {
         "fn f<F>(f: F) where F: Future<Output = Result<fn() -> u8, String>>;",
         "let quote = '\"'; let (a, mut b) = (f(1, 2), \"text\");",
     ] {
-        assert_eq!(violations(Path::new("sample.rs"), source).len(), 1, "{source}");
+        assert_eq!(violations(source).len(), 1, "{source}");
     }
     for source in [
         "fn f() -> Result<String, Error> {}",
@@ -144,6 +135,6 @@ fn violations_are_detected_only_in_code() {
         "let (a, b) = (x + y).split(1, 2);",
         "let (Some(a), Some(b)) = (x, y) else { return };",
     ] {
-        assert_eq!(violations(Path::new("sample.rs"), source), [""; 0], "{source}");
+        assert_eq!(violations(source), [""; 0], "{source}");
     }
 }
