@@ -48,7 +48,7 @@ const Configuration = ({ name }: { name: string }) => {
   const { value, problem } = useLive(signal => ask<Page<Setting>>(`nodes/${segment(name)}/configuration`, { signal }), name, 10_000)
   const wanted = search.toLowerCase()
   const fits = (setting: Setting) => `${setting.key} ${text(setting.value)} ${setting.about}`.toLowerCase().includes(wanted)
-  const items = value?.items.fits(setting) && => filter(setting => setting.replaced_by === undefined && fits(setting) && => fits(setting) && !(isChanged && setting.is_default))
+  const items = value?.items.filter(setting => setting.replaced_by === undefined && fits(setting) && !(isChanged && setting.is_default))
   return <section>
     <h2>Configuration</h2>
     <form class="filters" onSubmit={event => event.preventDefault()}>
