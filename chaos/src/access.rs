@@ -13,7 +13,7 @@ use crate::check::fail_on_violations;
 use crate::cluster::ChaosCluster;
 use crate::options::ClusterArgs;
 
-/// Retains enough events that trimming the event log does not affect the measurement.
+/// Node settings that retain so many events that trimming the event log does not affect the measurement.
 const NODE_SETTINGS: [&str; 1] = ["events.retention=1000000"];
 
 #[derive(Debug, Args)]

@@ -16,7 +16,7 @@ use crate::disk::{DiscardedChanges, FaultyDisk, PowerCut, SmallDisk};
 use crate::net::FaultyNetwork;
 use crate::process_stats;
 
-/// Longer than a drain may take by default.
+/// How long to wait for a node to exit after SIGTERM: longer than a drain may take by default.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Adjustable clocks start 400 days behind, like those of gateways without a battery before they have synchronized.
@@ -87,7 +87,7 @@ pub struct ChaosCluster {
     discarded_changes: DiscardedChanges,
     /// Declared before `dir`, so that the disks are unmounted before their directory is removed.
     disks: Vec<SmallDisk>,
-    /// Removes itself when dropped, unless it is to be kept.
+    /// The parent of the nodes' directories, which is removed when it is dropped. `None` once they are to be kept.
     dir: Option<TempDir>,
     _ports: PortBlock,
 }
@@ -325,7 +325,7 @@ impl ChaosCluster {
     }
 
     /// Returns an unlabelled counter from a node's `/metrics`, or 0 if the counter is not exported yet.
-    pub async fn counter(&self, index: usize, name: &str) -> anyhow::Result<u64> {
+    pub async fn fetch_counter(&self, index: usize, name: &str) -> anyhow::Result<u64> {
         let url = format!("http://127.0.0.1:{}/metrics", self.http_port(index));
         let text = self.http.get(url).send().await?.error_for_status()?.text().await?;
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));

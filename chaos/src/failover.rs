@@ -14,7 +14,7 @@ use crate::run::{format_percentiles, percentile};
 
 /// The delay before a refused client tries again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// Long enough for the partitioned node to be declared down.
+/// How long the leader stays partitioned: long enough to be declared down.
 const PARTITION_DURATION: Duration = Duration::from_secs(12);
 /// The run fails if no node accepts the client within this time.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);

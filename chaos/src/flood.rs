@@ -17,8 +17,9 @@ use crate::gather;
 use crate::options::ClusterArgs;
 use crate::run::{format_percentiles, percentile};
 
-/// A node's default burst and rate of events for refused connections.
+/// How many events for refused connections a node logs in a burst, by default.
 const REFUSAL_EVENT_BURST: u64 = 1_000;
+/// How many events for refused connections a node logs per second after the burst, by default.
 const REFUSAL_EVENTS_PER_SECOND: u64 = 100;
 const DROPPED_EVENTS_METRIC: &str = "rollcall_refusal_events_dropped_total";
 /// How many wrong passwords from one address a node hashes in a burst, by default. An uncached valid login may wait
@@ -163,7 +164,7 @@ async fn check_refusal_accounting(
 async fn count_dropped_events(cluster: &ChaosCluster) -> anyhow::Result<u64> {
     let mut sum = 0;
     for node in 0..cluster.size() {
-        sum += cluster.counter(node, DROPPED_EVENTS_METRIC).await?;
+        sum += cluster.fetch_counter(node, DROPPED_EVENTS_METRIC).await?;
     }
     Ok(sum)
 }

@@ -183,9 +183,11 @@ pub struct PersistedSetting {
 /// Everything that was recorded during one run.
 #[derive(Debug, Default)]
 pub struct RunHistory {
+    /// The injected faults.
     pub spans: Vec<FaultSpan>,
     pub operations: Vec<OperationRecord>,
     pub connections: Vec<ConnectionRecord>,
+    /// The tests of whether a published message reaches a subscriber (P3).
     pub rounds: Vec<DeliveryRound>,
     pub durable: Option<DurableHistory>,
     pub wills: Vec<WillRecord>,
@@ -203,10 +205,12 @@ pub struct RunHistory {
     /// How many times a retained message was rejected because the disks were full.
     pub disk_full_count: u64,
     pub persisted_settings: Vec<PersistedSetting>,
-    pub members: Vec<ClientCredentials>,
+    /// The credentials of the clients whose access may be revoked (P10).
+    pub credentials: Vec<ClientCredentials>,
     pub revocations: Vec<Revocation>,
     /// How soon a revocation must take effect on a node that can reach the leader.
     pub max_revocation_delay: Duration,
+    /// The retained values and retained wills that clients have sent (P11).
     pub values: Vec<RetainedValue>,
     /// The values that each node's observer received, in order of arrival.
     pub arrivals: Vec<ValueArrival>,

@@ -24,6 +24,7 @@ use crate::options::ClusterArgs;
 use crate::run::{format_percentiles, percentile};
 use crate::sockets;
 
+/// Node settings that keep the event log from being trimmed during the run.
 const NODE_SETTINGS: [&str; 1] = ["events.retention=100000000"];
 /// The file descriptors that a node needs in addition to its client sockets.
 const EXTRA_OPEN_FILES: u64 = 1_000;
@@ -45,7 +46,7 @@ enum CrashScope {
 
 impl CrashScope {
     /// Returns the reason that the disconnect events must give.
-    fn reason(self) -> &'static str {
+    fn disconnect_reason(self) -> &'static str {
         match self {
             Self::Clients => "tcp_closed",
             Self::Node => "server_internal_error",
@@ -98,7 +99,7 @@ async fn crash_and_check(
     cluster.wait_until_all_ready().await?;
     let victim = find_follower(cluster).await?;
     let others: Vec<usize> = (0..cluster.size()).filter(|&node| node != victim).collect();
-    let prefix = format!("{}-", scope.reason());
+    let prefix = format!("{}-", scope.disconnect_reason());
     let witness = others[0];
     let started = Instant::now();
     let ports = cluster.mqtt_ports();
@@ -128,8 +129,13 @@ async fn crash_and_check(
     let probe_results = probes.finish().await?;
     let reporting_nodes = if scope == CrashScope::Node { others.clone() } else { vec![victim] };
     let addresses: Vec<String> = reporting_nodes.iter().map(|&node| format!("127.0.0.1:{}", ports[node])).collect();
-    let mut violations =
-        check_disconnect_events(&observed.events, &prefix, arguments.connections, scope.reason(), &addresses);
+    let mut violations = check_disconnect_events(
+        &observed.events,
+        &prefix,
+        arguments.connections,
+        scope.disconnect_reason(),
+        &addresses,
+    );
     violations.extend(compare_logs(cluster, &others, after, &observed.events).await?);
     print_event_delays(scope, &observed);
     violations.extend(check_elections(cluster, witness, &before, victim).await?);
@@ -219,7 +225,7 @@ fn print_event_delays(scope: CrashScope, observed: &ObservedDisconnects) {
     let last = observed.last.as_secs_f64();
     println!(
         "disconnects logged as {}: the first {first:.2} s after the crash, the last {last:.2} s after it",
-        scope.reason()
+        scope.disconnect_reason()
     );
 }
 

@@ -22,7 +22,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Further data waits in the sender's socket buffer.
+/// How many chunks the relay holds for each direction of a connection. Further data waits in the sender's socket
+/// buffer.
 const MAX_CHUNKS_IN_FLIGHT: usize = 64;
 /// The delay that one lost packet causes: the minimum retransmission timeout of Linux.
 const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);

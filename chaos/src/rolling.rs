@@ -26,14 +26,14 @@ use crate::rolling::device::{DeviceStats, ReconnectingDevice};
 use crate::run::{BASE_SETTINGS, LARGE_INBOX_SETTINGS};
 use crate::{gather, sockets};
 
-/// The subscribers with persistent sessions. As in other runs, half of them are offline until the end.
+/// The number of subscribers with persistent sessions. As in other runs, half of them are offline until the end.
 const SUBSCRIBER_COUNT: usize = 80;
 const PUBLISHER_COUNT: u16 = 4;
 const TOPICS_PER_PUBLISHER: u16 = 4;
 const MAX_IN_FLIGHT: usize = 16;
 /// The file descriptors that a process needs in addition to its client sockets.
 const EXTRA_OPEN_FILES: u64 = 1_000;
-/// Limits only the initial connects.
+/// How many clients make their first connect at the same time. Reconnects are not limited.
 const MAX_CONCURRENT_CONNECTS: usize = 200;
 /// How long all clients may take to connect, initially and after each restart.
 const CONNECT_ALL_TIMEOUT: Duration = Duration::from_secs(120);

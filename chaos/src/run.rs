@@ -39,7 +39,7 @@ use crate::run::profile::Scenario;
 use crate::run::schedule::{FaultKind, FaultSchedule};
 use crate::{check, gather};
 
-/// Full inboxes may drop messages. These limits are so high that this cannot explain a loss, even for subscribers that
+/// Node settings with inbox limits so high that a full inbox cannot explain a lost message, even for subscribers that
 /// are offline until the end.
 pub const LARGE_INBOX_SETTINGS: [&str; 2] = ["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"];
 /// Raises the event retention and the rate limits, so that they cannot explain a missing event or a refused valid
@@ -175,7 +175,7 @@ async fn run_on_external_brokers(arguments: &RunArgs, scenario: &Scenario, seed:
     check_and_report(arguments, scenario, &recorder.take())
 }
 
-/// Names the faults that the profile or `--faults` includes, but that this run does not inject.
+/// Prints the faults that the profile or `--faults` includes, but that this run does not inject.
 fn print_omitted_faults(profile: RunProfile, scenario: &Scenario, schedule: &FaultSchedule) {
     let expected = |fault: &&FaultKind| scenario.faults.contains(fault) || profile.faults().contains(fault);
     let omitted = FaultKind::value_variants().iter().filter(expected).filter(|fault| !schedule.kinds().contains(fault));
@@ -201,7 +201,7 @@ async fn execute(
     recorder.update(|history| (history.connection_limit, history.max_revocation_delay) = (limit, max_revocation_delay));
     let clients = ClientPool::start(cluster, scenario, seed, recorder).await?;
     let presence_script = PresenceScript::start(cluster)?;
-    let injector = ChaosInjector::new(recorder, clients.storm_count(), clients.nodes());
+    let injector = ChaosInjector::new(recorder, clients.storm_count(), clients.active_nodes());
     let duration = scenario.duration;
     let injected = {
         let progress = clients.print_progress(PROGRESS_INTERVAL, duration, injector.status());

@@ -31,12 +31,12 @@ const NODE_SETTINGS: [&str; 5] = [
     "cluster.snapshot_after=1GiB",
 ];
 const CLIENT_COUNT: u64 = 48;
-/// Each filter of a SUBSCRIBE produces one event.
+/// The number of filters in each SUBSCRIBE that builds up the backlog. Each filter produces one event.
 const FILTERS_PER_SUBSCRIBE: u16 = 500;
 /// How long the sink may take to deliver everything after the last fault.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(300);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// Long enough for another node to be elected.
+/// How long the killed leader stays down: long enough for another node to be elected.
 const LEADER_DOWNTIME: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]

@@ -97,7 +97,8 @@ struct ClusterInner {
     links: Arc<OutboundLinks>,
     leader_service: Arc<LeaderService>,
     proposals: RosterClient,
-    /// The highest barrier that a roster leader has announced.
+    /// The highest barrier that a roster leader has announced: the log index that every node with a route lease has
+    /// applied.
     barrier: watch::Receiver<LogIndex>,
     groups: Arc<RaftGroups>,
     shards: Arc<ShardRouter>,
@@ -196,7 +197,7 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError`] if the cluster did not confirm it. The event may or may not exist then.
     pub async fn record_rejected_certificate(&self, rejected: CertificateRejected) -> Result<(), ClusterError> {
-        if !self.wait_for_level(REGISTRY).await {
+        if !self.wait_for_feature_level(REGISTRY).await {
             return Err(ClusterError::FeatureLevelTooLow);
         }
         self.inner.proposals.propose(roster_command::Kind::CertificateRejected(rejected)).await.map(|_| ())
@@ -276,7 +277,7 @@ impl Cluster {
         if self.roster().session(client_id).is_some_and(RosterSession::is_internal) {
             return Ok(false);
         }
-        self.kick_any(client_id, purge).await
+        self.kick_including_internal(client_id, purge).await
     }
 
     /// Ends an internal session, such as that of a sink, and drops its queued messages.
@@ -284,11 +285,11 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError`] if the cluster did not confirm it.
     pub async fn end_internal_session(&self, client_id: &str) -> Result<(), ClusterError> {
-        self.kick_any(client_id, true).await.map(drop)
+        self.kick_including_internal(client_id, true).await.map(drop)
     }
 
     /// Kicks a session, whether or not it is internal.
-    async fn kick_any(&self, client_id: &str, purge: bool) -> Result<bool, ClusterError> {
+    async fn kick_including_internal(&self, client_id: &str, purge: bool) -> Result<bool, ClusterError> {
         let command = KickSession { client_id: client_id.into(), purge };
         let response = self.inner.proposals.propose_tracked(roster_command::Kind::Kick(command)).await?;
         Ok(matches!(response.outcome, roster_outcome::Kind::Done(_)))
@@ -306,7 +307,7 @@ impl Cluster {
     ///
     /// Waits up to `cluster.claim_timeout`, because a cluster that was just formed or upgraded needs a moment to raise
     /// its level.
-    pub async fn wait_for_level(&self, level: u32) -> bool {
+    pub async fn wait_for_feature_level(&self, level: u32) -> bool {
         let is_reached = |_: &LogIndex| self.roster().level() >= level;
         timeout(self.inner.config.claim_timeout, self.inner.replica.applied().wait_for(is_reached)).await.is_ok()
     }
@@ -318,12 +319,16 @@ impl Cluster {
     /// # Errors
     /// [`OperationError::Rejected`] if some node's version does not support the registry yet, or the entry does not
     /// have the expected value. [`OperationError::Unavailable`] if the cluster did not confirm it.
-    pub async fn register(&self, register: SetRegistryEntry) -> Result<bool, OperationError> {
-        if !self.wait_for_level(if register.client.is_some() { REGISTERED_CLIENTS } else { REGISTRY }).await {
+    pub async fn set_registry_entry(&self, set_registry_entry: SetRegistryEntry) -> Result<bool, OperationError> {
+        if !self
+            .wait_for_feature_level(if set_registry_entry.client.is_some() { REGISTERED_CLIENTS } else { REGISTRY })
+            .await
+        {
             let reason = "not every node's version knows the registry: upgrade them all (GET /api/v1/cluster, `level`)";
             return Err(OperationError::Rejected(reason.into()));
         }
-        let response = self.inner.proposals.propose_tracked(roster_command::Kind::SetRegistryEntry(register)).await?;
+        let response =
+            self.inner.proposals.propose_tracked(roster_command::Kind::SetRegistryEntry(set_registry_entry)).await?;
         match &response.outcome {
             roster_outcome::Kind::RegistryUpdated(registered) => {
                 self.wait_for_barrier(response.index).await.map_err(|_| ClusterError::BarrierTimeout)?;
@@ -334,11 +339,12 @@ impl Cluster {
         }
     }
 
-    /// Like [`Self::register`], but only if the entry still has `expected_value`. `None` stands for a missing entry.
+    /// Like [`Self::set_registry_entry`], but only if the entry still has `expected_value`. `None` stands for a missing
+    /// entry.
     ///
     /// # Errors
-    /// As [`Self::register`].
-    pub async fn compare_and_swap(
+    /// As [`Self::set_registry_entry`].
+    pub async fn compare_and_swap_registry_entry(
         &self,
         section: &str,
         name: &str,
@@ -346,14 +352,14 @@ impl Cluster {
         value: Option<Bytes>,
     ) -> Result<bool, OperationError> {
         let expected = Some(ExpectedValue { value: expected_value });
-        let register = SetRegistryEntry {
+        let command = SetRegistryEntry {
             section: section.into(),
             name: name.into(),
             value,
             expected,
             ..SetRegistryEntry::default()
         };
-        self.register(register).await
+        self.set_registry_entry(command).await
     }
 
     /// Returns the status of a change that failed with [`ClusterError::Undecided`] on this node, or `None` if the id is

@@ -55,7 +55,7 @@ pub trait ClusterObserver: Send + Sync + 'static {
         false
     }
     /// Redirects clients at the drain rate. Each destination is an MQTT address and a number of clients.
-    fn send_away(&self, destinations: Vec<(String, u64)>);
+    fn redirect_clients(&self, destinations: Vec<(String, u64)>);
     /// Closes a local connection because another one is claiming its session.
     ///
     /// The receiver yields the connection's release, or closes if it has released the session already. Returns `None`
@@ -63,7 +63,8 @@ pub trait ClusterObserver: Send + Sync + 'static {
     fn take_over(&self, _connection: u64) -> Option<oneshot::Receiver<Release>> {
         None
     }
-    /// Called with a will for the local live sessions. Every node is called at the same log entry.
+    /// Called with a will that must be delivered to the matching live sessions on this node. Every node is called at
+    /// the same log entry.
     fn on_will(&self, message: Arc<Message>);
     /// Called when an entry of the registry has changed.
     fn on_registry_change(&self, change: &RegistryChange);
@@ -86,8 +87,8 @@ pub struct RosterReplica {
     feed: EventFeed,
     /// The index of the last applied entry.
     applied: watch::Sender<LogIndex>,
-    /// The index of the last entry that changed routes or the registry, or published a will. The barrier is only
-    /// awaited for such entries.
+    /// The index of the last entry that changed routes or the registry, or published a will. Callers wait for the
+    /// barrier only up to this index.
     route_index: AtomicU64,
     /// The number of the last will that was passed to local sessions.
     last_will: AtomicU64,
@@ -204,9 +205,9 @@ impl RosterReplica {
             let mut roster = self.roster.write();
             self.last_batch_index.store(index.0, Ordering::Release);
             let effects = roster.apply(time, batch);
-            check_level(&roster)?;
+            check_feature_level_supported(&roster)?;
             self.clock.observe(roster.time());
-            (effects, roster.wills_delivered())
+            (effects, roster.wills_delivered_up_to())
         };
         self.apply_route_changes(index, &effects);
         let epoch = *self.epoch.borrow();
@@ -283,7 +284,7 @@ impl RosterReplica {
     /// Adopts the epoch that this node's own `NodeUp` was granted. It must happen while that entry is applied, because
     /// the next one may end the epoch again.
     fn adopt_granted_epoch(&self, batch: &RosterBatch, outcomes: &[RosterOutcome]) {
-        if batch.node_epoch != 0 || !self.pending.is_for(NodeEpoch(0), batch.number) {
+        if batch.node_epoch != 0 || !self.pending.is_in_flight(NodeEpoch(0), batch.number) {
             return;
         }
         for outcome in outcomes {
@@ -304,7 +305,7 @@ impl RosterReplica {
         let roster = self.roster.read();
         let mut routes = self.routes.write();
         *routes = RouteTable::new(self.me);
-        for change in roster.routes() {
+        for change in roster.initial_route_changes() {
             routes.change(&change);
         }
         drop(routes);
@@ -324,7 +325,7 @@ impl RosterReplica {
             }
         }
         self.last_will.store(roster.last_will_number(), Ordering::Release);
-        self.wills_delivered.send_replace(roster.wills_delivered());
+        self.wills_delivered.send_replace(roster.wills_delivered_up_to());
         drop(roster);
         self.wills_fired.notify_one();
         self.mark_applied(index);
@@ -370,7 +371,7 @@ impl ReplicatedState for RosterReplica {
 
     fn restore(&self, mut reader: &mut dyn Read, index: LogIndex) -> io::Result<()> {
         let roster = Roster::read_from(&mut reader).map_err(io::Error::other)?;
-        check_level(&roster)?;
+        check_feature_level_supported(&roster)?;
         io::copy(reader, &mut io::sink())?;
         self.install_roster(roster, index);
         Ok(())
@@ -379,7 +380,7 @@ impl ReplicatedState for RosterReplica {
 
 /// Fails if the cluster's feature level is newer than this version, which would apply later entries differently from
 /// the other nodes.
-fn check_level(roster: &Roster) -> io::Result<()> {
+fn check_feature_level_supported(roster: &Roster) -> io::Result<()> {
     if roster.level() > MAX_SUPPORTED_LEVEL {
         let level = roster.level();
         let known = MAX_SUPPORTED_LEVEL;

@@ -34,7 +34,7 @@ use crate::consensus::error::ClusterError;
 use crate::consensus::groups::RaftGroups;
 use crate::transport::peers::PeerConnections;
 
-/// How long a caller waits for a shard that the roster does not know yet.
+/// How long [`ShardRouter::wait_for_capacity`] sleeps for a shard that the roster does not know yet.
 const UNKNOWN_SHARD_DELAY: Duration = Duration::from_millis(50);
 /// How often a caller that waits for disk space checks whether the shard has moved.
 const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -29,7 +29,7 @@ pub(crate) fn test_config(route_lease: Duration) -> ClusterNodeConfig {
         zone: None,
         retained_limits: RetainedLimits { max_messages: 1 << 20, max_bytes: 1 << 30 },
         peers: Vec::new(),
-        place: None,
+        host_id: None,
         rpc_bind: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
         rpc_advertise: "127.0.0.1:1".into(),
         tls: None,
@@ -55,9 +55,9 @@ pub(crate) fn test_config(route_lease: Duration) -> ClusterNodeConfig {
         link_window: TEST_LINK_WINDOW,
         link_window_bytes: 1 << 20,
         snapshot_after_bytes: 1 << 20,
-        reap_batch: 100,
-        event_retention: 100,
-        event_memory: 100,
+        reap_batch_size: 100,
+        max_stored_events: 100,
+        max_cached_events: 100,
         internal_inbox_limits: InboxLimits::default(),
         inbox_limits: InboxLimits::default(),
         inbox_memory_bytes: 1 << 20,
@@ -71,7 +71,7 @@ pub(crate) struct NoopObserver;
 
 impl ClusterObserver for NoopObserver {
     fn on_session_lost(&self, _: &LostConnection) {}
-    fn send_away(&self, _: Vec<(String, u64)>) {}
+    fn redirect_clients(&self, _: Vec<(String, u64)>) {}
 
     fn on_fenced(&self) {}
     fn on_roster_replaced(&self, _: &Roster) {}

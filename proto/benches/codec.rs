@@ -13,7 +13,7 @@ const TOPIC: &str = "site/12/device/3456/temperature";
 /// About as many packets as one read of 8 KiB returns.
 const PACKETS_PER_BATCH: usize = 64;
 
-fn parts(qos: QoS) -> PublishParts<'static> {
+fn publish_parts(qos: QoS) -> PublishParts<'static> {
     PublishParts {
         topic: TOPIC,
         payload: &[7; 64],
@@ -27,10 +27,10 @@ fn parts(qos: QoS) -> PublishParts<'static> {
     }
 }
 
-fn batch(version: Version, qos: QoS) -> BytesMut {
+fn encode_batch(version: Version, qos: QoS) -> BytesMut {
     let mut batch = BytesMut::new();
     for _ in 0..PACKETS_PER_BATCH {
-        encode_publish(&parts(qos), version, &mut batch).expect("a valid PUBLISH");
+        encode_publish(&publish_parts(qos), version, &mut batch).expect("failed to encode PUBLISH");
     }
     batch
 }
@@ -43,7 +43,7 @@ fn decode(c: &mut Criterion) {
         ("qos0 v5", Version::V5, QoS::AtMostOnce),
         ("qos1 v5", Version::V5, QoS::AtLeastOnce),
     ] {
-        let bytes = batch(version, qos);
+        let bytes = encode_batch(version, qos);
         group.bench_function(format!("{name}, rollcall"), |b| {
             let mut decoder = Decoder::with_version(version, DEFAULT_MAX_PACKET_BYTES);
             let mut buf = BytesMut::with_capacity(bytes.len());
@@ -78,14 +78,15 @@ fn decode(c: &mut Criterion) {
 fn encode_publishes(c: &mut Criterion) {
     let mut group = c.benchmark_group("encode");
     group.throughput(Throughput::Elements(PACKETS_PER_BATCH as u64));
-    let len = batch(Version::V5, QoS::AtLeastOnce).len();
+    let len = encode_batch(Version::V5, QoS::AtLeastOnce).len();
     for (name, version) in [("qos0 v3.1.1", Version::V311), ("qos0 v5", Version::V5)] {
         group.bench_function(format!("{name}, rollcall"), |b| {
             let mut out = BytesMut::with_capacity(len);
             b.iter(|| {
                 out.clear();
                 for _ in 0..PACKETS_PER_BATCH {
-                    encode_publish(black_box(&parts(QoS::AtMostOnce)), version, &mut out).expect("a valid PUBLISH");
+                    encode_publish(black_box(&publish_parts(QoS::AtMostOnce)), version, &mut out)
+                        .expect("failed to encode PUBLISH");
                 }
                 black_box(&out);
             });
@@ -98,7 +99,7 @@ fn encode_publishes(c: &mut Criterion) {
         b.iter(|| {
             out.clear();
             for _ in 0..PACKETS_PER_BATCH {
-                black_box(&publish).write(&mut out).expect("a valid PUBLISH");
+                black_box(&publish).write(&mut out).expect("failed to encode PUBLISH");
             }
             black_box(&out);
         });
@@ -109,7 +110,7 @@ fn encode_publishes(c: &mut Criterion) {
         b.iter(|| {
             out.clear();
             for _ in 0..PACKETS_PER_BATCH {
-                encode(black_box(&ack), Version::V5, &mut out).expect("a valid PUBACK");
+                encode(black_box(&ack), Version::V5, &mut out).expect("failed to encode PUBACK");
             }
             black_box(&out);
         });

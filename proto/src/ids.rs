@@ -2,6 +2,7 @@
 
 use std::fmt::{Display, Formatter, LowerHex, Result};
 
+/// Defines each newtype, and displays it with the given formatting trait.
 macro_rules! ids {
     ($($(#[$doc:meta])* $name:ident($number:ty) $format:ident;)*) => {$(
         $(#[$doc])*
@@ -46,6 +47,7 @@ impl GroupId {
     pub const ROSTER: GroupId = GroupId(0);
 }
 
+/// Implements `next` for the newtypes that are counters.
 macro_rules! numbers {
     ($($name:ident)*) => {$(
         impl $name {
@@ -71,11 +73,13 @@ impl LogTime {
     /// Stands for "no time" in a field that may be unset.
     pub const NEVER: LogTime = LogTime(0);
 
+    /// Returns the time `millis` milliseconds later.
     #[must_use]
     pub const fn after(self, millis: u64) -> Self {
         LogTime(self.0.saturating_add(millis))
     }
 
+    /// Returns the time `millis` milliseconds earlier, saturating at 0.
     #[must_use]
     pub const fn before(self, millis: u64) -> Self {
         LogTime(self.0.saturating_sub(millis))

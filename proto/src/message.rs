@@ -114,7 +114,7 @@ impl Message {
     /// Returns the bytes of memory that the message occupies, as all queues and quotas count it. This is never less
     /// than its encoded size between nodes.
     #[inline]
-    pub fn weight(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         let properties = self.properties.as_ref().map_or(0, |_| size_of::<PublishProperties>());
         let recipient = self.recipient.as_ref().map_or(0, |recipient| recipient.username.len());
         size_of::<Message>() + properties + recipient + self.publisher.len() + self.content_len()

@@ -55,7 +55,7 @@ impl UserProperties {
     }
 
     /// Returns the bytes of memory used, which is never less than the encoded size.
-    fn weight(&self) -> usize {
+    fn heap_bytes(&self) -> usize {
         self.text.len() + size_of_val(self.ends.as_slice())
     }
 }
@@ -153,7 +153,7 @@ impl PublishProperties {
     /// Returns the total bytes of the variable-length properties.
     pub(crate) fn content_len(&self) -> usize {
         let texts = [&self.response_topic, &self.content_type].into_iter().flatten().map(|text| text.len());
-        texts.sum::<usize>() + self.correlation_data.as_ref().map_or(0, Bytes::len) + self.user.weight()
+        texts.sum::<usize>() + self.correlation_data.as_ref().map_or(0, Bytes::len) + self.user.heap_bytes()
     }
 }
 

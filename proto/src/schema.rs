@@ -1,6 +1,6 @@
 //! The protobuf messages that nodes exchange and store on disk, generated from `schema/*.proto`.
 
-/// Mirrors the protobuf package hierarchy, because the generated code uses relative paths between packages.
+/// The generated code. It mirrors the protobuf package hierarchy, because it uses relative paths between packages.
 #[allow(clippy::all, clippy::unwrap_used, clippy::too_many_lines, missing_docs)]
 mod generated {
     pub mod message {
@@ -30,25 +30,27 @@ mod generated {
     }
 }
 
-/// The contents of a backup file.
+/// The protobuf types for the contents of a backup file.
 pub use generated::backup::v1 as backup;
-/// Application messages.
+/// The protobuf types for application messages.
 pub use generated::message::v1 as message;
-/// Requests and replies between nodes.
+/// The protobuf types for requests and replies between nodes.
 pub use generated::node::v1 as node;
-/// The roster's commands, outcomes, events and snapshots.
+/// The protobuf types for the roster's commands, outcomes, events and snapshots.
 pub use generated::roster::v1 as roster;
-/// The shards' commands, outcomes and snapshots.
+/// The protobuf types for the shards' commands, outcomes and snapshots.
 pub use generated::shard::v1 as shard;
 
 mod fields;
 
 use crate::reason::DisconnectReason;
 
+/// Implements the conversions between [`DisconnectReason`] and its protobuf form, from pairs of their variants.
 macro_rules! same_reasons {
     ($($reason:ident = $logged:ident,)*) => {
         impl From<roster::Reason> for DisconnectReason {
-            /// Maps `Unspecified`, which no version of Rollcall writes, to an internal error.
+            /// Converts a disconnect reason from its protobuf form. `Unspecified`, which no version of Rollcall writes,
+            /// becomes an internal error.
             fn from(reason: roster::Reason) -> Self {
                 match reason {
                     $(roster::Reason::$logged => DisconnectReason::$reason,)*

@@ -206,8 +206,9 @@ pub fn covers(wider: &str, filter: &str) -> bool {
 
 /// Returns whether some topic matches both filters. They must be valid and have no share group.
 pub fn overlap(one: &str, other: &str) -> bool {
-    let reaches = |filter: &str, beyond: &str| !(beyond.starts_with('$') && filter.starts_with(['+', '#']));
-    if !reaches(one, other) || !reaches(other, one) {
+    let passes_dollar_rule =
+        |filter: &str, other_filter: &str| !(other_filter.starts_with('$') && filter.starts_with(['+', '#']));
+    if !passes_dollar_rule(one, other) || !passes_dollar_rule(other, one) {
         return false;
     }
     let mut one_levels = one.split('/');
@@ -293,7 +294,7 @@ mod tests {
         }
     }
 
-    /// [MQTT-4.7.2-1]
+    /// A wildcard in the first level does not match a topic that starts with `$` [MQTT-4.7.2-1].
     #[test]
     fn leading_wildcard_never_matches_a_dollar_topic() {
         assert!(!matches("#", "$SYS/uptime"));
@@ -327,7 +328,7 @@ mod tests {
         }
     }
 
-    /// [MQTT-4.8.2-1], [MQTT-4.8.2-2]
+    /// A shared filter needs a group without wildcards, followed by a filter [MQTT-4.8.2-1], [MQTT-4.8.2-2].
     #[test]
     fn shared_filter_is_split_into_group_and_filter() {
         assert_eq!(TopicFilter::parse("$share/g/a/+"), Ok(TopicFilter { group: Some("g"), filter: "a/+" }));

@@ -288,13 +288,13 @@ impl<'a, T> MatchWalker<'a, '_, T> {
     fn backtrack(&mut self) -> bool {
         while self.index != ROOT_INDEX {
             let child = self.index;
-            let behind_child = self.next_level_offset;
+            let offset_after_child = self.next_level_offset;
             self.index = self.trie.node(child).parent;
-            self.next_level_offset = self.topic[..behind_child - 1].rfind('/').map_or(0, |slash| slash + 1);
+            self.next_level_offset = self.topic[..offset_after_child - 1].rfind('/').map_or(0, |slash| slash + 1);
             let plus = self.trie.node(self.index).plus().filter(|&plus| plus != child && self.wildcards_match());
             if let Some(plus) = plus {
                 self.index = plus;
-                self.next_level_offset = behind_child;
+                self.next_level_offset = offset_after_child;
                 return true;
             }
         }

@@ -143,13 +143,13 @@ mod tests {
 
     const RECORDS: [&[u8]; 4] = [b"one", b"", b"three", b"the last"];
 
-    fn file() -> Vec<u8> {
+    fn sample_backup() -> Vec<u8> {
         let mut writer = BackupWriter::default();
         RECORDS.iter().flat_map(|record| writer.encode_record(record)).collect()
     }
 
     /// Returns the records before the first error, and that error.
-    fn read(file: &[u8]) -> (Vec<Bytes>, Result<(), BackupError>) {
+    fn read_backup(file: &[u8]) -> (Vec<Bytes>, Result<(), BackupError>) {
         let mut records = Vec::new();
         let mut reader = match BackupReader::new(file) {
             Ok(reader) => reader,
@@ -166,18 +166,18 @@ mod tests {
 
     #[test]
     fn records_round_trip() {
-        let (records, end) = read(&file());
+        let (records, end) = read_backup(&sample_backup());
         assert_eq!(records, RECORDS);
         end.unwrap();
     }
 
     #[test]
     fn flipped_bit_is_detected_before_record_is_returned() {
-        let good = file();
+        let good = sample_backup();
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            let (records, end) = read(&bad);
+            let (records, end) = read_backup(&bad);
             assert!(end.is_err(), "bit {bit}");
             assert_eq!(records, RECORDS[..records.len()], "bit {bit}");
         }
@@ -185,13 +185,13 @@ mod tests {
 
     #[test]
     fn truncation_and_trailing_bytes_are_detected() {
-        let good = file();
+        let good = sample_backup();
         for length in 0..good.len() {
-            let (_, end) = read(&good[..length]);
+            let (_, end) = read_backup(&good[..length]);
             let expected = if length < 8 { "no backup" } else { "before it is complete" };
             assert!(end.unwrap_err().to_string().contains(expected), "{length} bytes");
         }
-        let (_, end) = read(&[&good[..], b"x"].concat());
+        let (_, end) = read_backup(&[&good[..], b"x"].concat());
         assert!(matches!(end, Err(BackupError::Damaged { offset }) if offset == good.len() as u64), "{end:?}");
     }
 
@@ -199,16 +199,16 @@ mod tests {
     fn reordered_records_are_detected() {
         let mut writer = BackupWriter::default();
         let [first, second, third] = [b"one", b"two", b"tri"].map(|record| writer.encode_record(record));
-        let (records, end) = read(&[first, third, second].concat());
+        let (records, end) = read_backup(&[first, third, second].concat());
         assert_eq!(records, [&b"one"[..]]);
         assert!(matches!(end, Err(BackupError::Damaged { .. })), "{end:?}");
     }
 
     #[test]
     fn other_file_types_and_newer_formats_have_distinct_errors() {
-        assert!(matches!(read(b"PK\x03\x04 and more").1, Err(BackupError::NotABackup)));
-        let mut newer = file();
+        assert!(matches!(read_backup(b"PK\x03\x04 and more").1, Err(BackupError::NotABackup)));
+        let mut newer = sample_backup();
         newer[8] = 2;
-        assert!(matches!(read(&newer).1, Err(BackupError::NewerFormat { found: 2, known: 1 })));
+        assert!(matches!(read_backup(&newer).1, Err(BackupError::NewerFormat { found: 2, known: 1 })));
     }
 }

@@ -82,7 +82,7 @@ impl DataDir {
     ///
     /// # Errors
     /// If it is in use or not empty. Its data is then unchanged.
-    pub fn prepare(path: &Path, identity: &DataDirIdentity) -> Result<DataDir, DataDirError> {
+    pub fn create_empty(path: &Path, identity: &DataDirIdentity) -> Result<DataDir, DataDirError> {
         check_name("cluster", &identity.cluster)?;
         check_name("node", &identity.node)?;
         let io_error = |source| DataDirError::Io { path: path.to_path_buf(), source };
@@ -116,7 +116,7 @@ impl DataDir {
     ///
     /// Use the Raft log to find out whether the node has ever been a member: a first start may have ended right after
     /// initializing.
-    pub fn created(&self) -> bool {
+    pub fn was_created(&self) -> bool {
         self.created
     }
 
@@ -125,27 +125,27 @@ impl DataDir {
     }
 
     /// Returns the directory of the [`RaftLog`](crate::RaftLog).
-    pub fn raft_log(&self) -> PathBuf {
+    pub fn raft_log_dir(&self) -> PathBuf {
         self.path.join("raft-log")
     }
 
     /// Returns the directory of the [`SnapshotStore`](crate::SnapshotStore)s of all groups.
-    pub fn snapshots(&self) -> PathBuf {
+    pub fn snapshots_dir(&self) -> PathBuf {
         self.path.join("snapshots")
     }
 
     /// Returns the directory of the [`EventLog`](crate::EventLog).
-    pub fn events(&self) -> PathBuf {
+    pub fn events_dir(&self) -> PathBuf {
         self.path.join("events")
     }
 
     /// Returns the directory of the [`SpillStore`](crate::SpillStore).
-    pub fn bodies(&self) -> PathBuf {
+    pub fn spill_dir(&self) -> PathBuf {
         self.path.join("bodies")
     }
 
     /// Returns the directory of the [`FileStore`](crate::FileStore).
-    pub fn files(&self) -> PathBuf {
+    pub fn files_dir(&self) -> PathBuf {
         self.path.join("files")
     }
 
@@ -155,7 +155,7 @@ impl DataDir {
     }
 
     /// Returns the path of the [`DiskReserve`](crate::DiskReserve) file.
-    pub fn reserve(&self) -> PathBuf {
+    pub fn reserve_path(&self) -> PathBuf {
         self.path.join(Self::RESERVE_FILE)
     }
 }
@@ -246,10 +246,10 @@ mod tests {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("a/b");
         let dir = DataDir::open(&path, &identity(), 7).unwrap();
-        assert_eq!((dir.node_id(), dir.created()), (7, true));
+        assert_eq!((dir.node_id(), dir.was_created()), (7, true));
         drop(dir);
         let dir = DataDir::open(&path, &identity(), 8).unwrap();
-        assert_eq!((dir.node_id(), dir.created()), (7, false));
+        assert_eq!((dir.node_id(), dir.was_created()), (7, false));
     }
 
     #[test]
@@ -270,17 +270,17 @@ mod tests {
     fn prepared_dir_cannot_be_opened_until_it_has_node_id() {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("a");
-        let dir = DataDir::prepare(&path, &identity()).unwrap();
-        std::fs::create_dir(dir.snapshots()).unwrap();
+        let dir = DataDir::create_empty(&path, &identity()).unwrap();
+        std::fs::create_dir(dir.snapshots_dir()).unwrap();
         drop(dir);
         assert!(matches!(DataDir::open(&path, &identity(), 7), Err(DataDirError::ForeignFiles { .. })));
-        assert!(matches!(DataDir::prepare(&path, &identity()), Err(DataDirError::ForeignFiles { .. })));
+        assert!(matches!(DataDir::create_empty(&path, &identity()), Err(DataDirError::ForeignFiles { .. })));
         std::fs::remove_dir(path.join("snapshots")).unwrap();
-        let mut dir = DataDir::prepare(&path, &identity()).unwrap();
+        let mut dir = DataDir::create_empty(&path, &identity()).unwrap();
         dir.change_node_id(&identity(), 8).unwrap();
-        assert!(matches!(DataDir::prepare(&path, &identity()), Err(DataDirError::InUse { .. })));
+        assert!(matches!(DataDir::create_empty(&path, &identity()), Err(DataDirError::InUse { .. })));
         drop(dir);
-        assert!(matches!(DataDir::prepare(&path, &identity()), Err(DataDirError::Occupied { .. })));
+        assert!(matches!(DataDir::create_empty(&path, &identity()), Err(DataDirError::Occupied { .. })));
         assert_eq!(DataDir::open(&path, &identity(), 9).unwrap().node_id(), 8);
     }
 
@@ -332,7 +332,7 @@ mod tests {
         std::fs::create_dir(tmp.path().join("lost+found")).unwrap();
         std::fs::write(tmp.path().join(LOCK_FILE), "1\n").unwrap();
         std::fs::write(tmp.path().join(META_TMP_FILE), "rollc").unwrap();
-        assert!(DataDir::open(tmp.path(), &identity(), 7).unwrap().created());
+        assert!(DataDir::open(tmp.path(), &identity(), 7).unwrap().was_created());
     }
 
     #[test]

@@ -30,7 +30,7 @@ use crate::fault::FaultInjector;
 use record::{RECORD_HEADER_BYTES, encode_record};
 use segment::{EventSegmentFile, SEGMENT_SUFFIX, SegmentView};
 
-/// The approximate limit of one read, so that a reader that lags far behind uses bounded memory.
+/// The approximate maximum size of one read, so that a reader that lags far behind uses bounded memory.
 const MAX_READ_BYTES: usize = 4 << 20;
 /// The largest size of one event.
 const MAX_EVENT_BYTES: usize = 16 << 20;
@@ -72,7 +72,7 @@ pub struct EventLog {
     dir: PathBuf,
     options: EventLogOptions,
     appender: Mutex<AppendState>,
-    /// Oldest first, and never empty. Appends go to the last one.
+    /// The open segments, oldest first. There is always at least one, and appends go to the last.
     segments: RwLock<VecDeque<EventSegmentFile>>,
 }
 
@@ -205,7 +205,7 @@ impl EventLog {
             }
             view.file.write_all_at(&appender.buf, view.end)?;
             if let Some(active) = self.segments.write().back_mut() {
-                active.extend(&sizes);
+                active.index_appended(&sizes);
             }
             appender.next_seq += sizes.len() as u64;
             events = &events[sizes.len()..];
@@ -300,18 +300,18 @@ impl EventLog {
         old.iter().try_for_each(|segment| remove_file(segment.path()))
     }
 
-    /// Deletes the oldest segments, keeping at least the last `records` events.
+    /// Deletes the oldest segments, keeping at least the last `event_count` events.
     ///
     /// # Errors
     /// If the disk fails. All later writes then fail too.
-    pub fn retain(&self, records: u64) -> io::Result<()> {
+    pub fn retain_last(&self, event_count: u64) -> io::Result<()> {
         let mut appender = self.lock()?;
-        let result = self.drop_before(appender.next_seq.saturating_sub(records));
+        let result = self.delete_segments_before(appender.next_seq.saturating_sub(event_count));
         appender.record_failure("removing old events", result)
     }
 
     /// Deletes the segments whose events all come before `needed`, except the last segment.
-    fn drop_before(&self, needed: u64) -> io::Result<()> {
+    fn delete_segments_before(&self, needed: u64) -> io::Result<()> {
         loop {
             let mut segments = self.segments.write();
             let old = match segments.get(1) {

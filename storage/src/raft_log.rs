@@ -172,7 +172,7 @@ impl RaftLog {
     /// Tests the disk by writing the group's current vote again, which changes nothing.
     ///
     /// `done` is called once that and all earlier operations are durable, or immediately if the group has no vote.
-    pub fn probe(&self, group: u32, done: impl FnOnce(io::Result<()>) + Send + 'static) {
+    pub fn probe_disk(&self, group: u32, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         let mut state = self.inner.shared.lock();
         let vote =
             state.check_not_failed().map(|()| state.groups.get(&group).and_then(|group_log| group_log.vote.clone()));
@@ -220,7 +220,7 @@ impl RaftLog {
         if group_log.next_index().is_none_or(|next| from >= next) {
             return Ok(());
         }
-        group_log.truncate(from);
+        group_log.truncate_from(from);
         self.inner.shared.enqueue(&mut state, WriteOp::Truncate { group, from });
         Ok(())
     }
@@ -239,7 +239,7 @@ impl RaftLog {
         check_payload(&meta)?;
         check_index(index)?;
         let group_log = state.groups.entry(group).or_default();
-        if group_log.purged().is_some_and(|purged| purged >= index) {
+        if group_log.purged_index().is_some_and(|purged| purged >= index) {
             return Ok(());
         }
         group_log.purge(index, meta.clone());
@@ -349,7 +349,7 @@ impl RaftLog {
     }
 
     /// Returns a group whose entries keep the oldest segment from being deleted. `None` if there is only one segment.
-    pub fn oldest_pin(&self) -> Option<SegmentPin> {
+    pub fn oldest_segment_pin(&self) -> Option<SegmentPin> {
         self.inner.shared.lock().pin
     }
 

@@ -49,7 +49,7 @@ pub struct SnapshotStore {
 struct SnapshotStoreInner {
     dir: PathBuf,
     group: u32,
-    /// Never locked during disk I/O.
+    /// The newest complete snapshot. This lock is never held during disk I/O.
     newest: Mutex<Option<StoredSnapshot>>,
     /// Held while files are renamed or removed.
     rename_lock: Mutex<()>,
@@ -57,7 +57,7 @@ struct SnapshotStoreInner {
     /// must not share a file.
     store_id: u64,
     next_temp_number: AtomicU64,
-    abandoned_count: AtomicU64,
+    abandoned_snapshot_count: AtomicU64,
 }
 
 static NEXT_STORE_ID: AtomicU64 = AtomicU64::new(0);
@@ -112,7 +112,7 @@ impl SnapshotStore {
         let store_id = NEXT_STORE_ID.fetch_add(1, Ordering::Relaxed);
         let newest = Mutex::new(newest);
         let next_temp_number = AtomicU64::new(0);
-        let abandoned_count = AtomicU64::new(0);
+        let abandoned_snapshot_count = AtomicU64::new(0);
         let inner = SnapshotStoreInner {
             dir: dir.to_path_buf(),
             group,
@@ -120,7 +120,7 @@ impl SnapshotStore {
             rename_lock: Mutex::default(),
             store_id,
             next_temp_number,
-            abandoned_count,
+            abandoned_snapshot_count,
         };
         Ok(SnapshotStore { inner: Arc::new(inner) })
     }
@@ -144,9 +144,9 @@ impl SnapshotStore {
         Ok(writer)
     }
 
-    /// Returns the number of snapshots that were started but never became the newest.
-    pub fn abandoned_count(&self) -> u64 {
-        self.inner.abandoned_count.load(Ordering::Relaxed)
+    /// Returns the number of snapshots that were started, but were dropped unfinished or lost to a newer one.
+    pub fn abandoned_snapshot_count(&self) -> u64 {
+        self.inner.abandoned_snapshot_count.load(Ordering::Relaxed)
     }
 
     /// Durably deletes the group's snapshot.
@@ -220,7 +220,7 @@ impl SnapshotWriter {
     /// exists, that one is kept and returned instead.
     ///
     /// # Errors
-    /// If `meta` has 4 GiB or more, or the disk fails. The previous snapshot is then still the newest.
+    /// If `meta` has 4 GiB or more, or the disk fails. Either the previous snapshot or this one is then the newest.
     pub fn finish(mut self, index: u64, meta: &[u8]) -> io::Result<StoredSnapshot> {
         let too_long = |_| io::Error::new(io::ErrorKind::InvalidInput, "a snapshot's meta must be less than 4 GiB");
         let meta_len = u32::try_from(meta.len()).map_err(too_long)?;
@@ -267,7 +267,7 @@ impl Drop for SnapshotWriter {
         if self.finished {
             return;
         }
-        self.inner.abandoned_count.fetch_add(1, Ordering::Relaxed);
+        self.inner.abandoned_snapshot_count.fetch_add(1, Ordering::Relaxed);
         if let Err(error) = std::fs::remove_file(&self.path) {
             tracing::warn!(path = %self.path.display(), %error, "failed to remove unfinished snapshot");
         }
@@ -400,19 +400,19 @@ fn encode_trailer(meta: &[u8], len: u64, meta_len: u32, data_crc: u32) -> [u8; T
 mod tests {
     use super::*;
 
-    fn write(snapshots: &SnapshotStore, index: u64, data: &[u8]) -> StoredSnapshot {
+    fn write_snapshot(snapshots: &SnapshotStore, index: u64, data: &[u8]) -> StoredSnapshot {
         let mut writer = snapshots.begin().unwrap();
         writer.write_all(data).unwrap();
         writer.finish(index, format!("meta {index}").as_bytes()).unwrap()
     }
 
-    fn data(snapshot: &StoredSnapshot) -> io::Result<Vec<u8>> {
+    fn read_data(snapshot: &StoredSnapshot) -> io::Result<Vec<u8>> {
         let mut data = Vec::new();
         snapshot.open()?.read_to_end(&mut data)?;
         Ok(data)
     }
 
-    fn files(dir: &Path) -> usize {
+    fn count_files(dir: &Path) -> usize {
         std::fs::read_dir(dir).unwrap().count()
     }
 
@@ -422,13 +422,13 @@ mod tests {
         let snapshots = SnapshotStore::open(tmp.path(), 3).unwrap();
         assert_eq!(snapshots.latest(), None);
         let big: Vec<u8> = (0..1_000_000u32).map(|i| i as u8).collect();
-        write(&snapshots, 9, b"old");
-        let written = write(&snapshots, 10, &big);
-        assert_eq!(files(tmp.path()), 1);
+        write_snapshot(&snapshots, 9, b"old");
+        let written = write_snapshot(&snapshots, 10, &big);
+        assert_eq!(count_files(tmp.path()), 1);
         let reopened = SnapshotStore::open(tmp.path(), 3).unwrap().latest().unwrap();
         assert_eq!(reopened, written);
         assert_eq!(reopened.meta, "meta 10");
-        assert_eq!(data(&reopened).unwrap(), big);
+        assert_eq!(read_data(&reopened).unwrap(), big);
     }
 
     #[test]
@@ -436,9 +436,9 @@ mod tests {
         let tmp = tempfile::tempdir().unwrap();
         let snapshots = SnapshotStore::open(tmp.path(), 0).unwrap();
         let slow = snapshots.begin().unwrap();
-        let newer = write(&snapshots, 20, b"newer");
+        let newer = write_snapshot(&snapshots, 20, b"newer");
         assert_eq!(slow.finish(10, b"late").unwrap(), newer);
-        assert_eq!(files(tmp.path()), 1);
+        assert_eq!(count_files(tmp.path()), 1);
     }
 
     #[test]
@@ -452,7 +452,7 @@ mod tests {
         assert!(abandoned.finish(9, b"").is_err(), "its file is gone");
         half.write_all(b" a state").unwrap();
         let whole = half.finish(5, b"").unwrap();
-        assert_eq!((data(&whole).unwrap(), files(tmp.path())), (b"half of a state".to_vec(), 1));
+        assert_eq!((read_data(&whole).unwrap(), count_files(tmp.path())), (b"half of a state".to_vec(), 1));
         assert_eq!(SnapshotStore::open(tmp.path(), 3).unwrap().latest(), Some(whole));
     }
 
@@ -460,10 +460,10 @@ mod tests {
     fn removed_snapshot_stays_removed() {
         let tmp = tempfile::tempdir().unwrap();
         let snapshots = SnapshotStore::open(tmp.path(), 3).unwrap();
-        write(&snapshots, 9, b"gone");
+        write_snapshot(&snapshots, 9, b"gone");
         snapshots.remove().unwrap();
-        assert_eq!((snapshots.latest(), files(tmp.path())), (None, 0));
-        write(&snapshots, 1, b"anew");
+        assert_eq!((snapshots.latest(), count_files(tmp.path())), (None, 0));
+        write_snapshot(&snapshots, 1, b"anew");
         assert_eq!(SnapshotStore::open(tmp.path(), 3).unwrap().latest().unwrap().index, 1);
     }
 
@@ -471,12 +471,12 @@ mod tests {
     fn groups_in_one_dir_are_isolated() {
         let tmp = tempfile::tempdir().unwrap();
         let one = SnapshotStore::open(tmp.path(), 1).unwrap();
-        write(&one, 5, b"one");
+        write_snapshot(&one, 5, b"one");
         let unfinished = one.begin().unwrap();
         let eleven = SnapshotStore::open(tmp.path(), 11).unwrap();
-        write(&eleven, 6, b"eleven");
-        assert_eq!(data(&one.latest().unwrap()).unwrap(), b"one");
-        assert_eq!(data(&eleven.latest().unwrap()).unwrap(), b"eleven");
+        write_snapshot(&eleven, 6, b"eleven");
+        assert_eq!(read_data(&one.latest().unwrap()).unwrap(), b"one");
+        assert_eq!(read_data(&eleven.latest().unwrap()).unwrap(), b"eleven");
         unfinished.finish(7, b"").unwrap();
     }
 
@@ -484,20 +484,20 @@ mod tests {
     fn unfinished_snapshot_is_ignored_and_removed() {
         let tmp = tempfile::tempdir().unwrap();
         let snapshots = SnapshotStore::open(tmp.path(), 0).unwrap();
-        let kept = write(&snapshots, 5, b"kept");
+        let kept = write_snapshot(&snapshots, 5, b"kept");
         std::fs::write(tmp.path().join("0-7.tmp"), b"half").unwrap();
         let mut dropped = snapshots.begin().unwrap();
         dropped.write_all(b"half").unwrap();
         drop(dropped);
         assert_eq!(SnapshotStore::open(tmp.path(), 0).unwrap().latest(), Some(kept));
-        assert_eq!(files(tmp.path()), 1);
+        assert_eq!(count_files(tmp.path()), 1);
     }
 
     #[test]
     fn full_disk_keeps_previous_snapshot() {
         let tmp = tempfile::tempdir().unwrap();
         let snapshots = SnapshotStore::open(tmp.path(), 0).unwrap();
-        let kept = write(&snapshots, 5, b"five");
+        let kept = write_snapshot(&snapshots, 5, b"five");
         // A small state fits into the write buffer and fails in `finish`. A large one fails while it is written.
         for size in [100, 1 << 20] {
             // Point the next temporary file at the kernel's always-full device.
@@ -508,18 +508,18 @@ mod tests {
             let error = writer.write_all(&vec![7; size]).and_then(|()| writer.finish(6, b"").map(|_| ())).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::StorageFull, "{error}");
             assert_eq!(snapshots.latest().as_ref(), Some(&kept));
-            assert_eq!(data(&kept).unwrap(), b"five");
-            assert_eq!(files(tmp.path()), 1, "something of the unfinished one stayed");
+            assert_eq!(read_data(&kept).unwrap(), b"five");
+            assert_eq!(count_files(tmp.path()), 1, "the temporary file was not removed");
         }
-        assert_eq!(write(&snapshots, 7, b"seven").index, 7);
+        assert_eq!(write_snapshot(&snapshots, 7, b"seven").index, 7);
     }
 
     #[test]
     fn open_reader_survives_newer_snapshot() {
         let tmp = tempfile::tempdir().unwrap();
         let snapshots = SnapshotStore::open(tmp.path(), 0).unwrap();
-        let mut reader = write(&snapshots, 5, b"five").open().unwrap();
-        write(&snapshots, 6, b"six");
+        let mut reader = write_snapshot(&snapshots, 5, b"five").open().unwrap();
+        write_snapshot(&snapshots, 6, b"six");
         let mut text = String::new();
         reader.read_to_string(&mut text).unwrap();
         assert_eq!(text, "five");
@@ -528,11 +528,11 @@ mod tests {
     #[test]
     fn any_flipped_bit_and_any_missing_byte_is_refused() {
         let tmp = tempfile::tempdir().unwrap();
-        let path = write(&SnapshotStore::open(tmp.path(), 0).unwrap(), 5, b"the state").path;
+        let path = write_snapshot(&SnapshotStore::open(tmp.path(), 0).unwrap(), 5, b"the state").path;
         let good = std::fs::read(&path).unwrap();
         let refused = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
-            SnapshotStore::open(tmp.path(), 0).map_or(true, |found| data(&found.latest().unwrap()).is_err())
+            SnapshotStore::open(tmp.path(), 0).map_or(true, |found| read_data(&found.latest().unwrap()).is_err())
         };
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();

@@ -25,7 +25,7 @@ use bytes::{Bytes, BytesMut};
 use index::{BodyLocation, estimate_disk_bytes};
 use manager::GenerationManager;
 
-/// Once sled has buffered more than this, a put waits until it is written.
+/// The maximum size of sled's unwritten data. A put that exceeds it waits for a flush.
 const MAX_UNFLUSHED_BYTES: u64 = 4 << 20;
 /// Bodies are split into values of this size. sled keeps about sixteen values per page, and stores a page of more than
 /// 128 KiB in a separate file. If creating that file fails, sled hangs forever.
@@ -175,7 +175,7 @@ fn remove_dir_contents(dir: &Path) -> io::Result<usize> {
 struct SpillGeneration {
     number: u32,
     dir: PathBuf,
-    /// `None` while the generation is being dropped.
+    /// The database. `None` while the generation is being dropped.
     sled: Option<sled::Db>,
     /// The estimated disk usage of everything ever written to it, including removed bodies.
     written_bytes: AtomicU64,

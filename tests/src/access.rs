@@ -44,7 +44,7 @@ pub async fn connack_reason(cluster: &TestCluster, node: usize, options: &Client
 
 /// Retries connecting until `node` accepts the client. Use it when the change was made through another node.
 pub async fn wait_until_accepted(cluster: &TestCluster, node: usize, options: &ClientOptions) {
-    until("the client is let in", HANG_TIMEOUT, || async {
+    until("the client is accepted", HANG_TIMEOUT, || async {
         let code = connack_reason(cluster, node, options).await;
         if code == ReasonCode::Success { Ok(()) } else { Err(format!("{code:?}")) }
     })
@@ -53,7 +53,7 @@ pub async fn wait_until_accepted(cluster: &TestCluster, node: usize, options: &C
 
 /// Waits until the client's latest event is a disconnect, and returns that event.
 pub async fn wait_for_disconnect_event(cluster: &TestCluster, client_id: &str) -> Value {
-    until(&format!("the end of {client_id}"), HANG_TIMEOUT, || async {
+    until(&format!("there is a disconnect event of {client_id}"), HANG_TIMEOUT, || async {
         let last = cluster.nodes.last().expect("the cluster has no nodes");
         let events = events_of_client(&last.api().events_after(0).await, client_id);
         let last = events.last().filter(|event| string_field(event, "event") == "client.disconnected");

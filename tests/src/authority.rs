@@ -45,7 +45,7 @@ impl TestCa {
     }
 
     /// Returns the path of the CA's certificate, given the `name` that the CA was created with.
-    pub fn certificate_path(&self, name: &str) -> PathBuf {
+    pub fn ca_certificate_path(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}.pem"))
     }
 
@@ -61,7 +61,7 @@ impl TestCa {
     }
 
     /// Returns a PEM revocation list with these certificates.
-    pub fn revoke(&self, revoked: &[&IssuedCertificate]) -> String {
+    pub fn revocation_list_pem(&self, revoked: &[&IssuedCertificate]) -> String {
         let serial = |issued: &&IssuedCertificate| {
             let der = CertificateDer::from_pem_file(&issued.cert).expect("failed to read the certificate");
             let (_, parsed) = X509Certificate::from_der(&der).expect("failed to parse the certificate");

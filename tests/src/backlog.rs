@@ -14,7 +14,7 @@ use crate::cluster::TestCluster;
 use crate::footprint::{disk_usage_bytes, peak_memory_bytes};
 use crate::wait::until;
 
-/// The limit per publisher.
+/// The maximum number of unacknowledged messages per publisher.
 const MAX_IN_FLIGHT: u32 = 200;
 const PUBLISHER_COUNT: usize = 8;
 /// How many sessions are connected at the same time.

@@ -79,7 +79,8 @@ fn is_case_file(file: &Path) -> bool {
     file.starts_with("tests/tests/conformance")
 }
 
-/// Returns the test functions in `text`, each with the clause ids above and inside it.
+/// Returns the test functions in `text`, each with the clause ids above and inside it. With `cases`, conformance cases
+/// count too, which have no test attribute.
 fn find_tests(text: &str, cases: bool) -> Vec<(String, BTreeSet<String>)> {
     let mut found: Vec<(String, BTreeSet<String>)> = Vec::new();
     let mut above = BTreeSet::new();
@@ -191,7 +192,8 @@ for MQTT 3.1. `UPDATE=1 cargo test` generates this page from `tests/clauses` and
 mod tests {
     use super::*;
 
-    /// Uses another id prefix, so that the scan of the workspace does not find these ids.
+    /// Source code for the scanner's test. It uses another id prefix, so that the scan of the workspace does not find
+    /// these ids.
     const SAMPLE_SOURCE: &str = "
 /// [ID-9.9.9-9] is not in a test.
 fn helper() {}
@@ -215,7 +217,7 @@ async fn a_case(broker: Broker) {
 }
 ";
 
-    fn found(cases: bool) -> Vec<(String, Vec<String>)> {
+    fn scan_sample(cases: bool) -> Vec<(String, Vec<String>)> {
         find_tests(&SAMPLE_SOURCE.replace("[ID-", "[MQTT-"), cases)
             .into_iter()
             .map(|(name, ids)| (name, ids.into_iter().collect()))
@@ -228,8 +230,8 @@ async fn a_case(broker: Broker) {
         let first = ("a_test".to_owned(), ids(&["1.0.0-1", "1.0.0-2/3.1.1", "1.0.0-3"]));
         let second = ("another".to_owned(), ids(&["1.0.0-4"]));
         let third = ("a_case".to_owned(), ids(&["1.0.0-5"]));
-        assert_eq!(found(false), [first.clone(), second.clone()]);
-        assert_eq!(found(true), [first, second, third]);
+        assert_eq!(scan_sample(false), [first.clone(), second.clone()]);
+        assert_eq!(scan_sample(true), [first, second, third]);
     }
 
     #[test]

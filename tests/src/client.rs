@@ -149,7 +149,7 @@ impl RawClient {
         }
     }
 
-    /// Subscribes and waits for the SUBACK.
+    /// Subscribes, waits for the SUBACK, and returns its reason code.
     pub async fn subscribe(&mut self, filter: &str, qos: QoS) -> ReasonCode {
         self.subscribe_within(filter, qos, HANG_TIMEOUT).await
     }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::binary::{rollcall_binary, workspace_root};
 use crate::cluster::TestCluster;
 
-/// Longer than any of these programs needs on a busy machine.
+/// How long to wait for an external program: longer than any of them needs on a busy machine.
 pub const PROGRAM_TIMEOUT: Duration = Duration::from_secs(90);
 /// How many lines of a running program's output a panic shows.
 const RECENT_LINES: usize = 20;
@@ -101,12 +101,12 @@ impl RunningProgram {
 
 /// Runs `rollcall bench` against all nodes and returns its JSON report.
 pub async fn run_bench(cluster: &TestCluster, arguments: &[&str]) -> serde_json::Value {
-    /// A million sessions take a few minutes.
-    const TIMEOUT: Duration = Duration::from_secs(1_800);
+    /// How long `rollcall bench` may run. A million sessions take a few minutes.
+    const BENCH_TIMEOUT: Duration = Duration::from_secs(1_800);
     let nodes: Vec<String> = cluster.nodes.iter().map(|node| node.mqtt().to_string()).collect();
     let mut program = command(&rollcall_binary().display().to_string(), &["bench", "--json", "--to", &nodes.join(",")]);
     program.args(arguments);
-    let output = timeout(TIMEOUT, program.output())
+    let output = timeout(BENCH_TIMEOUT, program.output())
         .await
         .expect("rollcall bench timed out")
         .expect("failed to run rollcall bench");

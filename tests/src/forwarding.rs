@@ -19,7 +19,7 @@ pub use numbered::{MessagesMissing, NumberedLoad, PUBLISHER_COUNT};
 pub use postgres::TestPostgres;
 pub use proxy::{FaultProxy, ProxyMode};
 
-/// Longer than a sink needs to come back after an outage.
+/// How long to wait for a sink or its target system: longer than a sink needs to recover from an outage.
 pub const SINK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends a request to `/api/v1/sinks/{path}` on the first node. An error contains the node's response.

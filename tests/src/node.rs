@@ -125,7 +125,8 @@ impl DerefMut for TestNode {
     }
 }
 
-/// Unlike `unwrap`, this prints the error's log excerpt with its line breaks.
+/// Returns the value, or panics with the error. Unlike `unwrap`, it prints the error's log excerpt with its line
+/// breaks.
 #[track_caller]
 fn or_panic<T>(result: Result<T, NodeError>) -> T {
     match result {

@@ -17,7 +17,8 @@ use crate::node::NodeSpec;
 const TOLERANT_SETTINGS: &[&str] =
     &["cluster.heartbeat=200ms", "cluster.election=600ms", "cluster.claim_timeout=20s", "cluster.rpc_timeout=3s"];
 
-/// Enough for the sockets of all tests that run at the same time, and below the maximum of macOS.
+/// The soft limit of open files that a test process needs: enough for the sockets of all tests that run at the same
+/// time, and below the maximum of macOS.
 const MIN_OPEN_FILES: u64 = 10_000;
 
 /// Settings for tests that wait until a node is declared down. They are shorter than the defaults, but a busy machine does not
@@ -100,7 +101,8 @@ impl TestProfile {
     }
 }
 
-/// No test needs the system's certificate authorities, and parsing them takes a tenth of the CPU time of a short test.
+/// Hides the system's certificate authorities from a node. No test needs them, and parsing them takes a tenth of the
+/// CPU time of a short test.
 fn ignore_system_certificates(spec: &mut NodeSpec) {
     spec.env.push(("SSL_CERT_FILE".to_owned(), "/dev/null".to_owned()));
     spec.env.push(("SSL_CERT_DIR".to_owned(), String::new()));
@@ -108,14 +110,15 @@ fn ignore_system_certificates(spec: &mut NodeSpec) {
 
 /// Blocks until no other test of this process runs a cluster. libtest gives each test a thread, whose end releases the lock.
 fn wait_for_exclusive_use() {
-    static MACHINE: Mutex<()> = Mutex::new(());
+    static EXCLUSIVE_USE_LOCK: Mutex<()> = Mutex::new(());
     thread_local! {
-        static GUARD: MutexGuard<'static, ()> = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
+        static EXCLUSIVE_USE_GUARD: MutexGuard<'static, ()> = EXCLUSIVE_USE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     }
-    GUARD.with(|_| ());
+    EXCLUSIVE_USE_GUARD.with(|_| ());
 }
 
-/// The usual soft limits, 256 or 1,024, are too low for a process that runs many tests.
+/// Raises the soft limit of open files to [`MIN_OPEN_FILES`]. The usual limits, 256 or 1,024, are too low for a process
+/// that runs many tests.
 fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let wanted = limit.maximum.map_or(MIN_OPEN_FILES, |maximum| maximum.min(MIN_OPEN_FILES));

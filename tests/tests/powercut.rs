@@ -23,8 +23,8 @@ const CHILD_ENTRY_TEST: &str = "process_without_layer_is_unaffected";
 /// In a child process, runs its script and then dies by SIGKILL. Otherwise does nothing.
 fn run_script_if_child() {
     let Some(script) = std::env::var_os(SCRIPT_ENV_VAR) else { return };
-    let temp_dir = std::env::var_os(DIR_ENV_VAR).expect("missing directory variable");
-    let dir = Path::new(&temp_dir);
+    let dir_variable = std::env::var_os(DIR_ENV_VAR).expect("missing directory variable");
+    let dir = Path::new(&dir_variable);
     match script.to_str() {
         Some("content") => change_content(dir),
         Some("names") => change_names(dir),
@@ -51,7 +51,7 @@ fn run_script(script: &str, dir: &Path, env: Vec<(String, String)>) {
     assert_eq!(output.status.signal(), Some(9), "{script}: {}", String::from_utf8_lossy(&output.stdout));
 }
 
-/// Creates a directory with some files that are already durable.
+/// Creates a directory with some files that are already durable, and returns it with its power-cut layer.
 fn prepare_disk() -> (TempDir, std::path::PathBuf, PowerCut) {
     let temp_dir = tempfile::Builder::new().prefix("rollcall-powercut-").tempdir().expect("failed to create temp dir");
     let dir = temp_dir.path().join("disk");
@@ -102,6 +102,7 @@ fn change_content(dir: &Path) {
     emptied.write_all(b"lost").expect("failed to write to disk");
 }
 
+/// Asserts that only the synced changes of [`change_content`] remain, or none if `synced` is false.
 fn check_content(dir: &Path, synced: bool) {
     let mut overwritten = original_content("overwritten");
     let mut lengthened = original_content("lengthened");
@@ -127,6 +128,7 @@ fn sync_dir(dir: &Path) {
     File::open(dir).expect("failed to open directory").sync_all().expect("failed to sync");
 }
 
+/// Creates, renames and removes files and directories, some with a sync of their directory and some without.
 fn change_names(dir: &Path) {
     fs::create_dir(dir.join("durable-folder")).expect("failed to write to disk");
     create_synced(&dir.join("published.tmp"));
@@ -146,6 +148,7 @@ fn change_names(dir: &Path) {
     create_synced(&dir.join("durable-folder/lost"));
 }
 
+/// Asserts that only the synced changes of [`change_names`] remain, or none if `synced` is false.
 fn check_names(dir: &Path, synced: bool) {
     for lost in ["created", "published.tmp", "replaced.tmp", "renamed-away", "lost-folder", "durable-folder/lost"] {
         assert!(!dir.join(lost).exists(), "{lost} still exists");
@@ -208,7 +211,7 @@ fn process_without_layer_is_unaffected() {
     assert!(dir.join("created").exists());
 }
 
-fn payload(index: u64) -> Bytes {
+fn entry_payload(index: u64) -> Bytes {
     (0..300).map(|at| (index.wrapping_mul(31) + at) as u8).collect()
 }
 
@@ -233,17 +236,17 @@ fn write_storage_forever(dir: &Path) {
     let snapshots = open_snapshots(dir);
     for index in log.group_state(1).last_index.map_or(0, |last| last + 1).. {
         let (tx, rx) = mpsc::channel();
-        log.append(1, vec![(index, payload(index))], move |result| tx.send(result).expect("receiver is waiting"));
+        log.append(1, vec![(index, entry_payload(index))], move |result| tx.send(result).expect("receiver is waiting"));
         rx.recv().expect("append callback was dropped").expect("storage operation failed");
         println!("entry {index}");
         let last = events.last_seq();
-        events.append(&[(last + 1, payload(last + 1))]).expect("storage operation failed");
+        events.append(&[(last + 1, entry_payload(last + 1))]).expect("storage operation failed");
         if index % 20 == 19 {
             events.sync().expect("storage operation failed");
             println!("event {}", last + 1);
-            events.retain(50).expect("storage operation failed");
+            events.retain_last(50).expect("storage operation failed");
             let mut snapshot = snapshots.begin().expect("storage operation failed");
-            snapshot.write_all(&payload(index)).expect("storage operation failed");
+            snapshot.write_all(&entry_payload(index)).expect("storage operation failed");
             snapshot.finish(index, b"").expect("storage operation failed");
             println!("snapshot {index}");
             log.purge(1, index.saturating_sub(30), Bytes::new()).expect("failed to purge log");
@@ -303,7 +306,7 @@ fn durable_storage_writes_survive_power_cuts_and_kills() {
             "{durable:?}, but the last is {:?}",
             log.group_state(1).last_index
         );
-        assert!(entries.iter().all(|(index, found)| *found == payload(*index)));
+        assert!(entries.iter().all(|(index, found)| *found == entry_payload(*index)));
         let events = open_event_log(&dir);
         assert!(events.last_seq() >= durable.event, "{durable:?}, but the last is {}", events.last_seq());
         let latest = open_snapshots(&dir).latest().map(|snapshot| snapshot.index);

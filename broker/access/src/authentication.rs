@@ -43,10 +43,10 @@ pub enum AuthenticationSetupError {
 pub struct AuthenticationBackends {
     passwords: Arc<PasswordVerifier>,
     rehasher: Option<PasswordRehasher>,
-    tokens: Option<Arc<JwtVerifier>>,
-    signatures: Option<SasVerifier>,
-    remote: Option<HttpAuthenticator>,
-    authorizer: Option<Arc<HttpAuthorizer>>,
+    jwt: Option<Arc<JwtVerifier>>,
+    sas: Option<SasVerifier>,
+    http_authenticator: Option<HttpAuthenticator>,
+    http_authorizer: Option<Arc<HttpAuthorizer>>,
 }
 
 impl AuthenticationBackends {
@@ -59,10 +59,10 @@ impl AuthenticationBackends {
         Ok(Arc::new(AuthenticationBackends {
             rehasher: config.rehash_passwords.then(|| PasswordRehasher::new(passwords.clone())),
             passwords,
-            tokens: JwtVerifier::new(&config.jwt)?,
-            signatures: SasVerifier::new(&config.sas),
-            remote: HttpAuthenticator::new(&config.http)?,
-            authorizer: HttpAuthorizer::new(&config.http)?,
+            jwt: JwtVerifier::new(&config.jwt)?,
+            sas: SasVerifier::new(&config.sas),
+            http_authenticator: HttpAuthenticator::new(&config.http)?,
+            http_authorizer: HttpAuthorizer::new(&config.http)?,
         }))
     }
 
@@ -78,7 +78,7 @@ impl AuthenticationBackends {
 
     /// Reloads the JWT keys periodically for as long as the node runs. Returns at once if there is nothing to reload.
     pub async fn refresh_keys_periodically(self: Arc<Self>) {
-        if let Some(tokens) = self.tokens.clone() {
+        if let Some(tokens) = self.jwt.clone() {
             tokens.refresh_keys_periodically().await;
         }
     }
@@ -99,6 +99,7 @@ pub struct ListenerAccessControl {
     /// Whether a valid client certificate is enough to authenticate.
     certificate_authenticates: bool,
     username_source: UsernameSource,
+    /// Whether a client's username replaces its client id.
     pub client_id_from_username: bool,
     /// Whether requests that match no policy are allowed (`access.default`).
     pub allows_by_default: bool,
@@ -119,7 +120,7 @@ pub enum EnhancedAuthStep {
 }
 
 /// Azure's names for the enhanced authentication methods whose data is a JWT.
-const TOKEN_METHODS: [&str; 2] = ["OAUTH2-JWT", "CUSTOM-JWT"];
+const JWT_METHOD_NAMES: [&str; 2] = ["OAUTH2-JWT", "CUSTOM-JWT"];
 
 impl ListenerAccessControl {
     /// Creates the access control for the listener called `name`.
@@ -132,7 +133,7 @@ impl ListenerAccessControl {
         plugins: AccessPlugins,
     ) -> Self {
         let uses_http = listener.authentication.contains(&AuthenticationMethod::Http);
-        let http_authorizer = backends.authorizer.clone().filter(|_| uses_http);
+        let http_authorizer = backends.http_authorizer.clone().filter(|_| uses_http);
         let authorizer = plugins.authorizer.or(http_authorizer.map(|http| http as Arc<dyn Authorizer>));
         ListenerAccessControl {
             listener: name.into(),
@@ -249,14 +250,14 @@ impl ListenerAccessControl {
     }
 
     fn authenticate_by_jwt(&self, request: &ConnectRequest) -> Result<Option<Proof>, Refusal> {
-        let Some(tokens) = &self.backends.tokens else { return Ok(None) };
-        let token = tokens.find(request.username.as_deref(), request.password.as_deref());
+        let Some(tokens) = &self.backends.jwt else { return Ok(None) };
+        let token = tokens.extract_token(request.username.as_deref(), request.password.as_deref());
         token.map(|token| tokens.verify(token, &request.client_id)).transpose()
     }
 
     fn authenticate_by_sas(&self, request: &ConnectRequest) -> Result<Option<Proof>, Refusal> {
-        let Some(signatures) = &self.backends.signatures else { return Ok(None) };
-        let signature = signatures.find(request.password.as_deref());
+        let Some(signatures) = &self.backends.sas else { return Ok(None) };
+        let signature = signatures.extract_signature(request.password.as_deref());
         signature.map(|signature| signatures.verify(signature, &request.client_id)).transpose()
     }
 
@@ -266,7 +267,7 @@ impl ListenerAccessControl {
         certificate: Option<&PeerCertificate>,
         source: IpAddr,
     ) -> Result<Option<Proof>, Refusal> {
-        let Some(remote) = &self.backends.remote else { return Ok(None) };
+        let Some(remote) = &self.backends.http_authenticator else { return Ok(None) };
         let login = HttpLoginRequest {
             client_id: request.client_id.to_string(),
             username: request.username.as_ref().map(ToString::to_string),
@@ -298,10 +299,10 @@ impl ListenerAccessControl {
     /// Handles a will that the client may not publish: removes it from `request` if `access.deny_action` is `drop`.
     ///
     /// # Errors
-    /// Returns [`Refusal::Will`] if the client must be refused instead.
+    /// Returns [`Refusal::WillNotAuthorized`] if the client must be refused instead.
     pub fn handle_forbidden_will(&self, request: &mut ConnectRequest) -> Result<(), Refusal> {
         if !self.drops_forbidden_wills {
-            return Err(Refusal::Will);
+            return Err(Refusal::WillNotAuthorized);
         }
         tracing::info!(client_id = %request.client_id, "dropping unauthorized will");
         request.will = None;
@@ -310,13 +311,13 @@ impl ListenerAccessControl {
 
     /// Returns whether the username of a CONNECT is a token, which must not be logged or displayed.
     pub fn is_secret_username(&self, username: Option<&str>) -> bool {
-        self.backends.tokens.as_ref().is_some_and(|tokens| tokens.is_in_username(username))
+        self.backends.jwt.as_ref().is_some_and(|tokens| tokens.is_token_in_username(username))
     }
 
     /// Starts an enhanced authentication with the client's initial data.
     ///
     /// # Errors
-    /// Returns [`Refusal::Method`] if the listener does not offer `method`, and other refusals for invalid credentials.
+    /// Returns [`Refusal::UnsupportedMethod`] if the listener does not offer `method`, and other refusals for invalid credentials.
     pub fn begin_enhanced_auth(
         &self,
         method: &str,
@@ -326,7 +327,7 @@ impl ListenerAccessControl {
     ) -> Result<EnhancedAuthStep, Refusal> {
         if method == scram::METHOD_NAME && self.methods.contains(&AuthenticationMethod::Password) {
             if !self.backends.passwords.allows_attempt(source) {
-                return Err(Refusal::Unchecked);
+                return Err(Refusal::TooManyFailedLogins);
             }
             let account = |name: &str| self.account(name);
             // This key is the same on every node and after a restart, so that unknown users always get the same salt,
@@ -335,8 +336,8 @@ impl ListenerAccessControl {
             let (exchange, challenge) = scram::begin(data, account, &key)?;
             return Ok(EnhancedAuthStep::Challenge(Box::new(exchange), challenge));
         }
-        let tokens = self.backends.tokens.as_ref().filter(|_| self.methods.contains(&AuthenticationMethod::Jwt));
-        let tokens = tokens.filter(|_| TOKEN_METHODS.contains(&method)).ok_or(Refusal::Method)?;
+        let tokens = self.backends.jwt.as_ref().filter(|_| self.methods.contains(&AuthenticationMethod::Jwt));
+        let tokens = tokens.filter(|_| JWT_METHOD_NAMES.contains(&method)).ok_or(Refusal::UnsupportedMethod)?;
         let token = std::str::from_utf8(data).map_err(|_| Refusal::NotAuthenticated)?;
         Ok(EnhancedAuthStep::Authenticated(Box::new(tokens.verify(token, client_id)?), None))
     }

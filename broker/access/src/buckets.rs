@@ -119,8 +119,8 @@ impl SourceRateLimiter {
 /// Makes room for new sources.
 ///
 /// An evicted source starts again with a full bucket. With an LRU cache, a throttled client could therefore reset its
-/// limit by sending from many other addresses. Instead, the fullest buckets are evicted first: an empty one only goes
-/// if [`SOURCES_AFTER_EVICTION`] others are just as empty.
+/// limit by sending from many other addresses. Instead, the fullest buckets are evicted first: an empty one is only
+/// evicted if [`SOURCES_AFTER_EVICTION`] others are just as empty.
 fn evict_fullest_buckets(sources: &mut HashMap<IpAddr, TokenBucket>, rate: BucketRate, now: BootTime) {
     sources.retain(|_, bucket| {
         bucket.refill(rate, now);
@@ -148,7 +148,7 @@ fn network_of(source: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
-    fn buckets(burst: u64, per_second: u64) -> SourceRateLimiter {
+    fn new_limiter(burst: u64, per_second: u64) -> SourceRateLimiter {
         SourceRateLimiter::new(BucketRate { burst, per_second }, BootTime::from_millis(0))
     }
 
@@ -158,23 +158,23 @@ mod tests {
 
     #[test]
     fn source_gets_its_burst_and_then_its_rate() {
-        let buckets = buckets(3, 10);
+        let limiter = new_limiter(3, 10);
         let source = address("192.0.2.1");
         assert_eq!(
-            [0, 0, 0, 0].map(|now| buckets.try_acquire(source, BootTime::from_millis(now))),
+            [0, 0, 0, 0].map(|now| limiter.try_acquire(source, BootTime::from_millis(now))),
             [true, true, true, false]
         );
         assert!(
-            !buckets.has_token(source, BootTime::from_millis(99))
-                && !buckets.try_acquire(source, BootTime::from_millis(99))
+            !limiter.has_token(source, BootTime::from_millis(99))
+                && !limiter.try_acquire(source, BootTime::from_millis(99))
         );
         assert!(
-            buckets.has_token(source, BootTime::from_millis(100))
-                && buckets.try_acquire(source, BootTime::from_millis(100))
+            limiter.has_token(source, BootTime::from_millis(100))
+                && limiter.try_acquire(source, BootTime::from_millis(100))
         );
-        assert!(!buckets.try_acquire(source, BootTime::from_millis(150)));
+        assert!(!limiter.try_acquire(source, BootTime::from_millis(150)));
         assert_eq!(
-            [10_000; 4].map(|now| buckets.try_acquire(source, BootTime::from_millis(now))),
+            [10_000; 4].map(|now| limiter.try_acquire(source, BootTime::from_millis(now))),
             [true, true, true, false],
             "no more than a burst"
         );
@@ -182,10 +182,10 @@ mod tests {
 
     #[test]
     fn node_bucket_limits_all_sources_together() {
-        let admitted = |buckets: &SourceRateLimiter| {
-            (0..10).filter(|host| buckets.try_acquire([192, 0, 2, *host].into(), BootTime::from_millis(0))).count()
+        let admitted = |limiter: &SourceRateLimiter| {
+            (0..10).filter(|host| limiter.try_acquire([192, 0, 2, *host].into(), BootTime::from_millis(0))).count()
         };
-        assert_eq!(admitted(&buckets(3, 10)), 3);
+        assert_eq!(admitted(&new_limiter(3, 10)), 3);
         assert_eq!(admitted(&SourceRateLimiter::per_source_only(BucketRate { burst: 3, per_second: 10 })), 10);
     }
 
@@ -198,11 +198,11 @@ mod tests {
 
     #[test]
     fn number_of_tracked_sources_is_bounded() {
-        let buckets = buckets(u64::from(u32::MAX), 0);
+        let limiter = new_limiter(u64::from(u32::MAX), 0);
         for host in 0..=MAX_TRACKED_SOURCES as u32 {
-            assert!(buckets.try_acquire(IpAddr::from(host.to_be_bytes()), BootTime::from_millis(0)));
+            assert!(limiter.try_acquire(IpAddr::from(host.to_be_bytes()), BootTime::from_millis(0)));
         }
-        assert!(buckets.sources.lock().len() <= MAX_TRACKED_SOURCES);
+        assert!(limiter.sources.lock().len() <= MAX_TRACKED_SOURCES);
     }
 
     #[test]

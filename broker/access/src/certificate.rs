@@ -86,7 +86,7 @@ pub enum RegistrationSource {
 /// A device certificate. It is stored in the registry under its serial number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(feature = "openapi", schema(as = Device))]
+#[cfg_attr(feature = "openapi", schema(as = InvalidDeviceCredentials))]
 pub struct DeviceCertificateEntry {
     /// SHA-256 of the certificate, in hexadecimal.
     pub fingerprint: String,
@@ -111,8 +111,9 @@ pub struct PeerCertificate {
     /// The serial numbers of the whole chain, beginning with this certificate's.
     pub chain: Vec<String>,
     pub common_name: String,
+    /// The SHA-256 hash of the certificate, in lowercase hexadecimal.
     pub fingerprint: String,
-    pub expires_at: u64,
+    pub expires_at_ms: u64,
     /// The subject's fields, for `${Certificate.Subject.…}` in policies.
     pub attributes: ClientAttributes,
     /// The subject alternative names, each with its type: `dns`, `uri`, `ip` or `email`.
@@ -171,7 +172,7 @@ pub fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
 }
 
 /// Returns the serial number in lowercase hexadecimal, without the leading zero byte that keeps it positive in DER.
-pub fn serial(certificate: &X509Certificate<'_>) -> String {
+pub fn serial_number_hex(certificate: &X509Certificate<'_>) -> String {
     hex_serial(certificate.raw_serial())
 }
 
@@ -213,9 +214,9 @@ impl PeerCertificate {
     /// Fails if any of the certificates is malformed.
     pub fn from_chain(device: &[u8], issuers: &[CertificateDer<'_>]) -> Result<Self, CertificateError> {
         let parsed = parse(device)?;
-        let mut chain = vec![serial(&parsed)];
+        let mut chain = vec![serial_number_hex(&parsed)];
         for issuer in issuers {
-            chain.push(serial(&parse(issuer)?));
+            chain.push(serial_number_hex(&parse(issuer)?));
         }
         Ok(PeerCertificate {
             sn: chain[0].clone(),
@@ -223,7 +224,7 @@ impl PeerCertificate {
             chain,
             common_name: common_name(parsed.subject()),
             fingerprint: fingerprint(device),
-            expires_at: expires_at_ms(&parsed),
+            expires_at_ms: expires_at_ms(&parsed),
             attributes: subject_attributes(parsed.subject()),
             alternative_names: alternative_names(&parsed),
             responder: find_ocsp_responder(&parsed, issuers),

@@ -140,15 +140,18 @@ impl ClientDefinition {
 impl CertificateRequirement {
     /// Returns whether `certificate` identifies the client called `name` under this validation scheme.
     pub(super) fn is_satisfied_by(&self, name: &str, certificate: &PeerCertificate) -> bool {
-        let has = |kind: &str| {
-            certificate.alternative_names.iter().any(|(of, actual)| *of == kind && actual.eq_ignore_ascii_case(name))
+        let has_alternative_name = |kind: &str| {
+            certificate
+                .alternative_names
+                .iter()
+                .any(|(actual_kind, actual)| *actual_kind == kind && actual.eq_ignore_ascii_case(name))
         };
         match self.validation_scheme {
             ValidationScheme::SubjectMatchesAuthenticationName => certificate.common_name.eq_ignore_ascii_case(name),
-            ValidationScheme::DnsMatchesAuthenticationName => has("dns"),
-            ValidationScheme::UriMatchesAuthenticationName => has("uri"),
-            ValidationScheme::IpMatchesAuthenticationName => has("ip"),
-            ValidationScheme::EmailMatchesAuthenticationName => has("email"),
+            ValidationScheme::DnsMatchesAuthenticationName => has_alternative_name("dns"),
+            ValidationScheme::UriMatchesAuthenticationName => has_alternative_name("uri"),
+            ValidationScheme::IpMatchesAuthenticationName => has_alternative_name("ip"),
+            ValidationScheme::EmailMatchesAuthenticationName => has_alternative_name("email"),
             ValidationScheme::ThumbprintMatch => {
                 self.allowed_thumbprints.iter().any(|allowed| allowed.eq_ignore_ascii_case(&certificate.fingerprint))
             }

@@ -42,14 +42,15 @@ use changes::AccessChanges;
 /// How long registry changes are collected before connected clients are checked again.
 const CHANGE_DEBOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Limits on-demand rule compilation to one part in this many of the elapsed time. This matters when many rules change
-/// constantly.
+/// On-demand rule compilation may use at most the elapsed time divided by this. The limit matters when many rules
+/// change constantly.
 const COMPILE_BUDGET_DIVISOR: u32 = 10;
 
 /// How far compilation may run ahead of its time budget. This equals one second of compiling, so that a thread that was
 /// merely descheduled does not exhaust the budget.
 const MAX_COMPILE_BUDGET_DEBT: Duration = Duration::from_secs(10);
 
+/// The rules version that was compiled last, and the state of the time budget for compiling.
 #[derive(Clone, Copy)]
 struct LastCompilation {
     version: u64,
@@ -69,10 +70,10 @@ pub struct AccessDirectory {
     listeners: Vec<(String, u16)>,
     rules: ArcSwap<CompiledRules>,
     /// Incremented whenever the rules in the registry change.
-    version: AtomicU64,
+    rules_version: AtomicU64,
     /// Incremented whenever the rules are compiled. Until then, the previous rules stay in effect.
     generation: AtomicU64,
-    compiled: Mutex<Option<LastCompilation>>,
+    last_compilation: Mutex<Option<LastCompilation>>,
     /// Built on demand, and reset to `None` when the certificate authorities change.
     trust_store: Mutex<Option<Arc<TrustStore>>>,
     /// Maps each allowed thumbprint to the name of its registered client. Built on demand.
@@ -83,6 +84,7 @@ pub struct AccessDirectory {
 }
 
 impl AccessDirectory {
+    /// Creates the directory. It has no data until [`Self::attach`] is called.
     pub fn new(config: &config::Config, devices: Option<Arc<dyn DeviceRegistry>>) -> Self {
         let ocsp_client = (config.access.ocsp != config::OcspMode::Off).then(|| OcspClient::new(&config.access));
         let listeners = config.listeners.iter().map(|(name, listener)| (name.clone(), listener.bind.port())).collect();
@@ -94,8 +96,8 @@ impl AccessDirectory {
     /// Sessions only record the address, so if no listener of this node has its port, all listeners are returned.
     pub fn listeners_at(&self, sockname: &str) -> Vec<&str> {
         let port = sockname.parse::<SocketAddr>().ok().map(|address| address.port());
-        let is_known = self.listeners.iter().any(|(_, own)| Some(*own) == port);
-        let possible = self.listeners.iter().filter(|(_, own)| !is_known || Some(*own) == port);
+        let is_known = self.listeners.iter().any(|(_, listener_port)| Some(*listener_port) == port);
+        let possible = self.listeners.iter().filter(|(_, listener_port)| !is_known || Some(*listener_port) == port);
         possible.map(|(name, _)| name.as_str()).collect()
     }
 
@@ -127,7 +129,7 @@ impl AccessDirectory {
             match &*change.section {
                 USERS_SECTION => drop(changes.users.insert(change.name.clone())),
                 CLIENTS_SECTION => {
-                    changes.registered.insert(change.name.clone());
+                    changes.registered_clients.insert(change.name.clone());
                     *self.thumbprints.lock() = None;
                 }
                 CLIENT_GROUPS_SECTION | TOPIC_SPACES_SECTION | PERMISSION_BINDINGS_SECTION => {
@@ -154,7 +156,7 @@ impl AccessDirectory {
                 _ => {
                     let device = self.devices.as_ref().and_then(|devices| devices.on_entry_changed(change));
                     let Some(username) = device else { return };
-                    changes.devices.insert(username);
+                    changes.device_usernames.insert(username);
                 }
             }
         }
@@ -180,7 +182,7 @@ impl AccessDirectory {
     }
 
     fn mark_rules_outdated(&self) {
-        self.version.fetch_add(1, Ordering::AcqRel);
+        self.rules_version.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Waits for registry changes that affect clients. The changes are already in effect when this returns.
@@ -211,8 +213,8 @@ impl AccessDirectory {
     /// Compiles the rules, unless they are unchanged or `is_due` returns false for the last compilation.
     fn compile(&self, is_due: impl Fn(LastCompilation) -> bool) {
         let Some(cluster) = self.cluster.get() else { return };
-        let mut compiled = self.compiled.lock();
-        let version = self.version.load(Ordering::Acquire);
+        let mut compiled = self.last_compilation.lock();
+        let version = self.rules_version.load(Ordering::Acquire);
         let began = Instant::now();
         if compiled.is_some_and(|last| last.version == version || !is_due(last)) {
             return;
@@ -282,14 +284,15 @@ impl AccessDirectory {
             .or_else(|| cluster.roster().registry_entry(USERS_SECTION, username).cloned())
     }
 
+    /// Returns whether the user's account on this listener is a superuser's.
     pub(super) fn is_superuser(&self, listener: &str, username: Option<&str>) -> bool {
         username.and_then(|name| self.account(listener, name)).is_some_and(|account| Account::is_superuser(&account))
     }
 
     /// Returns the entry of the registered client that a connection has authenticated as, if any.
     ///
-    /// If the entry requires a certificate, that proves the name. Otherwise the credentials in the CONNECT must have
-    /// (`is_proven`).
+    /// If the entry requires a certificate, the certificate proves the name. Otherwise the entry only applies if
+    /// `is_proven` is set, that is, if the credentials in the CONNECT have proved the name.
     ///
     /// # Errors
     /// Returns [`Refusal::Disabled`] for a disabled client, and [`Refusal::NotAuthenticated`] if the certificate does
@@ -361,7 +364,7 @@ impl AccessDirectory {
     /// See [`CompiledRules::admit`]. Also returns [`Refusal::Busy`] while a configured users file or ACL file has never
     /// been loaded.
     pub fn admit(&self, principal: Principal<'_>, allows_by_default: bool) -> Result<ClientPermissions, Refusal> {
-        if self.cluster.get().is_some_and(|cluster| self.files.is_incomplete(cluster)) {
+        if self.cluster.get().is_some_and(|cluster| self.files.has_unavailable_file(cluster)) {
             return Err(Refusal::Busy);
         }
         self.rules().admit(principal, allows_by_default, wall_ms())

@@ -149,7 +149,7 @@ impl AffectedClients {
     fn contains(&self, principal: Principal<'_>, session: &RosterSession) -> bool {
         match self {
             AffectedClients::User(name) => principal.username == Some(name),
-            AffectedClients::Blocked(block, now) => block.matches(principal, *now),
+            AffectedClients::Blocked(block, now_ms) => block.matches(principal, *now_ms),
             AffectedClients::ByPolicy(policies) => policies.iter().any(|policy| policy.applies_to(principal)),
             AffectedClients::Client(key) => principal.username.is_some_and(|name| client_key(name) == *key),
             AffectedClients::Registered => session.registered,
@@ -174,7 +174,7 @@ impl ChangeEvaluator {
         allows_by_default: bool,
     ) -> Option<Self> {
         let affected = AffectedClients::new(roster.registry_entry(change.section, &change.name), &change)?;
-        let after = roster.clone().with_registry_entry(change.section, &change.name, change.value);
+        let after = roster.clone().preview_registry_change(change.section, &change.name, change.value);
         Some(ChangeEvaluator {
             affected,
             before: RegistrySnapshot::new(roster.clone(), directory),

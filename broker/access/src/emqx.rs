@@ -35,6 +35,7 @@ impl RuleTopics {
         }
     }
 
+    /// Enables the translation of `${client_attrs.NAME}`.
     pub(crate) fn with_attributes(self) -> Self {
         RuleTopics { has_attributes: true, ..self }
     }
@@ -48,8 +49,8 @@ impl RuleTopics {
         self.matches_all_topics |= topic == "#";
         let Some(resource) = self.translate_topic(topic) else { return };
         // In EMQX, `+` also matches the `#` of a subscription.
-        let above_plus = resource.strip_suffix('+').filter(|_| self.effect == PolicyEffect::Deny);
-        self.exact.extend(above_plus.map(|above| format!("{above}#")));
+        let parent_of_plus = resource.strip_suffix('+').filter(|_| self.effect == PolicyEffect::Deny);
+        self.exact.extend(parent_of_plus.map(|above| format!("{above}#")));
         self.within.push(resource);
     }
 
@@ -67,8 +68,8 @@ impl RuleTopics {
         groups.into_iter().filter(|(_, resources)| !resources.is_empty()).collect()
     }
 
-    /// Translates the variables in a topic. From the level with an unknown variable on, a deny rule denies everything,
-    /// and an allow rule allows nothing.
+    /// Translates the variables in a topic. If one is unknown, a deny rule gets `#` from that level on, and an allow
+    /// rule yields `None`.
     fn translate_topic(&mut self, topic: &str) -> Option<String> {
         let mut resource = String::new();
         for segment in segments(topic) {

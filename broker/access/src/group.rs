@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value};
 
-/// A parsed client group query: comparisons of `attributes.NAME` with `=`, `<>`, `!=`, `<`, `>`, `<=`, `>=` or `IN
-/// [...]`, combined with `and`, `or` and parentheses.
+/// A parsed client group query. It compares `attributes.NAME` using `=`, `<>`, `!=`, `<`, `>`, `<=`, `>=` or `IN`, and
+/// combines comparisons with `and`, `or` and parentheses.
 #[derive(Clone, Debug, PartialEq)]
 pub enum GroupQuery {
     Compare(String, ComparisonOperator, Vec<Value>),
@@ -216,8 +216,8 @@ fn tokenize(text: &str) -> Result<Vec<QueryToken>, QueryError> {
             tokens.push(QueryToken::Literal(rest[1..=end].into()));
             length = end + 2;
         } else {
-            let ends = |c: char| !(c.is_alphanumeric() || "._-".contains(c));
-            length = rest.find(ends).unwrap_or(rest.len());
+            let ends_word = |c: char| !(c.is_alphanumeric() || "._-".contains(c));
+            length = rest.find(ends_word).unwrap_or(rest.len());
             if length == 0 {
                 return Err(QueryError::UnexpectedCharacter(first));
             }

@@ -63,7 +63,7 @@ enum SaltScheme {
 enum ParsedHash {
     Argon2(Box<PasswordHash>),
     Bcrypt,
-    Salted { function: &'static HashFunction, mixing: SaltScheme, salt: Vec<u8>, hash: Vec<u8> },
+    Salted { function: &'static HashFunction, salt_scheme: SaltScheme, salt: Vec<u8>, hash: Vec<u8> },
 }
 
 const ARGON2_FORMAT_HINT: &str = "give argon2id as a PHC string, as $argon2id$v=19$m=19456,t=2,p=1$SALT$HASH";
@@ -119,6 +119,7 @@ pub(super) fn is_argon2id(text: &str) -> bool {
     text.starts_with(ARGON2ID_PREFIX)
 }
 
+/// Returns false if the hash's salt is short enough to be guessed.
 pub(super) fn has_strong_salt(text: &str) -> bool {
     !matches!(parse(text), Ok(ParsedHash::Salted { salt, .. }) if salt.len() < MIN_STRONG_SALT_BYTES)
 }
@@ -138,8 +139,8 @@ pub(super) fn verify(text: &str, password: &[u8]) -> bool {
     match parse(text) {
         Ok(ParsedHash::Argon2(hash)) => Argon2::default().verify_password(password, &*hash).is_ok(),
         Ok(ParsedHash::Bcrypt) => bcrypt::verify(password, text).unwrap_or(false),
-        Ok(ParsedHash::Salted { function, mixing, salt, hash }) => {
-            let computed = match mixing {
+        Ok(ParsedHash::Salted { function, salt_scheme, salt, hash }) => {
+            let computed = match salt_scheme {
                 SaltScheme::SaltFirst => (function.digest)(&[&salt[..], password].concat()),
                 SaltScheme::SaltLast => (function.digest)(&[password, &salt[..]].concat()),
                 SaltScheme::Pbkdf2(iterations) => {
@@ -196,7 +197,7 @@ fn parse_argon2(text: &str) -> Result<ParsedHash, HashError> {
 /// output.
 fn parse_salted(
     name: &str,
-    mixing: SaltScheme,
+    salt_scheme: SaltScheme,
     salt: &str,
     hash: &str,
     is_one_block: bool,
@@ -216,7 +217,7 @@ fn parse_salted(
             actual_bytes: hash.len(),
         });
     }
-    if let SaltScheme::Pbkdf2(iterations) = mixing {
+    if let SaltScheme::Pbkdf2(iterations) = salt_scheme {
         if !PBKDF2_BYTES.contains(&hash.len()) {
             return Err(HashError::Pbkdf2LengthOutOfRange);
         }
@@ -225,7 +226,7 @@ fn parse_salted(
             return Err(HashError::IterationsOutOfRange { max_iterations });
         }
     }
-    Ok(ParsedHash::Salted { function, mixing, salt, hash })
+    Ok(ParsedHash::Salted { function, salt_scheme, salt, hash })
 }
 
 #[cfg(test)]

@@ -44,18 +44,21 @@ pub struct Login<'a> {
 /// the client reached. Calls run concurrently on the node's runtime, so they must not block. The future is dropped when the
 /// connection ends, and must apply its own timeout to anything that it waits for.
 pub trait Authenticator: Send + Sync + 'static {
-    /// Returns `Ok(None)` if the credentials are not meant for this authenticator. The next method is tried then, and after
-    /// the last one the setting `anonymous` decides. Block rules and policies still apply to a client with a [`Proof`].
+    /// Verifies a login, and returns `Ok(None)` if the credentials are not meant for this authenticator. The next
+    /// method is tried then, and after the last one the setting `anonymous` decides. Block rules and policies still
+    /// apply to a client with a [`Proof`].
     ///
     /// # Errors
-    /// The client is refused, and no further method is tried. [`Refusal::Busy`] tells it to retry later.
+    /// The client is refused, and no further method is tried. With [`Refusal::Busy`], it should retry later.
     fn authenticate<'a>(&'a self, login: Login<'a>) -> BoxFuture<'a, Result<Option<Proof>, Refusal>>;
 }
 
-/// It is not consulted for superusers.
+/// Decides the requests of a client that no policy allows or denies. It is not consulted for superusers.
 pub trait Authorizer: Send + Sync + 'static {
-    /// Called when a client has authenticated, and again when a change in the registry concerns it. It must not block.
-    /// `allows_by_default` is `access.default`, for requests on which the authorizer has no opinion.
+    /// Creates the authorizer for one connection. It is called when a client has authenticated, and again when a change
+    /// in the registry concerns it, and must not block.
+    ///
+    /// `allows_by_default` is `access.default`, for requests that the authorizer does not decide.
     fn for_client(self: Arc<Self>, client: Principal<'_>, allows_by_default: bool) -> Arc<dyn ClientAuthorizer>;
 }
 

@@ -16,6 +16,7 @@ use crate::files::PolicyFile;
 /// A client's values for the variables in policies, such as `Claim.site` → `berlin`.
 pub type ClientAttributes = BTreeMap<String, String>;
 
+/// An empty set of attributes, for the unused sources of a [`Principal`](crate::Principal).
 pub static NO_ATTRIBUTES: ClientAttributes = ClientAttributes::new();
 
 /// Whether a policy allows or denies the requests that it matches.

@@ -40,6 +40,8 @@ pub enum RuleSubject<'a> {
 }
 
 impl<'a> RuleSubject<'a> {
+    /// Returns the subject of a rule with these patterns, or `None` if neither is an exact name. The username takes
+    /// precedence.
     pub fn from_patterns(username: &'a Option<String>, client_id: &'a Option<String>, literal: bool) -> Option<Self> {
         let exact =
             |pattern: &'a Option<String>| pattern.as_deref().filter(|pattern| literal || !glob::has_wildcard(pattern));

@@ -14,18 +14,19 @@ pub struct Proof {
     pub account: Option<Bytes>,
     /// Whether a third party, such as a token issuer, vouches for the client. No user in the registry is involved.
     pub is_bearer: bool,
-    /// Whether that third party declares the client a superuser.
+    /// Whether the third party that vouches for the client declares it a superuser.
     pub is_superuser: bool,
     pub username: Option<String>,
     pub attributes: ClientAttributes,
     pub policies: Arc<[Policy]>,
+    /// The device that the client has authenticated as, if any.
     pub device: Option<Arc<dyn DeviceIdentity>>,
-    /// The client id to assign to a client that does not know its own yet.
+    /// The client id to assign to the client, instead of the one in its CONNECT.
     pub client_id: Option<String>,
     /// The topic and payload of a message that the client receives before any other.
-    pub first_word: Option<(&'static str, Bytes)>,
+    pub initial_message: Option<(&'static str, Bytes)>,
     /// When the authentication expires, in milliseconds since the Unix epoch.
-    pub expires_at: Option<u64>,
+    pub expires_at_ms: Option<u64>,
 }
 
 impl Proof {

@@ -38,7 +38,7 @@ impl DebtBucket {
     }
 
     /// Takes `amount` tokens, and returns how many milliseconds the caller must wait before taking more.
-    fn take(&mut self, amount: usize, now: BootTime) -> u64 {
+    fn take_with_delay_ms(&mut self, amount: usize, now: BootTime) -> u64 {
         self.refill(now);
         self.millitokens = self.millitokens.saturating_sub((amount as i64).saturating_mul(MILLITOKENS_PER_TOKEN));
         u64::try_from(-self.millitokens).map_or(0, |debt| debt.div_ceil(self.per_second.unsigned_abs()))
@@ -68,17 +68,17 @@ pub struct RateQuota {
 impl RateQuota {
     /// Creates the quota, or returns `None` if `rates` sets no limit.
     pub fn new(rates: &RateLimits, now: BootTime) -> Option<Self> {
-        let allowance = |per_second: Option<u64>| per_second.map(|per_second| DebtBucket::new(per_second, now));
+        let new_bucket = |per_second: Option<u64>| per_second.map(|per_second| DebtBucket::new(per_second, now));
         let RateLimits { connect_rate, publish_rate, publish_byte_rate } = *rates;
         let is_limited = [connect_rate, publish_rate, publish_byte_rate].iter().any(Option::is_some);
-        let [connects, messages, bytes] = [connect_rate, publish_rate, publish_byte_rate].map(allowance);
+        let [connects, messages, bytes] = [connect_rate, publish_rate, publish_byte_rate].map(new_bucket);
         is_limited.then_some(RateQuota { connects, messages, bytes })
     }
 
     /// Charges a published message to the quota. Returns for how many milliseconds to stop reading from the client.
     pub fn charge_publish(&mut self, message: &Message, now: BootTime) -> u64 {
-        let messages = self.messages.as_mut().map_or(0, |allowance| allowance.take(1, now));
-        let bytes = self.bytes.as_mut().map_or(0, |allowance| allowance.take(message.weight(), now));
+        let messages = self.messages.as_mut().map_or(0, |bucket| bucket.take_with_delay_ms(1, now));
+        let bytes = self.bytes.as_mut().map_or(0, |bucket| bucket.take_with_delay_ms(message.memory_bytes(), now));
         messages.max(bytes)
     }
 }
@@ -96,7 +96,7 @@ impl SharedQuotas {
 
     /// Charges one connection to the quotas, and returns whether all of them allow it.
     pub fn try_admit_connection(&self, now: BootTime) -> bool {
-        self.0.iter().all(|quota| quota.lock().connects.as_mut().is_none_or(|allowance| allowance.try_take_one(now)))
+        self.0.iter().all(|quota| quota.lock().connects.as_mut().is_none_or(|bucket| bucket.try_take_one(now)))
     }
 
     /// Charges a published message to every quota, and returns the longest delay. See [`RateQuota::charge_publish`].
@@ -115,12 +115,20 @@ mod tests {
 
     #[test]
     fn burst_of_one_second_is_free_and_debt_causes_a_delay() {
-        let mut allowance = DebtBucket::new(10, BootTime::from_millis(0));
-        assert_eq!([4, 6].map(|amount| allowance.take(amount, BootTime::from_millis(0))), [0, 0]);
-        assert_eq!(allowance.take(5, BootTime::from_millis(0)), 500);
-        assert_eq!(allowance.take(1, BootTime::from_millis(500)), 100, "the old debt is repaid before the new one");
-        assert_eq!(allowance.take(10, BootTime::from_millis(1_000_000)), 0, "no more than a second's worth is kept");
-        assert_eq!(allowance.take(1, BootTime::from_millis(1_000_000)), 100);
+        let mut bucket = DebtBucket::new(10, BootTime::from_millis(0));
+        assert_eq!([4, 6].map(|amount| bucket.take_with_delay_ms(amount, BootTime::from_millis(0))), [0, 0]);
+        assert_eq!(bucket.take_with_delay_ms(5, BootTime::from_millis(0)), 500);
+        assert_eq!(
+            bucket.take_with_delay_ms(1, BootTime::from_millis(500)),
+            100,
+            "the old debt is repaid before the new one"
+        );
+        assert_eq!(
+            bucket.take_with_delay_ms(10, BootTime::from_millis(1_000_000)),
+            0,
+            "no more than a second's worth is kept"
+        );
+        assert_eq!(bucket.take_with_delay_ms(1, BootTime::from_millis(1_000_000)), 100);
     }
 
     #[test]

@@ -13,15 +13,15 @@ pub enum Refusal {
     Busy,
     /// The password was not checked, because the client's address has had too many failed logins.
     #[error("too many failed logins from this address (access.failed_login_burst): the password was not checked")]
-    Unchecked,
+    TooManyFailedLogins,
     #[error("the token, signature or certificate has expired")]
     Expired,
     /// The listener does not offer the requested enhanced authentication method.
     #[error("no such authentication method")]
-    Method,
+    UnsupportedMethod,
     /// The connection rate limit is exceeded.
     #[error("connection rate limit exceeded (connect_rate)")]
-    TooFast,
+    ConnectRateExceeded,
     #[error("a block rule matches the client")]
     Blocked,
     #[error("a block rule matches the client's address")]
@@ -33,67 +33,67 @@ pub enum Refusal {
     Removed,
     /// The login of an Alibaba device is malformed.
     #[error("malformed device login: expected the username DEVICE&PRODUCT, a password and a known sign method")]
-    Malformed,
+    MalformedDeviceLogin,
     /// The device is unknown, or its signature is invalid.
     #[error("unknown device or invalid signature")]
-    Device,
+    InvalidDeviceCredentials,
     #[error("the device is disabled in the registry")]
     DeviceDisabled,
     /// The device's `iotId` and `iotToken` are invalid or expired.
     #[error("invalid or expired iotId and iotToken")]
-    Ticket,
+    InvalidDeviceToken,
     #[error("the requested host belongs to another product")]
     OtherProduct,
     /// The login would send a device secret over a connection without TLS.
     #[error("a device secret is only sent over TLS")]
-    NotPrivate,
+    TlsRequired,
     #[error("no policy allows the client to connect")]
     NotAuthorized,
     /// The client may not publish its will.
     #[error("no policy allows the client's will")]
-    Will,
+    WillNotAuthorized,
 }
 
 impl Refusal {
     /// Returns the reason to report in the disconnect event.
-    pub fn reason(self) -> DisconnectReason {
+    pub fn disconnect_reason(self) -> DisconnectReason {
         match self {
             Refusal::NotAuthenticated
             | Refusal::Disabled
             | Refusal::Removed
-            | Refusal::Method
-            | Refusal::Malformed
-            | Refusal::Device
+            | Refusal::UnsupportedMethod
+            | Refusal::MalformedDeviceLogin
+            | Refusal::InvalidDeviceCredentials
             | Refusal::DeviceDisabled
-            | Refusal::Ticket
+            | Refusal::InvalidDeviceToken
             | Refusal::OtherProduct
-            | Refusal::NotPrivate => DisconnectReason::NotAuthenticated,
+            | Refusal::TlsRequired => DisconnectReason::NotAuthenticated,
             Refusal::Expired => DisconnectReason::AuthenticationExpired,
-            Refusal::TooFast | Refusal::Unchecked => DisconnectReason::TooManyConnections,
+            Refusal::ConnectRateExceeded | Refusal::TooManyFailedLogins => DisconnectReason::TooManyConnections,
             Refusal::Busy => DisconnectReason::ServerInternalError,
             Refusal::Blocked | Refusal::AddressBlocked | Refusal::NotAuthorized => DisconnectReason::NotAuthorized,
-            Refusal::Will => DisconnectReason::BadWillMessage,
+            Refusal::WillNotAuthorized => DisconnectReason::BadWillMessage,
         }
     }
 
     /// Returns the reason code to send in the CONNACK.
-    pub fn code(self) -> ReasonCode {
+    pub fn connack_reason_code(self) -> ReasonCode {
         match self {
-            Refusal::NotAuthenticated | Refusal::Disabled | Refusal::Removed | Refusal::Malformed => {
+            Refusal::NotAuthenticated | Refusal::Disabled | Refusal::Removed | Refusal::MalformedDeviceLogin => {
                 ReasonCode::BadUserNameOrPassword
             }
-            Refusal::Ticket => ReasonCode::ServerUnavailable,
-            Refusal::Method => ReasonCode::BadAuthenticationMethod,
-            Refusal::TooFast => ReasonCode::ConnectionRateExceeded,
-            Refusal::Busy | Refusal::Unchecked => ReasonCode::ServerBusy,
+            Refusal::InvalidDeviceToken => ReasonCode::ServerUnavailable,
+            Refusal::UnsupportedMethod => ReasonCode::BadAuthenticationMethod,
+            Refusal::ConnectRateExceeded => ReasonCode::ConnectionRateExceeded,
+            Refusal::Busy | Refusal::TooManyFailedLogins => ReasonCode::ServerBusy,
             Refusal::Blocked | Refusal::AddressBlocked => ReasonCode::Banned,
             Refusal::Expired
             | Refusal::NotAuthorized
-            | Refusal::Will
-            | Refusal::Device
+            | Refusal::WillNotAuthorized
+            | Refusal::InvalidDeviceCredentials
             | Refusal::DeviceDisabled
             | Refusal::OtherProduct
-            | Refusal::NotPrivate => ReasonCode::NotAuthorized,
+            | Refusal::TlsRequired => ReasonCode::NotAuthorized,
         }
     }
 }

@@ -30,7 +30,7 @@ pub struct RefusalReporter {
     dropped: Counter,
 }
 
-fn rate_of(events: &config::EventsSection) -> BucketRate {
+fn refusal_event_rate(events: &config::EventsSection) -> BucketRate {
     BucketRate { burst: events.refusal_burst, per_second: events.refusal_rate }
 }
 
@@ -38,13 +38,13 @@ impl RefusalReporter {
     pub fn new(events: &config::EventsSection, dropped: Counter) -> Self {
         RefusalReporter {
             permits: Semaphore::new(MAX_CONCURRENT_EVENTS),
-            rate_limiter: SourceRateLimiter::new(rate_of(events), boottime()),
+            rate_limiter: SourceRateLimiter::new(refusal_event_rate(events), boottime()),
             dropped,
         }
     }
 
     pub fn set_rate(&self, events: &config::EventsSection) {
-        self.rate_limiter.set_rate(rate_of(events));
+        self.rate_limiter.set_rate(refusal_event_rate(events));
     }
 
     /// Emits the event about a refused connection, unless the rate limit is exceeded.

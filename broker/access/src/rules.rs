@@ -30,9 +30,9 @@ pub struct CompiledRules {
     by_client_id: HashMap<String, Vec<usize>>,
     /// Indexes of the policies that name no single user or client.
     general: Vec<usize>,
-    blocks: Vec<(String, BlockRule)>,
+    block_rules: Vec<(String, BlockRule)>,
     /// The permission bindings, which give registered clients access to topic spaces.
-    grants: Vec<ResolvedBinding>,
+    bindings: Vec<ResolvedBinding>,
     /// Whether the warning about an unresolved variable has been logged.
     has_logged_unresolved: AtomicBool,
 }
@@ -96,10 +96,12 @@ pub enum AccessRequest<'a> {
 }
 
 impl<'a> AccessRequest<'a> {
+    /// Returns the request to publish this message.
     pub fn to_publish(message: &'a Message) -> Self {
         AccessRequest::Publish { topic: &message.topic, qos: message.qos, retain: message.retain }
     }
 
+    /// Returns the request to receive this message.
     pub fn to_receive(message: &'a Message) -> Self {
         AccessRequest::Receive { topic: &message.topic, qos: message.qos, retain: message.retain }
     }
@@ -110,7 +112,7 @@ impl<'a> AccessRequest<'a> {
     }
 
     /// Returns the request to publish this will.
-    pub fn to_leave(will: &'a Will) -> Self {
+    pub fn to_publish_will(will: &'a Will) -> Self {
         AccessRequest::Publish { topic: &will.topic, qos: will.qos, retain: will.retain }
     }
 
@@ -148,11 +150,11 @@ impl CompiledRules {
     /// Compiles named policies, named block rules and resolved permission bindings.
     pub fn new(
         mut policies: Vec<(String, Policy)>,
-        blocks: Vec<(String, BlockRule)>,
-        grants: Vec<ResolvedBinding>,
+        block_rules: Vec<(String, BlockRule)>,
+        bindings: Vec<ResolvedBinding>,
     ) -> Self {
         policies.sort_by(|(a, one), (b, other)| (one.priority, a).cmp(&(other.priority, b)));
-        let mut rules = CompiledRules { blocks, grants, ..CompiledRules::default() };
+        let mut rules = CompiledRules { block_rules, bindings, ..CompiledRules::default() };
         for (index, (name, policy)) in policies.into_iter().enumerate() {
             match policy.exact_subject() {
                 Some(RuleSubject::User(name)) => rules.by_username.entry(name.to_owned()).or_default().push(index),
@@ -181,7 +183,7 @@ impl CompiledRules {
             origin: policy.file.as_deref().map_or(PolicyOrigin::Policy(name), |file| PolicyOrigin::File(name, file)),
             policy,
         });
-        let granted = principal.client.map(|client| self.grants.iter().filter(|grant| grant.applies_to(client)));
+        let granted = principal.client.map(|client| self.bindings.iter().filter(|grant| grant.applies_to(client)));
         let granted = granted.into_iter().flatten();
         let granted =
             granted.map(|grant| ApplicablePolicy { origin: PolicyOrigin::Binding(&grant.name), policy: &grant.policy });
@@ -191,7 +193,7 @@ impl CompiledRules {
     }
 
     fn matching_block_rule(&self, principal: Principal<'_>, now_ms: u64) -> Option<&(String, BlockRule)> {
-        self.blocks.iter().find(|(_, block)| block.matches(principal, now_ms))
+        self.block_rules.iter().find(|(_, block)| block.matches(principal, now_ms))
     }
 
     /// Checks that the client may connect, and returns its permissions. `allows_by_default` decides requests that match

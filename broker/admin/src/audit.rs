@@ -50,10 +50,12 @@ const BACKUP_PATH: &str = "/api/v1/backup";
 /// because they would displace all other entries.
 const HIGH_VOLUME_PATHS: [&str; 4] = ["/api/v1/publish", "/api/v1/rrpc", "/api/v5/publish", "/api/v5/publish/bulk"];
 
-/// Audit information that only the handler knows, because it is in the request body. The handler adds it to the
-/// response's extensions.
+/// Replaces the principal or the description of a request's audit entry.
+///
+/// A handler adds it to the response's extensions if that information is in the request body, which the middleware does
+/// not read.
 #[derive(Clone)]
-pub(super) enum AuditDetail {
+pub(super) enum AuditOverride {
     /// The name and role of a caller who authenticated in the body, as in a login.
     Principal(String, Role),
     /// Replaces the description that was derived from the route.
@@ -105,15 +107,15 @@ impl AuditGuard {
         self
     }
 
-    /// Applies what the handler added to the response, if anything.
-    pub(super) fn with_detail(mut self, detail: Option<&AuditDetail>) -> Self {
-        match detail {
-            Some(AuditDetail::Principal(user, role)) => {
+    /// Applies the [`AuditOverride`] that the handler added to the response, if there is one.
+    pub(super) fn with_override(mut self, audit_override: Option<&AuditOverride>) -> Self {
+        match audit_override {
+            Some(AuditOverride::Principal(user, role)) => {
                 self.entry.user = Some(user.clone());
                 self.entry.role = Some(*role);
                 self.should_persist = true;
             }
-            Some(AuditDetail::Description(description)) => self.entry.description = sanitize(description),
+            Some(AuditOverride::Description(description)) => self.entry.description = sanitize(description),
             None => {}
         }
         self

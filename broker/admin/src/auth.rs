@@ -156,7 +156,7 @@ pub(super) async fn authorize_request(
         }
     };
     if let Some(audit_guard) = audit_guard {
-        audit_guard.with_detail(response.extensions().get()).finish(response.status());
+        audit_guard.with_override(response.extensions().get()).finish(response.status());
     }
     // A body of unknown length is a stream, which must end when the caller loses the role.
     match required_role {

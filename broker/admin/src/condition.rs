@@ -124,7 +124,7 @@ fn summarize_warnings(about: WarningKind, count: usize) -> String {
 mod tests {
     use super::*;
 
-    fn warning(about: WarningKind, since: u64) -> ClusterWarning {
+    fn sample_warning(about: WarningKind, since: u64) -> ClusterWarning {
         ClusterWarning { about, since: Some(since), text: String::new(), runbook: None }
     }
 
@@ -136,13 +136,13 @@ mod tests {
         };
         assert_eq!(condition_of(Ok(()), &[]), (ConditionState::Serving, "Serving".into(), None));
         let down = [
-            warning(WarningKind::NodeSilent, 7),
-            warning(WarningKind::NodeSilent, 5),
-            warning(WarningKind::OpenListener, 1),
+            sample_warning(WarningKind::NodeSilent, 7),
+            sample_warning(WarningKind::NodeSilent, 5),
+            sample_warning(WarningKind::OpenListener, 1),
         ];
         let text = "2 nodes are down, nothing is lost";
         assert_eq!(condition_of(Ok(()), &down), (ConditionState::Impaired, text.into(), Some(5)));
-        let no_majority = [warning(WarningKind::NoMajority, 9)];
+        let no_majority = [sample_warning(WarningKind::NoMajority, 9)];
         for readiness in [Ok(()), Err(NotReadyReason::Fenced), Err(NotReadyReason::CatchingUp)] {
             assert_eq!(
                 condition_of(readiness, &no_majority),

@@ -21,7 +21,8 @@ use super::ApiRoutes;
 use super::auth::role::Role::{Admin, Operator, Viewer};
 use super::publish::MAX_BODY_BYTES;
 
-/// The login route needs no authentication, and parsed JSON can take sixty times its size in memory.
+/// The size limit of a login request's body. It is small because the route needs no authentication, and parsed JSON can
+/// take sixty times its size in memory.
 const MAX_LOGIN_BODY_BYTES: usize = 16 << 10;
 
 /// Adds the EMQX routes, which are not part of the OpenAPI document.

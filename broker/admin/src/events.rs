@@ -73,7 +73,7 @@ impl EventFilter {
     }
 
     /// Returns whether the filter has no conditions.
-    fn matches_all(&self) -> bool {
+    fn is_unfiltered(&self) -> bool {
         self.clientid.is_none() && self.event.is_none() && self.reason.is_none()
     }
 }
@@ -126,11 +126,11 @@ pub(super) async fn list_events(
     if !follow {
         let before = query.before.unwrap_or(u64::MAX);
         let search = EventSearch { filter, after, before, newest_first: query.newest_first, limit };
-        return page_response(cluster, state.event_node, search).await;
+        return page_response(cluster, state.event_node_format, search).await;
     }
     let permit = state.event_stream_permits.clone().try_acquire_owned();
     let permit = permit.map_err(|_| Problem::too_many_event_streams(state.max_event_streams))?;
-    Ok(event_stream_response(SseEventStream::new(cluster, state.event_node, after, filter, permit)))
+    Ok(event_stream_response(SseEventStream::new(cluster, state.event_node_format, after, filter, permit)))
 }
 
 fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
@@ -183,7 +183,7 @@ impl EventSearch {
             found.retain(|record| self.filter.matches(&record.event));
             return Ok((found, next));
         }
-        let batch = if self.filter.matches_all() { self.limit } else { READ_BATCH_SIZE };
+        let batch = if self.filter.is_unfiltered() { self.limit } else { READ_BATCH_SIZE };
         // The range between `after` and `before` is what remains to be scanned.
         let mut after = self.after;
         let mut before = end;
@@ -191,7 +191,8 @@ impl EventSearch {
         let mut scan_budget = MAX_EVENTS_SCANNED;
         while after + 1 < before && found.len() < self.limit && scan_budget > 0 {
             let count = (batch as u64).min(before - after - 1);
-            let mut records = read_exact(feed, if self.newest_first { before - 1 - count } else { after }, count)?;
+            let mut records =
+                read_event_range(feed, if self.newest_first { before - 1 - count } else { after }, count)?;
             if records.is_empty() {
                 return Ok((found, None));
             }
@@ -220,7 +221,7 @@ impl EventSearch {
 }
 
 /// Reads all `count` events after `after` that are still stored. A single read may return fewer.
-fn read_exact(feed: &EventFeed, after: u64, count: u64) -> io::Result<Vec<Arc<RecordedEvent>>> {
+fn read_event_range(feed: &EventFeed, after: u64, count: u64) -> io::Result<Vec<Arc<RecordedEvent>>> {
     let mut records = feed.read(Seq(after), count as usize)?;
     while let Some(last) = records.last().map(|record| record.event.seq).filter(|last| *last < after + count) {
         let more = feed.read(Seq(last), (after + count - last) as usize)?;
@@ -236,7 +237,7 @@ fn read_exact(feed: &EventFeed, after: u64, count: u64) -> io::Result<Vec<Arc<Re
 async fn page_response(cluster: Cluster, node: EventNodeFormat, search: EventSearch) -> Result<Response, Problem> {
     let feed = cluster.clone();
     let after = search.after;
-    let expects_no_gap = search.filter.matches_all() && !search.newest_first;
+    let expects_no_gap = search.filter.is_unfiltered() && !search.newest_first;
     // Read the last `seq` first, so that a client that follows the events from there misses none.
     let seq = cluster.events().last();
     let found = tokio::task::spawn_blocking(move || search.run(feed.events(), seq.0)).await;
@@ -325,8 +326,9 @@ impl SseEventStream {
     }
 }
 
-fn event_stream_response(follower: SseEventStream) -> Response {
-    let chunks = stream::unfold(follower, |mut follower| async move { Some((follower.next_chunk().await?, follower)) });
+fn event_stream_response(sse_stream: SseEventStream) -> Response {
+    let chunks =
+        stream::unfold(sse_stream, |mut sse_stream| async move { Some((sse_stream.next_chunk().await?, sse_stream)) });
     sse_response("events", chunks)
 }
 

@@ -50,7 +50,7 @@ pub(super) async fn readyz(State(state): State<AdminState>) -> Result<Json<Healt
     responses((status = 200, description = "The metrics", body = String, content_type = "text/plain"))
 )]
 pub(super) async fn metrics(State(state): State<AdminState>) -> impl IntoResponse {
-    let followers = state.max_event_streams.saturating_sub(state.event_stream_permits.available_permits());
-    let current = super::metrics::render(state.cluster().ok(), followers);
+    let event_streams = state.max_event_streams.saturating_sub(state.event_stream_permits.available_permits());
+    let current = super::metrics::render(state.cluster().ok(), event_streams);
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], state.metrics.render() + &current)
 }

@@ -35,7 +35,7 @@ use crate::responses::BadRequest;
 const MAX_FILTERS: usize = 100;
 /// Longer payloads are truncated to this size.
 const MAX_PAYLOAD_BYTES: usize = 1 << 20;
-/// How much is buffered for a slow client. Further messages are dropped and counted.
+/// The maximum size of the buffer for a slow client. Further messages are dropped and counted.
 const MAX_BUFFERED_BYTES: usize = 8 << 20;
 /// How long messages are collected, so that many are sent in one chunk.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
@@ -227,7 +227,7 @@ impl StreamBuffer {
     /// Waits for the buffered events or the next keep-alive comment. Returns `None` once the buffer is closed and
     /// empty.
     async fn next_chunk(&self) -> Option<Bytes> {
-        while self.is_empty() {
+        while self.is_open_and_empty() {
             if timeout(SSE_KEEP_ALIVE_INTERVAL, self.filled.notified()).await.is_err() {
                 return Some(Bytes::from_static(SSE_KEEP_ALIVE_COMMENT));
             }
@@ -245,7 +245,7 @@ impl StreamBuffer {
     }
 
     /// Returns whether the buffer is empty and still open.
-    fn is_empty(&self) -> bool {
+    fn is_open_and_empty(&self) -> bool {
         let state = self.state.lock();
         state.text.is_empty() && !state.is_closed
     }

@@ -12,7 +12,7 @@ use rollcall_telemetry::exposition::MetricsText;
 use rollcall_telemetry::{MetricSpec, process, table, traffic};
 
 /// Renders these metrics in the Prometheus text format. `cluster` is `None` while the node is starting.
-pub fn render(cluster: Option<&Cluster>, followers: usize) -> String {
+pub fn render(cluster: Option<&Cluster>, event_streams: usize) -> String {
     let mut page = MetricsText::default();
     page.add_labeled(&table::BUILD_INFO, [([rollcall_config::version()], 1.0)]);
     let readiness = cluster.map(Cluster::readiness);
@@ -21,7 +21,7 @@ pub fn render(cluster: Option<&Cluster>, followers: usize) -> String {
         &table::DISK_FAILED,
         bool_gauge(matches!(readiness, Some(Err(NotReadyReason::Failed(NodeFailure::Disk(_)))))),
     );
-    page.add(&table::EVENT_FOLLOWERS, followers as f64);
+    page.add(&table::EVENT_FOLLOWERS, event_streams as f64);
     if let Some(cluster) = cluster {
         add_cluster(&mut page, cluster);
         add_sinks(&mut page, cluster);
@@ -86,7 +86,7 @@ fn add_sinks(page: &mut MetricsText, cluster: &Cluster) {
     };
     add_gauge(&table::SINK_LAG, |progress, _| progress.lag as f64);
     add_gauge(&table::SINK_LAG_SECONDS, |progress, _| progress.lag_seconds as f64);
-    add_gauge(&table::SINK_QUEUE, |progress, _| progress.used);
+    add_gauge(&table::SINK_QUEUE, |progress, _| progress.used_fraction);
     add_gauge(&table::SINK_WAITING, |progress, _| progress.waiting as f64);
     add_gauge(&table::SINK_DEAD, |progress, _| progress.dead_letters as f64);
     add_gauge(&table::SINK_FAILING, |progress, _| f64::from(progress.position.failing_since.is_some()));

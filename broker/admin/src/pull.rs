@@ -21,14 +21,15 @@ use serde_json::json;
 use super::problem::Problem;
 use super::state::AdminState;
 
-/// The pull route. `{subscription}` is `SINK:OPERATION`. `{topic}` is ignored, because there is only one event log.
+/// The pull route. `{subscription}` is `SINK_LABEL:OPERATION`. `{topic}` is ignored, because there is only one event log.
 pub(super) const PULL_PATH: &str = "/topics/{topic}/eventsubscriptions/{subscription}";
 
 const MAX_EVENTS_PER_RECEIVE: usize = 100;
 const MAX_WAIT_SECS: u64 = 120;
 const DEFAULT_WAIT_SECS: u64 = 60;
 const MAX_RELEASE_DELAY_SECS: u64 = 3_600;
-/// Far more than the lock tokens of one request need. It is limited because the body is read before the key is checked.
+/// The size limit of a request body, which is read before the access key is checked. It is far more than the lock
+/// tokens of one request need.
 pub(super) const MAX_BODY_BYTES: usize = 256 << 10;
 /// The scheme in front of the access key in the `Authorization` header.
 const AUTH_SCHEME: &str = "SharedAccessKey";
@@ -134,7 +135,8 @@ pub(super) async fn handle_pull_request(
     // A partitioned node misses new events. Fail, so that the client retries and may reach another node.
     cluster.readiness().map_err(EventGridError::unavailable)?;
     let authenticate = || {
-        let found = PullSubscription::find(cluster, state.seal()?, name, access_key(&headers).unwrap_or_default());
+        let found =
+            PullSubscription::find(cluster, state.secret_cipher()?, name, access_key(&headers).unwrap_or_default());
         found.map_err(EventGridError::unavailable)?.ok_or_else(|| {
             let message = format!(
                 "there is no sink {name} of the type pull with this access key: send the header `Authorization: {AUTH_SCHEME} KEY`"
@@ -144,7 +146,7 @@ pub(super) async fn handle_pull_request(
     };
     let subscription = authenticate()?;
     let Query(options) = options.map_err(|cause| EventGridError::bad_request(cause.body_text()))?;
-    let step = match operation {
+    let action = match operation {
         "receive" => {
             let response = receive(&state, &subscription, &options).await?;
             // The key may have been replaced during the long poll. In that case the events are withheld, and their
@@ -165,7 +167,7 @@ pub(super) async fn handle_pull_request(
         }
     };
     let SettleRequest { lock_tokens } = serde_json::from_slice(&body).map_err(EventGridError::bad_request)?;
-    Ok(settle_response(state.pull.settle(&subscription, &lock_tokens, step).await?))
+    Ok(settle_response(state.pull.settle(&subscription, &lock_tokens, action).await?))
 }
 
 fn check_range(name: &str, value: u64, min: u64, max: u64) -> Result<u64, EventGridError> {
@@ -192,8 +194,12 @@ async fn receive(
     )?);
     let received = state.pull.receive(subscription, max, wait).await?;
     let (path, cluster) = &*state.cloud_event_source;
-    let source =
-        CloudEventSource::new(path.as_deref(), cluster, state.cluster()?.roster().cluster_id(), state.event_node);
+    let source = CloudEventSource::new(
+        path.as_deref(),
+        cluster,
+        state.cluster()?.roster().cluster_id(),
+        state.event_node_format,
+    );
     let value = received.iter().map(|ReceivedEvent { lock_token, delivery_count, record }| ReceiveDetails {
         broker_properties: BrokerProperties { lock_token, delivery_count: *delivery_count },
         event: source.to_cloud_event(&record.event),

@@ -55,7 +55,7 @@ pub fn list_entries_with_prefix<T: Serialize>(
         }
         last = Some(name);
         let item = view(name, value)?;
-        if needle.as_ref().is_none_or(|needle| contains_text(&json!(item), needle)) {
+        if needle.as_ref().is_none_or(|needle| any_json_string_contains(&json!(item), needle)) {
             items.push(item);
         }
     }
@@ -65,12 +65,12 @@ pub fn list_entries_with_prefix<T: Serialize>(
 /// How many entries one search request scans before it returns a short page.
 const MAX_ENTRIES_SCANNED: usize = 2_000;
 
-/// Returns whether any string in `value` contains `needle`, which must be lowercase.
-fn contains_text(value: &Value, needle: &str) -> bool {
+/// Returns whether any string in `value`, at any depth, contains `needle`. `needle` must be lowercase.
+fn any_json_string_contains(value: &Value, needle: &str) -> bool {
     match value {
         Value::String(text) => text.to_lowercase().contains(needle),
-        Value::Array(items) => items.iter().any(|item| contains_text(item, needle)),
-        Value::Object(fields) => fields.values().any(|field| contains_text(field, needle)),
+        Value::Array(items) => items.iter().any(|item| any_json_string_contains(item, needle)),
+        Value::Object(fields) => fields.values().any(|field| any_json_string_contains(field, needle)),
         Value::Null | Value::Bool(_) | Value::Number(_) => false,
     }
 }
@@ -119,9 +119,8 @@ pub(super) fn check_name(name: &str, max_chars: usize) -> Result<(), Problem> {
 
 /// Stores an entry, or removes it if `value` is `None`. Returns whether it existed before.
 pub async fn write_entry(state: &AdminState, section: &str, name: &str, value: Option<Bytes>) -> Result<bool, Problem> {
-    let register =
-        SetRegistryEntry { section: section.into(), name: name.into(), value, ..SetRegistryEntry::default() };
-    Ok(state.cluster()?.register(register).await?)
+    let command = SetRegistryEntry { section: section.into(), name: name.into(), value, ..SetRegistryEntry::default() };
+    Ok(state.cluster()?.set_registry_entry(command).await?)
 }
 
 /// Writes many entries concurrently, because thousands of sequential writes would be slow.

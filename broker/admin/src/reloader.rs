@@ -18,6 +18,7 @@ pub struct ConfigReloader {
 }
 
 impl ConfigReloader {
+    /// Creates a reloader for a node that runs with `effective`. `apply` is called with each new valid configuration.
     pub fn new(sources: ConfigSources, effective: EffectiveConfig, apply: Box<ApplyConfig>) -> Arc<Self> {
         Arc::new(Self { sources, effective: Mutex::new(effective), apply })
     }

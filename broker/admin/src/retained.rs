@@ -162,8 +162,8 @@ async fn read_page(
     let shards = if parsed.has_wildcard() { cluster.all_shards() } else { vec![cluster.shard_of(filter)] };
     let read_limit = ReadLimit { messages: limit, bytes: MAX_PAGE_BYTES_PER_SHARD };
     let pages = shards.into_iter().map(async |shard| {
-        let mark = cluster.retained_read_point(shard).await?;
-        cluster.read_retained_page(shard, filter, after, read_limit, mark).await
+        let read_point = cluster.retained_read_point(shard).await?;
+        cluster.read_retained_page(shard, filter, after, read_limit, read_point).await
     });
     Ok(merge_pages(try_join_all(pages).await?, limit))
 }
@@ -188,26 +188,33 @@ fn merge_pages(pages: Vec<RetainedMessagePage>, limit: usize) -> RetainedMessage
 mod tests {
     use super::*;
 
-    fn page(topics: &[&str], next: Option<&str>) -> RetainedMessagePage {
+    fn shard_page(topics: &[&str], next: Option<&str>) -> RetainedMessagePage {
         let message = |topic: &&str| Arc::new(Message::from_server((*topic).to_owned(), "", QoS::AtMostOnce));
         RetainedMessagePage { messages: topics.iter().map(message).collect(), next: next.map(Into::into) }
     }
 
-    fn merged(pages: Vec<RetainedMessagePage>, limit: usize) -> (Vec<String>, Option<String>) {
+    fn merged_topics_and_cursor(pages: Vec<RetainedMessagePage>, limit: usize) -> (Vec<String>, Option<String>) {
         let RetainedMessagePage { messages, next } = merge_pages(pages, limit);
         (messages.iter().map(|message| message.topic.to_string()).collect(), next)
     }
 
     #[test]
     fn shard_pages_merge_without_gaps() {
-        let pages = || vec![page(&["a", "d", "e"], None), page(&["b", "c"], Some("c")), page(&[], None)];
+        let pages =
+            || vec![shard_page(&["a", "d", "e"], None), shard_page(&["b", "c"], Some("c")), shard_page(&[], None)];
         assert_eq!(
-            merged(pages(), 9),
+            merged_topics_and_cursor(pages(), 9),
             (["a", "b", "c"].map(Into::into).into(), Some("c".into())),
             "the second shard may have topics between c and d"
         );
-        assert_eq!(merged(pages(), 2), (["a", "b"].map(Into::into).into(), Some("b".into())));
-        assert_eq!(merged(vec![page(&["b"], None), page(&["a"], None)], 2), (["a", "b"].map(Into::into).into(), None));
-        assert_eq!(merged(vec![page(&["b"], None), page(&[], Some("a"))], 2), (vec![], Some("a".into())));
+        assert_eq!(merged_topics_and_cursor(pages(), 2), (["a", "b"].map(Into::into).into(), Some("b".into())));
+        assert_eq!(
+            merged_topics_and_cursor(vec![shard_page(&["b"], None), shard_page(&["a"], None)], 2),
+            (["a", "b"].map(Into::into).into(), None)
+        );
+        assert_eq!(
+            merged_topics_and_cursor(vec![shard_page(&["b"], None), shard_page(&[], Some("a"))], 2),
+            (vec![], Some("a".into()))
+        );
     }
 }

@@ -38,6 +38,7 @@ impl ApiRoutes {
         self.add_documented(None, routes)
     }
 
+    /// Adds documented routes, and records the role that each of their methods requires. `None` means public.
     fn add_documented(mut self, role: Option<Role>, mut routes: UtoipaMethodRouter<AdminState>) -> Self {
         for (path, item) in &mut routes.1.paths {
             let methods = openapi::operations(item).map(|(method, _)| (method, role));

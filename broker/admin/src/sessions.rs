@@ -181,7 +181,7 @@ fn queue_view(cluster: &Cluster, client_id: &str) -> Option<QueueView> {
     let limits = inbox.limits();
     let is_nearer_message_limit = messages as u64 * limits.max_bytes >= bytes * limits.max_messages;
     let raise = if is_nearer_message_limit { "inbox.max_messages" } else { "inbox.max_bytes" };
-    let dropped = inbox.dropped();
+    let dropped = inbox.dropped_count();
     Some(QueueView { messages, bytes, dropped, raise: (dropped > 0).then_some(raise) })
 }
 
@@ -233,8 +233,8 @@ fn add_disconnect_reasons(cluster: &Cluster, sessions: &mut [SessionView]) {
     }
     let connections: Vec<(&str, Epoch)> =
         offline.iter().map(|session| (&*session.clientid, Epoch(session.epoch))).collect();
-    let ends = match cluster.events().find_disconnects(&connections) {
-        Ok(Some(ends)) => ends,
+    let disconnects = match cluster.events().find_disconnects(&connections) {
+        Ok(Some(disconnects)) => disconnects,
         Ok(None) => {
             let cluster = cluster.clone();
             // The event log is not indexed yet. Start that now, so that a later request finds the reasons.
@@ -246,7 +246,7 @@ fn add_disconnect_reasons(cluster: &Cluster, sessions: &mut [SessionView]) {
             return;
         }
     };
-    for (session, end) in offline.iter_mut().zip(ends) {
+    for (session, end) in offline.iter_mut().zip(disconnects) {
         let Some(lifecycle_event::Body::Disconnected(body)) = end.as_ref().and_then(|end| end.event.body.as_ref())
         else {
             continue;

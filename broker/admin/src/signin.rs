@@ -34,8 +34,8 @@ use oidc::{OidcError, OidcProvider, OidcUser, format_oauth_error};
 
 const START_PATH: &str = "/api/v1/signin/start";
 const CALLBACK_PATH: &str = "/api/v1/signin/callback";
-/// The names, over HTTPS and over plain HTTP, of the cookie that holds the ticket of a sign-in attempt until the
-/// provider redirects back.
+/// The names of the ticket cookie over HTTPS and over plain HTTP. The ticket identifies a sign-in attempt until the
+/// provider redirects back, and consists of an expiry time and a random number.
 const TICKET_COOKIE_NAMES: [&str; 2] = ["__Host-rollcall-signin", "rollcall-signin"];
 /// How long a user has to sign in at the provider.
 const SIGN_IN_TIMEOUT_SECS: u64 = 600;
@@ -198,10 +198,10 @@ async fn finish_oidc_sign_in(State(state): State<AdminState>, request: Request) 
     };
     let audit_guard = AuditGuard::new(&state.audit_journal, &request, None);
     let (audit_guard, response) = match found {
-        Ok(person) => {
-            let description = format!("sign in (the provider calls them {})", person.subject);
-            let audit_guard = audit_guard.with_oidc_user(&person.name, Some(person.role), description);
-            (audit_guard, redirect_with_session(&state, person, is_secure))
+        Ok(user) => {
+            let description = format!("sign in (the provider calls them {})", user.subject);
+            let audit_guard = audit_guard.with_oidc_user(&user.name, Some(user.role), description);
+            (audit_guard, redirect_with_session(&state, user, is_secure))
         }
         Err(OidcError::NoRole { ref user, .. } | OidcError::GroupOverage { ref user, .. }) => {
             let audit_guard = audit_guard.with_oidc_user(user, None, "sign in without a role here".to_owned());
@@ -232,8 +232,8 @@ async fn call_provider<T: Send + 'static>(
 }
 
 /// Issues a session for the user, and redirects to the web UI.
-fn redirect_with_session(state: &AdminState, person: OidcUser, is_secure: bool) -> Response {
-    match state.credentials.load().issue_oidc_session(person.name, person.role, person.groups) {
+fn redirect_with_session(state: &AdminState, user: OidcUser, is_secure: bool) -> Response {
+    match state.credentials.load().issue_oidc_session(user.name, user.role, user.groups) {
         Some((session, value)) => {
             (AppendHeaders([session_cookie(&session, &value, is_secure)]), Redirect::to("/")).into_response()
         }

@@ -62,7 +62,8 @@ pub struct AdminState {
     pub(super) message_stream_permits: Arc<Semaphore>,
     /// Allows one backup at a time, because each keeps a copy of the whole state.
     pub(super) backup_permits: Arc<Semaphore>,
-    pub(super) event_node: EventNodeFormat,
+    /// Whether events name their node by its address or by its name (`events.node_format`).
+    pub(super) event_node_format: EventNodeFormat,
     /// The size of the largest message that an inbox can hold.
     pub(super) max_message_bytes: u64,
     /// Warnings about the effective configuration.
@@ -71,8 +72,8 @@ pub struct AdminState {
     allows_by_default: Arc<AtomicBool>,
     /// Serves the consumers of pull sinks.
     pub(super) pull: Arc<PullService>,
-    /// How long recent activity samples are kept (`http.history`).
-    pub(super) history: Duration,
+    /// How long recent activity samples are kept (`http.history_retention`).
+    pub(super) history_retention: Duration,
     /// `http.grafana_url`, without credentials.
     pub(super) grafana_url: Option<Arc<str>>,
     /// Whether this state serves requests that other nodes have relayed. These are never relayed again.
@@ -103,12 +104,12 @@ impl AdminState {
             event_stream_permits: Arc::new(Semaphore::new(config.http.max_event_streams)),
             message_stream_permits: Arc::new(Semaphore::new(MAX_MESSAGE_STREAMS)),
             backup_permits: Arc::new(Semaphore::new(1)),
-            event_node: config.events.node_format,
+            event_node_format: config.events.node_format,
             max_message_bytes: config.inbox.max_bytes,
             config_warnings: Arc::new(ArcSwap::from_pointee(log_config_warnings(config))),
             allows_by_default: Arc::new(AtomicBool::new(config.access.default == AccessDefault::Allow)),
             pull: Arc::new(PullService::new(config)),
-            history: config.http.history_retention,
+            history_retention: config.http.history_retention,
             grafana_url: config
                 .http
                 .grafana_url
@@ -125,7 +126,7 @@ impl AdminState {
             cluster: node.cluster.clone(),
             router: node.router.clone(),
             directory: node.directory.clone(),
-            certificates: node.certificates(),
+            certificates: node.tls_identities(),
             sinks,
         });
         self.audit_journal.open();
@@ -164,7 +165,8 @@ impl AdminState {
         self.node().map(|node| &node.router)
     }
 
-    pub(super) fn seal(&self) -> Result<&SecretCipher, Problem> {
+    /// Returns the cipher for the secrets in sink definitions.
+    pub(super) fn secret_cipher(&self) -> Result<&SecretCipher, Problem> {
         self.sinks().map(|sinks| &sinks.cipher)
     }
 

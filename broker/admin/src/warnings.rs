@@ -74,7 +74,7 @@ pub fn collect_warnings(
         warnings.push(ClusterWarning { about: WarningKind::DiskLow, since: None, text: text.into(), runbook });
     }
     let expired = certificates.iter().filter_map(|(listener, identity)| {
-        let since = u64::try_from(identity.expires_at()?).ok()? * 1_000;
+        let since = u64::try_from(identity.expires_at_secs()?).ok()? * 1_000;
         let text =
             format!("the certificate of the listener {listener} has expired: clients that check it cannot connect");
         let runbook = Some("/docs/runbooks#rollcallcertificateexpiring");
@@ -106,6 +106,7 @@ pub fn collect_warnings(
     warnings
 }
 
+/// Returns a warning if this node cannot reach a majority of the cluster.
 fn no_majority_warning(cluster: &Cluster) -> Option<ClusterWarning> {
     let silence = cluster.leases().time_without_quorum()?;
     let lease_secs = cluster.leases().node_lease_remaining().as_secs();
@@ -141,6 +142,7 @@ fn silent_node_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarnin
     silent.collect()
 }
 
+/// Returns a warning for each node that has stopped acknowledging the messages that this node forwards to it.
 fn stalled_link_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning> {
     let stalled = cluster.peers().into_iter().filter(|peer| peer.link_stalled_for >= LINK_STALL_THRESHOLD);
     stalled.map(|peer| ClusterWarning {

@@ -41,7 +41,7 @@ impl TestResponse {
     }
 }
 
-fn config(set: &[&str]) -> Config {
+fn config_with(set: &[&str]) -> Config {
     let set = set.iter().map(ToString::to_string).collect();
     EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).unwrap().config
 }
@@ -49,7 +49,7 @@ fn config(set: &[&str]) -> Config {
 /// Returns the API state of a node that has not opened its data directory yet.
 fn starting_state(set: &[&str]) -> AdminState {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
-    AdminState::new(&config(set), recorder.handle(), &[]).unwrap()
+    AdminState::new(&config_with(set), recorder.handle(), &[]).unwrap()
 }
 
 /// A ready single-node cluster and its API state.
@@ -65,7 +65,7 @@ async fn start_node() -> ReadyNode {
     let data = format!("node.data_dir={}", dir.path().join("data").display());
     let binds = ["listeners.tcp.bind=127.0.0.1:0", "http.bind=127.0.0.1:0", "cluster.rpc_bind=127.0.0.1:0"];
     let set = [&binds[..], &[&data, "http.max_followers=1"]].concat();
-    let config = config(&set);
+    let config = config_with(&set);
     let directory = Arc::new(AccessDirectory::new(&config, None));
     let joined = JoinedNode::join(&config, directory).await.unwrap();
     let sinks = SinkManager::start(&config, &joined, SecretCipher::new(&config.node).unwrap(), None);
@@ -109,7 +109,8 @@ impl ReadyNode {
     }
 }
 
-async fn send(state: AdminState, request: axum::http::Request<Body>) -> TestResponse {
+/// Passes one request through a new router for `state`, and reads the whole response.
+async fn call_router(state: AdminState, request: axum::http::Request<Body>) -> TestResponse {
     let response = router(state, ApiRoutes::new()).oneshot(request).await.unwrap();
     let (parts, body) = response.into_parts();
     let body = axum::body::to_bytes(body, 1 << 20).await.unwrap().to_vec();
@@ -121,7 +122,7 @@ async fn request_with_token(state: AdminState, method: &str, path: &str, token: 
     if let Some(token) = token {
         request = request.header("authorization", token);
     }
-    send(state, request.body(Body::empty()).unwrap()).await
+    call_router(state, request.body(Body::empty()).unwrap()).await
 }
 
 async fn request_starting_node(method: &str, path: &str) -> TestResponse {
@@ -203,7 +204,7 @@ async fn put_limits_replaces_all_and_rejects_invalid_bodies() {
     let node = start_node().await;
     let put = async |body: &str| {
         let request = axum::http::Request::put("/api/v1/limits").header("content-type", "application/json");
-        send(node.state.clone(), request.body(Body::from(body.to_owned())).unwrap()).await
+        call_router(node.state.clone(), request.body(Body::from(body.to_owned())).unwrap()).await
     };
     let response = put(r#"{"max_connections": 7, "max_connections_per_node": 5}"#).await;
     assert_eq!(response.status, StatusCode::OK);
@@ -296,7 +297,7 @@ async fn event_stream_resumes_at_last_event_id_and_streams_are_limited() {
     assert_eq!(ids, ["2", "3", "4"], "{text}");
     assert!(text.contains("data: {\"clientid\":\"while followed\","), "{text}");
 
-    let second = send(node.state.clone(), sse_request("1")).await;
+    let second = call_router(node.state.clone(), sse_request("1")).await;
     second.assert_problem(StatusCode::SERVICE_UNAVAILABLE);
     drop(chunks);
     let third = router(node.state.clone(), ApiRoutes::new()).oneshot(sse_request("1")).await.unwrap();

@@ -82,9 +82,9 @@ fn build_report(clients: u32, latencies: LatencySamples, elapsed: Duration) -> V
 }
 
 impl ConnectBenchmark {
-    /// Connects the clients and prints the report before they disconnect, so that the broker can be inspected
-    /// meanwhile.
-    pub async fn run(&self, target: &TargetBroker, print: impl Fn(&Value)) -> Result<(), BenchError> {
+    /// Connects the clients, passes the report to `print`, keeps them connected for `--stay`, and disconnects them. The
+    /// report comes first so that the broker can be inspected meanwhile.
+    pub async fn run_and_print(&self, target: &TargetBroker, print: impl Fn(&Value)) -> Result<(), BenchError> {
         let ConnectBenchmark { clients, concurrency, stay, leave_sessions } = *self;
         let (connected, latencies, elapsed) =
             connect_clients(target, clients, concurrency, !leave_sessions, !leave_sessions).await?;

@@ -53,7 +53,7 @@ pub fn run(options: BenchArgs) -> Result<(), BenchError> {
     let print = |report: &Value| if json { println!("{report}") } else { print_report(report) };
     runtime.block_on(async {
         let (report, error_count) = match &measurement {
-            BenchCommand::Connect(connects) => return connects.run(&target, print).await,
+            BenchCommand::Connect(connects) => return connects.run_and_print(&target, print).await,
             BenchCommand::Takeover(takeovers) => (takeovers.run(&target).await?, 0),
             BenchCommand::Publish(publishes) => publishes.run(&target).await?,
             BenchCommand::Queue(queues) => queues.run(&target).await?,

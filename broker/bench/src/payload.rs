@@ -28,7 +28,7 @@ pub struct ReceiveStats {
     next_by_publisher: HashMap<u32, u64>,
     pub received: u64,
     /// Messages that were repeated, or came after one with a higher number.
-    pub disordered: u64,
+    pub duplicate_or_reordered: u64,
     pub latencies: LatencySamples,
 }
 
@@ -44,7 +44,7 @@ impl ReceiveStats {
         };
         let next = self.next_by_publisher.entry(publisher as u32).or_default();
         if number < *next {
-            self.disordered += 1;
+            self.duplicate_or_reordered += 1;
             return;
         }
         *next = number + 1;
@@ -59,7 +59,7 @@ impl ReceiveStats {
 
     pub fn merge(&mut self, other: ReceiveStats) {
         self.received += other.received;
-        self.disordered += other.disordered;
+        self.duplicate_or_reordered += other.duplicate_or_reordered;
         self.latencies.merge(other.latencies);
     }
 }
@@ -76,6 +76,6 @@ mod tests {
             stats.record(&encode_payload(7, number, started, 64), started);
         }
         stats.record(&encode_payload(8, 0, started, 0), started);
-        assert_eq!((stats.received, stats.disordered), (5, 2));
+        assert_eq!((stats.received, stats.duplicate_or_reordered), (5, 2));
     }
 }

@@ -56,6 +56,7 @@ enum Topology {
     FanOut,
 }
 
+/// The maximum number of messages that a publisher sends in one write.
 const MAX_PACKETS_PER_WRITE: u64 = 200;
 /// After publishing has ended, a subscriber stops once no message has arrived for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -95,8 +96,9 @@ impl PublishBenchmark {
             let PublishBenchmark { rate, inflight, size, time, .. } = *self;
             let max_messages = u64::MAX;
             let inflight = inflight.into();
-            let size = size.max(MIN_PAYLOAD_BYTES);
-            let publisher = BenchPublisher { number, topic, qos, rate, max_messages, inflight, size, run_started };
+            let payload_bytes = size.max(MIN_PAYLOAD_BYTES);
+            let publisher =
+                BenchPublisher { number, topic, qos, rate, max_messages, inflight, payload_bytes, run_started };
             let deadline = Instant::now() + time;
             let arrivals = arrivals.clone();
             let copies = u64::from(subscribers.div_ceil(publishers));
@@ -128,7 +130,7 @@ impl PublishBenchmark {
         }
         let expected = published * if self.shape == Topology::FanOut { u64::from(subscribers) } else { 1 };
         let lost = expected.saturating_sub(stats.received);
-        let disordered = stats.disordered;
+        let disordered = stats.duplicate_or_reordered;
         let mut report = json!({
             "published": published, "received": stats.received, "lost": lost, "again_or_disordered": disordered,
             "seconds": rounded_seconds(elapsed), "published_per_second": rate_per_second(published, elapsed), "received_per_second": rate_per_second(stats.received, elapsed),
@@ -181,13 +183,13 @@ pub async fn receive_buffered(
         if let Packet::Publish(message) = &packet {
             stats.record(&message.payload, run_started);
         }
-        acknowledge(client, &packet);
+        enqueue_ack(client, &packet);
     }
     client.flush().await
 }
 
-/// Sends the acknowledgement that a packet requires.
-fn acknowledge(client: &mut BenchClient, packet: &Packet) {
+/// Appends the acknowledgement that `packet` requires, if any, to the write buffer. The caller must flush it.
+fn enqueue_ack(client: &mut BenchClient, packet: &Packet) {
     let ack = |packet_id| Ack { packet_id, reason: ReasonCode::Success, properties: None };
     match packet {
         Packet::Publish(Publish { packet_id: Some(id), qos: QoS::AtLeastOnce, .. }) => {
@@ -211,7 +213,7 @@ pub struct BenchPublisher {
     pub max_messages: u64,
     /// The maximum number of outstanding messages.
     pub inflight: u64,
-    pub size: usize,
+    pub payload_bytes: usize,
     /// The origin of the timestamps in the payloads.
     pub run_started: Instant,
 }
@@ -265,14 +267,14 @@ impl BenchPublisher {
             }
             while let Some(packet) = client.try_next_packet()? {
                 unacknowledged -= u64::from(is_final_ack(&packet));
-                acknowledge(&mut client, &packet);
+                enqueue_ack(&mut client, &packet);
             }
             client.flush().await?;
         }
         while unacknowledged > 0 {
             let packet = client.next_packet("an acknowledgement").await?;
             unacknowledged -= u64::from(is_final_ack(&packet));
-            acknowledge(&mut client, &packet);
+            enqueue_ack(&mut client, &packet);
             client.flush().await?;
         }
         client.disconnect().await?;
@@ -289,7 +291,7 @@ impl BenchPublisher {
             topic: self.topic.clone(),
             packet_id,
             properties: None,
-            payload: encode_payload(self.number, number, self.run_started, self.size),
+            payload: encode_payload(self.number, number, self.run_started, self.payload_bytes),
         }));
     }
 }

@@ -37,7 +37,8 @@ pub struct QueueBenchmark {
 }
 
 impl QueueBenchmark {
-    /// Returns the report, and the number of messages that were lost, repeated or reordered. All messages use QoS 1.
+    /// Runs the benchmark at QoS 1. Returns the report, and the number of messages that were lost, repeated or
+    /// reordered.
     pub async fn run(&self, target: &Arc<TargetBroker>) -> Result<(Value, u64), BenchError> {
         let total_messages = u64::from(self.sessions) * self.messages;
         let sessions = || stream::iter(0..self.sessions);
@@ -63,7 +64,7 @@ impl QueueBenchmark {
         let receive_time = reconnected_at.elapsed();
         bar.finish_and_clear();
         let lost = total_messages - stats.received;
-        let disordered = stats.disordered;
+        let disordered = stats.duplicate_or_reordered;
         let report = json!({
             "messages": total_messages, "queued_per_second": rate_per_second(total_messages, queue_time), "queued_s": rounded_seconds(queue_time),
             "taken_per_second": rate_per_second(stats.received, receive_time), "taken_s": rounded_seconds(receive_time),
@@ -98,7 +99,7 @@ impl QueueBenchmark {
         let client = BenchClient::connect(target, &format!("pub-{number}"), true).await?;
         let topic = ByteString::from(Self::topic(target, number));
         let qos = QoS::AtLeastOnce;
-        let size = self.size.max(MIN_PAYLOAD_BYTES);
+        let payload_bytes = self.size.max(MIN_PAYLOAD_BYTES);
         let publisher = BenchPublisher {
             number,
             topic,
@@ -106,7 +107,7 @@ impl QueueBenchmark {
             rate: 0,
             max_messages: self.messages,
             inflight: self.inflight.into(),
-            size,
+            payload_bytes,
             run_started,
         };
         // No overall deadline is needed, because each acknowledgement has a timeout.

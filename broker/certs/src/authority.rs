@@ -58,7 +58,7 @@ impl CertificateAuthority {
     }
 
     /// Generates a new key and a certificate for it.
-    pub fn issue(&self, subject: &CertificateSubject, validity: Duration) -> Result<PemPair, CertsError> {
+    pub fn issue_with_new_key(&self, subject: &CertificateSubject, validity: Duration) -> Result<PemPair, CertsError> {
         let key = KeyPair::generate()?;
         Ok(PemPair { cert: self.sign(subject, &key, validity)?, key: key.serialize_pem() })
     }
@@ -72,11 +72,11 @@ impl CertificateAuthority {
 fn leaf_params(subject: &CertificateSubject, not_after: SystemTime) -> Result<CertificateParams, CertsError> {
     let mut params = base_params(&subject.name, subject.hosts.clone(), not_after)?;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    let uses = subject.purposes.iter().map(|usage| match usage {
+    let extended_usages = subject.purposes.iter().map(|usage| match usage {
         KeyPurpose::Server => ExtendedKeyUsagePurpose::ServerAuth,
         KeyPurpose::Client => ExtendedKeyUsagePurpose::ClientAuth,
     });
-    params.extended_key_usages = uses.collect();
+    params.extended_key_usages = extended_usages.collect();
     params.use_authority_key_identifier_extension = true;
     Ok(params)
 }

@@ -11,7 +11,7 @@ use super::authority::{CertificateAuthority, PemPair, parse_private_key};
 use super::error::CertsError;
 use super::file::{CertificateFile, CertificateSubject, FileVisibility, write_atomically};
 
-/// A certificate directory whose CA has been loaded.
+/// A directory of certificates and keys, whose CA has been loaded so that it can issue and renew them.
 pub struct CertificateDir {
     path: PathBuf,
     authority: CertificateAuthority,
@@ -69,7 +69,7 @@ impl CertificateDir {
         if let Some(path) = [&issued.cert, &issued.key].into_iter().find(|path| path.exists()) {
             return Err(CertsError::AlreadyExists { path: path.clone() });
         }
-        let PemPair { cert, key } = self.authority.issue(subject, validity)?;
+        let PemPair { cert, key } = self.authority.issue_with_new_key(subject, validity)?;
         write_atomically(&issued.key, &key, FileVisibility::Service)?;
         write_atomically(&issued.cert, &cert, FileVisibility::Public)?;
         Ok(issued)

@@ -49,7 +49,7 @@ pub struct CertificateFile {
     /// When the certificate expires.
     pub not_after: SystemTime,
     /// Whether this is a CA certificate.
-    pub is_authority: bool,
+    pub is_ca: bool,
 }
 
 impl CertificateFile {
@@ -84,7 +84,7 @@ impl CertificateFile {
                 purposes: purposes.into_iter().flatten().collect(),
             },
             not_after: parsed.validity().not_after.to_datetime().into(),
-            is_authority: parsed.is_ca(),
+            is_ca: parsed.is_ca(),
         })
     }
 }

@@ -83,7 +83,7 @@ pub fn run(options: &CertsOptions) -> Result<(), CertsError> {
         CertsCommand::Listener { hosts } => {
             issue("listener".into(), CertificateSubject::for_hosts(hosts, &[KeyPurpose::Server]))
         }
-        CertsCommand::Client { name } if !is_file_name(name) => Err(CertsError::InvalidClientName),
+        CertsCommand::Client { name } if !is_valid_client_name(name) => Err(CertsError::InvalidClientName),
         CertsCommand::Client { name } => issue(format!("client-{name}"), CertificateSubject::for_client(name)),
         CertsCommand::Renew { all } => renew(options, *all),
         CertsCommand::List => list(options),
@@ -94,7 +94,7 @@ fn renew(options: &CertsOptions, all: bool) -> Result<(), CertsError> {
     let renew_before = SystemTime::now() + RENEWAL_WINDOW;
     let due: Vec<CertificateFile> = file::read_certificates(&options.dir)?
         .into_iter()
-        .filter(|certificate| !certificate.is_authority && (all || certificate.not_after < renew_before))
+        .filter(|certificate| !certificate.is_ca && (all || certificate.not_after < renew_before))
         .collect();
     if due.is_empty() {
         println!("no certificate expires within 30 days");
@@ -129,7 +129,8 @@ pub fn parse_host(text: &str) -> Result<String, CertsArgumentError> {
     if is_name || text.parse::<IpAddr>().is_ok() { Ok(text.to_owned()) } else { Err(CertsArgumentError::InvalidHost) }
 }
 
-fn is_file_name(name: &str) -> bool {
+/// Returns whether `name` is safe to use in the file name of a client certificate.
+fn is_valid_client_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
     (1..=64).contains(&name.len()) && name.bytes().all(is_plain)
 }

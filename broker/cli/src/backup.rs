@@ -98,12 +98,12 @@ pub fn run(options: &BackupOptions) -> Result<(), BackupCommandError> {
 }
 
 fn write_to_stdout(node: &AdminClient<'_>) -> Result<u64, BackupCommandError> {
-    let mut pipe = io::stdout().lock();
-    if pipe.is_terminal() {
+    let mut stdout = io::stdout().lock();
+    if stdout.is_terminal() {
         return Err(BackupCommandError::StdoutIsTerminal);
     }
-    let bytes = download(node, &mut pipe, BackupCommandError::Pipe)?;
-    pipe.flush().map_err(BackupCommandError::Pipe)?;
+    let bytes = download(node, &mut stdout, BackupCommandError::Pipe)?;
+    stdout.flush().map_err(BackupCommandError::Pipe)?;
     Ok(bytes)
 }
 
@@ -135,6 +135,7 @@ fn write_and_rename(node: &AdminClient<'_>, partial_path: &Path, path: &Path) ->
     Ok(bytes)
 }
 
+/// Streams the backup into `upload` and completes it, or aborts it on failure. Returns the backup's size in bytes.
 fn upload_to_storage(
     node: &AdminClient<'_>,
     mut upload: Upload,
@@ -167,6 +168,7 @@ fn download(
     }
 }
 
+/// Reads a backup to its end, and fails if it is corrupt or truncated.
 fn verify(backup: impl Read) -> Result<(), BackupReadError> {
     let mut records = BackupRecords::open(backup)?;
     while records.read()?.is_some() {}

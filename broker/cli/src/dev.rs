@@ -22,10 +22,11 @@ pub use error::DevError;
 pub use plan::DevOptions;
 use plan::NodePlan;
 
-/// All nodes must be ready this long after the first one starts.
+/// How long the nodes may take to become ready.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time allowed for a graceful shutdown in addition to `drain.timeout`.
 const SHUTDOWN_MARGIN: Duration = Duration::from_secs(10);
+/// How long `--respawn` waits before it restarts a node that has exited.
 const RESPAWN_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs `rollcall dev`: starts the nodes, and supervises them until SIGINT or SIGTERM.
@@ -69,10 +70,11 @@ struct DevCluster {
     plans: Vec<NodePlan>,
     output: OutputMode,
     respawn: bool,
-    /// Watched by the task that supervises each process.
+    /// Whether the processes should keep running, terminate or be killed. Each process's supervising task watches it.
     desired_state: watch::Sender<DesiredState>,
     /// One task per process, which returns the node's index when the process has exited.
     children: JoinSet<(usize, io::Result<ExitStatus>)>,
+    /// The process id of each node, in the order of `plans`. `None` while it is not running.
     pids: Vec<Option<u32>>,
 }
 

@@ -75,7 +75,7 @@ pub fn run(options: &KubeOptions) -> Result<(), KubeError> {
                 println!("{stateful_set} has {pods} pods and will have {to}: no node has to leave");
                 return Ok(());
             }
-            Ok(AdminClient::new(access).remove_nodes_from(&format!("{stateful_set}-{to}"))?)
+            Ok(AdminClient::new(access).remove_node_and_higher_ordinals(&format!("{stateful_set}-{to}"))?)
         }
     }
 }

@@ -211,11 +211,13 @@ pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
 /// `EX_CONFIG` of `sysexits.h`, which lets a supervisor distinguish an invalid configuration from a crash.
 const EXIT_CONFIG: u8 = 78;
 
+/// Prints the configuration errors, and returns [`EXIT_CONFIG`].
 fn report_invalid_config(errors: &impl Display) -> ExitCode {
     eprintln!("rollcall: the configuration is refused\n{errors}");
     ExitCode::from(EXIT_CONFIG)
 }
 
+/// Prints the error, if any, and returns the matching exit code.
 fn exit_code<E: std::error::Error>(result: Result<(), E>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -33,9 +33,9 @@ pub struct ChownError(io::Error);
 /// # Errors
 /// Fails if `accepted` is false, the node is still running, or the disk fails.
 pub fn run(effective: &EffectiveConfig, accepted: bool) -> Result<(), RecoverCommandError> {
-    let survivor = survivor_from_config(&effective.config);
+    let survivor = recovery_target_from_config(&effective.config);
     let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(RecoverCommandError::Runtime)?;
-    let done = runtime.block_on(async {
+    let result = runtime.block_on(async {
         print_groups(&inspect_groups(&survivor).await?);
         println!(
             "\nEverything that other nodes have acknowledged but this node has not stored will be lost. Choose the node with \
@@ -53,29 +53,34 @@ pub fn run(effective: &EffectiveConfig, accepted: bool) -> Result<(), RecoverCom
     });
     // Even reading the data creates files, so their owner is changed in any case.
     let chowned = chown_to_dir_owner(&survivor.data_dir);
-    done.and(chowned.map_err(RecoverCommandError::Chown))
+    result.and(chowned.map_err(RecoverCommandError::Chown))
 }
 
 /// When run as root, gives all files in `data_dir` to the directory's owner. Otherwise the service, which runs as that
 /// user, could not read them.
 pub(super) fn chown_to_dir_owner(data_dir: &Path) -> Result<(), ChownError> {
-    if rustix::process::geteuid().is_root() { chown_recursively(data_dir).map_err(ChownError) } else { Ok(()) }
+    if rustix::process::geteuid().is_root() {
+        chown_contents_to_dir_owner(data_dir).map_err(ChownError)
+    } else {
+        Ok(())
+    }
 }
 
-fn chown_recursively(dir: &Path) -> io::Result<()> {
+/// Recursively gives everything inside `dir` the owner and group of `dir`. Symbolic links are not followed.
+fn chown_contents_to_dir_owner(dir: &Path) -> io::Result<()> {
     let owner = metadata(dir)?;
     for entry in read_dir(dir)? {
         let entry = entry?;
         lchown(entry.path(), Some(owner.uid()), Some(owner.gid()))?;
         if entry.file_type()?.is_dir() {
-            chown_recursively(&entry.path())?;
+            chown_contents_to_dir_owner(&entry.path())?;
         }
     }
     Ok(())
 }
 
 /// Returns this node's identity and data directory, as recovery and restore need them.
-pub(crate) fn survivor_from_config(config: &Config) -> RecoveryTarget {
+pub(crate) fn recovery_target_from_config(config: &Config) -> RecoveryTarget {
     RecoveryTarget {
         data_dir: config.node.data_dir.clone(),
         cluster_name: config.cluster.name.clone(),
@@ -84,9 +89,9 @@ pub(crate) fn survivor_from_config(config: &Config) -> RecoveryTarget {
     }
 }
 
-fn print_groups(remains: &[StoredGroupSummary]) {
+fn print_groups(groups: &[StoredGroupSummary]) {
     let mut table = TextTable::new(&["group", "term", "index", "voters"]);
-    for StoredGroupSummary { group, last: (term, index), voters } in remains {
+    for StoredGroupSummary { group, last: (term, index), voters } in groups {
         let name = if *group == GroupId::ROSTER { "roster".to_owned() } else { format!("shard-{group}") };
         table.push_row(vec![name, term.to_string(), index.to_string(), voters.join(" ")]);
     }

@@ -12,7 +12,7 @@ use rollcall_config::EffectiveConfig;
 use rollcall_terminal::{progress_bar, spinner};
 
 use super::backup::BackupLocation;
-use super::recover::{ChownError, chown_to_dir_owner, survivor_from_config};
+use super::recover::{ChownError, chown_to_dir_owner, recovery_target_from_config};
 
 /// Why `rollcall restore` failed.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub fn run(from: &BackupLocation, effective: &EffectiveConfig) -> Result<(), Res
     let created_at = SystemTime::UNIX_EPOCH + Duration::from_millis(backup.header().created_at_ms);
     let cluster = backup.header().cluster_name.clone();
     let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(RestoreCommandError::Runtime)?;
-    let node = survivor_from_config(&effective.config);
+    let node = recovery_target_from_config(&effective.config);
     runtime.block_on(restore(backup, &node)).map_err(failed)?;
     chown_to_dir_owner(&node.data_dir)?;
     bar.finish_and_clear();

@@ -98,7 +98,7 @@ const EXIT_INTERRUPTED: i32 = 130;
 async fn wait_for_parent_exit(parent: Option<oneshot::Receiver<()>>) {
     match parent {
         // The sender is dropped when standard input has ended.
-        Some(gone) => drop(gone.await),
+        Some(closed) => drop(closed.await),
         None => std::future::pending().await,
     }
 }
@@ -106,11 +106,11 @@ async fn wait_for_parent_exit(parent: Option<oneshot::Receiver<()>>) {
 /// Returns a channel that closes at the end of standard input. A dedicated thread reads it, because the runtime cannot
 /// shut down during a blocking read.
 fn watch_parent() -> io::Result<oneshot::Receiver<()>> {
-    let (alive, gone) = oneshot::channel();
+    let (alive, closed) = oneshot::channel();
     std::thread::Builder::new().name("parent".into()).spawn(move || {
         let mut ignored = [0; 64];
         while io::stdin().read(&mut ignored).is_ok_and(|read| read > 0) {}
         drop(alive);
     })?;
-    Ok(gone)
+    Ok(closed)
 }

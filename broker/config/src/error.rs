@@ -13,7 +13,7 @@ pub enum ConfigError {
     InvalidToml { path: PathBuf, cause: Box<toml::de::Error> },
     #[error("--set {0} has no `=`: write --set section.key=value")]
     SetWithoutValue(String),
-    #[error("unknown key {key} ({origin}){}{}", suggestion(.nearest), sibling_list(.siblings))]
+    #[error("unknown key {key} ({origin}){}{}", format_suggestion(.nearest), format_sibling_list(.siblings))]
     UnknownKey { key: String, origin: ValueOrigin, nearest: Option<String>, siblings: Vec<String> },
     /// A value was assigned to the name of a section.
     #[error("{key} ({origin}) is a section, not a key: give one of {}", .children.join(", "))]
@@ -21,7 +21,7 @@ pub enum ConfigError {
     /// A listener or bridge has a name with characters that are not allowed.
     #[error("{section} name `{name}` ({origin}): use 1 to 64 of the characters a-z 0-9 _ -")]
     InvalidSectionName { section: String, name: String, origin: ValueOrigin },
-    #[error("{key} = {value} ({origin}): allowed is {allowed}{}", suggestion(.nearest))]
+    #[error("{key} = {value} ({origin}): allowed is {allowed}{}", format_suggestion(.nearest))]
     InvalidValue { key: String, value: String, origin: ValueOrigin, allowed: String, nearest: Option<String> },
     /// One source assigns different values to a key's current and former name.
     #[error(
@@ -60,10 +60,10 @@ impl fmt::Display for ConfigErrors {
 
 impl std::error::Error for ConfigErrors {}
 
-fn suggestion(nearest: &Option<String>) -> String {
+fn format_suggestion(nearest: &Option<String>) -> String {
     nearest.as_ref().map(|near| format!("; did you mean {near}?")).unwrap_or_default()
 }
 
-fn sibling_list(siblings: &[String]) -> String {
+fn format_sibling_list(siblings: &[String]) -> String {
     if siblings.is_empty() { String::new() } else { format!(" Allowed here: {}", siblings.join(", ")) }
 }

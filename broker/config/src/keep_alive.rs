@@ -18,14 +18,14 @@ pub enum KeepAliveGrace {
     Plus(Duration),
 }
 
-/// The text, which this error holds, is not a valid [`KeepAliveGrace`].
+/// Holds text that cannot be parsed as a [`KeepAliveGrace`].
 #[derive(Debug, thiserror::Error)]
 #[error("`{0}` is neither a factor from 1x to 10x as \"1.5x\" nor an addition as \"+5s\"")]
 pub struct ParseGraceError(String);
 
 impl KeepAliveGrace {
     /// Returns how long a client with this keep alive may be idle.
-    pub fn deadline(self, keep_alive: Duration) -> Duration {
+    pub fn idle_timeout(self, keep_alive: Duration) -> Duration {
         match self {
             KeepAliveGrace::Factor(thousandths) => keep_alive.saturating_mul(thousandths) / 1_000,
             KeepAliveGrace::Plus(addition) => keep_alive.saturating_add(addition),
@@ -66,9 +66,9 @@ mod tests {
     fn factor_multiplies_and_offset_extends_keep_alive() {
         let minute = Duration::from_secs(60);
         let factor: KeepAliveGrace = "1.5x".parse().unwrap();
-        assert_eq!(factor.deadline(minute), Duration::from_secs(90));
+        assert_eq!(factor.idle_timeout(minute), Duration::from_secs(90));
         let plus: KeepAliveGrace = "+5s".parse().unwrap();
-        assert_eq!(plus.deadline(minute), Duration::from_secs(65));
+        assert_eq!(plus.idle_timeout(minute), Duration::from_secs(65));
     }
 
     #[test]

@@ -2,14 +2,15 @@
 
 use std::fmt::Write as _;
 
-/// A group of limits with the same effect.
+/// One row of the reference's table of limits: keys that have the same effect when their limit is reached.
 struct LimitEffect {
     keys: &'static [&'static str],
     effect: &'static str,
-    /// The metrics, alerts, events or logs that show it.
+    /// The metrics, alerts, events or logs that show that the limit was reached.
     signals: &'static str,
 }
 
+/// The `signals` of the limits that refuse a CONNECT with the reason `too_many_connection`.
 const TOO_MANY_CONNECTIONS: &str = "`rollcall_client_refused_total{reason=\"too_many_connection\"}`, events";
 
 const LIMIT_EFFECTS: &[LimitEffect] = &[

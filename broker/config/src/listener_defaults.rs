@@ -21,6 +21,7 @@ const ALIBABA_DEFAULTS: &[(&str, &str)] = &[
 const PACKET_BUFFER_KEYS: [&str; 2] = ["inbox.max_bytes", "cluster.link_window_bytes"];
 /// The declared default of `max_packet_size`. If a buffer is smaller, [`FALLBACK_MAX_PACKET_SIZE`] is used instead.
 const DEFAULT_MAX_PACKET_BYTES: u64 = 2 << 20;
+/// The default of `max_packet_size` if a buffer is smaller than [`DEFAULT_MAX_PACKET_BYTES`].
 const FALLBACK_MAX_PACKET_SIZE: &str = "256KiB";
 
 /// Returns the default of a listener's `key` if other keys override the declared one.

@@ -105,9 +105,9 @@ fn former_name_conflicts(assignments: &[Assignment]) -> Vec<ConfigError> {
         let (_, key) = find_key(&current.key)?;
         let former = by_name.get(key.former_name(&current.key)?.as_str())?;
         // Compare what the values mean, so that `60s` equals `1m`. Invalid values get their own error.
-        let meaning =
-            |raw| key.value_type.validate(raw).map(|value| value.map(|value| key.value_type.to_field(&value)));
-        (meaning(&current.raw).ok()? != meaning(&former.raw).ok()?).then(|| ConfigError::FormerNameConflict {
+        let normalize =
+            |raw| key.value_type.validate(raw).map(|value| value.map(|value| key.value_type.to_serde_value(&value)));
+        (normalize(&current.raw).ok()? != normalize(&former.raw).ok()?).then(|| ConfigError::FormerNameConflict {
             key: current.key.clone(),
             origin: current.origin.clone(),
             former_key: former.key.clone(),
@@ -117,7 +117,8 @@ fn former_name_conflicts(assignments: &[Assignment]) -> Vec<ConfigError> {
     by_name.values().filter_map(|assignment| conflict(assignment)).collect()
 }
 
-fn is_section_name(name: &str) -> bool {
+/// Returns whether `name` is allowed as the name of a listener or bridge.
+fn is_valid_instance_name(name: &str) -> bool {
     (1..=64).contains(&name.len())
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"_-".contains(&b))
 }
@@ -127,7 +128,7 @@ fn instance_names<'a>(section: &str, assignments: &'a [Assignment]) -> BTreeSet<
     let mut names: BTreeSet<_> = assignments
         .iter()
         .filter_map(|assignment| split_named_key(&assignment.key))
-        .filter(|(assigned_section, name, _)| *assigned_section == section && is_section_name(name))
+        .filter(|(assigned_section, name, _)| *assigned_section == section && is_valid_instance_name(name))
         .map(|(_, name, _)| name)
         .collect();
     if names.is_empty() && section == LISTENERS_SECTION {
@@ -164,7 +165,7 @@ fn default_settings(assignments: &[Assignment]) -> SettingsByName {
 fn apply_assignment(settings: &mut SettingsByName, assignment: Assignment) -> Result<(), Box<ConfigError>> {
     let Assignment { key: name, raw, origin } = assignment;
     if let Some((section, instance, _)) = split_named_key(&name)
-        && !is_section_name(instance)
+        && !is_valid_instance_name(instance)
     {
         return Err(Box::new(ConfigError::InvalidSectionName {
             section: section.trim_end_matches('s').to_owned(),
@@ -218,6 +219,7 @@ fn unknown_key_error(settings: &SettingsByName, name: String, origin: ValueOrigi
     ConfigError::UnknownKey { key: name, origin, nearest, siblings }
 }
 
+/// Returns the allowed word that `raw` is most likely a typo of, if the key takes one of several words.
 fn nearest_choice(value_type: ValueType, raw: &RawValue) -> Option<String> {
     let (ValueType::Choice(words), RawValue::Text(text)) = (value_type, raw) else { return None };
     closest_match(text, words.iter().copied())
@@ -237,7 +239,7 @@ fn deserialize_config(settings: &SettingsByName) -> Result<Config, toml::de::Err
     // A named section may have no instances, but its field is still required.
     let mut root: Table = NAMED_SECTIONS.into_iter().map(|name| (name.to_owned(), Table::new().into())).collect();
     for (name, setting) in settings {
-        let value = setting.value.as_ref().map(|value| setting.key.value_type.to_field(value));
+        let value = setting.value.as_ref().map(|value| setting.key.value_type.to_serde_value(value));
         insert_at_path(&mut root, name, value);
     }
     Value::Table(root).try_into()

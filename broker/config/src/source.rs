@@ -59,6 +59,7 @@ pub struct Assignment {
     pub origin: ValueOrigin,
 }
 
+/// The prefix of the environment variables that set configuration keys.
 pub const ENV_PREFIX: &str = "ROLLCALL__";
 
 impl ConfigSources {
@@ -77,7 +78,7 @@ impl ConfigSources {
         let mut assignments = Vec::new();
         if let Some(path) = &self.file {
             match text::read(path) {
-                Ok(text) => read_file(path, &text, &mut assignments, errors),
+                Ok(text) => parse_toml_file(path, &text, &mut assignments, errors),
                 Err(cause) => errors.push(ConfigError::ReadFile { path: path.clone(), cause }),
             }
         }
@@ -109,7 +110,7 @@ pub fn key_from_env_var(variable: &str) -> Option<String> {
     Some(variable.strip_prefix(ENV_PREFIX)?.to_ascii_lowercase().replace("__", "."))
 }
 
-fn read_file(path: &Path, text: &str, assignments: &mut Vec<Assignment>, errors: &mut Vec<ConfigError>) {
+fn parse_toml_file(path: &Path, text: &str, assignments: &mut Vec<Assignment>, errors: &mut Vec<ConfigError>) {
     match DeTable::parse(text) {
         Ok(table) => TomlFlattener { path, text, assignments }.flatten("", table.get_ref()),
         Err(cause) => errors.push(ConfigError::InvalidToml { path: path.to_owned(), cause: Box::new(cause) }),
@@ -124,8 +125,8 @@ struct TomlFlattener<'a> {
 }
 
 impl TomlFlattener<'_> {
-    fn flatten(&mut self, prefix: &str, flatten: &DeTable<'_>) {
-        for (name, value) in flatten {
+    fn flatten(&mut self, prefix: &str, table: &DeTable<'_>) {
+        for (name, value) in table {
             let key =
                 if prefix.is_empty() { name.get_ref().to_string() } else { format!("{prefix}.{}", name.get_ref()) };
             if let DeValue::Table(inner) = value.get_ref() {

@@ -9,7 +9,7 @@ pub(crate) const LISTENERS_SECTION: &str = "listeners";
 /// The sections that exist once for each name that the operator chooses.
 pub(crate) const NAMED_SECTIONS: [&str; 2] = [LISTENERS_SECTION, "bridges"];
 
-/// Returns all sections, in the order of the reference.
+/// Returns all sections, in the order of `docs/configuration.md`.
 pub(crate) fn sections() -> &'static [SectionSpec] {
     static SECTIONS: LazyLock<Vec<SectionSpec>> = LazyLock::new(|| {
         let mut root = SectionSpec::default();
@@ -19,7 +19,7 @@ pub(crate) fn sections() -> &'static [SectionSpec] {
     &SECTIONS
 }
 
-/// Returns all keys, in the order of the reference.
+/// Returns all keys, in the order of `docs/configuration.md`.
 pub(crate) fn keys() -> impl Iterator<Item = &'static KeySpec> {
     sections().iter().flat_map(|section| &section.keys)
 }
@@ -39,7 +39,7 @@ pub(crate) fn find_key(name: &str) -> Option<(String, &'static KeySpec)> {
 /// Returns the current full name of the key `name`, followed by its former name if it was renamed.
 ///
 /// `name` may be either of the two. The result is empty if there is no such key.
-pub fn key_names(name: &str) -> Vec<String> {
+pub fn current_and_former_names(name: &str) -> Vec<String> {
     let Some((current_name, key)) = find_key(name) else { return Vec::new() };
     [current_name].into_iter().chain(key.former_name(name)).collect()
 }

@@ -8,18 +8,20 @@ use super::key::KeySpec;
 use super::value_type::{RawValue, ValueType};
 use super::*;
 
-fn from_set(set: &[&str]) -> Result<EffectiveConfig, ConfigErrors> {
+/// Loads a configuration from these `--set` arguments alone.
+fn load_with_set(set: &[&str]) -> Result<EffectiveConfig, ConfigErrors> {
     EffectiveConfig::load(&ConfigSources {
         set: set.iter().map(ToString::to_string).collect(),
         ..ConfigSources::default()
     })
 }
 
-fn error_text(set: &[&str]) -> String {
-    from_set(set).unwrap_err().to_string()
+fn load_error_text(set: &[&str]) -> String {
+    load_with_set(set).unwrap_err().to_string()
 }
 
-fn file_source(dir: &tempfile::TempDir, text: &str) -> ConfigSources {
+/// Writes `text` to a configuration file in `dir`, and returns sources that consist of that file.
+fn write_config_file(dir: &tempfile::TempDir, text: &str) -> ConfigSources {
     let path = dir.path().join("rollcall.toml");
     fs::write(&path, text).unwrap();
     ConfigSources { file: Some(path), ..ConfigSources::default() }
@@ -57,7 +59,7 @@ fn every_key_has_a_valid_default_and_a_description() {
 
 #[test]
 fn defaults_are_a_single_node_on_loopback() {
-    let effective = from_set(&[]).unwrap();
+    let effective = load_with_set(&[]).unwrap();
     assert!(effective.is_default());
     let config = effective.config;
     assert_eq!(config.node.data_dir, Path::new("./rollcall-data"));
@@ -67,7 +69,7 @@ fn defaults_are_a_single_node_on_loopback() {
     assert!(config.cluster.peers.is_empty());
     assert!(config.access.anonymous);
     assert_eq!(config.limits.max_connections, None);
-    assert_eq!(config.listeners["tcp"].keep_alive_grace.deadline(Duration::from_secs(60)), Duration::from_secs(90));
+    assert_eq!(config.listeners["tcp"].keep_alive_grace.idle_timeout(Duration::from_secs(60)), Duration::from_secs(90));
 }
 
 #[test]
@@ -93,7 +95,7 @@ fn every_key_belongs_to_a_section_of_the_reference() {
 fn set_wins_over_env_wins_over_file_wins_over_default() {
     let dir = tempfile::tempdir().unwrap();
     let mut sources =
-        file_source(&dir, "[drain]\nrate = 1\n[inbox]\nmax_messages = 1\n[session]\nreceive_maximum = 1\n");
+        write_config_file(&dir, "[drain]\nrate = 1\n[inbox]\nmax_messages = 1\n[session]\nreceive_maximum = 1\n");
     sources.env.insert("ROLLCALL__INBOX__MAX_MESSAGES".into(), "2".into());
     sources.env.insert("ROLLCALL__SESSION__RECEIVE_MAXIMUM".into(), "2".into());
     sources.set = vec!["session.receive_maximum=2".into(), "session.receive_maximum=3".into()];
@@ -111,18 +113,18 @@ fn set_wins_over_env_wins_over_file_wins_over_default() {
 
 #[test]
 fn unknown_key_error_suggests_nearest_key() {
-    let text = error_text(&["cluster.lesae=7s"]);
+    let text = load_error_text(&["cluster.lesae=7s"]);
     assert_eq!(text, "unknown key cluster.lesae (--set); did you mean cluster.lease?");
-    let text = error_text(&["lease=7s"]);
+    let text = load_error_text(&["lease=7s"]);
     assert!(text.ends_with("did you mean cluster.lease?"), "{text}");
-    let text = error_text(&["drain.zzz=7s"]);
+    let text = load_error_text(&["drain.zzz=7s"]);
     assert_eq!(text, "unknown key drain.zzz (--set) Allowed here: drain.rate, drain.timeout");
 }
 
 #[test]
 fn unknown_key_error_names_its_origin() {
     let dir = tempfile::tempdir().unwrap();
-    let mut sources = file_source(&dir, "[listeners.mqtt]\n\nbnid = \"127.0.0.1:1\"\n");
+    let mut sources = write_config_file(&dir, "[listeners.mqtt]\n\nbnid = \"127.0.0.1:1\"\n");
     sources.env.insert("ROLLCALL__HTTP__TOCKEN".into(), "x".into());
     let text = EffectiveConfig::load(&sources).unwrap_err().to_string();
     assert!(text.contains("rollcall.toml:3); did you mean listeners.mqtt.bind?"), "{text}");
@@ -131,30 +133,32 @@ fn unknown_key_error_names_its_origin() {
 
 #[test]
 fn invalid_value_error_lists_allowed_values() {
-    let text = error_text(&["cluster.lease=7"]);
+    let text = load_error_text(&["cluster.lease=7"]);
     assert!(text.starts_with("cluster.lease = \"7\" (--set): allowed is a duration from 300ms to 2m"), "{text}");
-    let text = error_text(&["events.node_format=adress"]);
+    let text = load_error_text(&["events.node_format=adress"]);
     assert_eq!(text, "events.node_format = \"adress\" (--set): allowed is address or name; did you mean address?");
-    let text = error_text(&["listeners.tcp.type=udp"]);
+    let text = load_error_text(&["listeners.tcp.type=udp"]);
     assert_eq!(text, "listeners.tcp.type = \"udp\" (--set): allowed is tcp or tls or ws or wss");
-    let text = error_text(&["cluster=3"]);
+    let text = load_error_text(&["cluster=3"]);
     assert!(text.starts_with("cluster (--set) is a section, not a key: give one of cluster.batch_interval"), "{text}");
-    let text = error_text(&["listeners.Tcp.bind=127.0.0.1:1"]);
+    let text = load_error_text(&["listeners.Tcp.bind=127.0.0.1:1"]);
     assert!(text.starts_with("listener name `Tcp`"), "{text}");
-    assert!(error_text(&["nonsense"]).contains("--set section.key=value"));
+    assert!(load_error_text(&["nonsense"]).contains("--set section.key=value"));
 }
 
 #[test]
 fn all_errors_are_reported_together() {
-    let text = error_text(&["cluster.lesae=7s", "drain.rate=-1", "http.bind=nowhere"]);
+    let text = load_error_text(&["cluster.lesae=7s", "drain.rate=-1", "http.bind=nowhere"]);
     assert_eq!(text.lines().count(), 3, "{text}");
 }
 
 #[test]
 fn values_of_the_wrong_toml_type_are_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let sources =
-        file_source(&dir, "[drain]\nrate = 1.5\n[cluster]\nname = 7\npeers = [1]\n[access]\nanonymous = \"maybe\"\n");
+    let sources = write_config_file(
+        &dir,
+        "[drain]\nrate = 1.5\n[cluster]\nname = 7\npeers = [1]\n[access]\nanonymous = \"maybe\"\n",
+    );
     let text = EffectiveConfig::load(&sources).unwrap_err().to_string();
     for expected in ["drain.rate = 1.5", "cluster.name = 7", "cluster.peers = [1]", "access.anonymous = \"maybe\""] {
         assert!(text.contains(expected), "{text}");
@@ -163,40 +167,40 @@ fn values_of_the_wrong_toml_type_are_refused() {
 
 #[test]
 fn leases_out_of_order_are_refused() {
-    let text = error_text(&["cluster.lease=10s"]);
+    let text = load_error_text(&["cluster.lease=10s"]);
     assert_eq!(text, "cluster.lease = \"10s\" (--set): must be below cluster.node_timeout = \"10s\"");
-    let text = error_text(&["cluster.route_lease=8s"]);
+    let text = load_error_text(&["cluster.route_lease=8s"]);
     assert!(text.contains("must be below cluster.lease = \"7s\""), "{text}");
-    let text = error_text(&["cluster.election=1s"]);
+    let text = load_error_text(&["cluster.election=1s"]);
     assert!(text.starts_with("cluster.route_lease = \"2s\" (default): must be at least 3 times"), "{text}");
-    let text = error_text(&["cluster.heartbeat=300ms"]);
+    let text = load_error_text(&["cluster.heartbeat=300ms"]);
     assert!(text.contains("must be below cluster.election"), "{text}");
 }
 
 #[test]
 fn conflicting_values_are_rejected() {
-    let text = error_text(&["http.bind=0.0.0.0:1883", "http.open=true"]);
+    let text = load_error_text(&["http.bind=0.0.0.0:1883", "http.open=true"]);
     assert!(
         text.contains("listeners.tcp.bind = \"127.0.0.1:1883\" (default): is already taken by http.bind"),
         "{text}"
     );
-    let packet = |set: &[&str]| from_set(set).unwrap().config.listeners["tcp"].max_packet_size;
+    let packet = |set: &[&str]| load_with_set(set).unwrap().config.listeners["tcp"].max_packet_size;
     assert_eq!(packet(&[]), 2 << 20);
     assert_eq!(packet(&["inbox.max_bytes=1MiB"]), 256 << 10, "the default shrinks to fit a small inbox");
-    let text = error_text(&["listeners.tcp.max_packet=8MiB"]);
+    let text = load_error_text(&["listeners.tcp.max_packet=8MiB"]);
     assert!(text.contains("must not be above inbox.max_bytes"), "{text}");
-    let text = error_text(&["listeners.tcp.keep_alive_min=60s", "listeners.tcp.keep_alive_max=30s"]);
+    let text = load_error_text(&["listeners.tcp.keep_alive_min=60s", "listeners.tcp.keep_alive_max=30s"]);
     assert!(text.contains("must not be above listeners.tcp.keep_alive_max"), "{text}");
-    let text = error_text(&["cluster.peers=0.0.0.0:7400,b:7400", "cluster.rpc_bind=0.0.0.0:7400"]);
+    let text = load_error_text(&["cluster.peers=0.0.0.0:7400,b:7400", "cluster.rpc_bind=0.0.0.0:7400"]);
     assert!(text.contains("node.name is not set") && text.contains("cluster.rpc_advertise is not set"), "{text}");
-    let text = error_text(&["cluster.peers=a:7400,a:7400", "node.name=a"]);
+    let text = load_error_text(&["cluster.peers=a:7400,a:7400", "node.name=a"]);
     assert!(text.contains("must list this node too"), "{text}");
 }
 
 #[test]
 fn a_peer_that_is_listed_twice_counts_once() {
     let peers = "cluster.peers=a.example:7400,127.0.0.1:7400,a.example:7400";
-    assert!(from_set(&[peers, "node.name=a"]).is_ok());
+    assert!(load_with_set(&[peers, "node.name=a"]).is_ok());
 }
 
 #[test]
@@ -209,55 +213,55 @@ fn schema_has_every_key_with_its_reload_behavior() {
 
 #[test]
 fn listener_keys_require_their_dependencies() {
-    let text = error_text(&["listeners.a.type=tls", "listeners.a.tls.cert=c.pem"]);
+    let text = load_error_text(&["listeners.a.type=tls", "listeners.a.tls.cert=c.pem"]);
     assert!(text.contains("listeners.a.tls.key is not set"), "{text}");
-    let text = error_text(&["listeners.a.type=ws", "listeners.a.tls.cert=c.pem"]);
+    let text = load_error_text(&["listeners.a.type=ws", "listeners.a.tls.cert=c.pem"]);
     assert!(text.contains("is for listeners of type tls and wss"), "{text}");
     let tls = ["listeners.a.type=wss", "listeners.a.tls.cert=c.pem", "listeners.a.tls.key=k.pem"];
-    assert!(from_set(&tls).is_ok());
-    assert!(from_set(&[&tls[..], &["listeners.a.tls.client_auth=required"]].concat()).is_ok(), "by the registry");
-    let text = error_text(&[&tls[..], &["listeners.a.tls.client_ca=ca.pem"]].concat());
+    assert!(load_with_set(&tls).is_ok());
+    assert!(load_with_set(&[&tls[..], &["listeners.a.tls.client_auth=required"]].concat()).is_ok(), "by the registry");
+    let text = load_error_text(&[&tls[..], &["listeners.a.tls.client_ca=ca.pem"]].concat());
     assert!(text.contains("client_ca") && text.contains("client_auth = none"), "{text}");
-    let text = error_text(&["listeners.a.tls.client_auth=required"]);
+    let text = load_error_text(&["listeners.a.tls.client_auth=required"]);
     assert!(text.contains("is for listeners of type tls and wss") && !text.contains("client_ca"), "{text}");
-    let text = error_text(&["listeners.a.proxy_protocol=v2"]);
+    let text = load_error_text(&["listeners.a.proxy_protocol=v2"]);
     assert!(text.contains("listeners.a.trusted_proxies is not set"), "{text}");
-    assert!(from_set(&["listeners.a.proxy_protocol=v2", "listeners.a.trusted_proxies=10.0.0.0/8"]).is_ok());
+    assert!(load_with_set(&["listeners.a.proxy_protocol=v2", "listeners.a.trusted_proxies=10.0.0.0/8"]).is_ok());
 }
 
 #[test]
 fn non_loopback_rpc_requires_tls_or_plaintext_opt_in() {
-    let wide = ["cluster.rpc_bind=0.0.0.0:7400", "cluster.rpc_advertise=node-0.example:7400"];
-    let text = error_text(&wide);
+    let non_loopback = ["cluster.rpc_bind=0.0.0.0:7400", "cluster.rpc_advertise=node-0.example:7400"];
+    let text = load_error_text(&non_loopback);
     assert!(text.contains("cluster.rpc_bind") && text.contains("cluster.plaintext = true"), "{text}");
-    assert!(from_set(&[&wide[..], &["cluster.plaintext=true"]].concat()).is_ok());
+    assert!(load_with_set(&[&non_loopback[..], &["cluster.plaintext=true"]].concat()).is_ok());
     let tls = ["cluster.tls.ca=ca.pem", "cluster.tls.cert=c.pem", "cluster.tls.key=k.pem"];
-    assert!(from_set(&[&wide[..], &tls].concat()).is_ok());
-    let text = error_text(&[&wide[..], &tls, &["cluster.plaintext=true"]].concat());
+    assert!(load_with_set(&[&non_loopback[..], &tls].concat()).is_ok());
+    let text = load_error_text(&[&non_loopback[..], &tls, &["cluster.plaintext=true"]].concat());
     assert!(text.contains("cluster.plaintext") && text.contains("contradicts cluster.tls"), "{text}");
-    let text = error_text(&[&wide[..], &tls[..2]].concat());
+    let text = load_error_text(&[&non_loopback[..], &tls[..2]].concat());
     assert!(text.contains("cluster.tls.key is not set") && text.contains("belong together"), "{text}");
 }
 
 #[test]
 fn non_loopback_http_requires_token_or_opt_in() {
-    let wide = "http.bind=0.0.0.0:8080";
-    let text = error_text(&[wide]);
+    let non_loopback = "http.bind=0.0.0.0:8080";
+    let text = load_error_text(&[non_loopback]);
     assert!(
         text.contains("http.bind") && text.contains("set http.token, or http.allow_unauthenticated = true"),
         "{text}"
     );
     for token in ["http.open=true", "http.token=a", "http.viewer_token=a", "http.metrics_token=a"] {
-        assert!(from_set(&[wide, token]).is_ok(), "{token}");
+        assert!(load_with_set(&[non_loopback, token]).is_ok(), "{token}");
     }
-    let text = error_text(&["http.token=s3cret", "http.metrics_token=s3cret"]);
+    let text = load_error_text(&["http.token=s3cret", "http.metrics_token=s3cret"]);
     assert!(text.contains("http.metrics_token") && text.contains("the same as http.token"), "{text}");
     assert!(!text.contains("s3cret"), "{text}");
 }
 
 #[test]
 fn oidc_requires_https_client_id_session_key_and_roles() {
-    let text = error_text(&["http.oidc.issuer=http://login.example.org", "http.oidc.session_key=short"]);
+    let text = load_error_text(&["http.oidc.issuer=http://login.example.org", "http.oidc.session_key=short"]);
     for expected in [
         "http.oidc.issuer",
         "must begin with https://",
@@ -267,7 +271,9 @@ fn oidc_requires_https_client_id_session_key_and_roles() {
     ] {
         assert!(text.contains(expected), "{expected}: {text}");
     }
-    assert!(error_text(&["http.oidc.issuer=https://login.example.org"]).contains("`openssl rand -hex 32` makes one"));
+    assert!(
+        load_error_text(&["http.oidc.issuer=https://login.example.org"]).contains("`openssl rand -hex 32` makes one")
+    );
     let good = [
         "http.bind=0.0.0.0:8080",
         "http.oidc.issuer=http://localhost:5556/dex",
@@ -275,13 +281,15 @@ fn oidc_requires_https_client_id_session_key_and_roles() {
         "http.oidc.session_key=0123456789abcdef0123456789abcdef",
         "http.oidc.viewers=Plant 7, staff",
     ];
-    assert_eq!(from_set(&good).unwrap().config.http.oidc.viewers, ["Plant 7", "staff"]);
-    assert!(error_text(&["http.oidc.issuer=http://localhost@login.example.org"]).contains("must begin with https://"));
+    assert_eq!(load_with_set(&good).unwrap().config.http.oidc.viewers, ["Plant 7", "staff"]);
+    assert!(
+        load_error_text(&["http.oidc.issuer=http://localhost@login.example.org"]).contains("must begin with https://")
+    );
 }
 
 #[test]
 fn named_listener_replaces_default_listener() {
-    let effective = from_set(&["listeners.plant-7.bind=127.0.0.1:1884"]).unwrap();
+    let effective = load_with_set(&["listeners.plant-7.bind=127.0.0.1:1884"]).unwrap();
     assert_eq!(effective.config.listeners.keys().collect::<Vec<_>>(), ["plant-7"]);
     assert_eq!(effective.config.listeners["plant-7"].max_qos, 2);
 }
@@ -289,7 +297,7 @@ fn named_listener_replaces_default_listener() {
 #[test]
 fn the_printed_configuration_names_origins_and_hides_secrets() {
     let tokens = ["http.token=s3cret", "http.viewer_token=s3cret-too", "http.metrics_token=s3cret-as-well"];
-    let effective = from_set(&[&tokens[..], &["limits.max_connections=100"]].concat()).unwrap();
+    let effective = load_with_set(&[&tokens[..], &["limits.max_connections=100"]].concat()).unwrap();
     let text = effective.to_string();
     assert!(!text.contains("s3cret"), "{text}");
     assert!(!format!("{:?}", effective.config).contains("s3cret"));
@@ -301,28 +309,29 @@ fn the_printed_configuration_names_origins_and_hides_secrets() {
 #[test]
 fn printed_configuration_includes_secrets_only_on_request() {
     let dir = tempfile::tempdir().unwrap();
-    let first = from_set(&["http.token=s3cret"]).unwrap();
+    let first = load_with_set(&["http.token=s3cret"]).unwrap();
     let read = |text: String| {
-        EffectiveConfig::load(&file_source(&dir, &text)).unwrap().config.http.token.map(|token| token.to_string())
+        EffectiveConfig::load(&write_config_file(&dir, &text)).unwrap().config.http.token.map(|token| token.to_string())
     };
     assert_eq!(read(first.to_string()), None);
     assert_eq!(read(format!("{first:#}")), Some("s3cret".to_owned()));
-    let text = error_text(&["http.token=<redacted>"]);
+    let text = load_error_text(&["http.token=<redacted>"]);
     assert!(text.contains("http.token") && text.contains("but not <redacted>"), "{text}");
 }
 
 #[test]
 fn printed_configuration_round_trips() {
     let dir = tempfile::tempdir().unwrap();
-    let first = from_set(&["cluster.peers=a:7400,127.0.0.1:7400", "node.name=a", "listeners.tcp.keep_alive_grace=+5s"])
-        .unwrap();
-    let second = EffectiveConfig::load(&file_source(&dir, &first.to_string())).unwrap();
+    let first =
+        load_with_set(&["cluster.peers=a:7400,127.0.0.1:7400", "node.name=a", "listeners.tcp.keep_alive_grace=+5s"])
+            .unwrap();
+    let second = EffectiveConfig::load(&write_config_file(&dir, &first.to_string())).unwrap();
     assert_eq!(format!("{:?}", first.config), format!("{:?}", second.config));
 }
 
 #[test]
 fn invalid_secret_is_redacted_in_error() {
-    let text = error_text(&["http.token=my secret"]);
+    let text = load_error_text(&["http.token=my secret"]);
     assert!(text.contains("http.token") && !text.contains("my secret"), "{text}");
 }
 

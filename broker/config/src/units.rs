@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-/// Durations in milliseconds, for the ranges of keys.
+/// One second in milliseconds, the unit in which keys declare their ranges. The following durations use it too.
 pub(super) const SECOND: u64 = 1_000;
 pub(super) const MINUTE: u64 = 60 * SECOND;
 pub(super) const HOUR: u64 = 60 * MINUTE;
 pub(super) const DAY: u64 = 24 * HOUR;
-/// Sizes in bytes.
+/// One kibibyte in bytes.
 pub(super) const KIB: u64 = 1 << 10;
 pub(super) const MIB: u64 = 1 << 20;
 pub(super) const GIB: u64 = 1 << 30;

@@ -61,6 +61,7 @@ impl Validator<'_> {
     }
 }
 
+/// Checks that the cluster's intervals, leases and timeouts are in the required order.
 fn check_timing(config: &Config, validator: &mut Validator<'_>) {
     const ELECTIONS_PER_ROUTE_LEASE: u32 = 3;
     let cluster = &config.cluster;
@@ -114,6 +115,7 @@ fn check_listeners(config: &Config, validator: &mut Validator<'_>) {
     }
 }
 
+/// Checks one listener's TLS and PROXY protocol keys. `key` returns the full name of one of its keys.
 fn check_transport(key: &impl Fn(&str) -> String, listener: &ListenerSection, validator: &mut Validator<'_>) {
     let tls = &listener.tls;
     let is_encrypted = listener.r#type.is_encrypted();
@@ -146,6 +148,7 @@ fn check_transport(key: &impl Fn(&str) -> String, listener: &ListenerSection, va
     }
 }
 
+/// Checks the numbers of replicas and voters, and that the nodes in `cluster.peers` can identify and reach this one.
 fn check_membership(config: &Config, validator: &mut Validator<'_>) {
     // An even number needs a larger majority, but tolerates no more failures.
     for (number, key) in
@@ -176,7 +179,8 @@ fn check_membership(config: &Config, validator: &mut Validator<'_>) {
     }
 }
 
-/// TLS between nodes needs all three files. Without TLS, the port must be on loopback, or `cluster.plaintext` set.
+/// Checks that TLS between nodes has all three files. Without TLS, the port must be on loopback, or `cluster.plaintext`
+/// set.
 fn check_cluster_tls(config: &Config, validator: &mut Validator<'_>) {
     let cluster = &config.cluster;
     let tls = &config.cluster.tls;
@@ -198,8 +202,8 @@ fn check_cluster_tls(config: &Config, validator: &mut Validator<'_>) {
     validator.require(cluster.plaintext || cluster.rpc_bind.ip().is_loopback(), "cluster.rpc_bind", rule);
 }
 
-/// Each role needs its own token. Without tokens or OIDC, the port must be on loopback, or `http.allow_unauthenticated`
-/// set.
+/// Checks that each HTTP role has its own token. Without tokens or OIDC, the port must be on loopback, or
+/// `http.allow_unauthenticated` set.
 fn check_http_auth(config: &Config, validator: &mut Validator<'_>) {
     let http = &config.http;
     let tokens = [
@@ -226,7 +230,8 @@ fn check_http_auth(config: &Config, validator: &mut Validator<'_>) {
 /// Minimum length of the key that signs session cookies.
 const MIN_SESSION_KEY_CHARS: usize = 32;
 
-/// OIDC needs an HTTPS issuer, a client id, a session key that all nodes share, and at least one role mapping.
+/// Checks that OIDC, if enabled, has an HTTPS issuer, a client id, a long enough session key, and at least one role
+/// mapping.
 fn check_oidc(oidc: &OidcSection, validator: &mut Validator<'_>) {
     let Some(issuer) = &oidc.issuer else { return };
     validator.require(web::is_confidential(issuer), "http.oidc.issuer", |_| {
@@ -257,8 +262,10 @@ fn check_oidc(oidc: &OidcSection, validator: &mut Validator<'_>) {
     });
 }
 
-/// TLS needs a certificate and a key. Without TLS for devices, the port must be on loopback, or `device_http.plaintext`
-/// set.
+/// Checks that each HTTP interface has both a certificate and a key, or neither.
+///
+/// For the device interface, it also checks that a non-loopback port has TLS or `device_http.plaintext`, and that
+/// devices can store the advertised MQTT host.
 fn check_http_tls(config: &Config, validator: &mut Validator<'_>) {
     let devices = &config.device_http;
     for (section, tls) in [("http", &config.http.tls), ("device_http", &devices.tls)] {
@@ -287,6 +294,7 @@ fn check_http_tls(config: &Config, validator: &mut Validator<'_>) {
     });
 }
 
+/// Checks that no two listeners or interfaces bind conflicting addresses.
 fn check_bind_addresses(config: &Config, validator: &mut Validator<'_>) {
     let mut binds =
         vec![("cluster.rpc_bind".to_owned(), config.cluster.rpc_bind), ("http.bind".to_owned(), config.http.bind)];

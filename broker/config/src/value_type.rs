@@ -99,27 +99,27 @@ pub enum ValueType {
     Grace,
 }
 
-/// A limit on events per second, which may be `unlimited`.
+/// The type of keys that limit connects or publishes per second: a number, or `unlimited`.
 pub(super) const COUNT_RATE: ValueType = ValueType::Limit { min: 1 };
-/// A limit on bytes per second, which may be `unlimited`.
+/// The type of keys that limit bytes per second: a size, or `unlimited`.
 pub(super) const BYTE_RATE: ValueType = ValueType::SizeLimit { min: KIB, max: TIB };
 
-/// An integer in an inclusive range.
+/// Returns the type of a key that takes an integer in this inclusive range.
 pub(super) const fn integer(min: u64, max: u64) -> ValueType {
     ValueType::Integer { min, max }
 }
 
-/// A duration in an inclusive range.
+/// Returns the type of a key that takes a duration in this inclusive range.
 pub(super) const fn duration(min_ms: u64, max_ms: u64) -> ValueType {
     ValueType::Duration { min: min_ms, max: max_ms }
 }
 
-/// A size in an inclusive range.
+/// Returns the type of a key that takes a size in this inclusive range.
 pub(super) const fn size(min_bytes: u64, max_bytes: u64) -> ValueType {
     ValueType::Size { min: min_bytes, max: max_bytes }
 }
 
-/// One of `words`.
+/// Returns the type of a key that takes one of `words`.
 pub(super) const fn choice(words: &'static [&'static str]) -> ValueType {
     ValueType::Choice(words)
 }
@@ -148,8 +148,8 @@ impl ValueType {
             ValueType::Password => optional_string_if(text, |t| t != REDACTED && !t.contains(char::is_control)),
             ValueType::Bind => string_if(text, |t| t.parse::<SocketAddr>().is_ok()),
             ValueType::OptionalBind => optional_string_if(text, |t| t.parse::<SocketAddr>().is_ok()),
-            ValueType::OptionalAddress => optional_string_if(text, is_address),
-            ValueType::Addresses => validate_list(raw, is_address).map(Some),
+            ValueType::OptionalAddress => optional_string_if(text, is_host_and_port),
+            ValueType::Addresses => validate_list(raw, is_host_and_port).map(Some),
             ValueType::OptionalBool if text == Some("") => Ok(None),
             ValueType::Bool | ValueType::OptionalBool => match (raw, text) {
                 (RawValue::Bool(value), _) => Ok(Some(Value::Boolean(*value))),
@@ -165,10 +165,10 @@ impl ValueType {
             }
             ValueType::Limit { min } => validate_integer(raw, min, i64::MAX.unsigned_abs()).map(Some),
             ValueType::Duration { min, max } | ValueType::DurationLimit { min, max } => {
-                string_if(text, |t| is_duration(t, min, max))
+                string_if(text, |t| is_duration_in_range(t, min, max))
             }
             ValueType::Durations { min, max } => {
-                let durations = validate_list(raw, |t| is_duration(t, min, max))?;
+                let durations = validate_list(raw, |t| is_duration_in_range(t, min, max))?;
                 if durations.as_array().is_some_and(Vec::is_empty) { Err(InvalidValue) } else { Ok(Some(durations)) }
             }
             ValueType::Size { min, max } | ValueType::SizeLimit { min, max } => {
@@ -190,7 +190,7 @@ impl ValueType {
 
     /// Converts a validated value to the form from which serde reads its typed field: a size becomes its number of
     /// bytes, and a duration the serialized form of [`Duration`].
-    pub(super) fn to_field(self, value: &Value) -> Value {
+    pub(super) fn to_serde_value(self, value: &Value) -> Value {
         let converted = match (self, value) {
             (ValueType::Size { .. } | ValueType::SizeLimit { .. }, Value::String(text)) => {
                 parse_size(text).and_then(|bytes| Value::try_from(bytes).ok())
@@ -199,7 +199,9 @@ impl ValueType {
                 ValueType::Duration { .. } | ValueType::DurationLimit { .. } | ValueType::Durations { .. },
                 Value::String(text),
             ) => parse_duration(text).and_then(|duration| Value::try_from(duration).ok()),
-            (_, Value::Array(items)) => Some(Value::Array(items.iter().map(|item| self.to_field(item)).collect())),
+            (_, Value::Array(items)) => {
+                Some(Value::Array(items.iter().map(|item| self.to_serde_value(item)).collect()))
+            }
             (_, _) => None,
         };
         converted.unwrap_or_else(|| value.clone())
@@ -358,10 +360,12 @@ impl std::fmt::Display for RawValue {
     }
 }
 
+/// Returns `text` as a TOML string if there is one and `allowed` accepts it.
 fn string_if(text: Option<&str>, allowed: impl Fn(&str) -> bool) -> Result<Option<Value>, InvalidValue> {
     text.filter(|t| allowed(t)).map(|t| Some(Value::String(t.to_owned()))).ok_or(InvalidValue)
 }
 
+/// Like [`string_if`], but empty text means "not set".
 fn optional_string_if(text: Option<&str>, allowed: impl Fn(&str) -> bool) -> Result<Option<Value>, InvalidValue> {
     if text == Some("") { Ok(None) } else { string_if(text, allowed) }
 }
@@ -379,7 +383,8 @@ fn validate_integer(raw: &RawValue, min: u64, max: u64) -> Result<Value, Invalid
 fn validate_list(raw: &RawValue, is_allowed: impl Fn(&str) -> bool) -> Result<Value, InvalidValue> {
     let items: Vec<&str> = match raw {
         RawValue::Text(text) if text.starts_with('[') && text.ends_with(']') => {
-            // Written as in a TOML file. No item contains quotes, so they can simply be removed.
+            // Written as in a TOML file. Quotes around items are stripped; escapes and commas inside items are not
+            // supported.
             let inner = text.trim_start_matches('[').trim_end_matches(']');
             inner.split(',').map(|item| item.trim().trim_matches('"')).filter(|item| !item.is_empty()).collect()
         }
@@ -393,7 +398,7 @@ fn validate_list(raw: &RawValue, is_allowed: impl Fn(&str) -> bool) -> Result<Va
     Ok(Value::Array(items.into_iter().map(|item| Value::String(item.to_owned())).collect()))
 }
 
-fn is_duration(text: &str, min: u64, max: u64) -> bool {
+fn is_duration_in_range(text: &str, min: u64, max: u64) -> bool {
     parse_duration(text).is_some_and(|d| (u128::from(min)..=u128::from(max)).contains(&d.as_millis()))
 }
 
@@ -410,7 +415,7 @@ fn is_url_path_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"/-._~!$&'()*+,;=:@%".contains(&byte)
 }
 
-fn is_address(text: &str) -> bool {
+fn is_host_and_port(text: &str) -> bool {
     if text.parse::<SocketAddr>().is_ok() {
         return true;
     }

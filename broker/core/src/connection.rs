@@ -84,20 +84,20 @@ pub struct ListenerContext {
     /// The rate limits that apply to each client separately.
     pub client_rates: RateLimits,
     /// What to do with a client that exceeds its own publish rate.
-    pub excess: RateLimitAction,
+    pub rate_limit_action: RateLimitAction,
     /// Reports refused connections as lifecycle events.
-    pub refusals: Arc<RefusalReporter>,
+    pub refusal_reporter: Arc<RefusalReporter>,
     pub meters: Arc<BrokerMeters>,
     pub session_config: Arc<SessionConfig>,
     pub mailbox_limits: MailboxLimits,
     /// A client counts as congested when more than this many bytes wait to be sent to it.
     pub write_buffer_bytes: usize,
     /// Whether events identify a node by its name or its address.
-    pub event_node: rollcall_config::EventNodeFormat,
+    pub event_node_format: rollcall_config::EventNodeFormat,
     pub system_topics: Arc<SystemTopics>,
     pub subscription_limits: SubscriptionLimits,
     /// Whether a publish waits or is refused when it would be stored on an almost full disk.
-    pub when_disk_low: LowSpaceAction,
+    pub low_space_action: LowSpaceAction,
     /// Whether an oversized PUBLISH is dropped. If not, it closes the connection.
     pub drops_oversized: bool,
     /// The cloud-specific behaviour of the listener, or `None` for standard MQTT.
@@ -197,7 +197,9 @@ impl Connection {
         router.unregister(connection_number);
     }
 
-    /// Takes the box by value to free it on return. If `serve` unboxed it, the allocation would live as long as the
+    /// Creates the state of an accepted connection.
+    ///
+    /// It takes the box by value to free it on return. If `serve` unboxed it, the allocation would live as long as the
     /// connection.
     #[allow(clippy::boxed_local)]
     fn new(accepted: Box<NewConnection>) -> Self {
@@ -254,7 +256,7 @@ impl Connection {
         let mut close =
             self.handle_wakeup(wake_reason).or_else(|| self.handle_actions()).or_else(|| self.handle_input());
         if close.is_none() {
-            self.send_stored();
+            self.send_stored_messages();
             close = self.handle_actions();
         }
         self.flush_batch();
@@ -281,7 +283,7 @@ impl Connection {
                     self.on_end_of_stream(end);
                 }
             }
-            WakeReason::Transport(TransportReady::Readable(Err(_))) => self.on_end_of_stream(EndOfStream::Closed),
+            WakeReason::Transport(TransportReady::Readable(Err(_))) => self.on_end_of_stream(EndOfStream::SocketClosed),
             WakeReason::Transport(TransportReady::Writable(Err(_))) => self.framed.mark_write_failed(),
             WakeReason::Transport(TransportReady::Writable(Ok(())))
             | WakeReason::UndecodedInput
@@ -328,6 +330,7 @@ impl Connection {
         None
     }
 
+    /// Returns whether more packets may be read from the client, which is not so while any backpressure applies.
     fn may_read(&self) -> bool {
         !self.publish_queue.blocks_reading()
             && self.session.accepts_packets()
@@ -346,7 +349,8 @@ impl Connection {
         }
     }
 
-    /// Skips an oversized PUBLISH if `listeners.NAME.oversize` is `drop`. Any other decode error closes the connection.
+    /// Skips an oversized PUBLISH if `listeners.NAME.oversize_action` is `drop`. Any other decode error closes the
+    /// connection.
     fn handle_decode_error(&mut self, error: DecodeError, now: BootTime) {
         let is_dropped = matches!(error, DecodeError::PacketTooLarge { .. })
             && self.listener.drops_oversized
@@ -370,13 +374,14 @@ impl Connection {
         if self.publish_queue.has_deferred() {
             self.defer(DeferredInput::EndOfStream(end));
         } else {
-            self.end_stream(end);
+            self.close_at_end_of_stream(end);
         }
     }
 
-    fn end_stream(&mut self, end: EndOfStream) {
+    /// Closes the session now, because the client's stream has ended.
+    fn close_at_end_of_stream(&mut self, end: EndOfStream) {
         match end {
-            EndOfStream::Closed => self.session.handle_closed(),
+            EndOfStream::SocketClosed => self.session.handle_closed(),
             EndOfStream::GracefulClose => self.session.handle_graceful_close(),
         }
     }
@@ -394,7 +399,7 @@ impl Connection {
                 SessionAction::CommitPubRel(id) => self.commit_pubrel(id),
                 SessionAction::CommitPubRec(id) => {
                     if let Some(inbox) = &mut self.inbox {
-                        inbox.on_received(id);
+                        inbox.on_pubrec(id);
                     }
                 }
                 SessionAction::Settled(id) => self.on_settled(id),
@@ -443,6 +448,7 @@ impl Connection {
         None
     }
 
+    /// Encodes a packet into the write buffer, and closes the session if it is invalid.
     fn write(&mut self, packet: &Packet) {
         if let Err(error) = self.framed.write(packet, self.session.version()) {
             let client_id = self.session.client_id();

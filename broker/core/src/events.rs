@@ -77,11 +77,11 @@ pub async fn read(cluster: &Cluster, after: u64, limit: usize) -> io::Result<Vec
     read.unwrap_or_else(|cause| Err(io::Error::other(cause)))
 }
 
-/// Serializes an event as JSON. `node` selects whether the `node` field has the node's name or its address.
-pub fn render(event: &LifecycleEvent, node: EventNodeFormat) -> Bytes {
+/// Serializes an event as JSON. `node_format` selects whether the `node` field has the node's name or its address.
+pub fn render(event: &LifecycleEvent, node_format: EventNodeFormat) -> Bytes {
     let mut out = Vec::with_capacity(320);
     // Serializing strings and numbers into a `Vec` cannot fail.
-    let _ = serde_json::to_writer(&mut out, &EventJson::new(event, node));
+    let _ = serde_json::to_writer(&mut out, &EventJson::new(event, node_format));
     Bytes::from(out)
 }
 
@@ -375,7 +375,7 @@ mod tests {
 
     use super::*;
 
-    fn event(body: lifecycle_event::Body) -> LifecycleEvent {
+    fn sample_event(body: lifecycle_event::Body) -> LifecycleEvent {
         LifecycleEvent {
             has_unique_id: false,
             seq: 7,
@@ -390,7 +390,7 @@ mod tests {
         }
     }
 
-    fn rendered(event: &LifecycleEvent, node: EventNodeFormat) -> String {
+    fn render_to_string(event: &LifecycleEvent, node: EventNodeFormat) -> String {
         String::from_utf8(render(event, node).to_vec()).unwrap()
     }
 
@@ -399,15 +399,15 @@ mod tests {
         let sockname = "10.0.0.1:1883".into();
         let body =
             ConnectedEvent { clean_start: true, keep_alive_secs: 60, protocol_level: 5, sockname, device: false };
-        let mut event = event(lifecycle_event::Body::Connected(body));
+        let mut event = sample_event(lifecycle_event::Body::Connected(body));
         assert_eq!(topic(&event), "$events/client_connected");
         assert_eq!(
-            rendered(&event, EventNodeFormat::Address),
+            render_to_string(&event, EventNodeFormat::Address),
             r#"{"clientid":"plant/7 \"a\"","clean_start":true,"connected_at":1700000000123,"event":"client.connected","keepalive":60,"node":"10.0.0.1:1883","proto_ver":5,"timestamp":1700000000123,"username":"ann","seq":7,"epoch":3,"peername":"10.0.0.9:40000","sockname":"10.0.0.1:1883"}"#
         );
         event.username = None;
         assert!(
-            rendered(&event, EventNodeFormat::Name)
+            render_to_string(&event, EventNodeFormat::Name)
                 .contains(r#""node":"node-0","proto_ver":5,"timestamp":1700000000123,"username":"","#)
         );
     }
@@ -417,10 +417,10 @@ mod tests {
         let reason = Reason::Takeovered.into();
         let sockname = "10.0.0.1:1883".into();
         let body = DisconnectedEvent { reason, sockname, ..DisconnectedEvent::default() };
-        let mut event = event(lifecycle_event::Body::Disconnected(body));
+        let mut event = sample_event(lifecycle_event::Body::Disconnected(body));
         assert_eq!(topic(&event), "$events/client_disconnected");
         assert_eq!(
-            rendered(&event, EventNodeFormat::Address),
+            render_to_string(&event, EventNodeFormat::Address),
             r#"{"clientid":"plant/7 \"a\"","event":"client.disconnected","disconnected_at":1700000000123,"node":"10.0.0.1:1883","reason":"takeovered","username":"ann","peername":"10.0.0.9:40000","sockname":"10.0.0.1:1883","seq":7,"epoch":3}"#
         );
         event.body = Some(lifecycle_event::Body::Disconnected(DisconnectedEvent {
@@ -428,22 +428,22 @@ mod tests {
             detail: "QoS 3".into(),
             ..DisconnectedEvent::default()
         }));
-        assert!(rendered(&event, EventNodeFormat::Address).ends_with(r#","epoch":3,"detail":"QoS 3"}"#));
+        assert!(render_to_string(&event, EventNodeFormat::Address).ends_with(r#","epoch":3,"detail":"QoS 3"}"#));
     }
 
     #[test]
     fn subscription_event_has_filter_as_topic_and_port_in_peerhost() {
         let options = SubscriptionOptions { qos: 1, ..SubscriptionOptions::default() };
         let body = Subscription { filter: "plant/+/temp".into(), options: Some(options) };
-        let added = event(lifecycle_event::Body::Subscribed(body.clone()));
+        let added = sample_event(lifecycle_event::Body::Subscribed(body.clone()));
         assert_eq!(topic(&added), "$events/session_subscribed");
         assert_eq!(
-            rendered(&added, EventNodeFormat::Address),
+            render_to_string(&added, EventNodeFormat::Address),
             r#"{"clientid":"plant/7 \"a\"","event":"client.subscribed","node":"10.0.0.1:1883","peerhost":"10.0.0.9:40000","qos":1,"timestamp":1700000000123,"topic":"plant/+/temp","seq":7,"epoch":3}"#
         );
-        let removed = event(lifecycle_event::Body::Unsubscribed(body));
+        let removed = sample_event(lifecycle_event::Body::Unsubscribed(body));
         assert_eq!(topic(&removed), "$events/session_unsubscribed");
-        assert!(rendered(&removed, EventNodeFormat::Address).contains(r#""event":"client.unsubscribed""#));
+        assert!(render_to_string(&removed, EventNodeFormat::Address).contains(r#""event":"client.unsubscribed""#));
     }
 
     #[test]
@@ -457,15 +457,17 @@ mod tests {
             chain_sn: "1bf2,7439".into(),
             detail: String::new(),
         };
-        let rejected = event(lifecycle_event::Body::Certificate(certificate(CertificateStep::Rejected)));
+        let rejected = sample_event(lifecycle_event::Body::Certificate(certificate(CertificateStep::Rejected)));
         assert_eq!(topic(&rejected), "$events/certificate_rejected");
         assert_eq!(
-            rendered(&rejected, EventNodeFormat::Address),
+            render_to_string(&rejected, EventNodeFormat::Address),
             r#"{"event":"certificate.rejected","timestamp":1700000000123,"node":"10.0.0.1:1883","peerName":"10.0.0.9:40000","caSn":"7439","sn":"1bf2","commonName":"VIN-1234-5678","status":"pending_activation","certificateChainSn":"1bf2,7439","seq":7}"#
         );
-        let registered = event(lifecycle_event::Body::Certificate(certificate(CertificateStep::Registered)));
+        let registered = sample_event(lifecycle_event::Body::Certificate(certificate(CertificateStep::Registered)));
         assert_eq!(topic(&registered), "$events/certificate_registered");
-        assert!(rendered(&registered, EventNodeFormat::Name).starts_with(r#"{"event":"certificate.registered","#));
+        assert!(
+            render_to_string(&registered, EventNodeFormat::Name).starts_with(r#"{"event":"certificate.registered","#)
+        );
     }
 
     #[test]

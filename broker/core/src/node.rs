@@ -45,12 +45,12 @@ pub struct BrokerNode {
     /// The current settings of each listener, by its name.
     listeners: BTreeMap<String, Arc<ArcSwap<ListenerSettings>>>,
     /// The bound address of each listener, by its name.
-    pub addresses: BTreeMap<String, SocketAddr>,
+    pub listener_addresses: BTreeMap<String, SocketAddr>,
     /// Set to `true` to stop the listeners.
     stop_accepting: watch::Sender<bool>,
     drain_config: Arc<ArcSwap<config::DrainSection>>,
     system_topics: Arc<SystemTopics>,
-    refusals: Arc<RefusalReporter>,
+    refusal_reporter: Arc<RefusalReporter>,
     authenticators: Arc<AuthenticationBackends>,
     plugins: Plugins,
 }
@@ -90,8 +90,8 @@ impl BrokerNode {
             ),
             quotas: quotas.with_quota(&listener.rate_limits(), boottime()),
             client_rates: listener.client_rate_limits(),
-            excess: listener.rate_limit_action,
-            refusals: self.refusals.clone(),
+            rate_limit_action: listener.rate_limit_action,
+            refusal_reporter: self.refusal_reporter.clone(),
             meters: self.meters.clone(),
             session_config: Arc::new(session),
             mailbox_limits: MailboxLimits {
@@ -99,13 +99,13 @@ impl BrokerNode {
                 max_bytes: config.inbox.max_bytes as usize,
             },
             write_buffer_bytes: config.session.write_buffer as usize,
-            event_node: config.events.node_format,
+            event_node_format: config.events.node_format,
             system_topics: self.system_topics.clone(),
             subscription_limits: SubscriptionLimits {
                 max_filters: listener.max_subscriptions as u32,
                 max_bytes: listener.max_subscription_bytes,
             },
-            when_disk_low: config.disk.low_space_action,
+            low_space_action: config.disk.low_space_action,
             drops_oversized: listener.oversize_action == config::OversizeAction::Drop,
             dialect: dialect.cloned(),
             loop_detector: self.plugins.loop_detector.clone(),
@@ -115,7 +115,7 @@ impl BrokerNode {
     }
 
     /// Returns the name and TLS identity of each encrypted listener.
-    pub fn certificates(&self) -> Vec<(String, Arc<TlsIdentity>)> {
+    pub fn tls_identities(&self) -> Vec<(String, Arc<TlsIdentity>)> {
         let identity_of = |(name, settings): (&String, &Arc<ArcSwap<ListenerSettings>>)| {
             Some((name.clone(), settings.load().handshake.identity()?.clone()))
         };
@@ -125,7 +125,7 @@ impl BrokerNode {
     /// Applies the settings that can change at run time. Existing connections keep the settings that they started with.
     pub fn apply_config(&self, config: &Config) {
         self.drain_config.store(Arc::new(config.drain.clone()));
-        self.refusals.set_rate(&config.events);
+        self.refusal_reporter.set_rate(&config.events);
         let quotas = quota::SharedQuotas::default().with_quota(&config.node.rate_limits(), boottime());
         for (name, settings) in &self.listeners {
             let Some(listener) = config.listeners.get(name) else { continue };

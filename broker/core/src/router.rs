@@ -168,21 +168,23 @@ impl Router {
             |mailbox: &Arc<Mailbox>| mailbox.certificate_serial().is_some_and(|sn| changes.affects_certificate(sn));
         let mut mailboxes: Vec<_> = local.filter(has_changed_certificate).collect();
         let mailbox = |owner: SessionOwner| Some(self.connections.get(&owner.connection)?.value().clone());
-        let me = cluster.node_id();
+        let local_node = cluster.node_id();
         {
             let roster = cluster.roster();
-            let owners = changes.clients().filter_map(|client| roster.session(client)?.owner);
-            let of_devices = changes.devices().filter_map(|username| roster.session_of_device(username)?.1.owner);
+            let owners = changes.affected_client_ids().filter_map(|client| roster.session(client)?.owner);
+            let of_devices =
+                changes.affected_device_usernames().filter_map(|username| roster.session_of_device(username)?.1.owner);
             let owners = owners.chain(of_devices);
-            mailboxes.extend(owners.filter(|owner| owner.node == me).filter_map(mailbox));
+            mailboxes.extend(owners.filter(|owner| owner.node == local_node).filter_map(mailbox));
         }
         if !changes.affects_any_user() {
             return mailboxes;
         }
         // Scan a clone, which is cheap because it shares its data, so that the lock does not block new entries.
         let roster = cluster.roster().clone();
-        let local =
-            roster.sessions().filter_map(|session| Some((session, session.owner.filter(|owner| owner.node == me)?)));
+        let local = roster
+            .sessions()
+            .filter_map(|session| Some((session, session.owner.filter(|owner| owner.node == local_node)?)));
         let is_affected = |name: Option<&str>| name.is_some_and(|name| changes.affects_user(name));
         let affected = local.filter(|(session, _)| is_affected(session.peer.username()));
         mailboxes.extend(affected.filter_map(|(_, owner)| mailbox(owner)));
@@ -209,7 +211,7 @@ impl Router {
         }
         let routes = batch.routes.get_or_insert_with(|| self.topic_routes(cluster, &message.topic));
         let destinations = self.resolve_destinations(cluster, routes, &mut batch.links, message)?;
-        let is_matched = !routes.local.is_empty() || !routes.nodes.is_empty() || !destinations.is_empty();
+        let is_matched = !routes.local_subscribers.is_empty() || !routes.nodes.is_empty() || !destinations.is_empty();
         let confirmations = self.dispatch(cluster, message, destinations, receipt)?;
         self.add_to_batch(cluster, batch, message, ArrivalPath::Client);
         Ok(RoutedPublish::new(is_matched, confirmations))
@@ -219,7 +221,7 @@ impl Router {
     pub fn flush(&self, batch: &mut PublishBatch) {
         let Some(routes) = batch.routes.take() else { return };
         batch.links.flush();
-        for subscriber in &routes.local {
+        for subscriber in &routes.local_subscribers {
             let deliveries = batch.messages.iter().filter_map(|message| subscriber.delivery(message));
             let dropped = subscriber.mailbox.deliver_all(deliveries);
             if dropped > 0 {
@@ -250,8 +252,10 @@ impl Router {
         message: &Arc<Message>,
     ) -> Result<PublishDestinations, Backpressure> {
         let nodes = if message.qos == QoS::AtMostOnce { &routes.nodes } else { &routes.live_nodes };
-        let mut destinations =
-            PublishDestinations { inboxes: routes.durable.for_message(message), ..PublishDestinations::default() };
+        let mut destinations = PublishDestinations {
+            inboxes: routes.inbox_targets.for_message(message),
+            ..PublishDestinations::default()
+        };
         for node in nodes {
             if let Some(link) = links.link_to(cluster, *node)
                 && self.check_link(&link, message.qos)?
@@ -331,9 +335,9 @@ impl Router {
             return Err(Backpressure::Disk(cluster.clone(), full.shard()));
         }
         let mut confirmations = Vec::new();
-        for (link, parcel) in links {
-            // A parcel that is not addressed to specific clients is sent when its batch is flushed.
-            let number = if parcel.recipients_only { link.send(parcel) } else { link.push(parcel) };
+        for (link, link_message) in links {
+            // A message that is not addressed to specific clients is sent when its batch is flushed.
+            let number = if link_message.recipients_only { link.send(link_message) } else { link.push(link_message) };
             self.meters.forwarded.increment(1);
             if message.qos != QoS::AtMostOnce || message.retain {
                 confirmations.push(PendingConfirmation::Link(link, number));
@@ -371,9 +375,9 @@ impl Router {
         self.add_to_batch(cluster, batch, message, ArrivalPath::Node);
     }
 
-    /// Returns `false`, and counts a drop, for a retained message that is older than one already delivered on its
-    /// topic.
-    fn is_newest(&self, cluster: &Cluster, message: &Message) -> bool {
+    /// Records a retained message as the newest on its topic. Returns `false`, and counts a drop, if a newer one has
+    /// already been delivered. Any other message passes.
+    fn try_advance_watermark(&self, cluster: &Cluster, message: &Message) -> bool {
         let is_newest = cluster.retained_watermarks().try_advance(message);
         if !is_newest {
             self.meters.dropped.outdated.increment(1);
@@ -384,8 +388,10 @@ impl Router {
     /// Adds a message to the batch for the local subscribers of its topic.
     fn add_to_batch(&self, cluster: &Cluster, batch: &mut PublishBatch, message: &Arc<Message>, source: ArrivalPath) {
         let Some(routes) = &batch.routes else { return };
-        if self.is_newest(cluster, message) && routes.local.iter().any(|subscriber| subscriber.receives_live(message)) {
-            self.meters.delivery.on_arrival(message, source);
+        if self.try_advance_watermark(cluster, message)
+            && routes.local_subscribers.iter().any(|subscriber| subscriber.receives_live(message))
+        {
+            self.meters.delivery_latency.on_arrival(message, source);
             batch.messages.push(message.clone());
         }
         // Flush now, so that neither a newer retained message nor the next message for a shared subscription can
@@ -409,7 +415,7 @@ impl Router {
             self.route_cache_bytes.store(0, Ordering::Relaxed);
         }
         let replaced = self.route_cache.insert(routes.topic.clone(), routes.clone());
-        let growth = routes.weight() as isize - replaced.map_or(0, |replaced| replaced.weight()) as isize;
+        let growth = routes.memory_bytes() as isize - replaced.map_or(0, |replaced| replaced.memory_bytes()) as isize;
         self.route_cache_bytes.fetch_add(growth, Ordering::Relaxed);
         routes
     }

@@ -28,7 +28,7 @@ pub type StatsMessages = Arc<Vec<Arc<Message>>>;
 /// Generates the `$SYS` messages of one node: periodic statistics, and client connects and disconnects.
 pub struct SystemTopics {
     config: config::SystemTopicsSection,
-    values: watch::Sender<StatsMessages>,
+    latest_stats: watch::Sender<StatsMessages>,
     /// Wakes the collector when a subscriber starts watching the statistics.
     subscriber_added: Notify,
 }
@@ -36,8 +36,8 @@ pub struct SystemTopics {
 impl SystemTopics {
     /// Spawns the task that collects the statistics.
     pub fn start(config: &Config, cluster: Cluster) -> Arc<Self> {
-        let values = watch::Sender::new(StatsMessages::default());
-        let topics = Arc::new(Self { config: config.system_topics, values, subscriber_added: Notify::new() });
+        let latest_stats = watch::Sender::new(StatsMessages::default());
+        let topics = Arc::new(Self { config: config.system_topics, latest_stats, subscriber_added: Notify::new() });
         cluster.supervisor().spawn("system topics", topics.clone().collect_stats(cluster.clone()));
         topics
     }
@@ -55,7 +55,7 @@ impl SystemTopics {
 
     /// Subscribes to the statistics. They are collected for as long as any receiver exists.
     pub fn watch(&self) -> watch::Receiver<StatsMessages> {
-        let values = self.values.subscribe();
+        let values = self.latest_stats.subscribe();
         self.subscriber_added.notify_one();
         values
     }
@@ -73,22 +73,22 @@ impl SystemTopics {
     }
 
     async fn collect_stats(self: Arc<Self>, cluster: Cluster) {
-        let mut counters = MosquittoStats::default();
+        let mut mosquitto_stats = MosquittoStats::default();
         loop {
-            while self.values.receiver_count() == 0 {
+            while self.latest_stats.receiver_count() == 0 {
                 // Clear the values, so that the next subscriber does not get outdated ones.
-                self.values.send_replace(StatsMessages::default());
+                self.latest_stats.send_replace(StatsMessages::default());
                 self.subscriber_added.notified().await;
             }
             let stats = ClusterStats::collect(&cluster).await;
-            let mut values = if self.config.mosquitto { counters.stats_messages(&stats) } else { Vec::new() };
+            let mut values = if self.config.mosquitto { mosquitto_stats.stats_messages(&stats) } else { Vec::new() };
             if self.config.emqx {
                 values.extend(emqx::stats_messages(&stats));
             }
             let message = |(topic, value): (String, String)| {
                 Arc::new(Message { retain: true, ..Message::from_server(topic, value, QoS::AtMostOnce) })
             };
-            self.values.send_replace(Arc::new(values.into_iter().map(message).collect()));
+            self.latest_stats.send_replace(Arc::new(values.into_iter().map(message).collect()));
             // Sleep even if all subscribers leave, so that the nodes are queried at most once per interval.
             sleep(self.config.interval).await;
         }

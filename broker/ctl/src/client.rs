@@ -277,7 +277,7 @@ impl<'a> AdminClient<'a> {
         }
     }
 
-    /// Prints a registry entry.
+    /// Fetches and prints a registry entry.
     pub(super) fn show_entry(&self, section: &str, name: &str) -> Result<(), CtlError> {
         self.show(&format!("{section}/{}", percent::encode(name)), print_all_fields)
     }

@@ -33,7 +33,7 @@ pub(super) struct EventsArgs {
 
 impl EventsArgs {
     /// Returns the filters as a suffix for a query string.
-    fn query(&self) -> String {
+    fn filter_query(&self) -> String {
         let EventsArgs { client_id, event, reason, .. } = self;
         query_suffix(&[("clientid", client_id.as_deref()), ("event", event.as_deref()), ("reason", reason.as_deref())])
     }
@@ -42,7 +42,7 @@ impl EventsArgs {
 impl AdminClient<'_> {
     pub(super) fn run_events(&self, args: &EventsArgs) -> Result<(), CtlError> {
         let print = self.event_printer();
-        let query = args.query();
+        let query = args.filter_query();
         let mut after = args.after;
         if let Some(last) = args.last {
             let (items, seq) = self.newest_events(last, &query)?;

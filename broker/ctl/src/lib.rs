@@ -287,7 +287,7 @@ impl AdminClient<'_> {
             command,
             CtlCommand::Nodes | CtlCommand::Sessions { .. } | CtlCommand::Session { .. } | CtlCommand::Activity
         ) {
-            node.warn_without_majority();
+            node.warn_if_no_majority();
         }
         match command {
             CtlCommand::Status => node.show_status(),
@@ -309,7 +309,7 @@ impl AdminClient<'_> {
             CtlCommand::Packets { client_id, time } => node.record_packets(client_id, *time),
             CtlCommand::Events(args) => node.run_events(args),
             CtlCommand::Audit { search, last } => node.show_audit(search.as_deref(), *last),
-            CtlCommand::Reasons => node.show_reasons(),
+            CtlCommand::Reasons => node.show_disconnect_reasons(),
             CtlCommand::Activity => node.show_activity(),
             CtlCommand::Health => node.show_health(),
             CtlCommand::Change { number } => {
@@ -344,7 +344,7 @@ impl AdminClient<'_> {
                 node.show_configuration(name, *changed)
             }
             CtlCommand::Node { command: NodeCommand::Remove { name, and_above: true, .. } } => {
-                node.remove_nodes_from(name)
+                node.remove_node_and_higher_ordinals(name)
             }
             CtlCommand::Node { command: NodeCommand::Remove { name, no_wait, and_above: false } } => {
                 node.remove_node(name, !no_wait)

@@ -116,8 +116,9 @@ impl AdminClient<'_> {
         Ok(())
     }
 
-    /// Removes the node `lowest` and all with the same stem and a higher number, one at a time and highest first.
-    pub fn remove_nodes_from(&self, lowest: &str) -> Result<(), CtlError> {
+    /// Removes the node `lowest`, such as `node-3`, and all nodes with the same prefix and a higher number. They are
+    /// removed one at a time, highest first.
+    pub fn remove_node_and_higher_ordinals(&self, lowest: &str) -> Result<(), CtlError> {
         let (stem, lowest) = split_ordinal(lowest).ok_or_else(|| CtlError::UnnumberedNodeName(lowest.to_owned()))?;
         let nodes = self.get("nodes")?;
         let names = nodes["items"].as_array().into_iter().flatten().filter_map(|node| node["name"].as_str());

@@ -146,9 +146,10 @@ pub(super) struct SinkArgs {
     keep: Option<usize>,
 }
 
+/// Parses a `NAME=VALUE` argument.
 fn parse_pair<T: FromStr>(text: &str) -> Result<(String, T), ArgumentError> {
-    let parse_pair = text.split_once('=').and_then(|(name, value)| Some((name.to_owned(), value.parse().ok()?)));
-    parse_pair.ok_or(ArgumentError::InvalidPair)
+    let pair = text.split_once('=').and_then(|(name, value)| Some((name.to_owned(), value.parse().ok()?)));
+    pair.ok_or(ArgumentError::InvalidPair)
 }
 
 impl SinkArgs {

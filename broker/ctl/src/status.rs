@@ -25,11 +25,12 @@ impl AdminClient<'_> {
         })
     }
 
-    pub(super) fn show_reasons(&self) -> Result<(), CtlError> {
+    /// Prints each disconnect reason with its cause and its remedy.
+    pub(super) fn show_disconnect_reasons(&self) -> Result<(), CtlError> {
         self.show("reasons", |list| {
-            for remedy in list["items"].as_array().into_iter().flatten() {
-                let text = |name: &str| remedy[name].as_str().unwrap_or_default().replace('`', "");
-                let detail = if remedy["with_detail"] == true { ", with a detail" } else { "" };
+            for explanation in list["items"].as_array().into_iter().flatten() {
+                let text = |name: &str| explanation[name].as_str().unwrap_or_default().replace('`', "");
+                let detail = if explanation["with_detail"] == true { ", with a detail" } else { "" };
                 println!("{}{detail}\n  cause: {}\n  remedy: {}", text("reason"), text("why"), text("remedy"));
             }
         })
@@ -85,7 +86,7 @@ impl AdminClient<'_> {
     }
 
     /// Warns if the node has no majority. It uses standard error, so that the command's own output stays clean.
-    pub(super) fn warn_without_majority(&self) {
+    pub(super) fn warn_if_no_majority(&self) {
         // If this request fails, so does the command itself, which reports the error.
         if let Some(warning) = self.get(CLUSTER_PATH).ok().as_ref().and_then(no_majority_warning) {
             eprintln!("{warning}\n");
@@ -165,6 +166,7 @@ impl AdminClient<'_> {
     }
 }
 
+/// The request for the cluster's status without the state hashes, which are expensive to compute.
 const CLUSTER_PATH: &str = "cluster?hash=false";
 
 fn warnings(cluster: &Value) -> impl Iterator<Item = &Value> {
@@ -204,7 +206,8 @@ fn no_majority_warning(cluster: &Value) -> Option<String> {
     warnings(cluster).find(|warning| warning["about"] == "no_majority").map(warning_line)
 }
 
-/// The request whose response [`rate_per_second`] and [`activity_row`] take.
+/// The request for each node's last three activity samples. [`rate_per_second`] and [`activity_row`] take one item of
+/// its response.
 pub(crate) const RECENT_ACTIVITY_PATH: &str = "activity?last=3";
 
 /// Returns a counter's average increase per second, between the first and the last sample.

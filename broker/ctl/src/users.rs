@@ -333,7 +333,7 @@ fn users_from_table(table: CsvTable, hash_format: &HashFormatArgs) -> Result<Use
 mod tests {
     use super::*;
 
-    fn parse(text: &str) -> Result<Vec<(String, Value)>, (usize, String)> {
+    fn parse_users(text: &str) -> Result<Vec<(String, Value)>, (usize, String)> {
         parse_user_file(text, &HashFormatArgs::default(), None)
             .map_err(|error| (error.line, error.cause.to_string()))
             .map(|file| file.users.into_iter().map(|user| (user.name, user.credentials)).collect())
@@ -351,7 +351,7 @@ mod tests {
             password("x,y", "say \"hi\", then go"),
             password("z", "\"half"),
         ];
-        assert_eq!(parse(&text).expect("failed to parse users"), expected);
+        assert_eq!(parse_users(&text).expect("failed to parse users"), expected);
     }
 
     #[test]
@@ -365,16 +365,16 @@ mod tests {
             "device_id,password\neve,s3cret",
             "Name;Benutzername;Passwort\nEve E.;eve;s3cret",
         ] {
-            assert_eq!(parse(text).expect(text), eve, "{text}");
+            assert_eq!(parse_users(text).expect(text), eve, "{text}");
         }
-        assert_eq!(parse("eve,s3cret,false").expect_err("an unnamed third column must be rejected").0, 1);
-        assert!(parse("username,password_hash,salt\neve,abc,def").is_err());
+        assert_eq!(parse_users("eve,s3cret,false").expect_err("an unnamed third column must be rejected").0, 1);
+        assert!(parse_users("username,password_hash,salt\neve,abc,def").is_err());
     }
 
     #[test]
     fn ambiguous_header_is_rejected_unless_a_flag_resolves_it() {
         let text = "meter,password\neve,s3cret";
-        assert_eq!(parse(text), Err((1, UserLineError::AmbiguousHeader.to_string())));
+        assert_eq!(parse_users(text), Err((1, UserLineError::AmbiguousHeader.to_string())));
         let names = |has_header| {
             let file =
                 parse_user_file(text, &HashFormatArgs::default(), Some(has_header)).expect("failed to parse users");
@@ -387,7 +387,7 @@ mod tests {
     #[test]
     fn invalid_line_is_reported_with_its_number() {
         for (text, line) in [("a,b\nnonsense", 2), ("a,b\n\na,c", 3), (",b", 1), ("a,", 1)] {
-            assert_eq!(parse(text).expect_err(text).0, line, "{text}");
+            assert_eq!(parse_users(text).expect_err(text).0, line, "{text}");
         }
     }
 }

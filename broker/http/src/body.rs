@@ -21,6 +21,7 @@ const MIN_BODY_BYTES_PER_SECOND: f64 = 256.0;
 /// counts.
 pub struct RequestBody<B> {
     inner: B,
+    /// The connection's idle tracker. `None` if another server manages the connection.
     tracker: Option<Arc<IdleTracker>>,
     started_at: Instant,
     /// How long the server will wait for the next frame.

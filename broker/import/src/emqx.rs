@@ -89,7 +89,7 @@ pub fn read(
     let mut export = EmqxExport::read(file)?;
     let mut settings = hocon::parse(EMQX_DEFAULTS).map_err(|error| ImportError::input("the defaults", error))?;
     hocon::merge(&mut settings, export.settings.take());
-    for file in includes::read_all(extra_files, root, plan)? {
+    for file in includes::read_config_files(extra_files, root, plan)? {
         hocon::merge(&mut settings, file);
     }
     if extra_files.is_empty() {
@@ -103,8 +103,8 @@ pub fn read(
     bridges::translate(&mut config, plan);
     listeners::translate(config.take_section("listeners"), root, plan)?;
     listeners::translate_peer_cert_as_username(&mut config, plan);
-    for (emqx_key, key, unit, difference) in SETTING_MAPPINGS {
-        config.translate_setting(emqx_key, key, unit, difference, plan);
+    for (emqx_key, key, format, difference) in SETTING_MAPPINGS {
+        config.translate_setting(emqx_key, key, format, difference, plan);
     }
     plan.set("$SYS/brokers", "system_topics.emqx", true);
     plan.set_unreported("system_topics.mosquitto", false);
@@ -124,17 +124,18 @@ fn report_remaining(mut config: HoconSection, plan: &mut ImportPlan) {
         "mqtt.session_expiry_interval",
         "sessions of 3.x clients stay, unless you set session.expiry_max",
     );
-    for (key, harmless) in UNSUPPORTED_RESTRICTIONS {
-        if config.peek(key).is_some_and(|value| value != harmless) {
+    for (key, disabled_value) in UNSUPPORTED_RESTRICTIONS {
+        if config.peek(key).is_some_and(|value| value != disabled_value) {
             plan.note(MorePermissive, config.take_section(key), "there is no such restriction");
         }
     }
-    let checks = ("zones exhook plugins schema_validation rewrite", "whatever this has refused or changed now passes");
+    let restricting_sections =
+        ("zones exhook plugins schema_validation rewrite", "whatever this has refused or changed now passes");
     for (outcome, (keys, result)) in
-        UNSUPPORTED_SECTIONS.map(|part| (Skipped, part)).into_iter().chain([(MorePermissive, checks)])
+        UNSUPPORTED_SECTIONS.map(|part| (Skipped, part)).into_iter().chain([(MorePermissive, restricting_sections)])
     {
         for part in keys.split(' ').map(|key| config.take_section(key)).filter(|part| !part.is_empty()) {
-            plan.note(outcome, format!("{part}: {}", part.outline()), result);
+            plan.note(outcome, format!("{part}: {}", part.summarize_names()), result);
         }
     }
     config.report_remaining(plan);

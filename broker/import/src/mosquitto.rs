@@ -26,9 +26,9 @@ use security::ListenerLines;
 /// Reads `mosquitto.conf` and the files that it references, and adds their translation to `plan`.
 pub fn read(file: &Path, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
     let mut conf = MosquittoConf::read(file, root)?;
-    let is_local = conf.listeners.is_empty();
+    let has_no_listener = conf.listeners.is_empty();
     let mut imported = Vec::new();
-    if is_local {
+    if has_no_listener {
         let name = plan.add_listener("tcp");
         let difference = "as in Mosquitto 2; version 1.6 listened on all addresses";
         plan.set_with_difference("no listener", &format!("listeners.{name}.bind"), "127.0.0.1:1883", difference);
@@ -43,7 +43,7 @@ pub fn read(file: &Path, root: &PathResolver, plan: &mut ImportPlan) -> Result<(
         plan.note(Unchanged, line, "each listener keeps its users and rules");
     }
     let shared = conf.general.split_off(ConfLine::is_security_setting);
-    security::translate(shared, imported, is_local, root, plan)?;
+    security::translate(shared, imported, has_no_listener, root, plan)?;
     limits::translate(&mut conf.general, plan)?;
     let expiry = conf.general.take("persistent_client_expiration");
     let expiry = expiry.map(|line| limits::translate_session_expiry(&line, plan)).transpose()?;
@@ -52,8 +52,8 @@ pub fn read(file: &Path, root: &PathResolver, plan: &mut ImportPlan) -> Result<(
         bridges::remove_session(first, lines, &mut database.sessions, plan);
         bridges::translate(first, lines, root, plan)?;
     }
-    database.add_to(plan, expiry);
-    for line in &conf.without_effect {
+    database.add_to_plan(plan, expiry);
+    for line in &conf.ineffective_lines {
         plan.note(Skipped, line, "it comes before the first listener, where it has no effect");
     }
     remaining::report(&conf.general, plan);

@@ -44,9 +44,9 @@ impl PemText {
 impl ImportPlan {
     /// Points `key` to the original PEM file, so that renewals reach the node. If there is none, or with
     /// `--copy-tls-files`, it points to a copy called `name`.
-    pub fn set_pem(&mut self, subject: impl Display, key: &str, name: &str, set_pem: &PemText) {
-        let Some(path) = set_pem.path.as_ref().filter(|_| !self.copies_tls_files) else {
-            return self.add_file(subject, key, name, set_pem.text.clone());
+    pub fn set_pem(&mut self, subject: impl Display, key: &str, name: &str, pem: &PemText) {
+        let Some(path) = pem.path.as_ref().filter(|_| !self.copies_tls_files) else {
+            return self.add_file(subject, key, name, pem.text.clone());
         };
         self.set(subject, key, path.display().to_string());
         self.referenced_files.insert(path.clone());

@@ -35,19 +35,22 @@ pub struct ImportPlan {
     pub files: BTreeMap<String, (String, String)>,
     /// The users in `files`. Like `file_policies`, they are only uploaded to a cluster that does not read such a file.
     pub file_users: Vec<(String, Account)>,
+    /// The policies of the ACL file in `files`.
     pub file_policies: Vec<(String, Policy)>,
+    /// The users to upload to the registry, by name.
     pub users: BTreeMap<String, Account>,
+    /// The policies to upload to the registry, with their names.
     pub policies: Vec<(String, Policy)>,
-    pub blocks: Vec<(String, BlockRule)>,
+    pub block_rules: Vec<(String, BlockRule)>,
     pub retained: Vec<Rc<ImportedMessage>>,
     pub sessions: BTreeMap<String, ImportedSession>,
-    /// Whether the configuration denies all connections until the upload's last policy allows them, once all rules are
-    /// in place.
-    pub allows_connect_last: bool,
-    /// The names of the listeners.
+    /// Whether the written configuration denies all connections, and the upload ends with a policy that allows them. No
+    /// client can then connect before all rules are in place.
+    pub defers_connect_policy: bool,
+    /// The names of the listeners added so far.
     pub listeners: Vec<String>,
-    /// The listeners that new policies apply to. Empty means all.
-    pub scope: Vec<String>,
+    /// The listeners to which `add_policy` currently restricts new policies. Empty means all.
+    pub policy_scope: Vec<String>,
     /// Whether `--copy-tls-files` was given.
     pub copies_tls_files: bool,
     /// The source broker's files that the configuration references in place.
@@ -171,7 +174,7 @@ impl ImportPlan {
             self.note(outcome, subject, "a rule for $share/… has no effect: the filter after the group's name counts");
         }
         match parse_policy(policy.clone()) {
-            Ok(parsed) => self.policies.push((self.next_policy_name(), parsed.on_listeners(self.scope.clone()))),
+            Ok(parsed) => self.policies.push((self.next_policy_name(), parsed.on_listeners(self.policy_scope.clone()))),
             Err(reason) if is_deny => {
                 self.note(
                     ImportOutcome::Different,
@@ -198,7 +201,7 @@ impl ImportPlan {
     /// Adds a block rule, or reports that it is invalid and no longer blocks anyone.
     pub fn add_block_rule(&mut self, subject: &str, block: Value) {
         match parse_block_rule(block) {
-            Ok(rule) => self.blocks.push((format!("imported-{:07}", self.blocks.len() + 1), rule)),
+            Ok(rule) => self.block_rules.push((format!("imported-{:07}", self.block_rules.len() + 1), rule)),
             Err(reason) => {
                 self.note(ImportOutcome::MorePermissive, subject, format!("it is no longer blocked: {reason}"))
             }
@@ -239,8 +242,8 @@ impl ImportPlan {
                 "no policy keeps clients from reading there who connects",
             );
         }
-        let has_rules = !self.policies.is_empty() || !self.blocks.is_empty();
-        if self.allows_connect_last {
+        let has_rules = !self.policies.is_empty() || !self.block_rules.is_empty();
+        if self.defers_connect_policy {
             self.set_with_difference(
                 "connecting",
                 "access.default",

@@ -1,5 +1,4 @@
-//! The report that lists what the import does with each setting. It omits the source broker's values, which may be
-//! secrets.
+//! The report that lists what the import does with each setting. Callers must leave out values that may be secrets.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -61,6 +61,6 @@ pub fn take_bytes<'a>(rest: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
 }
 
 /// Consumes a big-endian number of `width` bytes, at most four.
-pub fn take_number(rest: &mut &[u8], width: usize) -> Option<usize> {
+pub fn take_be_number(rest: &mut &[u8], width: usize) -> Option<usize> {
     Some(take_bytes(rest, width)?.iter().fold(0, |number, byte| number << 8 | usize::from(*byte)))
 }

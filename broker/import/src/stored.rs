@@ -17,7 +17,8 @@ pub struct ImportedMessage {
     pub payload: Vec<u8>,
     pub qos: u8,
     pub publisher: String,
-    /// The expiry as a Unix time. The cluster drops expired messages, so that every run sends the same requests.
+    /// When the message expires, in milliseconds since the Unix epoch. Expired messages are uploaded too, and dropped
+    /// by the cluster, so that every run sends the same requests.
     pub expires_at_ms: Option<u64>,
     pub properties: PublishProperties,
 }
@@ -36,7 +37,9 @@ pub struct ImportedSession {
     pub username: Option<String>,
     /// The session expiry interval, or `None` if the session never expires.
     pub expiry_secs: Option<u32>,
+    /// When the session expires, in milliseconds since the Unix epoch.
     pub expires_at_ms: Option<u64>,
+    /// The subscriptions, in the JSON form of the import API.
     pub subscriptions: Vec<Value>,
     pub messages: Vec<ImportedDelivery>,
 }
@@ -71,16 +74,16 @@ impl ImportedMessage {
             "topic": self.topic, "payload": BASE64_STANDARD.encode(&self.payload), "qos": self.qos,
             "publisher": self.publisher, "expires_at": self.expires_at_ms,
         });
-        let given = &self.properties;
-        if *given != PublishProperties::default() {
-            let user = given.user.iter().map(|(name, value)| json!({ "name": name, "value": value }));
+        let properties = &self.properties;
+        if *properties != PublishProperties::default() {
+            let user = properties.user.iter().map(|(name, value)| json!({ "name": name, "value": value }));
             // Other brokers do not verify that a payload marked as UTF-8 is valid UTF-8.
-            let format = given.payload_format.map(|is_text| is_text && str::from_utf8(&self.payload).is_ok());
+            let format = properties.payload_format.map(|is_text| is_text && str::from_utf8(&self.payload).is_ok());
             message["properties"] = json!({
-                "content_type": given.content_type.as_deref(),
+                "content_type": properties.content_type.as_deref(),
                 "payload_format_indicator": format.map(u8::from),
-                "response_topic": given.response_topic.as_deref(),
-                "correlation_data_base64": given.correlation_data.as_ref().map(|data| BASE64_STANDARD.encode(data)),
+                "response_topic": properties.response_topic.as_deref(),
+                "correlation_data_base64": properties.correlation_data.as_ref().map(|data| BASE64_STANDARD.encode(data)),
                 "user_properties": user.collect::<Vec<_>>(),
             });
         }
@@ -89,6 +92,7 @@ impl ImportedMessage {
 }
 
 impl ImportedSession {
+    /// Returns an upper bound on the size of the session's queued messages.
     pub fn size_bytes(&self) -> usize {
         self.messages.iter().map(|queued| queued.message.size_bytes()).sum()
     }

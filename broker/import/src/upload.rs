@@ -19,6 +19,7 @@ const MAX_BATCH_BYTES: usize = 2 << 20;
 /// The delay between requests to a cluster that is not ready.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Sends import requests to one node, and retries them while the cluster is unavailable.
 struct Uploader<'a> {
     node: &'a AdminClient<'a>,
     ready_timeout: Duration,
@@ -34,7 +35,7 @@ pub fn upload(plan: &ImportPlan, node: &AdminClient<'_>, ready_timeout: Duration
         let found = settings["items"].as_array().into_iter().flatten().find(|setting| setting["key"] == key);
         found.map_or(Value::Null, |setting| setting["value"].clone())
     };
-    let needs = |kind: &str, key: &str| {
+    let needs_upload = |kind: &str, key: &str| {
         let file = setting(key);
         if !file.is_null() && plan.files.contains_key(key) {
             println!(
@@ -44,14 +45,14 @@ pub fn upload(plan: &ImportPlan, node: &AdminClient<'_>, ready_timeout: Duration
         }
         file.is_null()
     };
-    let file_policies = if needs("policies", "access.acl_file") { &plan.file_policies[..] } else { &[] };
-    let file_users = if needs("users", "access.users_file") { &plan.file_users[..] } else { &[] };
+    let file_policies = if needs_upload("policies", "access.acl_file") { &plan.file_policies[..] } else { &[] };
+    let file_users = if needs_upload("users", "access.users_file") { &plan.file_users[..] } else { &[] };
 
     uploader
         .send_all("retained messages", plan.retained.iter().map(|message| json!({ "retained": message.to_json() })))?;
     uploader
         .send_all("sessions", plan.sessions.iter().map(|(id, session)| json!({ "session": session.to_json(id) })))?;
-    let blocks = plan.blocks.iter();
+    let blocks = plan.block_rules.iter();
     let mut kept = uploader.send_all(
         "block rules",
         blocks.map(|(name, entry)| json!({ "block_rule": { "name": name, "entry": entry } })),
@@ -66,20 +67,20 @@ pub fn upload(plan: &ImportPlan, node: &AdminClient<'_>, ready_timeout: Duration
         json!({ "user": { "name": name, "password_hash": user.password_hash(), "superuser": user.superuser } })
     });
     uploader.send_all("users", users)?;
-    if plan.allows_connect_last {
+    if plan.defers_connect_policy {
         let entry = json!({ "priority": FALLBACK_PRIORITY, "effect": "allow", "actions": ["connect"] });
         let policy = json!({ "policy": { "name": "imported-connect", "entry": entry } });
         uploader.send_all("the policy that lets clients connect", [policy].into_iter())?;
     }
-    for key in looser_settings(plan, &setting) {
+    for key in more_permissive_keys(plan, &setting) {
         println!("WARNING: {name} may allow more than the old broker: its {key} is not what --write writes");
     }
     Ok(())
 }
 
-/// Returns the keys that restrict clients in the written configuration, but not on the node whose values `setting`
-/// returns.
-fn looser_settings<'a>(plan: &'a ImportPlan, setting: &dyn Fn(&str) -> Value) -> Vec<&'a str> {
+/// Returns the keys for which a running node allows more than the plan's configuration. `setting` returns the node's
+/// value of a key.
+fn more_permissive_keys<'a>(plan: &'a ImportPlan, setting: &dyn Fn(&str) -> Value) -> Vec<&'a str> {
     let is_looser = |(key, wanted): &(&String, &toml::Value)| {
         let actual = setting(key);
         let is_lax = match key.rsplit('.').next().unwrap_or_default() {

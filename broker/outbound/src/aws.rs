@@ -15,7 +15,7 @@ use crate::web::{self, WebError};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const ECS_HOST: &str = "169.254.170.2";
 /// Besides loopback, the only hosts that may hand out credentials without TLS: the agents of ECS and EKS.
-const AGENT_HOSTS: [&str; 3] = [ECS_HOST, "169.254.170.23", "[fd00:ec2::23]"];
+const CONTAINER_AGENT_HOSTS: [&str; 3] = [ECS_HOST, "169.254.170.23", "[fd00:ec2::23]"];
 
 /// An AWS access key, which may be temporary.
 #[derive(Clone, Deserialize)]
@@ -124,7 +124,8 @@ fn assume_role(token: &str) -> Result<AwsCredentials, AwsCredentialsError> {
 }
 
 fn fetch_from_container_agent(url: &SecretUrl) -> Result<AwsCredentials, AwsCredentialsError> {
-    let is_agent = url.expose().parse::<Uri>().is_ok_and(|uri| AGENT_HOSTS.contains(&uri.host().unwrap_or_default()));
+    let is_agent =
+        url.expose().parse::<Uri>().is_ok_and(|uri| CONTAINER_AGENT_HOSTS.contains(&uri.host().unwrap_or_default()));
     if !is_agent && !web::is_confidential(url.expose()) {
         return Err(AwsCredentialsError::InsecureUrl);
     }

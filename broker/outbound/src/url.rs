@@ -15,7 +15,7 @@ const REDACTED_PLACEHOLDER: &str = "…";
 pub struct SecretUrl(String);
 
 impl SecretUrl {
-    /// The whole URL, for making a request. It must not be logged or shown.
+    /// Returns the whole URL, for making a request. It must not be logged or shown.
     pub fn expose(&self) -> &str {
         &self.0
     }

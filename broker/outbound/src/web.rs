@@ -34,7 +34,7 @@ const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 16;
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
 /// The root certificates in the system's trust store.
-pub static SYSTEM_AUTHORITIES: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
+pub static SYSTEM_ROOT_CERTIFICATES: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
     let found = rustls_native_certs::load_native_certs();
     for error in &found.errors {
         tracing::warn!(%error, "failed to load some of the system's root certificates");
@@ -62,31 +62,32 @@ pub fn agent(timeout: Duration) -> Agent {
     custom_agent(timeout, None, MAX_REDIRECTS)
 }
 
-/// Creates a TLS configuration that trusts only the PEM certificates in `issuer`, or the system's root certificates if
-/// it is `None`.
-pub fn tls_config(issuer: Option<&str>) -> TlsConfig {
-    static SYSTEM_ROOTS: LazyLock<RootCerts> =
-        LazyLock::new(|| SYSTEM_AUTHORITIES.iter().map(|der| Certificate::from_der(der).to_owned()).into());
+/// Creates a TLS configuration that trusts only the certificates in `ca_pem`, or the system's root certificates if it
+/// is `None`.
+pub fn tls_config(ca_pem: Option<&str>) -> TlsConfig {
+    /// [`SYSTEM_ROOT_CERTIFICATES`], converted once into ureq's type.
+    static UREQ_ROOT_CERTS: LazyLock<RootCerts> =
+        LazyLock::new(|| SYSTEM_ROOT_CERTIFICATES.iter().map(|der| Certificate::from_der(der).to_owned()).into());
     let certificate = |item| if let Ok(PemItem::Certificate(found)) = item { Some(found) } else { None };
-    let trusted = match issuer {
+    let trusted = match ca_pem {
         // The PEM was validated when it was stored. Anything that is unreadable nevertheless is not trusted.
         Some(pem) => parse_pem(pem.as_bytes()).filter_map(certificate).collect::<Vec<_>>().into(),
-        None => SYSTEM_ROOTS.clone(),
+        None => UREQ_ROOT_CERTS.clone(),
     };
     let provider = Arc::new(ring::default_provider());
     TlsConfig::builder().root_certs(trusted).unversioned_rustls_crypto_provider(provider).build()
 }
 
-/// Creates an HTTP client with its own trust and redirect settings. For `issuer`, see [`tls_config`]. A redirect beyond
+/// Creates an HTTP client with its own trust and redirect settings. For `ca_pem`, see [`tls_config`]. A redirect beyond
 /// `max_redirects` is returned as the response.
-pub fn custom_agent(timeout: Duration, issuer: Option<&str>, max_redirects: u32) -> Agent {
+pub fn custom_agent(timeout: Duration, ca_pem: Option<&str>, max_redirects: u32) -> Agent {
     let config = Agent::config_builder()
         .timeout_global(Some(timeout))
         .http_status_as_error(false)
         .max_redirects(max_redirects)
         .max_redirects_will_error(false)
         .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS_PER_HOST)
-        .tls_config(tls_config(issuer));
+        .tls_config(tls_config(ca_pem));
     config.build().into()
 }
 
@@ -115,11 +116,11 @@ pub fn read_status_and_body(url: &SecretUrl, response: RequestResult) -> Result<
 }
 
 fn require_response(url: &SecretUrl, response: RequestResult) -> Result<Response<Body>, WebError> {
-    response.map_err(|source| WebError::NoResponse { url: url.clone(), source: Box::new(redact_url(source)) })
+    response.map_err(|source| WebError::NoResponse { url: url.clone(), source: Box::new(redact_url_in_error(source)) })
 }
 
-/// Removes the URL from errors that would quote it with its secrets.
-pub fn redact_url(error: ureq::Error) -> ureq::Error {
+/// Returns the error without the URL, if it would quote the URL with its secrets.
+pub fn redact_url_in_error(error: ureq::Error) -> ureq::Error {
     match error {
         ureq::Error::BadUri(_) => ureq::Error::BadUri("the URL is not valid".into()),
         other => other,
@@ -127,6 +128,6 @@ pub fn redact_url(error: ureq::Error) -> ureq::Error {
 }
 
 fn read_body(url: &SecretUrl, mut response: Response<Body>) -> Result<Vec<u8>, WebError> {
-    let text = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES).read_to_vec();
-    text.map_err(|source| WebError::Unreadable { url: url.clone(), source: Box::new(source) })
+    let body = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES).read_to_vec();
+    body.map_err(|source| WebError::Unreadable { url: url.clone(), source: Box::new(source) })
 }

@@ -48,7 +48,7 @@ impl NodeHandle {
 
     /// Returns the bound address of the MQTT listener with this name. The default listener is `tcp`.
     pub fn listener_address(&self, name: &str) -> Option<SocketAddr> {
-        self.node.addresses.get(name).copied()
+        self.node.listener_addresses.get(name).copied()
     }
 
     /// Returns the bound address of the admin API and the live page.

@@ -77,14 +77,15 @@ impl Server {
     /// Returns an error if, for example, a port is in use or the data directory is unusable.
     pub fn start(effective: EffectiveConfig, options: ServerOptions) -> BoxFuture<'static, Result<Server, StartError>> {
         // Boxed, so that the large startup future is compiled here instead of in each crate that awaits it.
-        Box::pin(Self::start_parts(effective, options))
+        Box::pin(Self::start_unboxed(effective, options))
     }
 
-    async fn start_parts(effective: EffectiveConfig, options: ServerOptions) -> Result<Server, StartError> {
+    /// The body of [`Self::start`]: starts the HTTP server, the node with its plug-ins, and the configuration reloader.
+    async fn start_unboxed(effective: EffectiveConfig, options: ServerOptions) -> Result<Server, StartError> {
         let config = &effective.config;
         let metrics = rollcall_telemetry::init_metrics()?;
-        let web_server = HttpServer::bind("http", config.http.bind, &config.http.tls, config.http.max_connections)?;
-        let http_address = web_server.local_addr().unwrap_or(config.http.bind);
+        let http_server = HttpServer::bind("http", config.http.bind, &config.http.tls, config.http.max_connections)?;
+        let http_address = http_server.local_addr().unwrap_or(config.http.bind);
         tracing::info!(node = config.node.name, version = rollcall_config::version(), http = %config.http.bind, "starting");
 
         // Serve HTTP first, so that probes can see that the node is starting.
@@ -92,7 +93,7 @@ impl Server {
         let alibaba = AlibabaPlugin::default();
         let extra_routes = alibaba.api_routes();
         let mut http = JoinSet::new();
-        http.spawn(admin::serve(web_server, admin_state.clone(), extra_routes.clone()));
+        http.spawn(admin::serve(http_server, admin_state.clone(), extra_routes.clone()));
 
         let (node, sinks) = start_node(config, alibaba, options.access).await?;
         admin_state.attach(&node, sinks);
@@ -134,7 +135,7 @@ async fn start_node(
     access: AccessPlugins,
 ) -> Result<(Arc<BrokerNode>, Arc<SinkManager>), StartError> {
     // Validate the configuration before the node opens its data directory.
-    let seal = SecretCipher::new(&config.node)?;
+    let cipher = SecretCipher::new(&config.node)?;
     config_sync::check_bridges(config)?;
     alibaba.bind(&config.device_http)?;
     let directory = Arc::new(AccessDirectory::new(config, Some(alibaba.device_registry())));
@@ -147,7 +148,7 @@ async fn start_node(
         status_format: None,
     };
     alibaba.start(config, joined.cluster.clone(), joined.router.clone(), directory, &mut plugins);
-    let sinks = SinkManager::start(config, &joined, seal, plugins.status_format.clone());
+    let sinks = SinkManager::start(config, &joined, cipher, plugins.status_format.clone());
     config_sync::start(config, &sinks);
     Ok((Arc::new(joined.listen(plugins)), sinks))
 }

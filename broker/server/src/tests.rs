@@ -53,7 +53,8 @@ async fn openapi_document_describes_every_route_and_its_errors() {
     }
 }
 
-/// Schemas with the same name overwrite each other, and these two types are in different crates.
+/// Checks that two state types from different crates both appear in the document. Schemas with the same name would
+/// overwrite each other.
 #[tokio::test]
 async fn cluster_state_and_upgrade_state_have_separate_schemas() {
     let schemas = &openapi_document().await["components"]["schemas"];

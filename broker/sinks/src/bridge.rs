@@ -151,11 +151,11 @@ impl Destination for BridgeDestination {
         send_async(async move { self.send_batch(&attempt.records).await })
     }
 
-    fn connected(&self) -> Option<&Notify> {
+    fn connection_notify(&self) -> Option<&Notify> {
         Some(&self.slot.connected)
     }
 
-    fn observe_queue(&self, times: &mut dyn Iterator<Item = u64>) {
-        self.retained.observe_queue(times);
+    fn observe_queue(&self, timestamps_ms: &mut dyn Iterator<Item = u64>) {
+        self.retained.observe_queue(timestamps_ms);
     }
 }

@@ -69,7 +69,7 @@ impl SecretCipher {
     }
 
     /// Returns whether the sink has plaintext secrets that could be encrypted. `level` is the cluster's feature level:
-    /// below [`LAST_WORD`], some node cannot read encrypted secrets.
+    /// below [`ORDERED_TAKEOVER`], some node cannot read encrypted secrets.
     pub fn needs_encryption(&self, sink: &Sink, level: u32) -> bool {
         let mut has_plaintext = false;
         let _ = for_each_secret(&mut sink.clone(), level, |text| {

@@ -10,7 +10,7 @@ use rollcall_core::events::{self, ADDRESS_BLOCKED, EventJson, attributes};
 use rollcall_proto::schema::roster::{
     CertificateStep, ClientChange, DisconnectedEvent, LifecycleEvent, Reason, lifecycle_event,
 };
-use rollcall_state::roster::SESSION_OVERFLOW;
+use rollcall_state::roster::OVERFLOW_DISCONNECT_DETAIL;
 use serde::Serialize;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -71,7 +71,7 @@ pub struct CloudEventSource {
     /// The last segment of `path`.
     namespace: String,
     cluster_id: u64,
-    pub node: EventNodeFormat,
+    pub node_format: EventNodeFormat,
 }
 
 /// A lifecycle event in the JSON format of CloudEvents.
@@ -98,6 +98,7 @@ pub enum CloudEventData<'a> {
     Native(EventJson<'a>),
 }
 
+/// The `data` of Azure's events about a connected or disconnected session.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SessionData<'a> {
@@ -110,6 +111,7 @@ pub struct SessionData<'a> {
     disconnection_reason: Option<&'static str>,
 }
 
+/// The `data` of Azure's event about a created or updated client.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClientData<'a> {
@@ -122,6 +124,7 @@ pub struct ClientData<'a> {
     attributes: Value,
 }
 
+/// The `data` of Azure's event about a deleted client.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletedData<'a> {
@@ -147,29 +150,29 @@ impl CloudEvent<'_> {
 
 impl CloudEventSource {
     /// Creates the source. If `path` is `None`, it is `/namespaces/` followed by the cluster's name.
-    pub fn new(path: Option<&str>, cluster_name: &str, cluster_id: u64, node: EventNodeFormat) -> Self {
+    pub fn new(path: Option<&str>, cluster_name: &str, cluster_id: u64, node_format: EventNodeFormat) -> Self {
         let path = path.map_or_else(|| format!("/namespaces/{cluster_name}"), str::to_owned);
         let namespace = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default().to_owned();
-        CloudEventSource { path, namespace, cluster_id, node }
+        CloudEventSource { path, namespace, cluster_id, node_format }
     }
 
     pub fn to_cloud_event<'a>(&'a self, event: &'a LifecycleEvent) -> CloudEvent<'a> {
         CloudEvent {
             specversion: "1.0",
-            id: self.id(event),
+            id: self.event_id(event),
             time: format_rfc3339(event.time_ms),
             r#type: type_of(event).unwrap_or("Rollcall.Unknown"),
             source: &self.path,
             subject: subject_of(event),
             sequence: format!("{:020}", event.seq),
-            data: self.data(event),
+            data: self.event_data(event),
         }
     }
 
     /// Serializes only the `data` of an event.
     pub fn data_json(&self, event: &LifecycleEvent) -> Vec<u8> {
         // Serializing plain strings and numbers cannot fail.
-        serde_json::to_vec(&self.data(event)).unwrap_or_default()
+        serde_json::to_vec(&self.event_data(event)).unwrap_or_default()
     }
 
     pub fn path(&self) -> &str {
@@ -178,21 +181,25 @@ impl CloudEventSource {
 
     /// Returns the event's payload as it is published on `$events/…`.
     pub fn native_payload(&self, event: &LifecycleEvent) -> Bytes {
-        events::render(event, self.node)
+        events::render(event, self.node_format)
     }
 
-    fn data<'a>(&'a self, event: &'a LifecycleEvent) -> CloudEventData<'a> {
+    fn event_data<'a>(&'a self, event: &'a LifecycleEvent) -> CloudEventData<'a> {
         match &event.body {
-            Some(lifecycle_event::Body::Connected(_)) => CloudEventData::Session(self.session(event, None)),
-            Some(lifecycle_event::Body::Disconnected(end)) if event.epoch > 0 => {
-                CloudEventData::Session(self.session(event, Some(disconnection_reason(end))))
+            Some(lifecycle_event::Body::Connected(_)) => CloudEventData::Session(self.session_data(event, None)),
+            Some(lifecycle_event::Body::Disconnected(disconnected)) if event.epoch > 0 => {
+                CloudEventData::Session(self.session_data(event, Some(disconnection_reason(disconnected))))
             }
-            Some(lifecycle_event::Body::Client(client)) => self.client(client),
-            Some(_) | None => CloudEventData::Native(EventJson::new(event, self.node)),
+            Some(lifecycle_event::Body::Client(client)) => self.client_data(client),
+            Some(_) | None => CloudEventData::Native(EventJson::new(event, self.node_format)),
         }
     }
 
-    fn session<'a>(&'a self, event: &'a LifecycleEvent, disconnection_reason: Option<&'static str>) -> SessionData<'a> {
+    fn session_data<'a>(
+        &'a self,
+        event: &'a LifecycleEvent,
+        disconnection_reason: Option<&'static str>,
+    ) -> SessionData<'a> {
         SessionData {
             namespace_name: &self.namespace,
             client_authentication_name: client_name(event),
@@ -202,10 +209,10 @@ impl CloudEventSource {
         }
     }
 
-    fn client<'a>(&'a self, client: &'a ClientChange) -> CloudEventData<'a> {
+    fn client_data<'a>(&'a self, client_data: &'a ClientChange) -> CloudEventData<'a> {
         let namespace_name = &*self.namespace;
-        let name = &*client.name;
-        if client.deleted {
+        let name = &*client_data.name;
+        if client_data.deleted {
             return CloudEventData::Deleted(DeletedData {
                 namespace_name,
                 client_name: name,
@@ -213,18 +220,18 @@ impl CloudEventSource {
             });
         }
         CloudEventData::Client(ClientData {
-            created_on: format_rfc3339(client.created_at_ms),
-            updated_on: format_rfc3339(client.updated_at_ms),
+            created_on: format_rfc3339(client_data.created_at_ms),
+            updated_on: format_rfc3339(client_data.updated_at_ms),
             namespace_name,
             client_name: name,
             client_authentication_name: name,
-            state: &client.state,
-            attributes: attributes(client),
+            state: &client_data.state,
+            attributes: attributes(client_data),
         })
     }
 
     /// Returns the event's stable id. It is a version 8 UUID, because some consumers expect a UUID.
-    fn id(&self, event: &LifecycleEvent) -> String {
+    fn event_id(&self, event: &LifecycleEvent) -> String {
         let prefix = if event.has_unique_id { self.fingerprint(event) } else { self.cluster_id };
         let seq = event.seq & ((1 << 62) - 1);
         format!(
@@ -253,8 +260,8 @@ impl CloudEventSource {
 }
 
 /// Maps a disconnect to one of the eleven reasons that Azure defines.
-fn disconnection_reason(end: &DisconnectedEvent) -> &'static str {
-    match (end.reason(), &*end.detail) {
+fn disconnection_reason(disconnected: &DisconnectedEvent) -> &'static str {
+    match (disconnected.reason(), &*disconnected.detail) {
         (Reason::Normal, _) => "ClientInitiatedDisconnect",
         (Reason::Takeovered, _) => "SessionTakenOver",
         (Reason::Kicked | Reason::GoAway, _) => "ServerInitiatedDisconnect",
@@ -262,7 +269,7 @@ fn disconnection_reason(end: &DisconnectedEvent) -> &'static str {
         (Reason::NotAuthenticated | Reason::AuthenticationExpired, _) => "ClientAuthenticationError",
         (Reason::NotAuthorized, ADDRESS_BLOCKED) => "IpForbidden",
         (Reason::NotAuthorized, _) => "ClientAuthorizationError",
-        (Reason::TooManyConnection, SESSION_OVERFLOW) => "SessionOverflow",
+        (Reason::TooManyConnection, OVERFLOW_DISCONNECT_DETAIL) => "SessionOverflow",
         (Reason::TooManyConnection, _) => "QuotaExceeded",
         // With a detail, the client has violated the protocol rule that it names.
         (Reason::TcpClosed, _) => "ClientError",
@@ -279,8 +286,10 @@ fn disconnection_reason(end: &DisconnectedEvent) -> &'static str {
 }
 
 /// Formats milliseconds since the Unix epoch as an RFC 3339 time in UTC, without trailing zeros in the fraction.
-pub fn format_rfc3339(time: u64) -> String {
-    let Some(time) = i64::try_from(time).ok().and_then(DateTime::from_timestamp_millis) else { return String::new() };
+pub fn format_rfc3339(time_ms: u64) -> String {
+    let Some(time) = i64::try_from(time_ms).ok().and_then(DateTime::from_timestamp_millis) else {
+        return String::new();
+    };
     let text = time.format("%Y-%m-%dT%H:%M:%S%.3f").to_string();
     format!("{}Z", text.trim_end_matches('0').trim_end_matches('.'))
 }
@@ -375,7 +384,7 @@ mod tests {
 
     #[test]
     fn all_eleven_azure_disconnection_reasons_are_used() {
-        let detailed = ["", "QoS 3", SESSION_OVERFLOW, ADDRESS_BLOCKED].into_iter().flat_map(|detail| {
+        let detailed = ["", "QoS 3", OVERFLOW_DISCONNECT_DETAIL, ADDRESS_BLOCKED].into_iter().flat_map(|detail| {
             (1..=16).map(move |reason| DisconnectedEvent {
                 reason,
                 detail: detail.into(),

@@ -299,7 +299,7 @@ fn default_true() -> bool {
     true
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "as serde calls it")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_false(flag: &bool) -> bool {
     !flag
 }
@@ -383,8 +383,8 @@ impl Sink {
     pub fn matches_filters(&self, event: &LifecycleEvent) -> bool {
         let Some(kind) = type_of(event) else { return false };
         let passes = |wanted: &Option<String>, passes: &dyn Fn(&str) -> bool| wanted.as_deref().is_none_or(passes);
-        let of_subject = self.subject_begins_with.is_some() || self.subject_ends_with.is_some();
-        let subject = if of_subject { subject_of(event) } else { String::new() };
+        let has_subject_filter = self.subject_begins_with.is_some() || self.subject_ends_with.is_some();
+        let subject = if has_subject_filter { subject_of(event) } else { String::new() };
         (self.types.is_empty() || self.types.iter().any(|wanted| wanted == kind))
             && passes(&self.client_id_prefix, &|prefix| {
                 !event.client_id.is_empty() && event.client_id.starts_with(prefix)

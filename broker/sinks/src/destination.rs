@@ -29,13 +29,14 @@ pub trait Destination: Send + Sync + 'static {
     /// The future must complete even if the receiver never responds.
     fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome>;
 
-    /// For a destination that reconnects by itself: notified on each new connection, which ends the worker's backoff.
-    fn connected(&self) -> Option<&Notify> {
+    /// Returns a `Notify` that fires on each new connection, if the destination reconnects by itself. It ends the
+    /// worker's backoff.
+    fn connection_notify(&self) -> Option<&Notify> {
         None
     }
 
     /// Called whenever the worker has refilled its queue, with the publish time of each undelivered record.
-    fn observe_queue(&self, _times: &mut dyn Iterator<Item = u64>) {}
+    fn observe_queue(&self, _timestamps_ms: &mut dyn Iterator<Item = u64>) {}
 }
 
 /// One attempt to send a batch.
@@ -46,7 +47,7 @@ pub struct SendAttempt {
     /// The time limit for this attempt (`sinks.timeout`).
     #[cfg_attr(
         not(any(feature = "kafka", feature = "postgres")),
-        expect(dead_code, reason = "the others have their own")
+        expect(dead_code, reason = "only Kafka and PostgreSQL read it")
     )]
     pub timeout: Duration,
 }

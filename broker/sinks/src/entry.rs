@@ -71,11 +71,11 @@ impl SinkEntry {
     /// # Errors
     /// Fails if the type would change from or to one of those.
     pub fn check_type_change(before: Option<&Bytes>, sink: &Sink) -> Result<(), SinkDefinitionError> {
-        let fixed = |sink: &Sink| {
+        let stateful_kind = |sink: &Sink| {
             Some(sink.r#type).filter(|kind| [SinkKind::Pull, SinkKind::Bridge, SinkKind::KafkaSource].contains(kind))
         };
         match before.and_then(parse_value::<SinkEntry>) {
-            Some(before) if fixed(&before.sink) != fixed(sink) => Err(SinkDefinitionError::TypeChange),
+            Some(before) if stateful_kind(&before.sink) != stateful_kind(sink) => Err(SinkDefinitionError::TypeChange),
             _ => Ok(()),
         }
     }

@@ -98,7 +98,8 @@ mod tests {
             RecordFormatter { sink: Sink { mode: SinkOutputMode::Native, ..Sink::default() }, source, status: None };
         let file = FileDestination::new(dir.path().join("a.ndjson"), 10, 2, format.clone());
         for seq in 1..=5 {
-            let record = format.record_of(&RecordedEvent::new(LifecycleEvent { seq, ..LifecycleEvent::default() }));
+            let record =
+                format.event_to_record(&RecordedEvent::new(LifecycleEvent { seq, ..LifecycleEvent::default() }));
             assert!(matches!(file.send_batch(&[record.into()]), SendOutcome::Delivered));
         }
         let seq = |name: &str| {

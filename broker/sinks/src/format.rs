@@ -69,7 +69,7 @@ impl RecordFormatter {
     }
 
     /// Converts an event into a record whose message is the one that subscribers of `$events/…` receive.
-    pub fn record_of(&self, recorded: &Arc<RecordedEvent>) -> SinkRecord {
+    pub fn event_to_record(&self, recorded: &Arc<RecordedEvent>) -> SinkRecord {
         let event = &recorded.event;
         let message = Message::from_server(events::topic(event), self.source.native_payload(event), QoS::AtLeastOnce);
         let message = Arc::new(Message { publisher: events::ordering_key(event).into(), ..message });
@@ -81,6 +81,7 @@ impl RecordFormatter {
         MessageEvent::new(record, &self.sink, &self.source)
     }
 
+    /// Encodes an event or a message in the sink's output mode.
     pub fn format_record(&self, record: &SinkRecord) -> FormattedRecord {
         let Some(RecordedEvent { event, .. }) = record.event.as_deref() else { return self.format_message(record) };
         match self.sink.mode {

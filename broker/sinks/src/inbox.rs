@@ -45,7 +45,7 @@ impl BacklogItem for InboxItem {
     }
 
     fn size_bytes(&self) -> usize {
-        self.record.message.weight()
+        self.record.message.memory_bytes()
     }
 }
 
@@ -71,17 +71,17 @@ pub struct InboxBacklog {
 #[derive(Default)]
 struct ReadProgress {
     /// The queue sequence number of the last enqueued message.
-    last: Seq,
+    last_seq: Seq,
     /// QoS 0 messages for which the queue had no capacity yet.
-    live: VecDeque<Delivery>,
-    /// The number in the name of the last enqueued QoS 0 message.
-    live_number: u64,
+    pending_qos0: VecDeque<Delivery>,
+    /// The number in the stored-item name of the last enqueued QoS 0 message.
+    last_qos0_number: u64,
     /// The names and contents of the stored items about inbox messages, by position.
     stored_items: BTreeMap<u64, (String, StoredInboxItem)>,
     /// The highest position that may have been sent.
-    sent: u64,
+    sent_up_to: u64,
     /// Positions that are delivered or dead-lettered, but not yet removed from the inbox.
-    done: BTreeSet<u64>,
+    finished_positions: BTreeSet<u64>,
     /// The stored position at takeover. Messages up to it are already delivered, and only kept for a replay.
     delivered: InboxPosition,
     /// The publish time of the newest message that was read.
@@ -103,7 +103,7 @@ impl InboxBacklog {
         journal: &SinkJournal,
     ) -> Result<(), OperationError> {
         self.progress.delivered = journal.position.inbox.filter(|inbox| inbox.kept > 0).unwrap_or_default();
-        let suffix = self.suffix();
+        let suffix = self.incarnation_suffix();
         let mut outdated = Vec::new();
         for (name, stored) in journal.stored_items() {
             let position = name.strip_suffix(&suffix).and_then(parse_name_number);
@@ -134,53 +134,57 @@ impl InboxBacklog {
     }
 
     /// Returns the name suffix that distinguishes this inbox's stored items from those of an earlier incarnation.
-    fn suffix(&self) -> String {
+    fn incarnation_suffix(&self) -> String {
         format!("-{}", self.reader.incarnation())
     }
 
     fn next_seq(&mut self) -> Seq {
-        self.progress.last = self.progress.last.next();
-        self.progress.last
+        self.progress.last_seq = self.progress.last_seq.next();
+        self.progress.last_seq
     }
 
     /// Returns the name under which an item is stored. It starts with a number.
-    fn name_of(&self, InboxItem { name, record, .. }: &InboxItem) -> String {
-        name.clone().unwrap_or_else(|| format!("{:020}{}", record.position.unwrap_or_default(), self.suffix()))
+    fn stored_item_name(&self, InboxItem { name, record, .. }: &InboxItem) -> String {
+        name.clone()
+            .unwrap_or_else(|| format!("{:020}{}", record.position.unwrap_or_default(), self.incarnation_suffix()))
     }
 
     /// Builds the stored form of an item: a reference to `position` in the inbox if given, and otherwise a full copy.
     fn to_stored_item(&self, queued: &QueuedItem<InboxItem>, position: Option<u64>) -> (String, StoredItem) {
         let message = || StoredContent::from_message(&queued.item.record, &self.format);
-        (self.name_of(&queued.item), StoredItem::new(queued, position.map_or_else(message, StoredContent::Inbox)))
+        (
+            self.stored_item_name(&queued.item),
+            StoredItem::new(queued, position.map_or_else(message, StoredContent::Inbox)),
+        )
     }
 
     /// Returns the record id of an inbox message.
     ///
     /// Positions repeat in other clusters and after a restore, so the id ends with the message's nonce. Messages queued
     /// by older versions have none, and keep their previous ids.
-    fn id_of(&self, position: u64, nonce: u64) -> String {
+    fn record_id(&self, position: u64, nonce: u64) -> String {
         let id = format!("{}-{}-{position}", self.session.client_id, self.reader.incarnation());
         if nonce == 0 { id } else { format!("{id}-{nonce:016x}") }
     }
 
-    fn record_of(&self, InboxMessage { position, qos, message, stamp, .. }: InboxMessage) -> SinkRecord {
-        let id = self.id_of(position, stamp.nonce);
-        let time = if stamp.queued_at_ms == 0 { wall_ms() } else { stamp.queued_at_ms };
+    fn message_to_record(&self, InboxMessage { position, qos, message, stamp, .. }: InboxMessage) -> SinkRecord {
+        let id = self.record_id(position, stamp.nonce);
+        let timestamp_ms = if stamp.queued_at_ms == 0 { wall_ms() } else { stamp.queued_at_ms };
         let awaits_pubrel = message.is_none();
         let message = message.unwrap_or_else(|| Message::from_server("", "", qos).into());
-        SinkRecord { awaits_pubrel, ..SinkRecord::new(id, Some(position), time, message) }
+        SinkRecord { awaits_pubrel, ..SinkRecord::new(id, Some(position), timestamp_ms, message) }
     }
 
     /// Enqueues QoS 0 messages until only `reserved` capacity is left.
     fn enqueue_qos0(&mut self, queue: &mut DeliveryQueue<InboxItem>, reserved: usize) {
         while queue.remaining_capacity() > reserved {
-            if self.progress.live.is_empty() {
-                self.session.mailbox.take(&mut self.progress.live);
+            if self.progress.pending_qos0.is_empty() {
+                self.session.mailbox.take(&mut self.progress.pending_qos0);
             }
-            let Some(delivery) = self.progress.live.pop_front() else { break };
+            let Some(delivery) = self.progress.pending_qos0.pop_front() else { break };
             // Unique, also across restarts, because it is based on the clock.
-            self.progress.live_number = (wall_ms() * 1_000).max(self.progress.live_number + 1);
-            let name = format!("{:020}-live", self.progress.live_number);
+            self.progress.last_qos0_number = (wall_ms() * 1_000).max(self.progress.last_qos0_number + 1);
+            let name = format!("{:020}-live", self.progress.last_qos0_number);
             queue.push(
                 InboxItem {
                     seq: self.next_seq(),
@@ -203,25 +207,30 @@ impl InboxBacklog {
             }
             for inbox_message in read {
                 let position = inbox_message.position;
-                self.progress.sent = position;
-                while let Some(gone) = self.progress.stored_items.first_entry().filter(|entry| *entry.key() < position)
+                self.progress.sent_up_to = position;
+                while let Some(stale_entry) =
+                    self.progress.stored_items.first_entry().filter(|entry| *entry.key() < position)
                 {
-                    if let (name, StoredInboxItem::Attempts(_)) = gone.remove() {
+                    if let (name, StoredInboxItem::Attempts(_)) = stale_entry.remove() {
                         outdated.push(name);
                     }
                 }
-                let stored_items = self.progress.stored_items.remove(&position);
+                let stored_item = self.progress.stored_items.remove(&position);
                 self.progress.newest_at_ms = self.progress.newest_at_ms.max(inbox_message.stamp.queued_at_ms);
                 // After a restore from a backup, newer messages can have positions that were used before.
                 let InboxPosition { after, newest, .. } = self.progress.delivered;
                 let is_delivered = position <= after && inbox_message.stamp.queued_at_ms <= newest;
-                let is_stored = matches!(&stored_items, Some((_, StoredInboxItem::FullCopy(id))) if *id == self.id_of(position, inbox_message.stamp.nonce));
+                let is_stored = matches!(&stored_item, Some((_, StoredInboxItem::FullCopy(id))) if *id == self.record_id(position, inbox_message.stamp.nonce));
                 if is_delivered || is_stored {
-                    self.progress.done.insert(position);
+                    self.progress.finished_positions.insert(position);
                     continue;
                 }
-                let item = InboxItem { seq: self.next_seq(), name: None, record: self.record_of(inbox_message).into() };
-                match stored_items {
+                let item = InboxItem {
+                    seq: self.next_seq(),
+                    name: None,
+                    record: self.message_to_record(inbox_message).into(),
+                };
+                match stored_item {
                     Some((_, StoredInboxItem::Attempts(stored))) => queue.restore(stored.into_queued_item(item)),
                     Some(_) | None => queue.push(item, true),
                 }
@@ -232,13 +241,18 @@ impl InboxBacklog {
 
     /// Removes finished messages from the inbox, except those kept for a replay, if there are at least `min_count`.
     fn acknowledge(&mut self, min_count: usize) -> Option<ShardResponseFuture> {
-        let count = self.progress.done.len().checked_sub(self.format.sink.keep).filter(|count| *count >= min_count)?;
+        let count = self
+            .progress
+            .finished_positions
+            .len()
+            .checked_sub(self.format.sink.keep)
+            .filter(|count| *count >= min_count)?;
         let record = Acknowledge {
             client_id: self.session.client_id.clone(),
             incarnation: self.reader.incarnation().0,
             epoch: self.session.epoch.0,
-            completed: (0..count).filter_map(|_| self.progress.done.pop_first()).collect(),
-            sent_up_to: self.progress.sent,
+            completed: (0..count).filter_map(|_| self.progress.finished_positions.pop_first()).collect(),
+            sent_up_to: self.progress.sent_up_to,
             ..Acknowledge::default()
         };
         Some(self.cluster.acknowledge(self.reader.shard(), record))
@@ -289,8 +303,8 @@ impl SinkBacklog for InboxBacklog {
     ) -> Result<(), OperationError> {
         // Remove the stored items first, so that a crash leaves none behind.
         let stored = queued_items.iter().filter(|queued| queued.is_stored());
-        journal.remove_items(stored.map(|queued| self.name_of(&queued.item)).collect()).await?;
-        self.progress.done.extend(queued_items.iter().filter_map(|queued| queued.item.record.position));
+        journal.remove_items(stored.map(|queued| self.stored_item_name(&queued.item)).collect()).await?;
+        self.progress.finished_positions.extend(queued_items.iter().filter_map(|queued| queued.item.record.position));
         Ok(())
     }
 
@@ -299,9 +313,9 @@ impl SinkBacklog for InboxBacklog {
         queued: &QueuedItem<InboxItem>,
         journal: &SinkJournal,
     ) -> Result<(), OperationError> {
-        let (name, kept) = self.to_stored_item(queued, None);
-        journal.store_dead_letter(name, kept).await?;
-        self.progress.done.extend(queued.item.record.position);
+        let (name, stored) = self.to_stored_item(queued, None);
+        journal.store_dead_letter(name, stored).await?;
+        self.progress.finished_positions.extend(queued.item.record.position);
         Ok(())
     }
 
@@ -311,8 +325,8 @@ impl SinkBacklog for InboxBacklog {
         journal: &mut SinkJournal,
     ) -> Result<(), OperationError> {
         // Items that only wait behind others are safe in the inbox, and need not be stored.
-        let waits = |seq: &Seq| queue.get(*seq).is_some_and(|queued| !queued.is_fresh());
-        let seqs: Vec<Seq> = queue.items_to_store().into_iter().filter(waits).collect();
+        let awaits_retry = |seq: &Seq| queue.get(*seq).is_some_and(|queued| !queued.is_fresh());
+        let seqs: Vec<Seq> = queue.items_to_store().into_iter().filter(awaits_retry).collect();
         let queued_items = seqs.iter().filter_map(|seq| queue.get(*seq));
         journal
             .store_items(queued_items.map(|queued| self.to_stored_item(queued, queued.item.record.position)).collect())
@@ -322,9 +336,11 @@ impl SinkBacklog for InboxBacklog {
             response.await?;
         }
         // Keep the stored position until something has been read.
-        if self.progress.sent > 0 {
-            let after = queue.items().find_map(|item| item.record.position).map_or(self.progress.sent, |next| next - 1);
-            let kept = self.progress.done.len() - self.progress.done.range(after + 1..).count();
+        if self.progress.sent_up_to > 0 {
+            let after =
+                queue.items().find_map(|item| item.record.position).map_or(self.progress.sent_up_to, |next| next - 1);
+            let kept =
+                self.progress.finished_positions.len() - self.progress.finished_positions.range(after + 1..).count();
             journal.position.inbox =
                 Some(InboxPosition { after, kept: kept as u64, newest: self.progress.newest_at_ms });
         }

@@ -91,17 +91,20 @@ pub struct InboxPosition {
 pub struct BacklogDepth {
     pub messages: u64,
     /// The time of the oldest pending event or message, in milliseconds since the Unix epoch, or 0 if unknown.
-    pub oldest_at: u64,
+    #[serde(rename = "oldest_at")]
+    pub oldest_at_ms: u64,
     /// The number of messages that were dropped because too many were queued.
     pub dropped: u64,
     /// The used fraction of the inbox limit, from 0 to 1.
-    pub used: f64,
+    #[serde(rename = "used")]
+    pub used_fraction: f64,
     /// Since when the position has not moved despite a backlog. Only set once that has lasted too long.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stalled_since: Option<u64>,
 }
 
-pub fn read_depth(roster: &Roster, sink: &str) -> BacklogDepth {
+/// Returns a sink's stored backlog depth, which is empty if none is stored.
+pub fn read_backlog_depth(roster: &Roster, sink: &str) -> BacklogDepth {
     roster.registry_entry(DEPTHS_SECTION, sink).and_then(parse_value).unwrap_or_default()
 }
 
@@ -126,7 +129,9 @@ impl SinkPosition {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoredItem {
     pub attempts: u32,
+    /// When the item was first sent, in milliseconds since the Unix epoch, or 0 if it never was.
     pub first_tried: u64,
+    /// When the next retry is due, in milliseconds since the Unix epoch, or 0 if none is scheduled.
     pub due: u64,
     /// The error of the last attempt.
     pub outcome: String,
@@ -150,7 +155,7 @@ pub enum StoredContent {
 
 impl StoredContent {
     pub fn from_message(record: &SinkRecord, format: &RecordFormatter) -> Self {
-        StoredContent::Message(format.to_message_event(record).with_head_of(&record.message).into())
+        StoredContent::Message(format.to_message_event(record).with_metadata_of(&record.message).into())
     }
 
     pub fn from_event(event: &LifecycleEvent) -> Self {
@@ -159,6 +164,7 @@ impl StoredContent {
 }
 
 impl StoredItem {
+    /// Decodes the stored event. Returns `None` if the item is a message or is damaged.
     pub fn event(&self) -> Option<LifecycleEvent> {
         let StoredContent::Event(event) = &self.content else { return None };
         LifecycleEvent::decode(&*BASE64_STANDARD.decode(event).ok()?).ok()
@@ -199,13 +205,14 @@ pub struct UndeliveredCounts {
     /// The earliest first attempt among the waiting items, in milliseconds since the Unix epoch.
     pub waiting_since_ms: Option<u64>,
     /// The number of dead letters.
-    pub dead: usize,
+    pub dead_letters: usize,
     /// The last error of the newest item that has one.
-    pub outcome: Option<String>,
+    pub last_error: Option<String>,
     /// The total size of the dead letters.
-    dead_bytes: usize,
+    dead_letter_bytes: usize,
 }
 
+/// Counts a sink's waiting items and dead letters.
 pub fn count_undelivered(roster: &Roster, sink: &str) -> UndeliveredCounts {
     /// The fields needed for counting. The rest of a stored item can be large.
     #[derive(Deserialize)]
@@ -223,8 +230,8 @@ pub fn count_undelivered(roster: &Roster, sink: &str) -> UndeliveredCounts {
             continue;
         };
         if given_up_at.is_some() {
-            count.dead += 1;
-            count.dead_bytes += value.len();
+            count.dead_letters += 1;
+            count.dead_letter_bytes += value.len();
         } else {
             count.waiting += 1;
             // A `first_tried` of 0 means that the item has not been sent yet.
@@ -233,10 +240,11 @@ pub fn count_undelivered(roster: &Roster, sink: &str) -> UndeliveredCounts {
         }
         newest = Some(outcome).filter(|outcome| !outcome.is_empty()).or(newest);
     }
-    count.outcome = newest.map(Cow::into_owned);
+    count.last_error = newest.map(Cow::into_owned);
     count
 }
 
+/// Returns the name of a stored item's entry in [`UNDELIVERED_SECTION`].
 pub fn stored_item_key(sink: &str, name: &str) -> String {
     format!("{sink}/{name}")
 }
@@ -289,10 +297,11 @@ impl SinkJournal {
     /// Fails if the cluster does not accept the write.
     pub async fn set_depth(&self, depth: BacklogDepth) -> Result<(), OperationError> {
         let before = self.cluster.roster().registry_entry(DEPTHS_SECTION, &self.sink).cloned();
-        let is_empty = depth.messages == 0 && depth.oldest_at == 0 && depth.dropped == 0 && depth.used == 0.0;
+        let is_empty =
+            depth.messages == 0 && depth.oldest_at_ms == 0 && depth.dropped == 0 && depth.used_fraction == 0.0;
         let value = serde_json::to_vec(&depth).ok().filter(|_| !is_empty).map(Bytes::from);
         if value != before {
-            self.cluster.compare_and_swap(DEPTHS_SECTION, &self.sink, before, value).await?;
+            self.cluster.compare_and_swap_registry_entry(DEPTHS_SECTION, &self.sink, before, value).await?;
         }
         Ok(())
     }
@@ -308,7 +317,7 @@ impl SinkJournal {
     /// # Errors
     /// Fails if the cluster does not accept the write.
     pub async fn store_items(&self, items: Vec<(String, StoredItem)>) -> Result<(), OperationError> {
-        let entries = items.into_iter().map(|(name, item)| self.write(&name, serde_json::to_vec(&item).ok()));
+        let entries = items.into_iter().map(|(name, item)| self.write_item(&name, serde_json::to_vec(&item).ok()));
         try_join_all(entries).await.map(drop)
     }
 
@@ -325,22 +334,27 @@ impl SinkJournal {
     /// # Errors
     /// Fails if the cluster does not accept the write.
     pub async fn remove_items(&self, names: Vec<String>) -> Result<(), OperationError> {
-        try_join_all(names.into_iter().map(|name| self.write(&name, None))).await.map(drop)
+        try_join_all(names.into_iter().map(|name| self.write_item(&name, None))).await.map(drop)
     }
 
-    fn write(&self, name: &str, value: Option<Vec<u8>>) -> impl Future<Output = Result<bool, OperationError>> + use<> {
+    /// Writes a stored item, or removes it if `value` is `None`.
+    fn write_item(
+        &self,
+        name: &str,
+        value: Option<Vec<u8>>,
+    ) -> impl Future<Output = Result<bool, OperationError>> + use<> {
         let section = UNDELIVERED_SECTION.into();
         let name = stored_item_key(&self.sink, name);
         let register = SetRegistryEntry { section, name, value: value.map(Into::into), ..SetRegistryEntry::default() };
         let cluster = self.cluster.clone();
-        async move { cluster.register(register).await }
+        async move { cluster.set_registry_entry(register).await }
     }
 
     /// Returns whether the sink's dead letters are below both `max_dead_letters` and the size limit.
     pub fn has_room_for_dead_letter(&self, max_dead_letters: usize) -> bool {
         let roster: Roster = self.cluster.roster().clone();
         let count = count_undelivered(&roster, &self.sink);
-        count.dead < max_dead_letters && count.dead_bytes < MAX_DEAD_LETTER_BYTES
+        count.dead_letters < max_dead_letters && count.dead_letter_bytes < MAX_DEAD_LETTER_BYTES
     }
 
     /// Stores the position if it has changed.
@@ -353,7 +367,7 @@ impl SinkJournal {
             return Ok(());
         }
         self.cluster
-            .compare_and_swap(POSITIONS_SECTION, &self.sink, self.stored_position.clone(), value.clone())
+            .compare_and_swap_registry_entry(POSITIONS_SECTION, &self.sink, self.stored_position.clone(), value.clone())
             .await?;
         self.stored_position = value;
         Ok(())

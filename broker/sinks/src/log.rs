@@ -43,7 +43,8 @@ impl BacklogItem for Arc<RecordedEvent> {
 pub struct EventLogBacklog {
     format: RecordFormatter,
     cluster: Cluster,
-    last: watch::Receiver<Seq>,
+    /// Watches the sequence number of the newest event in the log.
+    last_seq: watch::Receiver<Seq>,
     /// The sequence number of the last event that was read.
     after: Seq,
 }
@@ -62,7 +63,7 @@ impl EventLogBacklog {
                 queue.restore(stored.into_queued_item(RecordedEvent::new(event)));
             }
         }
-        EventLogBacklog { format, last: cluster.events().watch(), cluster, after: queue.after() }
+        EventLogBacklog { format, last_seq: cluster.events().watch(), cluster, after: queue.last_pushed_seq() }
     }
 }
 
@@ -74,7 +75,7 @@ impl SinkBacklog for EventLogBacklog {
     type Item = Arc<RecordedEvent>;
 
     fn to_record(&self, item: Arc<RecordedEvent>) -> Arc<SinkRecord> {
-        self.format.record_of(&item).into()
+        self.format.event_to_record(&item).into()
     }
 
     async fn fill(
@@ -109,14 +110,14 @@ impl SinkBacklog for EventLogBacklog {
             let is_wanted = self.format.accepts_event(&record.event);
             queue.push(record, is_wanted);
         }
-        self.after = queue.after();
+        self.after = queue.last_pushed_seq();
         Ok(())
     }
 
     async fn wait_for_items(&mut self) {
         let after = self.after;
         // The sender lives as long as the program.
-        let _ = self.last.wait_for(|last| *last > after).await;
+        let _ = self.last_seq.wait_for(|last_seq| *last_seq > after).await;
     }
 
     async fn mark_delivered(

@@ -113,7 +113,7 @@ impl SinkManager {
         };
         sink.check().map_err(InvalidSinkError::from)?;
         SinkEntry::check_type_change(before.as_ref(), &sink).map_err(InvalidSinkError::from)?;
-        self.factory.plan(name, &sink)?;
+        self.factory.prepare(name, &sink)?;
         if let Some(level) = sink.required_level() {
             self.require_level(level).await?;
         }
@@ -121,7 +121,7 @@ impl SinkManager {
             return Ok(true);
         };
         self.factory.subscribe(name, &entry.sink).await.map_err(OperationError::from)?;
-        self.store(name, before, &entry).await.map_err(PutSinkError::from)
+        self.store_entry(name, before, &entry).await.map_err(PutSinkError::from)
     }
 
     /// Checks that all nodes run a version that supports bridges.
@@ -135,12 +135,16 @@ impl SinkManager {
     async fn require_level(&self, level: u32) -> Result<(), OperationError> {
         let older =
             || OperationError::Rejected("a node of an earlier version does not know this yet: upgrade it first".into());
-        self.factory.cluster.wait_for_level(level).await.then_some(()).ok_or_else(older)
+        self.factory.cluster.wait_for_feature_level(level).await.then_some(()).ok_or_else(older)
     }
 
-    async fn store(&self, name: &str, before: Option<Bytes>, entry: &SinkEntry) -> Result<bool, OperationError> {
+    /// Encrypts and writes a sink's entry if the registry still has `before`. Returns whether an entry existed.
+    async fn store_entry(&self, name: &str, before: Option<Bytes>, entry: &SinkEntry) -> Result<bool, OperationError> {
         let level = self.factory.cluster.roster().level();
-        self.factory.cluster.compare_and_swap(SINKS_SECTION, name, before, entry.to_value(&self.cipher, level)).await
+        self.factory
+            .cluster
+            .compare_and_swap_registry_entry(SINKS_SECTION, name, before, entry.to_value(&self.cipher, level))
+            .await
     }
 
     /// Sends one test message to a stored sink.
@@ -164,12 +168,12 @@ impl SinkManager {
     /// Starts and stops sink tasks to match the definitions and assignments in the registry.
     async fn reconcile_tasks(self: Arc<Self>) {
         let mut tasks = BTreeMap::<String, SinkTask>::new();
-        let mut pace = self.factory.cluster.replica().ticker(RECONCILE_INTERVAL);
+        let mut ticker = self.factory.cluster.replica().ticker(RECONCILE_INTERVAL);
         let mut known_level = 0;
         loop {
             // While there are sinks, this node may have to start or stop one at any time.
             let has_sinks = self.factory.cluster.roster().registry_entries(SINKS_SECTION, None).next().is_some();
-            pace.tick(has_sinks).await;
+            ticker.tick(has_sinks).await;
             let roster: Roster = self.factory.cluster.roster().clone();
             tasks.retain(|name, running| {
                 roster.registry_entry(SINKS_SECTION, name).is_some() && !running.task.is_finished()
@@ -228,6 +232,7 @@ impl SinkManager {
         }
     }
 
+    /// Runs a sink's worker once. A sink that cannot be prepared is marked as failing until it is stopped.
     async fn try_to_serve(&self, name: &str, definition: Bytes, mut stop: StopSignal) -> Result<(), OperationError> {
         let cluster = &self.factory.cluster;
         // An entry that cannot be read is left alone.
@@ -235,7 +240,7 @@ impl SinkManager {
         let level = cluster.roster().level();
         if self.cipher.needs_encryption(&entry.sink, level) {
             // It was stored before there was a key. Storing it encrypted changes its entry, which restarts it.
-            return self.store(name, Some(definition), &entry).await.map(drop);
+            return self.store_entry(name, Some(definition), &entry).await.map(drop);
         }
         if !entry.has_worker() {
             return Ok(());
@@ -243,7 +248,7 @@ impl SinkManager {
         let after = entry.sink.after.unwrap_or_else(|| cluster.events().last().0);
         let mut journal = SinkJournal::open(cluster.clone(), name.to_owned(), after);
         let sink = self.cipher.decrypt(entry.sink).map_err(InvalidSinkError::from);
-        match sink.and_then(|sink| Ok((self.factory.plan(name, &sink)?, sink))) {
+        match sink.and_then(|sink| Ok((self.factory.prepare(name, &sink)?, sink))) {
             Ok((plan, sink)) => self.factory.serve(name, &sink, plan, journal, stop).await,
             Err(error) => {
                 tracing::error!(sink = name, %error, "failed to start sink");

@@ -18,8 +18,9 @@ use super::definition::{PayloadDetection, Sink};
 use super::record::SinkRecord;
 
 const EVENT_TYPE: &str = "MQTT.EventPublished";
-/// A variable that a sink's enrichments may use.
+/// The variable in a sink's enrichments that stands for the message's topic.
 const TOPIC_VARIABLE: &str = "${mqtt.message.topicName}";
+/// The variable in a sink's enrichments that stands for the publisher's client id.
 const CLIENT_ID_VARIABLE: &str = "${client.sessionName}";
 
 /// An MQTT message as a CloudEvent. This is also the form in which a message is stored as a dead letter.
@@ -38,7 +39,8 @@ pub struct MessageEvent {
     /// In a dead letter: the message without its payload, encoded as in an inbox. Dead letters from older versions lack
     /// it.
     #[serde(default, serialize_with = "to_base64", deserialize_with = "from_base64")]
-    head: Bytes,
+    #[serde(rename = "head")]
+    encoded_metadata: Bytes,
 }
 
 fn to_base64<S: Serializer>(payload: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
@@ -115,25 +117,28 @@ impl MessageEvent {
             content_type: content_type.map(ToString::to_string),
             is_text: format == Some(true) || is_detected,
             payload: message.payload.clone(),
-            head: Bytes::new(),
+            encoded_metadata: Bytes::new(),
         }
     }
 
     /// Adds the message's metadata, so that [`Self::to_record`] can restore it exactly.
-    pub fn with_head_of(self, message: &Message) -> Self {
-        MessageEvent { head: to_body(&Message { payload: Bytes::new(), ..message.clone() }), ..self }
+    pub fn with_metadata_of(self, message: &Message) -> Self {
+        MessageEvent { encoded_metadata: to_body(&Message { payload: Bytes::new(), ..message.clone() }), ..self }
     }
 
     /// Restores the record from which this was built.
     pub fn to_record(&self) -> SinkRecord {
         let attribute = |name| self.attributes.get(name).and_then(Value::as_str).unwrap_or_default();
-        let head = from_body(self.head.clone(), None).filter(|_| !self.head.is_empty()).unwrap_or_else(|| {
-            let content_type = self.content_type.clone().map(Into::into);
-            let payload_format = Some(self.is_text);
-            let properties = Some(Box::new(PublishProperties { content_type, payload_format, ..Default::default() }));
-            let message = Message::from_server(attribute("subject"), Bytes::new(), QoS::AtLeastOnce);
-            Message { properties, publisher: self.publisher.clone().into(), ..message }
-        });
+        let head = from_body(self.encoded_metadata.clone(), None)
+            .filter(|_| !self.encoded_metadata.is_empty())
+            .unwrap_or_else(|| {
+                let content_type = self.content_type.clone().map(Into::into);
+                let payload_format = Some(self.is_text);
+                let properties =
+                    Some(Box::new(PublishProperties { content_type, payload_format, ..Default::default() }));
+                let message = Message::from_server(attribute("subject"), Bytes::new(), QoS::AtLeastOnce);
+                Message { properties, publisher: self.publisher.clone().into(), ..message }
+            });
         let time = DateTime::parse_from_rfc3339(attribute("time")).map_or(0, |time| time.timestamp_millis());
         SinkRecord::new(self.id.clone(), None, time as u64, Message { payload: self.payload.clone(), ..head }.into())
     }
@@ -149,7 +154,7 @@ impl MessageEvent {
     /// Chooses the payload's encoding. JSON is embedded as it is, other text becomes a string, and anything else
     /// base64.
     fn data(&self) -> PayloadData<'_> {
-        let is_json = self.content_type.as_deref().map(is_json);
+        let is_json = self.content_type.as_deref().map(is_json_content_type);
         let text = std::str::from_utf8(&self.payload).ok().filter(|_| self.is_text || is_json == Some(true));
         let Some(text) = text else { return PayloadData::Bytes(BASE64_STANDARD.encode(&self.payload)) };
         let json = serde_json::from_str(text).ok().filter(|_| is_json != Some(false));
@@ -162,7 +167,7 @@ fn is_valid_json(payload: &[u8]) -> bool {
 }
 
 /// Returns whether a content type denotes JSON, as CloudEvents defines it.
-fn is_json(content_type: &str) -> bool {
+fn is_json_content_type(content_type: &str) -> bool {
     let kind = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     kind.ends_with("/json") || kind.ends_with("+json")
 }
@@ -173,11 +178,16 @@ mod tests {
     use rollcall_config::EventNodeFormat;
 
     /// Returns the part of the serialized event that depends on the payload.
-    fn data(payload: &[u8], content_type: Option<&'static str>, is_text: bool) -> String {
-        data_for("type = \"webhook\"\npayload = \"declared\"", payload, content_type, is_text)
+    fn serialized_data(payload: &[u8], content_type: Option<&'static str>, is_text: bool) -> String {
+        serialized_data_for_sink("type = \"webhook\"\npayload = \"declared\"", payload, content_type, is_text)
     }
 
-    fn data_for(sink: &str, payload: &[u8], content_type: Option<&'static str>, is_text: bool) -> String {
+    fn serialized_data_for_sink(
+        sink: &str,
+        payload: &[u8],
+        content_type: Option<&'static str>,
+        is_text: bool,
+    ) -> String {
         let properties = PublishProperties {
             content_type: content_type.map(Into::into),
             payload_format: is_text.then_some(true),
@@ -197,7 +207,7 @@ mod tests {
         let sink: Sink = toml::from_str(sink).expect("invalid sink definition");
         let source = CloudEventSource::new(None, "ns", 1, EventNodeFormat::Name);
         let event = MessageEvent::new(&SinkRecord::without_position(message.clone().into()), &sink, &source);
-        assert_eq!(*event.clone().with_head_of(&message).to_record().message, message);
+        assert_eq!(*event.clone().with_metadata_of(&message).to_record().message, message);
         let stored = serde_json::to_string(&event).expect("JSON conversion failed");
         let again: MessageEvent = serde_json::from_str(&stored).expect("failed to parse stored event");
         let text = serde_json::to_string(&MessageEvent::new(&again.to_record(), &sink, &source).to_structured())
@@ -205,7 +215,7 @@ mod tests {
         assert_eq!(
             text,
             serde_json::to_string(&event.to_structured()).expect("JSON conversion failed"),
-            "a dead letter without a head"
+            "a dead letter without encoded metadata should give the same event"
         );
         let (_, data) = text.split_once(r#""subject":"campus/17","#).expect("event should have a subject");
         data.trim_end_matches('}').to_owned()
@@ -214,19 +224,26 @@ mod tests {
     #[test]
     fn payload_is_encoded_like_azure_and_preserved_exactly() {
         let json = Some("application/json; charset=utf-8");
-        assert_eq!(data(b"[1]", None, false), r#""data_base64":"WzFd""#, "MQTT 3 clients cannot declare a format");
-        assert_eq!(data(b"[9007199254740993, 1.10]", None, true), r#""data":[9007199254740993, 1.10]"#);
+        assert_eq!(
+            serialized_data(b"[1]", None, false),
+            r#""data_base64":"WzFd""#,
+            "MQTT 3 clients cannot declare a format"
+        );
+        assert_eq!(serialized_data(b"[9007199254740993, 1.10]", None, true), r#""data":[9007199254740993, 1.10]"#);
         let large = br#"[123456789012345678901234567890,1e400]"#;
-        assert!(data(large, json, false).ends_with(r#","data":[123456789012345678901234567890,1e400]"#));
-        assert_eq!(data(b"42", Some("text/plain"), true), r#""datacontenttype":"text/plain","data":"42""#);
-        assert_eq!(data(b"42", Some("text/plain"), false), r#""datacontenttype":"text/plain","data_base64":"NDI=""#);
-        assert_eq!(data(b"warm", None, true), r#""data":"warm""#, "no JSON");
-        assert_eq!(data(&[0, 255], None, true), r#""data_base64":"AP8=""#, "no text either");
+        assert!(serialized_data(large, json, false).ends_with(r#","data":[123456789012345678901234567890,1e400]"#));
+        assert_eq!(serialized_data(b"42", Some("text/plain"), true), r#""datacontenttype":"text/plain","data":"42""#);
+        assert_eq!(
+            serialized_data(b"42", Some("text/plain"), false),
+            r#""datacontenttype":"text/plain","data_base64":"NDI=""#
+        );
+        assert_eq!(serialized_data(b"warm", None, true), r#""data":"warm""#, "text that is not JSON");
+        assert_eq!(serialized_data(&[0, 255], None, true), r#""data_base64":"AP8=""#, "invalid UTF-8");
     }
 
     #[test]
     fn undeclared_json_payload_is_detected_by_default() {
-        let data = |payload: &[u8]| data_for("type = \"webhook\"", payload, None, false);
+        let data = |payload: &[u8]| serialized_data_for_sink("type = \"webhook\"", payload, None, false);
         assert_eq!(data(b"[9007199254740993, 1.10]"), r#""data":[9007199254740993, 1.10]"#);
         assert_eq!(data(b"warm"), r#""data_base64":"d2FybQ==""#);
     }

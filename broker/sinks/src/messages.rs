@@ -110,19 +110,20 @@ pub async fn queue_retained(
     select: impl Fn(Arc<Message>) -> Option<Arc<Message>>,
 ) -> Result<(), ClusterError> {
     for shard in cluster.all_shards() {
-        let mark = cluster.retained_read_point(shard).await?;
+        let read_point = cluster.retained_read_point(shard).await?;
         let mut after = None;
         loop {
-            let page = cluster.read_retained_page(shard, filter, after.as_deref(), RETAINED_PAGE_LIMIT, mark).await?;
+            let page =
+                cluster.read_retained_page(shard, filter, after.as_deref(), RETAINED_PAGE_LIMIT, read_point).await?;
             let mut queued = Vec::new();
             for message in page.messages.into_iter().filter_map(&select) {
                 let delivery = Delivery::unsolicited(message.clone(), message.qos);
-                queued.push(cluster.enqueue_for(
+                queued.push(cluster.enqueue_for_session(
                     inbox.shard,
                     &inbox.client_id,
                     inbox.incarnation,
                     &delivery,
-                    Some(mark),
+                    Some(read_point),
                 ));
             }
             try_join_all(queued).await?;

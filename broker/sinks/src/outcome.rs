@@ -62,24 +62,24 @@ impl SendOutcome {
 }
 
 /// Separates the summary of an error from details that may quote a message.
-const CONTENT_SEPARATOR: &str = "; details: ";
+const DETAILS_SEPARATOR: &str = "; details: ";
 
 /// Joins an error's summary with `details` that may quote a message's topic or payload, so that they can be stripped
 /// later.
 #[cfg(any(feature = "kafka", feature = "postgres"))]
 pub fn with_sensitive_details(summary: &str, details: &str) -> String {
-    format!("{summary}{CONTENT_SEPARATOR}{details}")
+    format!("{summary}{DETAILS_SEPARATOR}{details}")
 }
 
 /// Returns only the summary of an error, which is safe to show to users who may not read messages.
 pub fn strip_sensitive_details(error: &str) -> &str {
-    error.split_once(CONTENT_SEPARATOR).map_or(error, |(summary, _)| summary)
+    error.split_once(DETAILS_SEPARATOR).map_or(error, |(summary, _)| summary)
 }
 
 /// Like [`strip_sensitive_details`], for the error in a stored item. Older versions stored PostgreSQL's errors without
 /// a summary, so those are replaced entirely.
 pub fn redact_stored_outcome(kind: SinkKind, outcome: &str) -> &str {
-    let may_be_unmarked = kind == SinkKind::Postgres && !outcome.contains(CONTENT_SEPARATOR);
+    let may_be_unmarked = kind == SinkKind::Postgres && !outcome.contains(DETAILS_SEPARATOR);
     if may_be_unmarked { "the row was not inserted" } else { strip_sensitive_details(outcome) }
 }
 

@@ -33,21 +33,29 @@ pub struct WebhookPermission {
     /// The secret code in the link.
     code: String,
     /// The SHA-256 hash of the webhook's URL, because a new URL needs a new permission.
-    url: Vec<u8>,
-    is_given: bool,
+    #[serde(rename = "url")]
+    url_hash: Vec<u8>,
+    #[serde(rename = "is_given")]
+    is_granted: bool,
     /// The number of requests allowed per minute, if there is a limit.
-    rate: Option<u32>,
+    #[serde(rename = "rate")]
+    requests_per_minute: Option<u32>,
 }
 
 impl WebhookPermission {
-    fn new(url: Vec<u8>) -> Self {
-        WebhookPermission { code: hex::encode(rand::random::<[u8; 16]>()), url, is_given: false, rate: None }
+    fn new(url_hash: Vec<u8>) -> Self {
+        WebhookPermission {
+            code: hex::encode(rand::random::<[u8; 16]>()),
+            url_hash,
+            is_granted: false,
+            requests_per_minute: None,
+        }
     }
 
     /// Marks the permission as granted. Returns `None` if `code` is not the link's code.
-    pub fn grant(self, code: &str, rate: Option<u32>) -> Option<Self> {
+    pub fn grant(self, code: &str, requests_per_minute: Option<u32>) -> Option<Self> {
         let is_valid = bool::from(self.code.as_bytes().ct_eq(code.as_bytes()));
-        is_valid.then_some(WebhookPermission { is_given: true, rate, ..self })
+        is_valid.then_some(WebhookPermission { is_granted: true, requests_per_minute, ..self })
     }
 }
 
@@ -78,8 +86,8 @@ impl WebhookValidator {
     /// Fails if the link cannot be stored in the registry.
     pub async fn request_permission(&self) -> Result<Result<Duration, ValidationFailure>, OperationError> {
         let permission = self.get_or_create_permission().await?;
-        if permission.is_given {
-            return Ok(Ok(min_request_interval(permission.rate)));
+        if permission.is_granted {
+            return Ok(Ok(min_request_interval(permission.requests_per_minute)));
         }
         let webhook = self.webhook.clone();
         let code = permission.code;
@@ -91,7 +99,7 @@ impl WebhookValidator {
     /// Waits until validation should be retried, or the link has been opened.
     pub async fn wait_before_retry(&self, failure: &ValidationFailure) {
         let awaits_manual_validation = matches!(failure, ValidationFailure::AwaitingManualValidation);
-        let opened = wait_until(POLL_INTERVAL, || self.read_entry().1.is_some_and(|permission| permission.is_given));
+        let opened = wait_until(POLL_INTERVAL, || self.read_entry().1.is_some_and(|permission| permission.is_granted));
         // The caller retries in both cases.
         let _ = timeout(
             if awaits_manual_validation { MANUAL_VALIDATION_TIMEOUT } else { VALIDATION_RETRY_INTERVAL },
@@ -104,7 +112,7 @@ impl WebhookValidator {
     fn read_entry(&self) -> (Option<Bytes>, Option<WebhookPermission>) {
         let entry = self.cluster.roster().registry_entry(WEBHOOK_PERMISSIONS_SECTION, &self.name).cloned();
         let permission = entry.as_ref().and_then(parse_value::<WebhookPermission>);
-        (entry, permission.filter(|permission| permission.url == self.url_hash()))
+        (entry, permission.filter(|permission| permission.url_hash == self.url_hash()))
     }
 
     /// Returns the SHA-256 hash of the webhook's URL.
@@ -120,7 +128,7 @@ impl WebhookValidator {
         let permission = WebhookPermission::new(self.url_hash());
         // Serializing strings and numbers cannot fail.
         let value = serde_json::to_vec(&permission).ok().map(Bytes::from);
-        self.cluster.compare_and_swap(WEBHOOK_PERMISSIONS_SECTION, &self.name, entry, value).await?;
+        self.cluster.compare_and_swap_registry_entry(WEBHOOK_PERMISSIONS_SECTION, &self.name, entry, value).await?;
         Ok(permission)
     }
 }

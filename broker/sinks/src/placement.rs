@@ -27,6 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// After this time, the leader completes a handover without the current node.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The node that serves a sink, as stored in the registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct SinkAssignment {
     node: u64,
@@ -44,6 +45,7 @@ impl SinkAssignment {
         SinkAssignment { node: node.0, next: None }
     }
 
+    /// Returns the node that serves the sink once any handover is complete.
     fn target(self) -> NodeId {
         NodeId(self.next.unwrap_or(self.node))
     }
@@ -64,14 +66,14 @@ pub enum SinkDuty {
 
 /// Returns what this node must do for the sink with this name and stored definition.
 pub fn local_duty(cluster: &Cluster, roster: &Roster, sink: &str, definition: &Bytes) -> SinkDuty {
-    let is_mine = match SinkAssignment::read(roster, sink) {
+    let is_local = match SinkAssignment::read(roster, sink) {
         Some(SinkAssignment { node, next: Some(_) }) if node == cluster.node_id().0 => return SinkDuty::HandOver,
         Some(assignment) => assignment.node == cluster.node_id().0,
         // Older versions serve all sinks on the leader. The leader also encrypts the secrets of sinks that have no
         // worker.
         None => cluster.leader_term().is_some() && (roster.level() < SINK_PLACEMENT || !has_worker(definition)),
     };
-    if is_mine && cluster.readiness().is_ok() { SinkDuty::Serve } else { SinkDuty::None }
+    if is_local && cluster.readiness().is_ok() { SinkDuty::Serve } else { SinkDuty::None }
 }
 
 /// Returns the name of the node that a sink is assigned to.
@@ -90,7 +92,10 @@ pub async fn complete_handover(cluster: &Cluster, sink: &str) -> Result<(), Oper
         return Ok(());
     };
     let after = SinkAssignment::settled_on(before.target());
-    cluster.compare_and_swap(ASSIGNMENTS_SECTION, sink, before.to_value(), after.to_value()).await.map(drop)
+    cluster
+        .compare_and_swap_registry_entry(ASSIGNMENTS_SECTION, sink, before.to_value(), after.to_value())
+        .await
+        .map(drop)
 }
 
 fn has_worker(definition: &Bytes) -> bool {
@@ -99,11 +104,11 @@ fn has_worker(definition: &Bytes) -> bool {
 
 /// Keeps the assignments up to date while this node leads.
 pub async fn run(cluster: Cluster) {
-    let mut pace = cluster.replica().ticker(CHECK_INTERVAL);
+    let mut ticker = cluster.replica().ticker(CHECK_INTERVAL);
     let mut planner = SinkPlacementPlanner { cluster: cluster.clone(), handovers: BTreeMap::new() };
     loop {
         let has_sinks = cluster.roster().registry_entries(SINKS_SECTION, None).next().is_some();
-        pace.tick(has_sinks).await;
+        ticker.tick(has_sinks).await;
         let roster: Roster = cluster.roster().clone();
         if cluster.leader_term().is_none() || roster.level() < SINK_PLACEMENT {
             planner.handovers.clear();
@@ -113,7 +118,12 @@ pub async fn run(cluster: Cluster) {
             let before = roster.registry_entry(ASSIGNMENTS_SECTION, &sink).cloned();
             // After an error, the next round tries again.
             if let Err(error) = cluster
-                .compare_and_swap(ASSIGNMENTS_SECTION, &sink, before, after.and_then(SinkAssignment::to_value))
+                .compare_and_swap_registry_entry(
+                    ASSIGNMENTS_SECTION,
+                    &sink,
+                    before,
+                    after.and_then(SinkAssignment::to_value),
+                )
                 .await
             {
                 tracing::debug!(sink, %error, "failed to assign a sink to a node");
@@ -123,6 +133,7 @@ pub async fn run(cluster: Cluster) {
     }
 }
 
+/// Decides, on the leader, which assignments to change.
 struct SinkPlacementPlanner {
     cluster: Cluster,
     /// When this node first saw each handover that is under way.
@@ -201,17 +212,17 @@ mod tests {
     const SINK_NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
     /// Runs [`balance`] on six sinks. In `current`, 0 means unassigned.
-    fn balanced(current: [u64; 6], nodes: &[u64]) -> Vec<u64> {
+    fn run_balance(current: [u64; 6], nodes: &[u64]) -> Vec<u64> {
         let current = SINK_NAMES.into_iter().zip(current.map(|node| (node > 0).then_some(NodeId(node)))).collect();
         balance(&current, &nodes.iter().copied().map(NodeId).collect()).into_values().map(|node| node.0).collect()
     }
 
     #[test]
     fn sinks_are_spread_evenly_and_only_the_necessary_ones_move() {
-        assert_eq!(balanced([0; 6], &[1, 2, 3]), [3, 2, 1, 3, 2, 1]);
-        assert_eq!(balanced([1, 1, 2, 2, 3, 3], &[1, 2, 3]), [1, 1, 2, 2, 3, 3]);
-        assert_eq!(balanced([1, 1, 2, 2, 3, 3], &[1, 2]), [1, 1, 2, 2, 2, 1]);
-        assert_eq!(balanced([1, 1, 1, 2, 2, 2], &[1, 2, 3]), [1, 1, 3, 2, 2, 3]);
-        assert_eq!(balanced([1; 6], &[]), [0; 0]);
+        assert_eq!(run_balance([0; 6], &[1, 2, 3]), [3, 2, 1, 3, 2, 1]);
+        assert_eq!(run_balance([1, 1, 2, 2, 3, 3], &[1, 2, 3]), [1, 1, 2, 2, 3, 3]);
+        assert_eq!(run_balance([1, 1, 2, 2, 3, 3], &[1, 2]), [1, 1, 2, 2, 2, 1]);
+        assert_eq!(run_balance([1, 1, 1, 2, 2, 2], &[1, 2, 3]), [1, 1, 3, 2, 2, 3]);
+        assert_eq!(run_balance([1; 6], &[]), [0; 0]);
     }
 }

@@ -41,7 +41,7 @@ pub struct SinkProgress {
     pub last_error: Option<String>,
     /// The used fraction of `sinks.max_messages` or `sinks.max_bytes`, from 0 to 1.
     #[serde(skip)]
-    pub used: f64,
+    pub used_fraction: f64,
 }
 
 impl SinkProgress {
@@ -50,7 +50,7 @@ impl SinkProgress {
         let new = || SinkPosition::starting_after(sink.after.unwrap_or(last_seq));
         let mut position = journal::read_position(roster, name).unwrap_or_else(new);
         let count = journal::count_undelivered(roster, name);
-        let depth = journal::read_depth(roster, name);
+        let depth = journal::read_backlog_depth(roster, name);
         position.missed += depth.dropped;
         if position.failing_since.is_none() && depth.stalled_since.is_some() {
             position.failing_since = depth.stalled_since;
@@ -59,15 +59,15 @@ impl SinkProgress {
         let unsent = || depth.messages.saturating_sub(count.waiting as u64);
         let lag = if sink.receives_events() { last_seq.saturating_sub(position.after) } else { unsent() };
         let oldest =
-            count.waiting_since_ms.into_iter().chain(Some(depth.oldest_at).filter(|at| *at > 0 && lag > 0)).min();
+            count.waiting_since_ms.into_iter().chain(Some(depth.oldest_at_ms).filter(|at| *at > 0 && lag > 0)).min();
         SinkProgress {
             node: placement::assigned_node_name(roster, name),
             lag,
             lag_seconds: oldest.map_or(0, seconds_since),
             waiting: count.waiting + pull::count_unacknowledged(roster, name),
-            dead_letters: count.dead,
-            last_error: position.error.clone().or(count.outcome),
-            used: depth.used,
+            dead_letters: count.dead_letters,
+            last_error: position.error.clone().or(count.last_error),
+            used_fraction: depth.used_fraction,
             position,
         }
     }
@@ -88,7 +88,7 @@ pub(super) async fn measure_backlog(cluster: &Cluster, sink: &Sink, journal: &Si
         cluster.leader_term()?;
         let next = events::read(cluster, journal.position.after, 1).await.ok()?;
         return Some(BacklogDepth {
-            oldest_at: next.first().map_or(0, |next| next.event.time_ms),
+            oldest_at_ms: next.first().map_or(0, |next| next.event.time_ms),
             ..BacklogDepth::default()
         });
     }
@@ -96,8 +96,9 @@ pub(super) async fn measure_backlog(cluster: &Cluster, sink: &Sink, journal: &Si
     let InboxDepth { messages, bytes, dropped, oldest_queued_at_ms } =
         cluster.inbox_depth(&sink_client_id(journal.sink()), after)?;
     let limits = cluster.config().internal_inbox_limits;
-    let used = ((messages + kept) as f64 / limits.max_messages as f64).max(bytes as f64 / limits.max_bytes as f64);
-    Some(BacklogDepth { messages, oldest_at: oldest_queued_at_ms, dropped, used, stalled_since: None })
+    let used_fraction =
+        ((messages + kept) as f64 / limits.max_messages as f64).max(bytes as f64 / limits.max_bytes as f64);
+    Some(BacklogDepth { messages, oldest_at_ms: oldest_queued_at_ms, dropped, used_fraction, stalled_since: None })
 }
 
 /// Detects a sink that makes no progress without reporting an error, for example because its worker cannot start.
@@ -110,17 +111,17 @@ pub(super) struct StallDetector {
 impl StallDetector {
     /// Records a sample. Returns since when the sink has made no progress, if that is longer ago than
     /// [`STALL_TIMEOUT_MS`].
-    pub fn observe(&mut self, position: &SinkPosition, depth: &BacklogDepth, now: u64) -> Option<u64> {
+    pub fn observe(&mut self, position: &SinkPosition, depth: &BacklogDepth, now_ms: u64) -> Option<u64> {
         let counters = [position.after, position.delivered, position.inbox.map_or(0, |inbox| inbox.after)];
-        let has_backlog = depth.messages > 0 || depth.oldest_at > 0;
+        let has_backlog = depth.messages > 0 || depth.oldest_at_ms > 0;
         let unchanged = self.last.filter(|(last, _)| *last == counters);
-        self.last = has_backlog.then(|| unchanged.unwrap_or((counters, now)));
-        self.last.map(|(_, since)| since).filter(|since| now.saturating_sub(*since) > STALL_TIMEOUT_MS)
+        self.last = has_backlog.then(|| unchanged.unwrap_or((counters, now_ms)));
+        self.last.map(|(_, since)| since).filter(|since| now_ms.saturating_sub(*since) > STALL_TIMEOUT_MS)
     }
 }
 
-fn seconds_since(time: u64) -> u64 {
-    wall_ms().saturating_sub(time) / 1_000
+fn seconds_since(time_ms: u64) -> u64 {
+    wall_ms().saturating_sub(time_ms) / 1_000
 }
 
 #[cfg(test)]

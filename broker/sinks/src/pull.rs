@@ -32,7 +32,7 @@ const SAVE_INTERVAL_EVENTS: u64 = 10_000;
 /// How often a node checks for changes by other nodes while a consumer is waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How many times a cursor update is tried if it keeps conflicting with other nodes.
-const MAX_CONFLICT_RETRIES: usize = 32;
+const MAX_CURSOR_UPDATE_ATTEMPTS: usize = 32;
 /// How long a cursor update may wait for other updates on the same node.
 const CURSOR_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -89,11 +89,11 @@ pub struct SettleResult {
 
 /// The locks that serialize this node's requests for one sink.
 #[derive(Default)]
-struct SinkLocks {
+struct PullSinkLocks {
     /// Held by the consumer that gets the next events. Other consumers queue behind it.
     receiving: tokio::sync::Mutex<()>,
     /// Held while the cursor is changed.
-    changing: tokio::sync::Mutex<()>,
+    cursor_update: tokio::sync::Mutex<()>,
 }
 
 /// Serves the receive and settle requests of pull consumers on this node.
@@ -103,7 +103,7 @@ pub struct PullService {
     max_attempts: u32,
     expiry_ms: u64,
     max_dead_letters: usize,
-    locks_by_sink: Mutex<HashMap<String, Arc<SinkLocks>>>,
+    locks_by_sink: Mutex<HashMap<String, Arc<PullSinkLocks>>>,
 }
 
 /// The result of checking once for available events.
@@ -127,7 +127,7 @@ impl PullService {
         }
     }
 
-    fn locks_for(&self, subscription: &PullSubscription) -> Arc<SinkLocks> {
+    fn locks_for(&self, subscription: &PullSubscription) -> Arc<PullSinkLocks> {
         self.locks_by_sink.lock().entry(subscription.name.clone()).or_default().clone()
     }
 
@@ -144,14 +144,14 @@ impl PullService {
     ) -> Result<Vec<ReceivedEvent>, PullError> {
         let deadline = Instant::now() + wait;
         let locks = self.locks_for(subscription);
-        let Ok(_first) = timeout_at(deadline, locks.receiving.lock()).await else { return Ok(Vec::new()) };
+        let Ok(_receive_guard) = timeout_at(deadline, locks.receiving.lock()).await else { return Ok(Vec::new()) };
         let mut last = subscription.cluster.events().watch();
         let mut seen = Seq(0);
         // If the sink's definition changes, the consumer must send a new request.
-        while subscription.is_current() {
-            let is_over = Instant::now() >= deadline;
-            let polled = self.poll(subscription, &locks, max_events, seen, is_over).await?;
-            if is_over || !polled.received.is_empty() {
+        while subscription.is_definition_current() {
+            let is_past_deadline = Instant::now() >= deadline;
+            let polled = self.poll(subscription, &locks, max_events, seen, is_past_deadline).await?;
+            if is_past_deadline || !polled.received.is_empty() {
                 return Ok(polled.received);
             }
             seen = polled.after.unwrap_or(seen);
@@ -166,12 +166,12 @@ impl PullService {
         Ok(Vec::new())
     }
 
-    /// Checks once for available events and locks them. Events up to `seen` are known not to match. `is_last` means
-    /// that the consumer stops waiting after this.
+    /// Checks once for available events and locks them. Events up to `seen` are known not to match the filters.
+    /// `is_last` means that the consumer's wait ends after this poll.
     async fn poll(
         &self,
         subscription: &PullSubscription,
-        locks: &SinkLocks,
+        locks: &PullSinkLocks,
         max_events: usize,
         seen: Seq,
         is_last: bool,
@@ -179,10 +179,11 @@ impl PullService {
         if !subscription.sink.enabled {
             return Ok(PollResult { received: Vec::new(), after: None, wait: POLL_INTERVAL });
         }
-        let _changing = timeout(CURSOR_LOCK_TIMEOUT, locks.changing.lock()).await.map_err(|_| ClusterError::Timeout)?;
-        for _ in 0..MAX_CONFLICT_RETRIES {
+        let _cursor_guard =
+            timeout(CURSOR_LOCK_TIMEOUT, locks.cursor_update.lock()).await.map_err(|_| ClusterError::Timeout)?;
+        for _ in 0..MAX_CURSOR_UPDATE_ATTEMPTS {
             let StoredCursor { entry, mut cursor } = subscription.load_cursor();
-            let now = subscription.now();
+            let now = subscription.log_time();
             let before = cursor.clone();
             cursor.position.after = cursor.position.after.max(seen.0);
             let mut received = self.redeliver_due(subscription, &mut cursor, max_events, now).await?;
@@ -217,7 +218,7 @@ impl PullService {
             let is_expired = delivery.count > 0 && now.since(delivery.first_received_at()) >= self.expiry_ms;
             if subscription.is_dead_letter(seq) {
                 // It was dead-lettered, but that node died before it stored the cursor.
-                cursor.settle(seq);
+                cursor.remove_delivery(seq);
             } else if is_expired || delivery.count >= self.max_attempts {
                 exhausted.push(delivery);
             } else {
@@ -226,7 +227,7 @@ impl PullService {
         }
         let dead_lettered =
             subscription.dead_letter(&exhausted, "nobody has acknowledged it", self.max_dead_letters).await?;
-        dead_lettered.iter().for_each(|seq| cursor.settle(*seq));
+        dead_lettered.iter().for_each(|seq| cursor.remove_delivery(*seq));
         // Those for which there was no room among the dead letters are redelivered.
         due.extend(exhausted.iter().map(|delivery| Seq(delivery.seq)).filter(|seq| !dead_lettered.contains(seq)));
         due.sort_unstable();
@@ -236,7 +237,7 @@ impl PullService {
                 received.push(self.lock_event(cursor, record, now));
             } else {
                 subscription.record_missed(cursor, 1);
-                cursor.settle(seq);
+                cursor.remove_delivery(seq);
             }
         }
         Ok(received)
@@ -288,8 +289,9 @@ impl PullService {
         action: SettleAction,
     ) -> Result<SettleResult, PullError> {
         let locks = self.locks_for(subscription);
-        let _changing = timeout(CURSOR_LOCK_TIMEOUT, locks.changing.lock()).await.map_err(|_| ClusterError::Timeout)?;
-        for _ in 0..MAX_CONFLICT_RETRIES {
+        let _cursor_guard =
+            timeout(CURSOR_LOCK_TIMEOUT, locks.cursor_update.lock()).await.map_err(|_| ClusterError::Timeout)?;
+        for _ in 0..MAX_CURSOR_UPDATE_ATTEMPTS {
             let StoredCursor { entry, mut cursor } = subscription.load_cursor();
             let settled = self.apply_action(subscription, &mut cursor, tokens, action).await?;
             if action == SettleAction::Acknowledge {
@@ -312,7 +314,7 @@ impl PullService {
         tokens: &[String],
         action: SettleAction,
     ) -> Result<SettleResult, PullError> {
-        let now = subscription.now();
+        let now = subscription.log_time();
         let mut settled = SettleResult::default();
         let mut done = Vec::new();
         for token in tokens {
@@ -321,10 +323,10 @@ impl PullService {
                 continue;
             };
             match action {
-                SettleAction::Renew => delivery.until = now.after(self.visibility_timeout_ms).0,
+                SettleAction::Renew => delivery.available_at_ms = now.after(self.visibility_timeout_ms).0,
                 SettleAction::Release(delay_ms) => {
                     delivery.released = true;
-                    delivery.until = now.after(delay_ms).0;
+                    delivery.available_at_ms = now.after(delay_ms).0;
                 }
                 SettleAction::Acknowledge | SettleAction::Reject => done.push(delivery.clone()),
             }
@@ -345,7 +347,7 @@ impl PullService {
         } else {
             subscription.remove_stored_items(&done).await?;
         }
-        done.iter().for_each(|delivery| cursor.settle(Seq(delivery.seq)));
+        done.iter().for_each(|delivery| cursor.remove_delivery(Seq(delivery.seq)));
         Ok(settled)
     }
 }

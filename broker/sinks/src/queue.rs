@@ -14,9 +14,10 @@ pub use retry::SinkRetryPolicy;
 
 /// The number of consecutive failures after which the sink as a whole counts as down.
 const FAILURES_UNTIL_DOWN: u32 = 3;
-/// While the sink is down, one new item is tried after this delay. The delay doubles with each failure, up to a minute.
-const INITIAL_PROBE_DELAY_MS: u64 = 1_000;
-const MAX_PROBE_DELAY_MS: u64 = 60_000;
+/// While the sink is down, one new item is sent after this delay to find out whether it has recovered. The delay
+/// doubles with each failure, up to [`MAX_RECOVERY_DELAY_MS`].
+const INITIAL_RECOVERY_DELAY_MS: u64 = 1_000;
+const MAX_RECOVERY_DELAY_MS: u64 = 60_000;
 
 /// An event or a message that can be queued for a sink.
 pub trait BacklogItem: Clone {
@@ -107,7 +108,7 @@ impl<T> QueuedItem<T> {
 pub struct DeliveryQueue<T> {
     policy: SinkRetryPolicy,
     /// The sequence number of the last item that was pushed.
-    after: Seq,
+    last_pushed_seq: Seq,
     entries: BTreeMap<Seq, QueuedItem<T>>,
     /// The total size of all items.
     bytes: usize,
@@ -117,30 +118,30 @@ pub struct DeliveryQueue<T> {
     fresh: BTreeSet<Seq>,
     /// The first items of lanes that await a retry, by due time.
     scheduled: BTreeSet<(u64, Seq)>,
-    /// The number of consecutive failed attempts.
-    failures: u32,
-    probe_at_ms: u64,
+    consecutive_failures: u32,
+    /// While the sink is down: when the next new item may be sent.
+    recovery_attempt_at_ms: u64,
     isolation: FaultIsolation,
 }
 
 impl<T: BacklogItem> DeliveryQueue<T> {
-    pub fn new(policy: SinkRetryPolicy, after: Seq) -> Self {
+    pub fn new(policy: SinkRetryPolicy, last_pushed_seq: Seq) -> Self {
         DeliveryQueue {
             policy,
-            after,
+            last_pushed_seq,
             entries: BTreeMap::new(),
             bytes: 0,
             lanes: HashMap::new(),
             fresh: BTreeSet::new(),
             scheduled: BTreeSet::new(),
-            failures: 0,
-            probe_at_ms: 0,
+            consecutive_failures: 0,
+            recovery_attempt_at_ms: 0,
             isolation: FaultIsolation::default(),
         }
     }
 
-    pub fn after(&self) -> Seq {
-        self.after
+    pub fn last_pushed_seq(&self) -> Seq {
+        self.last_pushed_seq
     }
 
     /// Returns how many more items the queue accepts.
@@ -163,7 +164,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
 
     /// Advances the position to `item`, and appends it if `is_wanted`.
     pub fn push(&mut self, item: T, is_wanted: bool) {
-        self.after = item.seq();
+        self.last_pushed_seq = item.seq();
         if is_wanted && !self.entries.contains_key(&item.seq()) {
             self.restore(QueuedItem::new(item));
         }
@@ -179,8 +180,9 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         }
     }
 
+    /// Returns whether so many attempts in a row have failed that the sink as a whole counts as down.
     pub fn is_down(&self) -> bool {
-        self.failures >= FAILURES_UNTIL_DOWN
+        self.consecutive_failures >= FAILURES_UNTIL_DOWN
     }
 
     /// Selects the next batch of at most `max_items` items, in order. It includes no item of a lane that already has
@@ -188,7 +190,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
     pub fn next_batch(&mut self, now_ms: u64, mut max_items: usize) -> Vec<T> {
         let mut batch: Vec<Seq> = Vec::new();
         while batch.len() < max_items {
-            let Some(seq) = self.pick(now_ms, batch.len()) else { break };
+            let Some(seq) = self.take_next_lane_head(now_ms, batch.len()) else { break };
             max_items = max_items.min(self.max_batch_size_with(seq));
             batch.extend(self.take_from_lane(seq, max_items - batch.len(), max_items));
         }
@@ -204,43 +206,43 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         }
     }
 
-    /// Takes the first item of the next lane that may join a batch which already has `len` items.
-    fn pick(&mut self, now_ms: u64, len: usize) -> Option<Seq> {
+    /// Takes the first item of the next lane that may join a batch which already has `batch_len` items.
+    fn take_next_lane_head(&mut self, now_ms: u64, batch_len: usize) -> Option<Seq> {
         if let Some((due_at_ms, seq)) = self.scheduled.first().copied().filter(|(due_at_ms, _)| *due_at_ms <= now_ms) {
-            if len > 0 {
+            if batch_len > 0 {
                 return None;
             }
             self.scheduled.remove(&(due_at_ms, seq));
             return Some(seq);
         }
         let Some(seq) = self.fresh.first().copied() else {
-            return if len == 0 { self.retry_early(now_ms) } else { None };
+            return if batch_len == 0 { self.retry_early(now_ms) } else { None };
         };
-        if len > 0 && self.max_batch_size_with(seq) <= len {
+        if batch_len > 0 && self.max_batch_size_with(seq) <= batch_len {
             return None;
         }
         if self.is_down() {
-            if now_ms < self.probe_at_ms {
+            if now_ms < self.recovery_attempt_at_ms {
                 return None;
             }
-            self.probe_at_ms = now_ms + self.probe_delay_ms();
+            self.recovery_attempt_at_ms = now_ms + self.recovery_delay_ms();
         }
         self.fresh.remove(&seq);
         Some(seq)
     }
 
-    fn probe_delay_ms(&self) -> u64 {
-        INITIAL_PROBE_DELAY_MS
-            .saturating_mul(1 << (self.failures - FAILURES_UNTIL_DOWN).min(16))
-            .min(MAX_PROBE_DELAY_MS)
+    fn recovery_delay_ms(&self) -> u64 {
+        INITIAL_RECOVERY_DELAY_MS
+            .saturating_mul(1 << (self.consecutive_failures - FAILURES_UNTIL_DOWN).min(16))
+            .min(MAX_RECOVERY_DELAY_MS)
     }
 
     /// Returns `first` and the items behind it that may share its batch: at most `remaining_capacity` items, for a
     /// batch of `max_items`.
     fn take_from_lane(&self, first: Seq, remaining_capacity: usize, max_items: usize) -> Vec<Seq> {
         let lane = self.lane_of(first);
-        let scheduled = lane.into_iter().flatten().copied().skip(1);
-        let batchable = scheduled.take_while(|seq| {
+        let followers = lane.into_iter().flatten().copied().skip(1);
+        let batchable = followers.take_while(|seq| {
             self.entries.get(seq).is_some_and(|queued| queued.is_fresh() && queued.max_batch_size >= max_items)
         });
         std::iter::once(first).chain(batchable).take(remaining_capacity).collect()
@@ -257,7 +259,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
                 self.scheduled.insert((now_ms, seq));
             }
         }
-        self.failures = 0;
+        self.consecutive_failures = 0;
         self.record_success(seqs, now_ms);
         self.remove(seqs)
     }
@@ -280,10 +282,10 @@ impl<T: BacklogItem> DeliveryQueue<T> {
             }
             removed.push(queued);
         }
-        for client in lanes {
-            match self.lanes.get(&client).and_then(|lane| lane.front().copied()) {
+        for lane_key in lanes {
+            match self.lanes.get(&lane_key).and_then(|lane| lane.front().copied()) {
                 Some(first) => self.schedule(first),
-                None => drop(self.lanes.remove(&client)),
+                None => drop(self.lanes.remove(&lane_key)),
             }
         }
         removed
@@ -292,7 +294,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
     /// Schedules an item for another attempt after the longest retry delay. This is for items that cannot be
     /// dead-lettered for lack of room.
     pub fn postpone(&mut self, seq: Seq, now_ms: u64) {
-        let delay_ms = self.policy.delays_ms.last().copied().unwrap_or(MAX_PROBE_DELAY_MS);
+        let delay_ms = self.policy.delays_ms.last().copied().unwrap_or(MAX_RECOVERY_DELAY_MS);
         if let Some(queued) = self.entries.get_mut(&seq) {
             queued.due_at_ms = now_ms + delay_ms;
         }
@@ -330,15 +332,15 @@ impl<T: BacklogItem> DeliveryQueue<T> {
 
     /// Returns the sequence number up to which all items are delivered or stored in the registry.
     pub fn position(&self) -> Seq {
-        let open = self.entries.iter().find(|(_, queued)| queued.stored == StorageState::NotStored);
-        open.map_or(self.after, |(seq, _)| self.after.min(seq.previous()))
+        let first_unstored = self.entries.iter().find(|(_, queued)| queued.stored == StorageState::NotStored);
+        first_unstored.map_or(self.last_pushed_seq, |(seq, _)| self.last_pushed_seq.min(seq.previous()))
     }
 
     /// Returns when the next item may be sent, if nothing else happens.
     pub fn next_wakeup_ms(&self) -> Option<u64> {
         let scheduled = self.scheduled.first().map(|(due_at_ms, _)| *due_at_ms);
-        let fresh = (!self.fresh.is_empty()).then_some(if self.is_down() { self.probe_at_ms } else { 0 });
-        let early_retry = scheduled.and(self.early_retry_at());
+        let fresh = (!self.fresh.is_empty()).then_some(if self.is_down() { self.recovery_attempt_at_ms } else { 0 });
+        let early_retry = scheduled.and(self.early_retry_at_ms());
         scheduled.into_iter().chain(fresh).chain(early_retry).min()
     }
 }

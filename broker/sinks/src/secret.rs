@@ -7,7 +7,7 @@ use ring::hmac;
 
 const SECRET_PREFIX: &str = "whsec_";
 /// The allowed key lengths [Standard Webhooks, signature scheme]. Base64 of any other length is treated as plain text.
-const KEY_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
+const KEY_BYTES_RANGE: std::ops::RangeInclusive<usize> = 24..=64;
 
 /// Returns the keys that sign each request.
 ///
@@ -20,7 +20,7 @@ pub(super) fn signing_keys(secret: &str) -> Vec<hmac::Key> {
     if let Some(bytes) = secret.strip_prefix(SECRET_PREFIX).and_then(decoded) {
         return vec![key(&bytes)];
     }
-    let encoded = decoded(secret).filter(|bytes| KEY_BYTES.contains(&bytes.len()));
+    let encoded = decoded(secret).filter(|bytes| KEY_BYTES_RANGE.contains(&bytes.len()));
     [key(secret.as_bytes())].into_iter().chain(encoded.map(|bytes| key(&bytes))).collect()
 }
 
@@ -34,15 +34,15 @@ mod tests {
             let signed = signing_keys(secret).into_iter().map(|key| hmac::sign(&key, b"text").as_ref().to_vec());
             signed.collect::<Vec<_>>()
         };
-        let by = |key: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), b"text").as_ref().to_vec();
+        let sign_with = |key: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), b"text").as_ref().to_vec();
         // The secret of the specification's example.
-        let with = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
-        let without = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
-        let decoded = by(&BASE64_STANDARD.decode(without).expect("invalid base64"));
-        assert_eq!(signatures(without), [by(without.as_bytes()), decoded.clone()]);
-        assert_eq!(signatures(with), [decoded]);
+        let with_prefix = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
+        let without_prefix = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
+        let decoded = sign_with(&BASE64_STANDARD.decode(without_prefix).expect("invalid base64"));
+        assert_eq!(signatures(without_prefix), [sign_with(without_prefix.as_bytes()), decoded.clone()]);
+        assert_eq!(signatures(with_prefix), [decoded]);
         for plain in ["password", "no base64!", "whsec_no base64!"] {
-            assert_eq!(signatures(plain), [by(plain.as_bytes())], "{plain}");
+            assert_eq!(signatures(plain), [sign_with(plain.as_bytes())], "{plain}");
         }
     }
 }

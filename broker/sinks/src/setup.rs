@@ -94,10 +94,11 @@ pub struct SinkFactory {
 }
 
 /// A validated sink that is ready to run. Nothing is connected yet.
-pub enum SinkPlan {
+pub enum PreparedSink {
     /// A sink that pushes events or messages to a destination.
     Send(SendTarget),
     Bridge(Box<RemoteBroker>),
+    /// A Kafka source: the topics to read, and the destination that publishes their records.
     #[cfg(feature = "kafka")]
     KafkaSource(Box<SourceTopics>, SendTarget),
     /// A pull sink, which needs no worker.
@@ -151,7 +152,7 @@ impl SinkFactory {
     ///
     /// # Errors
     /// Fails if its addresses, certificates or templates are invalid, or this build lacks its type.
-    pub fn plan(&self, name: &str, sink: &Sink) -> Result<SinkPlan, InvalidSinkError> {
+    pub fn prepare(&self, name: &str, sink: &Sink) -> Result<PreparedSink, InvalidSinkError> {
         let format = self.formatter(sink);
         let router = self.router.clone();
         let config = &self.config;
@@ -159,35 +160,35 @@ impl SinkFactory {
             SinkKind::Webhook => {
                 let webhook = Arc::new(WebhookDestination::new(name, format, &self.origin, config.timeout));
                 let validator = WebhookValidator::new(&self.cluster, name, &webhook, &self.base_url);
-                SinkPlan::Send(SendTarget { destination: webhook, validator: Some(validator) })
+                PreparedSink::Send(SendTarget { destination: webhook, validator: Some(validator) })
             }
-            SinkKind::Topic => SinkPlan::Send(SendTarget::new(TopicDestination { format, router })),
+            SinkKind::Topic => PreparedSink::Send(SendTarget::new(TopicDestination { format, router })),
             SinkKind::File => {
                 let path = self.directory.join(format!("{name}.ndjson"));
-                SinkPlan::Send(SendTarget::new(FileDestination::new(
+                PreparedSink::Send(SendTarget::new(FileDestination::new(
                     path,
                     config.max_file_size,
                     config.max_files,
                     format,
                 )))
             }
-            SinkKind::Bridge => SinkPlan::Bridge(RemoteBroker::new(name, sink, self.cluster_id())?.into()),
-            SinkKind::Pull => SinkPlan::Pull,
+            SinkKind::Bridge => PreparedSink::Bridge(RemoteBroker::new(name, sink, self.cluster_id())?.into()),
+            SinkKind::Pull => PreparedSink::Pull,
             #[cfg(feature = "kafka")]
-            SinkKind::Kafka => SinkPlan::Send(SendTarget::new(KafkaDestination::new(format)?)),
+            SinkKind::Kafka => PreparedSink::Send(SendTarget::new(KafkaDestination::new(format)?)),
             #[cfg(feature = "kafka")]
             SinkKind::KafkaSource => {
                 let publisher =
                     KafkaSourcePublisher::new(messages::sink_client_id(name), sink, router, self.max_payload_bytes)?;
                 let default_group = format!("rollcall-{}-{name}", self.origin);
-                SinkPlan::KafkaSource(SourceTopics::new(sink, default_group)?.into(), SendTarget::new(publisher))
+                PreparedSink::KafkaSource(SourceTopics::new(sink, default_group)?.into(), SendTarget::new(publisher))
             }
             #[cfg(not(feature = "kafka"))]
             SinkKind::Kafka | SinkKind::KafkaSource => {
                 return Err(InvalidSinkError::MissingFeature("kafka"));
             }
             #[cfg(feature = "postgres")]
-            SinkKind::Postgres => SinkPlan::Send(SendTarget::new(PostgresDestination::new(sink)?)),
+            SinkKind::Postgres => PreparedSink::Send(SendTarget::new(PostgresDestination::new(sink)?)),
             #[cfg(not(feature = "postgres"))]
             SinkKind::Postgres => return Err(InvalidSinkError::MissingFeature("postgres")),
         })
@@ -212,31 +213,31 @@ impl SinkFactory {
         &self,
         name: &str,
         sink: &Sink,
-        plan: SinkPlan,
+        prepared: PreparedSink,
         journal: SinkJournal,
         stop: StopSignal,
     ) -> Result<(), OperationError> {
         let format = self.formatter(sink);
         let ingress = SharedIngressStatus::default();
         let open = || messages::open_session(&self.cluster, &self.router, self.limits, name, sink);
-        let (session, reader, destination, ingress) = match plan {
-            SinkPlan::Pull => return Ok(()),
+        let (session, reader, destination, ingress) = match prepared {
+            PreparedSink::Pull => return Ok(()),
             #[cfg(feature = "kafka")]
-            SinkPlan::KafkaSource(topics, destination) => {
+            PreparedSink::KafkaSource(topics, destination) => {
                 let mut queue = self.new_queue(sink, Seq(0));
                 let consumer = KafkaBacklog::start(*topics, format, ingress.clone(), &mut queue, &journal);
                 return self.new_worker(consumer, queue, journal, destination, Some(ingress)).run(stop).await;
             }
-            SinkPlan::Send(destination) if sink.receives_events() => {
+            PreparedSink::Send(destination) if sink.receives_events() => {
                 let mut queue = self.new_queue(sink, Seq(journal.position.after));
                 let log = EventLogBacklog::open(format, self.cluster.clone(), &mut queue, &journal);
                 return self.new_worker(log, queue, journal, destination, None).run(stop).await;
             }
-            SinkPlan::Send(destination) => {
+            PreparedSink::Send(destination) => {
                 let (session, reader) = open().await?;
                 (session, reader, destination, None)
             }
-            SinkPlan::Bridge(remote) => {
+            PreparedSink::Bridge(remote) => {
                 let (session, reader) = open().await?;
                 let local = LocalEndpoint {
                     cluster: &self.cluster,
@@ -265,17 +266,17 @@ impl SinkFactory {
     pub async fn test(&self, name: &str, sink: &Sink, message: Message) -> Result<(), SinkTestError> {
         let record = Arc::new(SinkRecord::without_position(message.into()));
         let limit = self.config.timeout;
-        let outcome = match self.plan(name, sink)? {
-            SinkPlan::Pull => return Err(SinkTestError::PullSink),
+        let outcome = match self.prepare(name, sink)? {
+            PreparedSink::Pull => return Err(SinkTestError::PullSink),
             #[cfg(feature = "kafka")]
-            SinkPlan::KafkaSource(topics, _) => {
-                return with_timeout(limit, topics.test()).await.map_err(SinkTestError::NotDelivered);
+            PreparedSink::KafkaSource(topics, _) => {
+                return with_timeout(limit, topics.check_reachable()).await.map_err(SinkTestError::NotDelivered);
             }
-            SinkPlan::Bridge(remote) => {
+            PreparedSink::Bridge(remote) => {
                 let testing = BridgeDestination::test(*remote, record);
                 return with_timeout(limit, testing).await.map_err(SinkTestError::NotDelivered);
             }
-            SinkPlan::Send(SendTarget { destination, validator }) => {
+            PreparedSink::Send(SendTarget { destination, validator }) => {
                 if let Some(validator) = validator {
                     validator.request_permission().await??;
                 }

@@ -65,7 +65,7 @@ impl RecordTemplate {
     }
 
     /// Renders the template with `x` for each variable, for validating its fixed parts.
-    pub fn example(&self) -> String {
+    pub fn render_example(&self) -> String {
         self.0.iter().map(|part| if let TemplatePart::Text(text) = part { text } else { "x" }).collect()
     }
 

@@ -6,7 +6,7 @@ mod unverified;
 use std::sync::Arc;
 
 use rollcall_outbound::SecretUrl;
-use rollcall_outbound::web::SYSTEM_AUTHORITIES;
+use rollcall_outbound::web::SYSTEM_ROOT_CERTIFICATES;
 use rollcall_util::pem::{PemError, PemFile};
 use rollcall_x509::{CertificateProfile, ChainVerifier, RevocationLists, ServerVerifier};
 use rustls::crypto::ring;
@@ -15,7 +15,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::definition::Sink;
 
-/// RFC 7301, section 3.1.
+/// The maximum length of an ALPN protocol name [RFC 7301 §3.1].
 const MAX_ALPN_BYTES: usize = 255;
 
 /// Why the URL or the TLS settings of a sink are invalid.
@@ -44,7 +44,7 @@ pub fn client_config(sink: &Sink) -> Result<ClientConfig, ServerSettingsError> {
         PemFile::new("ca", ca).root_store()?
     } else {
         let mut authorities = RootCertStore::empty();
-        authorities.add_parsable_certificates(SYSTEM_AUTHORITIES.iter().cloned());
+        authorities.add_parsable_certificates(SYSTEM_ROOT_CERTIFICATES.iter().cloned());
         authorities
     };
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));

@@ -49,7 +49,7 @@ pub enum ValidationFailure {
 
 impl ValidationFailure {
     fn from_request_error(error: ureq::Error) -> Self {
-        ValidationFailure::Request(web::redact_url(error))
+        ValidationFailure::Request(web::redact_url_in_error(error))
     }
 }
 
@@ -69,7 +69,7 @@ pub struct WebhookDestination {
 const BATCH_CONTENT_TYPE: &str = "application/cloudevents-batch+json; charset=utf-8";
 const BINARY_CONTENT_TYPE: &str = "application/octet-stream";
 const ORIGIN_HEADER: &str = "webhook-request-origin";
-/// The longest `Retry-After` that is honoured: one hour.
+/// The upper limit for the delay from a `Retry-After` header: one hour.
 const MAX_RETRY_AFTER_MS: u64 = 3_600_000;
 /// How much of a response body is read, so that the connection can be reused.
 const MAX_RESPONSE_BYTES: u64 = 64 << 10;
@@ -195,20 +195,21 @@ impl WebhookDestination {
         body: &[u8],
         attempts: u32,
     ) -> SendOutcome {
-        let timestamp = wall_ms() / 1_000;
+        let timestamp_secs = wall_ms() / 1_000;
         let mut request = self.new_request(content_type, "Notification", attempts);
         for (name, value) in attributes {
             request = request.header(format!("ce-{name}"), encode_header_value(value));
         }
-        let signatures: Vec<_> = self.keys.iter().map(|key| sign_request(key, id, timestamp, body)).collect();
+        let signatures: Vec<_> = self.keys.iter().map(|key| sign_request(key, id, timestamp_secs, body)).collect();
         if !signatures.is_empty() {
             request = request.header("webhook-signature", signatures.join(" "));
         }
-        request =
-            request.header("webhook-id", encode_header_value(id)).header("webhook-timestamp", timestamp.to_string());
+        request = request
+            .header("webhook-id", encode_header_value(id))
+            .header("webhook-timestamp", timestamp_secs.to_string());
         match request.send(body) {
             Ok(response) => classify_response(response),
-            Err(error) => SendOutcome::retry_later(web::redact_url(error)),
+            Err(error) => SendOutcome::retry_later(web::redact_url_in_error(error)),
         }
     }
 }
@@ -231,8 +232,8 @@ fn content_type_or_default(content_type: Option<&str>) -> &str {
 }
 
 /// Returns the id of a request, which stays the same when it is retried.
-fn request_id(first: &str, count: usize) -> String {
-    if count > 1 { format!("{first}-{count}") } else { first.to_owned() }
+fn request_id(first_record_id: &str, count: usize) -> String {
+    if count > 1 { format!("{first_record_id}-{count}") } else { first_record_id.to_owned() }
 }
 
 fn classify_response(mut response: Response<ureq::Body>) -> SendOutcome {
@@ -272,8 +273,8 @@ fn parse_retry_after_ms(value: &str, now_ms: u64) -> Option<u64> {
 }
 
 /// Signs a request's id, timestamp and body according to Standard Webhooks.
-fn sign_request(key: &hmac::Key, id: &str, timestamp: u64, body: &[u8]) -> String {
-    let mut signed = format!("{id}.{timestamp}.").into_bytes();
+fn sign_request(key: &hmac::Key, id: &str, timestamp_secs: u64, body: &[u8]) -> String {
+    let mut signed = format!("{id}.{timestamp_secs}.").into_bytes();
     signed.extend_from_slice(body);
     format!("v1,{}", BASE64_STANDARD.encode(hmac::sign(key, &signed)))
 }

@@ -31,7 +31,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between two warnings about a failing sink.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-const DEAD_LETTERS_FULL: &str =
+const DEAD_LETTERS_FULL_ERROR: &str =
     "no more dead letters are kept (sinks.max_dead_letters, or 32 MiB): retry or discard them";
 
 /// The source of a sink's events or messages, which also keeps them until they are delivered.
@@ -73,6 +73,7 @@ pub trait SinkBacklog {
     ) -> impl Future<Output = Result<(), OperationError>> + Send;
 }
 
+/// The items of a finished attempt, and its outcome.
 type CompletedAttempt = (Vec<Seq>, SendOutcome);
 
 /// Signals a sink's worker to stop, because the sink was changed, paused, moved or removed.
@@ -134,7 +135,7 @@ pub struct SinkWorker<B: SinkBacklog> {
     /// When the next request may be sent.
     next_request_at: Instant,
     /// When the last warning about a failure was logged.
-    logged_at: Option<Instant>,
+    failure_logged_at: Option<Instant>,
     /// The error of the last attempt, until one succeeds.
     send_error: Option<String>,
     /// When the last attempt ended, or the first one after an idle period began.
@@ -155,7 +156,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
             metrics,
             backoff: RECONNECT_BACKOFF,
             next_request_at: Instant::now(),
-            logged_at: None,
+            failure_logged_at: None,
             send_error: None,
             active_at: Instant::now(),
         }
@@ -194,7 +195,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
                 Some((seqs, outcome)) = sending.next(), if is_sending => self.handle_outcome(&seqs, outcome).await?,
                 () = parts.backlog.wait_for_items(), if has_room => {}
                 () = wake => {}
-                Some(()) = OptionFuture::from(destination.connected().map(Notify::notified)) => {
+                Some(()) = OptionFuture::from(destination.connection_notify().map(Notify::notified)) => {
                     self.next_request_at = Instant::now();
                 }
                 _ = saving.tick() => self.save().await?,
@@ -234,6 +235,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
         }
     }
 
+    /// Sends batches until the queue has none that is due, or the concurrency or rate limit is reached.
     fn start_requests(&mut self) {
         while self.sending.len() < self.parts.max_concurrent_requests && Instant::now() >= self.next_request_at {
             let WorkerParts { backlog, queue, destination, max_batch_size, timeout, .. } = &mut self.parts;
@@ -262,9 +264,9 @@ impl<B: SinkBacklog> SinkWorker<B> {
     /// Marks the sink as failing. A warning is logged at most once a minute, not for each attempt.
     fn record_failure(&mut self, reason: &str) {
         self.parts.journal.position.record_failure(reason);
-        if self.logged_at.is_none_or(|at| at.elapsed() >= FAILURE_LOG_INTERVAL) {
+        if self.failure_logged_at.is_none_or(|at| at.elapsed() >= FAILURE_LOG_INTERVAL) {
             tracing::warn!(sink = self.parts.journal.sink(), reason, "sink is failing; its records stay queued");
-            self.logged_at = Some(Instant::now());
+            self.failure_logged_at = Some(Instant::now());
         }
     }
 
@@ -329,13 +331,15 @@ impl<B: SinkBacklog> SinkWorker<B> {
         }
     }
 
+    /// Stores an item as a dead letter and removes it from the queue. If the dead letters are full, it is retried later
+    /// instead.
     async fn dead_letter(&mut self, seq: Seq) -> Result<(), OperationError> {
         let WorkerParts { backlog, queue, journal, max_dead_letters, .. } = &mut self.parts;
         let Some(queued) = queue.get(seq) else { return Ok(()) };
         if !journal.has_room_for_dead_letter(*max_dead_letters) {
             queue.postpone(seq, wall_ms());
-            self.send_error = Some(DEAD_LETTERS_FULL.to_owned());
-            self.record_failure(DEAD_LETTERS_FULL);
+            self.send_error = Some(DEAD_LETTERS_FULL_ERROR.to_owned());
+            self.record_failure(DEAD_LETTERS_FULL_ERROR);
             return Ok(());
         }
         let attempts = queued.attempts;

@@ -79,8 +79,8 @@ impl ActivityHistory {
             let sample = take_sample(connections() as u64);
             self.add(sample);
             let writes = self.archive.lock().add(&sample);
-            if let Some(to) = file.clone().filter(|_| !writes.is_empty())
-                && let Err(error) = write_records(to, writes).await
+            if let Some(handle) = file.clone().filter(|_| !writes.is_empty())
+                && let Err(error) = write_records(handle, writes).await
             {
                 file = disable_archive_file(&error);
             }

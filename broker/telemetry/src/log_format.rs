@@ -24,7 +24,7 @@ where
     W: for<'a> MakeWriter<'a> + 'static,
 {
     let layer = tracing_subscriber::fmt::layer().with_ansi(uses_color).with_target(false);
-    layer.fmt_fields(human_fields()).with_writer(writer)
+    layer.fmt_fields(human_field_formatter()).with_writer(writer)
 }
 
 /// Returns a layer that writes one flat JSON object per event, which also has the fields of the enclosing spans.
@@ -76,14 +76,15 @@ fn span_fields<S: Subscriber + for<'a> LookupSpan<'a>>(context: &FmtContext<'_, 
 
 /// Returns the field formatter of the human-readable log, which writes the message and then `name=value` pairs. It
 /// formats the fields of spans too.
-fn human_fields() -> impl for<'a> FormatFields<'a> + Send + Sync + 'static {
+fn human_field_formatter() -> impl for<'a> FormatFields<'a> + Send + Sync + 'static {
     debug_fn(|writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug| {
-        writer.write_str(&human_field(field.name(), &format!("{value:?}")))
+        writer.write_str(&format_human_field(field.name(), &format!("{value:?}")))
     })
     .delimited(" ")
 }
 
-fn human_field(name: &str, value: &str) -> String {
+/// Formats one field as `name=value`, escaped so that it stays one field on one line. The message has no name.
+fn format_human_field(name: &str, value: &str) -> String {
     let value = escape_controls(value);
     if name == "message" {
         return value;
@@ -175,9 +176,9 @@ mod tests {
 
     #[test]
     fn a_value_stays_one_field_on_one_line() {
-        assert_eq!(human_field("topic", "a/\u{1b}[2J\nINFO forged"), "topic=a/\\u{1b}[2J\\nINFO forged");
-        assert_eq!(human_field("topic", "a client_id=root"), "topic=\"a client_id=root\"");
-        assert_eq!(human_field("topic", "\"a\" client_id=\"root\""), r#"topic="\"a\" client_id=\"root\"""#);
-        assert_eq!(human_field("error", "\"set a = b\""), "error=\"set a = b\"");
+        assert_eq!(format_human_field("topic", "a/\u{1b}[2J\nINFO forged"), "topic=a/\\u{1b}[2J\\nINFO forged");
+        assert_eq!(format_human_field("topic", "a client_id=root"), "topic=\"a client_id=root\"");
+        assert_eq!(format_human_field("topic", "\"a\" client_id=\"root\""), r#"topic="\"a\" client_id=\"root\"""#);
+        assert_eq!(format_human_field("error", "\"set a = b\""), "error=\"set a = b\"");
     }
 }

@@ -25,10 +25,14 @@ pub struct BrokerMeters {
     /// Messages sent to other nodes.
     pub forwarded: Counter,
     /// Shared-subscription messages that were reassigned to another member.
-    pub passed_on: Counter,
-    pub delivery: LatencyProbe,
+    pub reassigned: Counter,
+    /// Samples the time from a message's arrival to its first delivery.
+    pub delivery_latency: LatencyProbe,
+    /// Accepted CONNECTs.
     pub connected: Counter,
+    /// Connections that ended before their CONNECT was accepted.
     pub refused: ReasonCounters,
+    /// Connections that ended after their CONNECT was accepted.
     pub disconnected: ReasonCounters,
     pub session_created: Counter,
     pub session_resumed: Counter,
@@ -80,8 +84,10 @@ impl BrokerMeters {
             held_disk: table::PUBLISHES_HELD.counter(&["disk_low"]),
             queued: table::QUEUED_MESSAGES.gauge(&[]),
             forwarded: table::MESSAGES_FORWARDED.counter(&[]),
-            passed_on: table::MESSAGES_PASSED_ON.counter(&[]),
-            delivery: LatencyProbe::new(["client", "node"].map(|source| table::DELIVER_SECONDS.histogram(&[source]))),
+            reassigned: table::MESSAGES_PASSED_ON.counter(&[]),
+            delivery_latency: LatencyProbe::new(
+                ["client", "node"].map(|source| table::DELIVER_SECONDS.histogram(&[source])),
+            ),
             connected: table::CLIENT_CONNECTED.counter(&[]),
             refused: ReasonCounters::new(&table::CLIENT_REFUSED),
             disconnected: ReasonCounters::new(&table::CLIENT_DISCONNECTED),

@@ -12,8 +12,8 @@ use metrics::Histogram;
 use parking_lot::Mutex;
 use rollcall_proto::message::Message;
 
-/// Each thread offers one message in this many for tracking.
-const SAMPLING_PERIOD: u32 = 64;
+/// Each thread samples one message in this many. It is only tracked if no other message currently is.
+const MESSAGES_PER_SAMPLE: u32 = 64;
 /// After this time, the tracked message may be replaced: it was probably dropped, or its subscriber is not reading.
 const TRACKING_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -57,7 +57,7 @@ impl LatencyProbe {
         if remaining > 0 {
             MESSAGES_UNTIL_SAMPLE.set(remaining - 1);
         } else {
-            MESSAGES_UNTIL_SAMPLE.set(SAMPLING_PERIOD - 1);
+            MESSAGES_UNTIL_SAMPLE.set(MESSAGES_PER_SAMPLE - 1);
             self.start_tracking(message, source);
         }
     }
@@ -126,7 +126,7 @@ mod tests {
             .map(|source| metrics::with_local_recorder(&recorder, || DELIVER_SECONDS.histogram(&[source])));
         let probe = LatencyProbe::new(histograms);
         MESSAGES_UNTIL_SAMPLE.set(0);
-        for _ in 0..2 * SAMPLING_PERIOD {
+        for _ in 0..2 * MESSAGES_PER_SAMPLE {
             let message = message();
             probe.on_arrival(&message, ArrivalPath::Node);
             probe.on_delivery(&message);

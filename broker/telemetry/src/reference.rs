@@ -14,21 +14,21 @@ pub fn markdown_reference() -> String {
             write!(out, "\n## {section}\n\n| Metric | Type | Unit | Labels | Description |\n|---|---|---|---|---|\n");
         for metric in *metrics {
             let kind = metric.kind.as_str();
-            let labels = labels(metric);
+            let labels = format_label_names(metric);
             let MetricSpec { name, unit, description, .. } = metric;
             let _ = writeln!(out, "| `{name}` | {kind} | {unit} | {labels} | {description} |");
         }
     }
     let _ = write!(out, "\n## Labels\n\n| Label | Values |\n|---|---|\n");
-    for (name, values) in all_labels() {
+    for (name, values) in label_rows() {
         let _ = writeln!(out, "| {name} | {values} |");
     }
-    let _ = writeln!(out, "\n## Histogram buckets\n\nThe upper bounds are {}.", all_buckets().join("; or "));
+    let _ = writeln!(out, "\n## Histogram buckets\n\nThe upper bounds are {}.", format_bucket_sets().join("; or "));
     out
 }
 
 /// Formats each distinct set of histogram buckets, with its unit.
-fn all_buckets() -> Vec<String> {
+fn format_bucket_sets() -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for metric in SECTIONS.iter().flat_map(|(_, metrics)| *metrics) {
         if let MetricKind::Histogram(buckets) = metric.kind {
@@ -42,13 +42,13 @@ fn all_buckets() -> Vec<String> {
     found
 }
 
-fn labels(metric: &MetricSpec) -> String {
+fn format_label_names(metric: &MetricSpec) -> String {
     metric.labels.iter().map(|label| format!("`{}`", label.name)).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns each label's name and values as Markdown. A label whose values differ between metrics gets a row for each
 /// set of values.
-fn all_labels() -> Vec<(String, String)> {
+fn label_rows() -> Vec<(String, String)> {
     let mut found: Vec<(&LabelSpec, Vec<&str>)> = Vec::new();
     for metric in SECTIONS.iter().flat_map(|(_, metrics)| *metrics) {
         for label in metric.labels {

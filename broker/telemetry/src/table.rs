@@ -8,20 +8,21 @@ const fn label(name: &'static str, values: LabelValues) -> LabelSpec {
     LabelSpec { name, values }
 }
 
-const CERT: LabelSpec =
+const CERT_LABEL: LabelSpec =
     label("cert", LabelValues::Dynamic("listeners with TLS, and `cluster` for the links between nodes"));
-const GROUP: LabelSpec = label("group", LabelValues::Dynamic("Raft groups: `roster` and `shard-…`"));
-const LEASE: LabelSpec = label("lease", LabelValues::Fixed(&["route", "node"]));
-const LISTENER: LabelSpec = label("listener", LabelValues::Dynamic("listeners"));
-const LOG: LabelSpec = label("log", LabelValues::Fixed(&["roster", "shard"]));
-const NODE: LabelSpec = label("node", LabelValues::Dynamic("other nodes"));
-const QOS: LabelSpec = label("qos", LabelValues::Fixed(&["0", "1", "2"]));
-const REASON: LabelSpec = label("reason", LabelValues::DisconnectReasons);
-const SINK: LabelSpec = label("sink", LabelValues::Dynamic("sinks"));
-const SOURCE: LabelSpec = label("source", LabelValues::Fixed(&["client", "node"]));
-const STATE: LabelSpec = label("state", LabelValues::Fixed(&["up", "draining", "stopped", "down", "unknown"]));
-const VERSION: LabelSpec = label("version", LabelValues::Dynamic("program's version"));
-const DROP: LabelSpec = label(
+const GROUP_LABEL: LabelSpec = label("group", LabelValues::Dynamic("Raft groups: `roster` and `shard-…`"));
+const LEASE_LABEL: LabelSpec = label("lease", LabelValues::Fixed(&["route", "node"]));
+const LISTENER_LABEL: LabelSpec = label("listener", LabelValues::Dynamic("listeners"));
+const LOG_LABEL: LabelSpec = label("log", LabelValues::Fixed(&["roster", "shard"]));
+const NODE_LABEL: LabelSpec = label("node", LabelValues::Dynamic("other nodes"));
+const QOS_LABEL: LabelSpec = label("qos", LabelValues::Fixed(&["0", "1", "2"]));
+const DISCONNECT_REASON_LABEL: LabelSpec = label("reason", LabelValues::DisconnectReasons);
+const SINK_LABEL: LabelSpec = label("sink", LabelValues::Dynamic("sinks"));
+const SOURCE_LABEL: LabelSpec = label("source", LabelValues::Fixed(&["client", "node"]));
+const NODE_STATE_LABEL: LabelSpec =
+    label("state", LabelValues::Fixed(&["up", "draining", "stopped", "down", "unknown"]));
+const VERSION_LABEL: LabelSpec = label("version", LabelValues::Dynamic("program's version"));
+const DROP_REASON_LABEL: LabelSpec = label(
     "reason",
     LabelValues::Fixed(&[
         "link_full",
@@ -39,13 +40,15 @@ const DROP: LabelSpec = label(
         "retained_full",
     ]),
 );
-const HOLD: LabelSpec = label("reason", LabelValues::Fixed(&["lease", "link_full", "shard_busy", "disk_low"]));
+const HOLD_REASON_LABEL: LabelSpec =
+    label("reason", LabelValues::Fixed(&["lease", "link_full", "shard_busy", "disk_low"]));
 
 /// Buckets for latencies, from a fraction of a millisecond up to the longest timeouts.
-const SECONDS: MetricKind = MetricKind::Histogram(&[
+const LATENCY_HISTOGRAM: MetricKind = MetricKind::Histogram(&[
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ]);
-const COMMANDS: MetricKind =
+/// Buckets for the number of commands in a Raft batch.
+const BATCH_SIZE_HISTOGRAM: MetricKind =
     MetricKind::Histogram(&[1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 500.0, 1_000.0, 2_500.0, 5_000.0]);
 
 /// Defines a constant for each row `CONSTANT: name, kind, unit, [labels], description;`, and `SECTIONS` with all of
@@ -64,7 +67,7 @@ use MetricKind::{Counter, Gauge};
 
 table! {
 "Node health" {
-    BUILD_INFO: "rollcall_build_info", Gauge, "", [VERSION], "Always 1.";
+    BUILD_INFO: "rollcall_build_info", Gauge, "", [VERSION_LABEL], "Always 1.";
     READY: "rollcall_ready", Gauge, "", [], "1 while this node accepts clients, as `/readyz` reports.";
     DISK_FAILED: "rollcall_disk_failed", Gauge, "", [],
         "1 after a disk failure. The node serves no clients, and exits after `node.exit_delay`.";
@@ -79,7 +82,7 @@ table! {
         nothing that it can refuse.";
     DISK_LOW: "rollcall_disk_low", Gauge, "", [],
         "1 once free space is below the reserve, until it is an eighth above it.";
-    LEASE_REMAINING: "rollcall_lease_remaining_seconds", Gauge, "seconds", [LEASE],
+    LEASE_REMAINING: "rollcall_lease_remaining_seconds", Gauge, "seconds", [LEASE_LABEL],
         "How long this node may keep routing messages (`route`) or keep its clients (`node`) without a response \
         from the roster's leader.";
     MAJORITY_SILENCE: "rollcall_majority_silence_seconds", Gauge, "seconds", [],
@@ -87,27 +90,27 @@ table! {
         cluster is that stale.";
     FENCES: "rollcall_fences_total", Counter, "times", [],
         "Times this node closed all connections because no majority renewed its lease.";
-    CERT_EXPIRY: "rollcall_cert_expiry_timestamp_seconds", Gauge, "seconds", [CERT],
+    CERT_EXPIRY: "rollcall_cert_expiry_timestamp_seconds", Gauge, "seconds", [CERT_LABEL],
         "Unix time when the certificate in use expires.";
 }
 "Connections and sessions" {
-    LIVE_CONNECTIONS: "rollcall_live_connections", Gauge, "connections", [LISTENER],
+    LIVE_CONNECTIONS: "rollcall_live_connections", Gauge, "connections", [LISTENER_LABEL],
         "Open connections, including those that have not sent CONNECT yet.";
-    ACCEPTED_SOCKETS: "rollcall_accepted_sockets_total", Counter, "sockets", [LISTENER], "Accepted connections.";
-    REFUSED_SOCKETS: "rollcall_refused_sockets_total", Counter, "sockets", [LISTENER],
+    ACCEPTED_SOCKETS: "rollcall_accepted_sockets_total", Counter, "sockets", [LISTENER_LABEL], "Accepted connections.";
+    REFUSED_SOCKETS: "rollcall_refused_sockets_total", Counter, "sockets", [LISTENER_LABEL],
         "Connections closed before MQTT began: the listener was full, or TLS, WebSocket or the PROXY protocol \
         failed.";
     CLIENT_CONNECTED: "rollcall_client_connected_total", Counter, "connections", [], "Accepted CONNECTs.";
-    CLIENT_REFUSED: "rollcall_client_refused_total", Counter, "connections", [REASON],
+    CLIENT_REFUSED: "rollcall_client_refused_total", Counter, "connections", [DISCONNECT_REASON_LABEL],
         "Connections that ended before their CONNECT was accepted.";
-    CLIENT_DISCONNECTED: "rollcall_client_disconnected_total", Counter, "connections", [REASON],
+    CLIENT_DISCONNECTED: "rollcall_client_disconnected_total", Counter, "connections", [DISCONNECT_REASON_LABEL],
         "Connections that ended after their CONNECT was accepted, with the event's reason.";
     SESSION_CREATED: "rollcall_session_created_total", Counter, "sessions", [], "New sessions.";
     SESSION_RESUMED: "rollcall_session_resumed_total", Counter, "sessions", [], "Resumed sessions.";
     SESSION_TAKENOVER: "rollcall_session_takenover_total", Counter, "sessions", [],
         "Sessions of this node's clients taken over by a newer connection on any node.";
-    CONNECT_SECONDS: "rollcall_connect_seconds", SECONDS, "seconds", [], "Time from a CONNECT to its CONNACK.";
-    SUBSCRIBE_SECONDS: "rollcall_subscribe_seconds", SECONDS, "seconds", [],
+    CONNECT_SECONDS: "rollcall_connect_seconds", LATENCY_HISTOGRAM, "seconds", [], "Time from a CONNECT to its CONNACK.";
+    SUBSCRIBE_SECONDS: "rollcall_subscribe_seconds", LATENCY_HISTOGRAM, "seconds", [],
         "Time from a SUBSCRIBE to its SUBACK, by when every node has the subscription.";
     EVENT_FOLLOWERS: "rollcall_event_followers", Gauge, "streams", [], "Open HTTP event streams.";
     REFUSAL_EVENTS_DROPPED: "rollcall_refusal_events_dropped_total", Counter, "events", [],
@@ -121,7 +124,7 @@ table! {
     CLUSTER_CONNECTIONS_LIMIT: "rollcall_cluster_connections_limit", Gauge, "connections", [],
         "The connection limit. Absent if there is none.";
     CLUSTER_SESSIONS: "rollcall_cluster_sessions", Gauge, "sessions", [], "Sessions, online and offline.";
-    CLUSTER_NODES: "rollcall_cluster_nodes", Gauge, "nodes", [STATE],
+    CLUSTER_NODES: "rollcall_cluster_nodes", Gauge, "nodes", [NODE_STATE_LABEL],
         "Cluster members. `unknown`: the node was up, but does not respond to this one.";
     EVENTS_SEQ: "rollcall_events_seq", Gauge, "events", [], "The `seq` of the last event that this node has applied.";
 }
@@ -130,15 +133,15 @@ table! {
     PACKETS_SENT: "rollcall_packets_sent_total", Counter, "packets", [], "MQTT packets written.";
     BYTES_RECEIVED: "rollcall_bytes_received_total", Counter, "bytes", [], "Bytes read from clients.";
     BYTES_SENT: "rollcall_bytes_sent_total", Counter, "bytes", [], "Bytes written to clients.";
-    MESSAGES_RECEIVED: "rollcall_messages_received_total", Counter, "messages", [QOS], "Messages published by clients.";
-    MESSAGES_SENT: "rollcall_messages_sent_total", Counter, "messages", [QOS], "Messages delivered to clients.";
-    PAYLOAD_RECEIVED: "rollcall_payload_received_bytes_total", Counter, "bytes", [QOS],
+    MESSAGES_RECEIVED: "rollcall_messages_received_total", Counter, "messages", [QOS_LABEL], "Messages published by clients.";
+    MESSAGES_SENT: "rollcall_messages_sent_total", Counter, "messages", [QOS_LABEL], "Messages delivered to clients.";
+    PAYLOAD_RECEIVED: "rollcall_payload_received_bytes_total", Counter, "bytes", [QOS_LABEL],
         "Payload bytes of published messages.";
-    PAYLOAD_SENT: "rollcall_payload_sent_bytes_total", Counter, "bytes", [QOS], "Payload bytes of delivered messages.";
-    DELIVER_SECONDS: "rollcall_publish_deliver_seconds", SECONDS, "seconds", [SOURCE],
+    PAYLOAD_SENT: "rollcall_payload_sent_bytes_total", Counter, "bytes", [QOS_LABEL], "Payload bytes of delivered messages.";
+    DELIVER_SECONDS: "rollcall_publish_deliver_seconds", LATENCY_HISTOGRAM, "seconds", [SOURCE_LABEL],
         "Time from a message's arrival, from a `client` or another `node`, until it is written to its first \
         subscriber. Samples one message in 64, excluding those that go through an inbox.";
-    MESSAGES_DROPPED: "rollcall_messages_dropped_total", Counter, "messages", [DROP],
+    MESSAGES_DROPPED: "rollcall_messages_dropped_total", Counter, "messages", [DROP_REASON_LABEL],
         "Messages that a subscriber will not receive. `link_full`: QoS 0, for an unresponsive node with a full \
         window. `mailbox_full`, `queue_full`: the client read too slowly. `client_slow`: the same, at QoS 0. \
         `inbox_full`: `inbox.overflow` of a persistent session. `offline`: the client had just disconnected. \
@@ -146,7 +149,7 @@ table! {
         `forbidden`: publishing or receiving was denied, or `access.http.acl_url` did not respond. `outdated`: \
         after a loss of contact, a retained message arrived later than a newer one. `disk_low`: refused by \
         `disk.low_space_action`. `retained_full`: refused by `retained.max_messages`.";
-    PUBLISHES_HELD: "rollcall_publishes_held_total", Counter, "times", [HOLD],
+    PUBLISHES_HELD: "rollcall_publishes_held_total", Counter, "times", [HOLD_REASON_LABEL],
         "Publishes delayed by backpressure. `lease`: no contact with a majority. `link_full`: a slow node. \
         `shard_busy`: a slow shard. `disk_low`: free space below `disk.reserve`.";
     QUEUED_MESSAGES: "rollcall_queued_messages", Gauge, "messages", [],
@@ -169,49 +172,49 @@ table! {
         "Messages that this node spilled from memory to disk (`inbox.max_memory`).";
 }
 "Sinks and bridges" {
-    SINK_LAG: "rollcall_sink_lag_events", Gauge, "events", [SINK],
+    SINK_LAG: "rollcall_sink_lag_events", Gauge, "events", [SINK_LABEL],
         "Events or messages that the sink has not reached yet. Identical on every node.";
-    SINK_LAG_SECONDS: "rollcall_sink_lag_seconds", Gauge, "seconds", [SINK],
+    SINK_LAG_SECONDS: "rollcall_sink_lag_seconds", Gauge, "seconds", [SINK_LABEL],
         "How long the oldest event or message not yet reached has waited. Identical on every node.";
-    SINK_QUEUE: "rollcall_sink_queue_ratio", Gauge, "", [SINK],
+    SINK_QUEUE: "rollcall_sink_queue_ratio", Gauge, "", [SINK_LABEL],
         "Used fraction of `sinks.max_messages` or `sinks.max_bytes`, from 0 to 1. Identical on every node.";
-    SINK_PAUSED: "rollcall_sink_paused", Gauge, "", [SINK],
+    SINK_PAUSED: "rollcall_sink_paused", Gauge, "", [SINK_LABEL],
         "1 while the sink is paused or disabled. Identical on every node.";
-    SINK_RECEIVED: "rollcall_sink_received_messages_total", Counter, "messages", [SINK],
+    SINK_RECEIVED: "rollcall_sink_received_messages_total", Counter, "messages", [SINK_LABEL],
         "Messages received by a bridge on this node.";
-    SINK_WAITING: "rollcall_sink_waiting_events", Gauge, "events", [SINK],
+    SINK_WAITING: "rollcall_sink_waiting_events", Gauge, "events", [SINK_LABEL],
         "Events waiting for a retry, and later events blocked by them. Identical on every node.";
-    SINK_DEAD: "rollcall_sink_dead_letters", Gauge, "events", [SINK],
+    SINK_DEAD: "rollcall_sink_dead_letters", Gauge, "events", [SINK_LABEL],
         "Events kept as dead letters. Identical on every node.";
-    SINK_MISSED: "rollcall_sink_missed_events", Gauge, "events", [SINK],
+    SINK_MISSED: "rollcall_sink_missed_events", Gauge, "events", [SINK_LABEL],
         "Events deleted from the log before their delivery, and dropped messages. Identical on every node.";
-    SINK_FAILING: "rollcall_sink_failing", Gauge, "", [SINK],
+    SINK_FAILING: "rollcall_sink_failing", Gauge, "", [SINK_LABEL],
         "1 while the sink accepts no events. Identical on every node.";
-    SINK_EVENTS: "rollcall_sink_events_total", Counter, "events", [SINK],
+    SINK_EVENTS: "rollcall_sink_events_total", Counter, "events", [SINK_LABEL],
         "Events and messages that this node delivered.";
-    SINK_FAILURES: "rollcall_sink_failures_total", Counter, "times", [SINK], "Failed requests from this node.";
+    SINK_FAILURES: "rollcall_sink_failures_total", Counter, "times", [SINK_LABEL], "Failed requests from this node.";
 }
 "Raft" {
-    RAFT_LEADER: "rollcall_raft_leader", Gauge, "", [GROUP],
+    RAFT_LEADER: "rollcall_raft_leader", Gauge, "", [GROUP_LABEL],
         "1 if this node leads the group and a majority follows it.";
-    RAFT_FOLLOWING: "rollcall_raft_following", Gauge, "", [GROUP],
+    RAFT_FOLLOWING: "rollcall_raft_following", Gauge, "", [GROUP_LABEL],
         "1 if this node has recently heard from another node that leads the group.";
-    RAFT_VOTERS: "rollcall_raft_voters", Gauge, "nodes", [GROUP], "Voters in the group.";
-    RAFT_TERM: "rollcall_raft_term", Gauge, "terms", [GROUP], "The current term, which rises with each election.";
-    RAFT_LAST: "rollcall_raft_last_index", Gauge, "entries", [GROUP], "Index of the last entry in this node's log.";
-    RAFT_APPLIED: "rollcall_raft_applied_index", Gauge, "entries", [GROUP],
+    RAFT_VOTERS: "rollcall_raft_voters", Gauge, "nodes", [GROUP_LABEL], "Voters in the group.";
+    RAFT_TERM: "rollcall_raft_term", Gauge, "terms", [GROUP_LABEL], "The current term, which rises with each election.";
+    RAFT_LAST: "rollcall_raft_last_index", Gauge, "entries", [GROUP_LABEL], "Index of the last entry in this node's log.";
+    RAFT_APPLIED: "rollcall_raft_applied_index", Gauge, "entries", [GROUP_LABEL],
         "Index of the last entry that this node has applied.";
-    RAFT_LAG: "rollcall_raft_follower_lag_entries", Gauge, "entries", [GROUP, NODE],
+    RAFT_LAG: "rollcall_raft_follower_lag_entries", Gauge, "entries", [GROUP_LABEL, NODE_LABEL],
         "Entries that another member still lacks. Only the group's leader reports it.";
-    RAFT_SNAPSHOT: "rollcall_raft_snapshot_index", Gauge, "entries", [GROUP],
+    RAFT_SNAPSHOT: "rollcall_raft_snapshot_index", Gauge, "entries", [GROUP_LABEL],
         "Index of the last entry in this node's newest snapshot.";
-    RAFT_SNAPSHOT_BYTES: "rollcall_raft_snapshot_bytes", Gauge, "bytes", [GROUP],
+    RAFT_SNAPSHOT_BYTES: "rollcall_raft_snapshot_bytes", Gauge, "bytes", [GROUP_LABEL],
         "Size of the newest snapshot on disk.";
-    RAFT_COMMIT_SECONDS: "rollcall_raft_commit_seconds", SECONDS, "seconds", [LOG],
+    RAFT_COMMIT_SECONDS: "rollcall_raft_commit_seconds", LATENCY_HISTOGRAM, "seconds", [LOG_LABEL],
         "Time from sending a batch to the leader until it is durable on a majority and applied.";
-    RAFT_BATCH_COMMANDS: "rollcall_raft_batch_commands", COMMANDS, "commands", [LOG],
+    RAFT_BATCH_COMMANDS: "rollcall_raft_batch_commands", BATCH_SIZE_HISTOGRAM, "commands", [LOG_LABEL],
         "Commands per batch from this node.";
-    LOG_SYNC_SECONDS: "rollcall_log_sync_seconds", SECONDS, "seconds", [], "Time to sync the write-ahead log to disk.";
+    LOG_SYNC_SECONDS: "rollcall_log_sync_seconds", LATENCY_HISTOGRAM, "seconds", [], "Time to sync the write-ahead log to disk.";
     LOG_WRITTEN: "rollcall_log_written_bytes_total", Counter, "bytes", [], "Bytes written to the write-ahead log.";
     LOG_QUEUED: "rollcall_log_queued_bytes", Gauge, "bytes", [], "Bytes waiting to be written to the write-ahead log.";
     LOG_WAITING: "rollcall_log_sync_waiting_seconds", Gauge, "seconds", [],
@@ -219,17 +222,17 @@ table! {
     LOG_DISK: "rollcall_log_disk_bytes", Gauge, "bytes", [], "Size of the write-ahead log on disk.";
 }
 "Links between nodes" {
-    PEER_SILENCE: "rollcall_peer_silence_seconds", Gauge, "seconds", [NODE],
+    PEER_SILENCE: "rollcall_peer_silence_seconds", Gauge, "seconds", [NODE_LABEL],
         "Time since another node that is up last responded. It is probed twice per `cluster.route_lease`.";
-    PEER_UNANSWERED: "rollcall_peer_unanswered_total", Counter, "questions", [NODE],
+    PEER_UNANSWERED: "rollcall_peer_unanswered_total", Counter, "questions", [NODE_LABEL],
         "Probes to which the other node responded late or never.";
-    PEER_CLOCK: "rollcall_peer_clock_ahead_seconds", Gauge, "seconds", [NODE],
+    PEER_CLOCK: "rollcall_peer_clock_ahead_seconds", Gauge, "seconds", [NODE_LABEL],
         "How far another node's wall clock is ahead of this node's. No expiry depends on it.";
-    LINK_WAITING: "rollcall_link_waiting_messages", Gauge, "messages", [NODE],
+    LINK_WAITING: "rollcall_link_waiting_messages", Gauge, "messages", [NODE_LABEL],
         "Unacknowledged messages for another node, sent or not. At most `cluster.link_window`.";
-    LINK_STALLED: "rollcall_link_stalled_seconds", Gauge, "seconds", [NODE],
+    LINK_STALLED: "rollcall_link_stalled_seconds", Gauge, "seconds", [NODE_LABEL],
         "How long another node has acknowledged none of its pending messages, or 0 if there are none.";
-    LINK_SECONDS: "rollcall_link_ack_seconds", SECONDS, "seconds", [],
+    LINK_SECONDS: "rollcall_link_ack_seconds", LATENCY_HISTOGRAM, "seconds", [],
         "Time from queuing a message on a link until its acknowledgement. Samples one message in 64.";
 }
 "Process" {

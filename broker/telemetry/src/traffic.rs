@@ -24,8 +24,8 @@ pub struct TrafficCounters {
     payload_bytes: [AtomicU64; 3],
 }
 
-/// A snapshot of the bytes and messages counted in one direction.
-pub struct TrafficTotals {
+/// A snapshot of the bytes and messages counted in one direction, for the whole process or for one connection.
+pub struct TrafficSnapshot {
     pub bytes: u64,
     pub messages: u64,
 }
@@ -51,8 +51,8 @@ impl ConnectionCounters {
         self.bytes.store(self.bytes.load(Relaxed) + bytes, Relaxed);
     }
 
-    pub fn total(&self) -> TrafficTotals {
-        TrafficTotals { bytes: self.bytes.load(Relaxed), messages: self.messages.load(Relaxed) }
+    pub fn total(&self) -> TrafficSnapshot {
+        TrafficSnapshot { bytes: self.bytes.load(Relaxed), messages: self.messages.load(Relaxed) }
     }
 }
 
@@ -81,9 +81,9 @@ impl TrafficCounters {
     }
 
     /// Returns the bytes and the messages of all QoS levels.
-    pub fn total(&self) -> TrafficTotals {
+    pub fn total(&self) -> TrafficSnapshot {
         let messages = self.messages.iter().map(|counter| counter.load(Relaxed)).sum();
-        TrafficTotals { bytes: self.bytes.load(Relaxed), messages }
+        TrafficSnapshot { bytes: self.bytes.load(Relaxed), messages }
     }
 
     pub fn packets(&self) -> u64 {

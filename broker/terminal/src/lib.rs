@@ -34,7 +34,8 @@ pub fn spinner(template: &str) -> ProgressBar {
     spinner
 }
 
-/// A longer cell is printed in full but does not widen its column, because clients control the length of their names.
+/// The maximum width of a table column, in characters. A longer cell is printed in full but does not widen its column,
+/// because clients control the length of their names.
 const MAX_COLUMN_WIDTH: usize = 200;
 
 /// A plain-text table whose columns are as wide as their content.

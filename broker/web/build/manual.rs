@@ -13,7 +13,7 @@ const RUNBOOKS_NAME: &str = "runbooks";
 pub fn build(dir: &Path) -> io::Result<BTreeSet<String>> {
     fs::create_dir_all(dir)?;
     let runbooks = read_document(RUNBOOKS_NAME)?;
-    let linked = events(&runbooks).filter_map(|event| match event {
+    let linked = parse_markdown(&runbooks).filter_map(|event| match event {
         Event::Start(Tag::Link { dest_url, .. }) => parse_document_link(&dest_url).map(|(name, _)| name.to_owned()),
         _ => None,
     });
@@ -30,7 +30,7 @@ fn read_document(name: &str) -> io::Result<String> {
     fs::read_to_string(&path).map_err(|cause| io::Error::other(format!("{path}: {cause}")))
 }
 
-fn events(text: &str) -> impl Iterator<Item = Event<'_>> {
+fn parse_markdown(text: &str) -> impl Iterator<Item = Event<'_>> {
     Parser::new_ext(text, Options::ENABLE_TABLES)
 }
 
@@ -53,7 +53,7 @@ fn rewrite_link(link: &str, names: &BTreeSet<String>) -> Option<String> {
 /// Renders a Markdown document as an HTML page. Images, and links to documents outside `names`, are reduced to their
 /// text.
 fn render_page(text: &str, names: &BTreeSet<String>) -> String {
-    let mut events: Vec<Event<'_>> = events(text).collect();
+    let mut events: Vec<Event<'_>> = parse_markdown(text).collect();
     let mut is_kept = true;
     for index in 0..events.len() {
         let title = match events[index] {

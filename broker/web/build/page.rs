@@ -29,25 +29,27 @@ pub fn build(out_dir: &Path) -> io::Result<()> {
     ["page.js", "page.css", "icon.svg"].iter().try_for_each(|name| fs::write(page_dir.join(name), ""))
 }
 
+/// Copies the sources to `work_dir`, installs the npm packages there if the lock file has changed, and builds the UI
+/// into `page_dir`.
 fn bundle(work_dir: &Path, page_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(work_dir)?;
     for input in BUILD_INPUTS {
-        copy(&Path::new(SOURCE_DIR).join(input), &work_dir.join(input))?;
+        replace_with_copy(&Path::new(SOURCE_DIR).join(input), &work_dir.join(input))?;
     }
     let lock = fs::read(work_dir.join(LOCK_FILE))?;
     let installed_lock = work_dir.join("node_modules/.installed");
     if fs::read(&installed_lock).ok().as_ref() != Some(&lock) {
         let options = ["--ignore-scripts", "--no-audit", "--no-fund", "--fetch-retries=1", "--fetch-timeout=20000"];
-        run(Command::new("npm").arg("ci").args(options).current_dir(work_dir))?;
+        run_command(Command::new("npm").arg("ci").args(options).current_dir(work_dir))?;
         fs::write(installed_lock, lock)?;
     }
-    run(Command::new("node").arg("build.js").arg(page_dir).current_dir(work_dir))
+    run_command(Command::new("node").arg("build.js").arg(page_dir).current_dir(work_dir))
 }
 
 /// Replaces `target` with a copy of a file or a directory.
-fn copy(source: &Path, target: &Path) -> io::Result<()> {
+fn replace_with_copy(source: &Path, target: &Path) -> io::Result<()> {
     if !source.is_dir() {
-        // Not `fs::copy`: the copy of a read-only source could not be replaced by the next build.
+        // Not `fs::replace_with_copy`: the copy of a read-only source could not be replaced by the next build.
         return fs::write(target, fs::read(source)?);
     }
     if target.exists() {
@@ -56,13 +58,13 @@ fn copy(source: &Path, target: &Path) -> io::Result<()> {
     fs::create_dir(target)?;
     for entry in fs::read_dir(source)? {
         let entry = entry?;
-        copy(&entry.path(), &target.join(entry.file_name()))?;
+        replace_with_copy(&entry.path(), &target.join(entry.file_name()))?;
     }
     Ok(())
 }
 
 /// Runs a command. On failure, the error has the program's name and the last line of its standard error.
-fn run(command: &mut Command) -> io::Result<()> {
+fn run_command(command: &mut Command) -> io::Result<()> {
     let program = command.get_program().display().to_string();
     let output = command.output().map_err(|error| io::Error::other(format!("{program}: {error}")))?;
     if output.status.success() {

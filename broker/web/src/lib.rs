@@ -4,5 +4,5 @@
 
 use rollcall_http::StaticFile;
 
-/// Every file, with the path of its URL.
+/// All files of the web UI and the runbooks, each with its URL path and content type.
 pub static FILES: &[StaticFile] = include!(concat!(env!("OUT_DIR"), "/files.rs"));

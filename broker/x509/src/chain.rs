@@ -70,6 +70,7 @@ impl ChainVerifier {
         }
     }
 
+    /// Verifies the chain of a certificate as it is, without accepting legacy forms.
     pub(crate) fn verify_strict(
         &self,
         certificate: &CertificateDer<'_>,
@@ -77,9 +78,10 @@ impl ChainVerifier {
         now: UnixTime,
         usage: KeyUsage,
     ) -> Result<(), Error> {
-        self.verify(certificate, intermediates, now, usage, CertificateProfile::algorithms().all)
+        self.verify_with_algorithms(certificate, intermediates, now, usage, CertificateProfile::algorithms().all)
     }
 
+    /// Verifies the chain of a re-encoded legacy certificate.
     pub(crate) fn verify_normalized(
         &self,
         certificate: &NormalizedCertificate<'_>,
@@ -88,13 +90,13 @@ impl ChainVerifier {
         usage: KeyUsage,
     ) -> Result<(), Error> {
         let wrapped: Vec<_> =
-            CertificateProfile::algorithms().all.iter().map(|inner| certificate.wrap(*inner)).collect();
+            CertificateProfile::algorithms().all.iter().map(|inner| certificate.wrap_algorithm(*inner)).collect();
         let algorithms: Vec<_> =
             wrapped.iter().map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm).collect();
-        self.verify(&certificate.der, intermediates, now, usage, &algorithms)
+        self.verify_with_algorithms(&certificate.der, intermediates, now, usage, &algorithms)
     }
 
-    fn verify(
+    fn verify_with_algorithms(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],

@@ -1,8 +1,9 @@
 //! Lets webpki verify certificates whose form it rejects.
 //!
 //! The certificate is encoded again as version 3, without basic constraints, and with its common name as an alternative
-//! name. webpki builds the chain from that copy. When it verifies the copy's signature, [`OriginalSignature`] passes it the
-//! bytes that the issuer really signed. The copy is derived from those bytes alone, so nothing unsigned is trusted.
+//! name. webpki builds the chain from that copy. When it verifies the copy's signature, [`OriginalBytesVerifier`]
+//! passes it the bytes that the issuer really signed. The copy is derived from those bytes alone, so nothing unsigned
+//! is trusted.
 
 use std::net::IpAddr;
 
@@ -62,13 +63,12 @@ impl<'a> NormalizedCertificate<'a> {
     }
 
     /// Wraps a signature algorithm so that it verifies this certificate's signature over the original bytes.
-    pub fn wrap(&self, inner: &'static dyn SignatureVerificationAlgorithm) -> OriginalSignature<'_> {
-        OriginalSignature { inner, rewritten_body: &self.rewritten_body, signed_body: self.signed_body }
+    pub fn wrap_algorithm(&self, inner: &'static dyn SignatureVerificationAlgorithm) -> OriginalBytesVerifier<'_> {
+        OriginalBytesVerifier { inner, rewritten_body: &self.rewritten_body, signed_body: self.signed_body }
     }
 }
 
-/// Converts a common name into an alternative name. Returns `None` if it is no host name or IP address, such as `Pump
-/// 7`.
+/// Converts a common name into an alternative name. Returns `None` if it is neither a host name nor an IP address.
 fn to_host_name(common_name: &str) -> Option<GeneralName> {
     if let Ok(address) = common_name.parse::<IpAddr>() {
         return Some(address.into());
@@ -77,8 +77,8 @@ fn to_host_name(common_name: &str) -> Option<GeneralName> {
     Ia5String::new(common_name).ok().filter(|_| is_host).map(GeneralName::DnsName)
 }
 
-/// Adds `name` to the alternative names unless they contain a DNS name. As in OpenSSL, the common name only counts in
-/// that case.
+/// Adds `name` to the alternative names, unless they contain a DNS name. As in OpenSSL, the common name only counts if
+/// there is none.
 fn add_fallback_name(extensions: &mut Vec<Extension>, name: GeneralName) -> der::Result<()> {
     let position = extensions.iter().position(|extension| extension.extn_id == ID_CE_SUBJECT_ALT_NAME);
     let mut names = match position {
@@ -98,15 +98,15 @@ fn add_fallback_name(extensions: &mut Vec<Extension>, name: GeneralName) -> der:
     Ok(())
 }
 
-/// A signature algorithm that verifies the signature of a [`NormalizedCertificate`] certificate over its original bytes.
+/// A signature algorithm that verifies the signature of a [`NormalizedCertificate`] over its original bytes.
 #[derive(Debug)]
-pub(crate) struct OriginalSignature<'a> {
+pub(crate) struct OriginalBytesVerifier<'a> {
     inner: &'static dyn SignatureVerificationAlgorithm,
     rewritten_body: &'a [u8],
     signed_body: &'a [u8],
 }
 
-impl SignatureVerificationAlgorithm for OriginalSignature<'_> {
+impl SignatureVerificationAlgorithm for OriginalBytesVerifier<'_> {
     fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         let signed = if message == self.rewritten_body { self.signed_body } else { message };
         self.inner.verify_signature(public_key, signed, signature)

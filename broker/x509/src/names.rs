@@ -44,15 +44,15 @@ fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let oid = attribute.attr_type().to_id_string();
     let short_name = SHORT_NAMES.iter().find(|(known, _)| *known == oid).map(|(_, name)| *name);
     if let Some(name) = short_name
-        && let Some(text) = decode(attribute)
+        && let Some(text) = decode_attribute_value(attribute)
     {
-        return format!("{name}={}", escape(&text));
+        return format!("{name}={}", escape_value(&text));
     }
     let der = attribute.attr_value().to_der_vec().unwrap_or_default();
     format!("{}=#{}", short_name.unwrap_or(&oid), hex::encode_upper(der))
 }
 
-fn decode(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+fn decode_attribute_value(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let bytes = attribute.as_slice();
     match attribute.attr_value().tag() {
         Tag::TeletexString => Some(bytes.iter().copied().map(char::from).collect()),
@@ -64,7 +64,7 @@ fn decode(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     }
 }
 
-fn escape(text: &str) -> String {
+fn escape_value(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for (index, byte) in text.bytes().enumerate() {
         let is_at_edge = index == 0 || index + 1 == text.len();

@@ -55,6 +55,7 @@ impl RevocationLists {
         if lists.0.is_empty() { Err(RevocationError::Empty) } else { Ok(lists) }
     }
 
+    /// Returns whether the certificate with this issuer and serial number is revoked.
     pub(crate) fn contains(&self, issuer: &[u8], serial: &[u8]) -> bool {
         self.0.get(issuer).is_some_and(|serials| serials.contains(serial))
     }

@@ -12,7 +12,7 @@ use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{self, InboundPacket, MqttVersion, PublishPacket};
 use crate::run::percentile;
 
-/// The metrics of one round. CPU time is the sum over all nodes.
+/// The labels of the metrics of one round. CPU time is the sum over all nodes.
 pub const METRIC_NAMES: [&str; 6] = [
     "connect, anonymous: CPU, µs",
     "connect, anonymous: p99, ms",
@@ -61,7 +61,7 @@ impl AccessLoad {
         let connects_per_client = self.connects / CONCURRENT_CLIENTS;
         let before = cluster.cpu_time()?;
         let latencies = run_clients(cluster, logged_in, move |number, ports| {
-            connect_repeatedly(number, ports, connects_per_client)
+            measure_connect_latencies(number, ports, connects_per_client)
         })
         .await?;
         let latencies = latencies.concat();
@@ -107,7 +107,7 @@ async fn run_clients<T: Send + 'static, F: Future<Output = Result<T, ConnectionE
 }
 
 /// Connects to the nodes in turn and disconnects again. Returns the latency of each connect.
-async fn connect_repeatedly(number: u32, ports: Vec<u16>, times: u32) -> Result<Vec<Duration>, ConnectionError> {
+async fn measure_connect_latencies(number: u32, ports: Vec<u16>, times: u32) -> Result<Vec<Duration>, ConnectionError> {
     let connect = connect_packet(number);
     let mut latencies = Vec::new();
     for port in ports.iter().cycle().take(times as usize) {

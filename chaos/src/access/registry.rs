@@ -12,7 +12,8 @@ use crate::cluster::ChaosCluster;
 use crate::load::recorded::clean_connect;
 use crate::mqtt::wire::{ConnectPacket, Login, MqttVersion};
 
-/// Each client matches one of these wildcard policies, and one policy that names only that client.
+/// The number of policies with a wildcard client id. Each client matches one of them, and one policy that names only
+/// that client.
 const WILDCARD_POLICY_COUNT: u32 = 50;
 const PASSWORD: &str = "password";
 /// The argon2id hash of the password, with the lowest cost parameters, because hashing is not what is measured.

@@ -37,7 +37,7 @@ pub fn connection(client: &str, granted: u64, ended: u64) -> ConnectionRecord {
 }
 
 /// Builds a fault from which the cluster recovers as soon as it is healed. Times are in seconds.
-pub fn span(fault: FaultKind, nodes: &[usize], from: u64, recovered: u64) -> FaultSpan {
+pub fn fault_span(fault: FaultKind, nodes: &[usize], from: u64, recovered: u64) -> FaultSpan {
     FaultSpan {
         fault,
         nodes: nodes.to_vec(),

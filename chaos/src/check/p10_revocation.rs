@@ -19,6 +19,7 @@ const NODE_LEASE: Duration = Duration::from_secs(7);
 const MAX_EVENT_DELAY: Duration = Duration::from_secs(5);
 /// The DISCONNECT reason code that a node sends to all its clients when it fences itself.
 const FENCED_REASON_CODE: u8 = 0x80;
+/// The disconnect reasons that only a revocation may cause.
 const REVOCATION_REASONS: [&str; 2] = ["not_authenticated", "not_authorized"];
 
 /// Checks the deadline and the reason of every revocation, and that no client is disconnected without one.
@@ -60,10 +61,10 @@ pub fn disconnect_latencies(history: &RunHistory) -> [Vec<Duration>; 2] {
 struct RevocationCase<'a> {
     history: &'a RunHistory,
     connection: &'a ConnectionRecord,
-    member: &'a ClientCredentials,
+    credentials: &'a ClientCredentials,
     revocations: Vec<&'a Revocation>,
-    /// The disconnect reason in the event log.
-    reason: Option<&'a str>,
+    /// The reason that the event log actually gives for this connection's end, or `None` if it has no disconnect event.
+    logged_reason: Option<&'a str>,
 }
 
 fn collect_cases(history: &RunHistory) -> Vec<RevocationCase<'_>> {
@@ -74,18 +75,18 @@ fn collect_cases(history: &RunHistory) -> Vec<RevocationCase<'_>> {
     let disconnects = history.events.iter().filter(|event| event.kind == LoggedEventKind::Disconnected);
     let reasons: HashMap<&str, &str> =
         disconnects.map(|event| (event.client.as_str(), event.reason.as_str())).collect();
-    let members: HashMap<&str, &ClientCredentials> =
-        history.members.iter().map(|member| (member.client_id.as_str(), member)).collect();
+    let credentials_by_client: HashMap<&str, &ClientCredentials> =
+        history.credentials.iter().map(|member| (member.client_id.as_str(), member)).collect();
     let mut cases = Vec::new();
     for connection in &history.connections {
-        if let Some(&member) = members.get(connection.client_id.as_str()) {
-            let revocations = revocations_by_user.get(member.username.as_str()).cloned().unwrap_or_default();
+        if let Some(&credentials) = credentials_by_client.get(connection.client_id.as_str()) {
+            let revocations = revocations_by_user.get(credentials.username.as_str()).cloned().unwrap_or_default();
             cases.push(RevocationCase {
                 history,
                 connection,
-                member,
+                credentials,
                 revocations,
-                reason: reasons.get(connection.client_id.as_str()).copied(),
+                logged_reason: reasons.get(connection.client_id.as_str()).copied(),
             });
         }
     }
@@ -97,7 +98,7 @@ impl RevocationCase<'_> {
         let connection = self.connection;
         let Some(granted_at) = connection.granted_at else { return };
         for revocation in
-            self.revocations.iter().filter(|revocation| revocation.must_disconnect(connection, self.member))
+            self.revocations.iter().filter(|revocation| revocation.must_disconnect(connection, self.credentials))
         {
             let Some(acknowledged_at) =
                 revocation.acknowledged_at.filter(|acknowledged_at| *acknowledged_at <= connection.ended_at)
@@ -130,11 +131,11 @@ impl RevocationCase<'_> {
         if self.had_leader_contact(revocation.requested_at, self.connection.ended_at + MAX_EVENT_DELAY)
             && !self.was_fenced()
         {
-            verdict.expect(self.reason.is_some_and(|reason| REVOCATION_REASONS.contains(&reason)), || {
+            verdict.expect(self.logged_reason.is_some_and(|reason| REVOCATION_REASONS.contains(&reason)), || {
                 format!(
                     "{} was disconnected by {revocation:?}, but its event has the reason {:?}",
                     self.describe(),
-                    self.reason
+                    self.logged_reason
                 )
             });
         }
@@ -159,7 +160,7 @@ impl RevocationCase<'_> {
         let in_force = |revocation: &&&Revocation| {
             let was_connected = granted_at.max(revocation.requested_at) <= connection.ended_at;
             was_connected
-                && revocation.must_disconnect(connection, self.member)
+                && revocation.must_disconnect(connection, self.credentials)
                 && revocation.lifted.is_none_or(|lifted| lifted.requested_at > connection.ended_at)
         };
         self.revocations.iter().find(in_force).copied()
@@ -168,13 +169,16 @@ impl RevocationCase<'_> {
     /// Returns whether some revocation justifies a disconnect or refusal with `reason`.
     fn has_cause(&self, reason: &str) -> bool {
         let connection = self.connection;
-        self.revocations.iter().filter(|revocation| revocation.revoked.reason() == reason).any(|revocation| {
-            let lifted_at = revocation.lifted.and_then(|lifted| lifted.acknowledged_at);
-            revocation.requested_at <= connection.ended_at
-                && lifted_at
-                    .is_none_or(|lifted_at| connection.requested_at <= lifted_at + self.history.max_revocation_delay)
-                && revocation.may_disconnect(connection, self.member)
-        })
+        self.revocations.iter().filter(|revocation| revocation.revoked.disconnect_reason() == reason).any(
+            |revocation| {
+                let lifted_at = revocation.lifted.and_then(|lifted| lifted.acknowledged_at);
+                revocation.requested_at <= connection.ended_at
+                    && lifted_at.is_none_or(|lifted_at| {
+                        connection.requested_at <= lifted_at + self.history.max_revocation_delay
+                    })
+                    && revocation.may_disconnect(connection, self.credentials)
+            },
+        )
     }
 
     /// Returns the time by which this connection's node must have enforced a change that was acknowledged at
@@ -210,6 +214,7 @@ impl RevocationCase<'_> {
     }
 }
 
+/// Returns whether the fault may have cut `node` off from the leader.
 fn affects_node(span: &FaultSpan, node: usize) -> bool {
     match span.fault {
         FaultKind::Storm | FaultKind::ClockJump => false,
@@ -243,7 +248,7 @@ fn affects_node(span: &FaultSpan, node: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::{connection, event, secs, span};
+    use crate::check::fixtures::{connection, event, fault_span, secs};
     use crate::history::{LoggedEvent, RevocationLift, RevokedAccess};
 
     /// Builds a history with a revocation that was requested at 10 s and acknowledged at 11 s, and a client that
@@ -260,7 +265,7 @@ mod tests {
         let disconnect = LoggedEvent { reason: reason.into(), ..event(1, LoggedEventKind::Disconnected, "a", 1) };
         RunHistory {
             revocations: vec![revocation],
-            members: vec![member],
+            credentials: vec![member],
             connections: vec![ConnectionRecord {
                 end: ObservedEnd::BrokerDisconnect(0x87),
                 ..connection("a", 5, ended_at)
@@ -271,13 +276,13 @@ mod tests {
         }
     }
 
-    fn new_password() -> RevokedAccess {
+    fn password_change() -> RevokedAccess {
         RevokedAccess::Login { password: Some("new".into()) }
     }
 
     #[test]
     fn timely_disconnect_with_matching_reason_passes() {
-        assert_eq!(check(&history(new_password(), 12, "not_authenticated")).violations, 0);
+        assert_eq!(check(&history(password_change(), 12, "not_authenticated")).violations, 0);
         assert_eq!(check(&history(RevokedAccess::Connect, 12, "not_authorized")).violations, 0);
         assert_eq!(
             disconnect_latencies(&history(RevokedAccess::Connect, 12, "not_authorized")),
@@ -288,7 +293,7 @@ mod tests {
 
     #[test]
     fn surviving_connection_is_a_violation_unless_revocation_was_lifted_or_unacknowledged() {
-        for revoked in [new_password(), RevokedAccess::Login { password: None }, RevokedAccess::Connect] {
+        for revoked in [password_change(), RevokedAccess::Login { password: None }, RevokedAccess::Connect] {
             let mut history = history(revoked, 13, "normal");
             history.connections[0].end = ObservedEnd::ClientDisconnect;
             assert_eq!(check(&history).violations, 1);
@@ -306,7 +311,7 @@ mod tests {
     #[test]
     fn deadline_is_extended_for_partitioned_and_paused_nodes() {
         let violations = |fault, node, ended_at| {
-            let spans = vec![span(fault, &[node], 9, 30)];
+            let spans = vec![fault_span(fault, &[node], 9, 30)];
             check(&RunHistory { spans, ..history(RevokedAccess::Connect, ended_at, "not_authorized") }).violations
         };
         assert_eq!((violations(FaultKind::Partition, 0, 19), violations(FaultKind::Partition, 0, 20)), (0, 1));
@@ -317,11 +322,11 @@ mod tests {
     #[test]
     fn connect_accepted_after_revocation_is_a_violation() {
         for (revoked, password, violations) in
-            [(new_password(), "old", 1), (new_password(), "new", 0), (RevokedAccess::Connect, "new", 1)]
+            [(password_change(), "old", 1), (password_change(), "new", 0), (RevokedAccess::Connect, "new", 1)]
         {
             let mut history = history(revoked, 14, "normal");
             history.connections[0] = connection("a", 13, 14);
-            history.members[0].password = password.into();
+            history.credentials[0].password = password.into();
             assert_eq!(check(&history).violations, violations);
         }
     }
@@ -337,7 +342,7 @@ mod tests {
         let violations = |code, from| {
             let mut history = history(RevokedAccess::Connect, 12, "server_internal_error");
             history.connections[0].end = ObservedEnd::BrokerDisconnect(code);
-            let spans = vec![span(FaultKind::Slow, &[1], from, 20)];
+            let spans = vec![fault_span(FaultKind::Slow, &[1], from, 20)];
             check(&RunHistory { spans, ..history }).violations
         };
         assert_eq!(
@@ -353,7 +358,7 @@ mod tests {
         assert_eq!(check(&early).violations, 1, "before the revocation was requested");
         early.revocations.clear();
         assert_eq!(check(&early).violations, 1);
-        early.members.clear();
+        early.credentials.clear();
         assert_eq!(check(&early).violations, 1, "no credentials were recorded");
         let mut late = history(RevokedAccess::Connect, 20, "not_authorized");
         late.connections[0] = connection("a", 18, 20);

@@ -69,6 +69,7 @@ fn check_disconnect_reasons(history: &RunHistory, verdict: &mut Verdict) {
     }
 }
 
+/// Checks that no will is delivered after its client has sent DISCONNECT.
 fn check_wills_withdrawn(history: &RunHistory, verdict: &mut Verdict) {
     let seen: HashSet<(&str, &str)> =
         history.arrivals.iter().map(|arrival| (&*arrival.topic, &*arrival.text)).collect();
@@ -80,6 +81,7 @@ fn check_wills_withdrawn(history: &RunHistory, verdict: &mut Verdict) {
     }
 }
 
+/// Checks that a session with an expiry of 0 is gone when its client reconnects.
 fn check_sessions_ended(history: &RunHistory, verdict: &mut Verdict) {
     for disconnect in undisturbed_disconnects(history) {
         verdict.expect(!disconnect.session_survived, || {
@@ -111,6 +113,7 @@ fn check_value_order(history: &RunHistory, verdict: &mut Verdict) {
     }
 }
 
+/// Checks that all nodes end up with the same retained value and the same last delivered value.
 fn check_final_values(history: &RunHistory, verdict: &mut Verdict) {
     for comparison in &history.comparisons {
         let ValueComparison { topic, expected, from, to, retained, received } = comparison;
@@ -148,7 +151,7 @@ fn check_rejected_limits(history: &RunHistory, verdict: &mut Verdict) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::{event, secs, span};
+    use crate::check::fixtures::{event, fault_span, secs};
     use crate::history::{LoggedEvent, LoggedEventKind, RejectedLimitChange, RetainedValue, ValueArrival};
 
     /// Counts the violations for one graceful disconnect, given its logged reason and what became of its will and
@@ -177,7 +180,7 @@ mod tests {
             session_survived,
         }];
         let events = vec![LoggedEvent { reason: reason.into(), ..event(1, LoggedEventKind::Disconnected, "a", 1) }];
-        let spans = fault.map(|fault| span(fault, &[0], 9, 12)).into_iter().collect();
+        let spans = fault.map(|fault| fault_span(fault, &[0], 9, 12)).into_iter().collect();
         check(&RunHistory { graceful_disconnects, values, arrivals, events, spans, ..RunHistory::default() }).violations
     }
 
@@ -231,7 +234,7 @@ mod tests {
         let retained = per_node(retained);
         let received = per_node(received);
         let comparisons = vec![ValueComparison { topic, expected, from: secs(10), to: secs(16), retained, received }];
-        let spans = if faulty { vec![span(FaultKind::Partition, &[1], 11, 15)] } else { Vec::new() };
+        let spans = if faulty { vec![fault_span(FaultKind::Partition, &[1], 11, 15)] } else { Vec::new() };
         check(&RunHistory { comparisons, spans, ..RunHistory::default() }).violations
     }
 
@@ -253,7 +256,7 @@ mod tests {
 
     #[test]
     fn rejected_change_that_takes_effect_is_a_violation() {
-        let refused = |limit| {
+        let violations_with = |limit| {
             let rejected_limit_changes = vec![RejectedLimitChange { node: 0, responded_at: secs(5), limit: 7 }];
             check(&RunHistory {
                 rejected_limit_changes,
@@ -262,6 +265,6 @@ mod tests {
             })
             .violations
         };
-        assert_eq!((refused(8), refused(7)), (0, 1));
+        assert_eq!((violations_with(8), violations_with(7)), (0, 1));
     }
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use crate::check::verdict::Verdict;
 use crate::history::{ExpiryProbe, RunHistory};
 
-/// The cluster's log time may run ahead of the test's clock by this much.
+/// How much too early something may expire, because the cluster's log time may run ahead of the test's clock.
 const EARLY_EXPIRY_TOLERANCE: Duration = Duration::from_millis(300);
-/// A busy machine may take this long to notice that a connection has ended.
+/// How much too late something may expire, because a busy machine is slow to notice that a connection has ended.
 const LATE_EXPIRY_TOLERANCE: Duration = Duration::from_secs(2);
 
 /// Checks every expiry probe that was taken clearly before or clearly after the expiry.
@@ -31,7 +31,7 @@ pub fn check(history: &RunHistory) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::{secs, span};
+    use crate::check::fixtures::{fault_span, secs};
     use crate::run::schedule::FaultKind;
 
     /// Returns the numbers of checks and violations for something that expires 5 s after second 10.
@@ -46,7 +46,7 @@ mod tests {
             responded_at,
             present,
         }];
-        let spans = fault.map(|fault| span(fault, &[0], 11, 14)).into_iter().collect();
+        let spans = fault.map(|fault| fault_span(fault, &[0], 11, 14)).into_iter().collect();
         let verdict = check(&RunHistory { expiry_probes, spans, ..RunHistory::default() });
         (verdict.checked, verdict.violations)
     }

@@ -44,7 +44,7 @@ fn max_outage(history: &RunHistory, span: &FaultSpan, node: usize) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::{secs, span};
+    use crate::check::fixtures::{fault_span, secs};
     use crate::run::schedule::FaultKind;
 
     /// Counts the violations when node 0 is faulty from 10 s to 30 s, and the probes of `node` fail for `seconds` from
@@ -56,7 +56,7 @@ mod tests {
             ended_at: secs(at + 1),
             succeeded: !(12..12 + seconds).contains(&at),
         };
-        let spans = vec![span(fault, &[0], 10, 30)];
+        let spans = vec![fault_span(fault, &[0], 10, 30)];
         check(&RunHistory { probes: (0..40).map(probe).collect(), spans, ..RunHistory::default() }).violations
     }
 

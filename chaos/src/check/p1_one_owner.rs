@@ -76,7 +76,7 @@ fn check_event_log(events: &[LoggedEvent], verdict: &mut Verdict) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::{connection, event, secs, span};
+    use crate::check::fixtures::{connection, event, fault_span, secs};
     use crate::history::LoggedEventKind::{Connected, Disconnected, Subscribed};
     use crate::run::schedule::FaultKind;
 
@@ -151,7 +151,7 @@ mod tests {
             ..RunHistory::default()
         };
         assert_eq!(check(&history).violations, 1);
-        history.spans = vec![span(FaultKind::Partition, &[0], 8, 14)];
+        history.spans = vec![fault_span(FaultKind::Partition, &[0], 8, 14)];
         assert_eq!(check(&history).violations, 0);
     }
 }

@@ -63,7 +63,7 @@ fn check_client_view(history: &RunHistory, verdict: &mut Verdict) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::{connection, event, secs, span};
+    use crate::check::fixtures::{connection, event, fault_span, secs};
     use crate::history::LoggedEventKind::{Connected, Disconnected};
 
     #[test]
@@ -91,7 +91,7 @@ mod tests {
         let connections = vec![alive_between("a", 1, 5), alive_between("b", 4, 8)];
         let mut history = RunHistory { connection_limit: 1, connections, ..RunHistory::default() };
         assert_eq!(check(&history).violations, 1);
-        history.spans = vec![span(FaultKind::LongPause, &[0], 2, 3)];
+        history.spans = vec![fault_span(FaultKind::LongPause, &[0], 2, 3)];
         assert_eq!(check(&history).violations, 0);
         history.spans.clear();
         history.connections[1] = alive_between("b", 5, 8);

@@ -53,8 +53,9 @@ fn overlaps_fault(history: &RunHistory, round: &DeliveryRound) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::{secs, span};
+    use crate::check::fixtures::{fault_span, secs};
 
+    /// Returns the numbers of checks and violations for a history with one delivery round.
     fn check_counts(
         expectation: DeliveryExpectation,
         arrived: bool,
@@ -73,7 +74,7 @@ mod tests {
             arrived,
             interrupted,
         };
-        let spans = fault.map(|(fault, node)| span(fault, &[node], 20, 22)).into_iter().collect();
+        let spans = fault.map(|(fault, node)| fault_span(fault, &[node], 20, 22)).into_iter().collect();
         let verdict = check(&RunHistory { rounds: vec![round], spans, ..RunHistory::default() });
         (verdict.checked, verdict.violations)
     }

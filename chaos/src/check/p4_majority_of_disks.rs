@@ -43,6 +43,8 @@ mod tests {
 
     const STREAM: StreamId = StreamId { publisher: 0, topic: 0, qos: 2 };
 
+    /// Returns the numbers of checks and violations if three QoS 2 messages were acknowledged and these numbers
+    /// arrived.
     fn check_counts(arrived: &[u32]) -> (u64, u64) {
         let plan = StreamPlan { root: "d".into(), publishers: 1, topics: 1, subscribers: 1 };
         let sent = SentMessages([(STREAM, vec![Some(secs(1)); 3])].into());

@@ -38,11 +38,11 @@ type OnlineIntervals<'a> = HashMap<&'a str, Vec<(u64, u64, u64)>>;
 fn online_intervals(history: &RunHistory) -> OnlineIntervals<'_> {
     let mut intervals = OnlineIntervals::new();
     for event in &history.events {
-        let of_client = intervals.entry(&event.client).or_default();
+        let client_intervals = intervals.entry(&event.client).or_default();
         match event.kind {
-            LoggedEventKind::Connected => of_client.push((event.seq, u64::MAX, event.epoch)),
+            LoggedEventKind::Connected => client_intervals.push((event.seq, u64::MAX, event.epoch)),
             LoggedEventKind::Disconnected => {
-                if let Some(open) = of_client.last_mut().filter(|(_, _, epoch)| *epoch == event.epoch) {
+                if let Some(open) = client_intervals.last_mut().filter(|(_, _, epoch)| *epoch == event.epoch) {
                     open.1 = event.seq;
                 }
             }

@@ -34,7 +34,7 @@ pub fn check(history: &RunHistory) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::{secs, span};
+    use crate::check::fixtures::{fault_span, secs};
     use crate::history::{EventWatch, PersistedSetting, SessionResumption};
     use crate::run::schedule::FaultKind;
 
@@ -52,12 +52,15 @@ mod tests {
 
     #[test]
     fn lost_limit_or_session_is_a_violation() {
-        let actual = |actual: &str| {
-            let persisted_settings =
-                vec![PersistedSetting { description: "limit".into(), expected: "7".into(), actual: actual.into() }];
+        let violations_with = |violations_with: &str| {
+            let persisted_settings = vec![PersistedSetting {
+                description: "limit".into(),
+                expected: "7".into(),
+                actual: violations_with.into(),
+            }];
             check(&RunHistory { persisted_settings, ..RunHistory::default() }).violations
         };
-        assert_eq!((actual("7"), actual("none")), (0, 1));
+        assert_eq!((violations_with("7"), violations_with("none")), (0, 1));
         let resumptions = vec![SessionResumption {
             client_id: "a".into(),
             disconnected_at: secs(1),
@@ -66,7 +69,7 @@ mod tests {
         }];
         let mut lost_session = RunHistory { resumptions, ..RunHistory::default() };
         assert_eq!(check(&lost_session).violations, 1);
-        lost_session.spans = vec![span(FaultKind::ClockJump, &[0], 1, 3)];
+        lost_session.spans = vec![fault_span(FaultKind::ClockJump, &[0], 1, 3)];
         assert_eq!(check(&lost_session).violations, 1, "a wrong clock excuses nothing");
         let findings = vec!["P8: the session of a is gone".into(), "nonsense".into()];
         assert_eq!(check(&RunHistory { findings, ..RunHistory::default() }).violations, 1);

@@ -11,7 +11,7 @@ use crate::history::{
 
 /// The DISCONNECT reason codes of a drain: Server shutting down, and Use another server.
 pub const GO_AWAY_CODES: [u8; 2] = [0x8B, 0x9C];
-/// Session taken over, and Not authorized: either may coincide with a drain.
+/// The other DISCONNECT reason codes that may coincide with a drain: Session taken over, and Not authorized.
 const OTHER_ALLOWED_CODES: [u8; 2] = [0x8E, 0x87];
 /// How long after a node's exit a client may notice that its connection is closed.
 pub const CLOSE_DETECTION_DELAY: Duration = Duration::from_secs(1);
@@ -66,10 +66,11 @@ fn was_taken_over_by_abandoned_attempt(history: &RunHistory, connection: &Connec
     let of_client = || history.events.iter().filter(|event| event.client == connection.client_id);
     let takeover = |event: &&LoggedEvent| event.peer == connection.peer && event.reason == "takeovered";
     let Some(takeover) = of_client().find(takeover) else { return false };
-    let taker = of_client().find(|event| event.kind == LoggedEventKind::Connected && event.epoch == takeover.epoch + 1);
+    let successor =
+        of_client().find(|event| event.kind == LoggedEventKind::Connected && event.epoch == takeover.epoch + 1);
     let was_abandoned =
         |peer: &str| history.connections.iter().any(|other| other.peer == peer && other.granted_at.is_none());
-    taker.is_some_and(|taker| was_abandoned(&taker.peer))
+    successor.is_some_and(|successor| was_abandoned(&successor.peer))
 }
 
 /// The logged disconnect reasons, by client id and peer address.
@@ -143,7 +144,7 @@ mod tests {
                 end: ObservedEnd::BrokerDisconnect(0x9C),
                 ..connection("a", 1, 10)
             };
-            let taker = ConnectionRecord {
+            let successor = ConnectionRecord {
                 peer: "b".into(),
                 granted_at,
                 end: ObservedEnd::ClientDisconnect,
@@ -154,7 +155,7 @@ mod tests {
                 LoggedEvent { peer: "b".into(), ..event(2, LoggedEventKind::Connected, "a", 2) },
             ];
             let drains = vec![DrainRecord { node: 0, started_at: secs(10), exited_at: secs(12) }];
-            let history = RunHistory { connections: vec![drained, taker], drains, events, ..RunHistory::default() };
+            let history = RunHistory { connections: vec![drained, successor], drains, events, ..RunHistory::default() };
             assert_eq!(check(&history).violations, expected_violations);
         }
     }

@@ -25,7 +25,7 @@ pub fn truncate_log(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Replaces the replicated data in `to` by that in `from`, as taking or restoring a volume snapshot does. No node may run on either.
-pub fn copy_replicated(from: &Path, to: &Path) -> io::Result<()> {
+pub fn copy_replicated_dirs(from: &Path, to: &Path) -> io::Result<()> {
     for name in REPLICATED_DIRS {
         let target = to.join(name);
         if target.exists() {

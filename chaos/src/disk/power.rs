@@ -14,6 +14,7 @@ use crate::disk::{compile_shared_library, path_to_string};
 /// The size of a journal record before its payload: six integers, as in `powercut.c`.
 const RECORD_HEADER_BYTES: usize = 48;
 
+// The kinds of journal records, as in `powercut.c`.
 const KIND_WRITE: u64 = 1;
 const KIND_SYNCED: u64 = 2;
 const KIND_CREATE: u64 = 3;
@@ -126,7 +127,8 @@ fn read_journal(path: &Path) -> Vec<UndoRecord> {
     let mut found: Vec<(u64, UndoRecord)> = Vec::new();
     let mut offset = 0;
     while let Some(header) = bytes.get(offset..offset + RECORD_HEADER_BYTES) {
-        let fields: Vec<u64> = header.chunks_exact(8).map(|field| field.iter().rev().fold(0, shift_in)).collect();
+        let fields: Vec<u64> =
+            header.chunks_exact(8).map(|field| field.iter().rev().fold(0, append_low_byte)).collect();
         let Some(payload) = bytes.get(offset + RECORD_HEADER_BYTES..offset + RECORD_HEADER_BYTES + fields[5] as usize)
         else {
             break;
@@ -149,7 +151,7 @@ fn read_journal(path: &Path) -> Vec<UndoRecord> {
     found.into_iter().map(|(_, record)| record).collect()
 }
 
-fn shift_in(sum: u64, byte: &u8) -> u64 {
+fn append_low_byte(sum: u64, byte: &u8) -> u64 {
     sum << 8 | u64::from(*byte)
 }
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use crate::durable::plan::{StreamId, StreamPlan};
 
-/// How many violations of one kind are described, in total and per subscriber. All of them are counted.
+/// How many violations of one kind are described in total. All of them are counted.
 const MAX_EXAMPLES: usize = 10;
+/// How many violations of one kind are described for each subscriber.
 const MAX_EXAMPLES_PER_SUBSCRIBER: usize = 2;
 
 /// For each message of a stream, by number, when it was acknowledged to the publisher, if at all.
@@ -173,12 +174,12 @@ mod tests {
         StreamPlan { root: "d".into(), publishers: 1, topics: 1, subscribers: 1 }
     }
 
-    fn published(acknowledged: &[bool]) -> AckTimes {
+    fn ack_times(acknowledged: &[bool]) -> AckTimes {
         acknowledged.iter().map(|yes| yes.then_some(Duration::from_secs(1))).collect()
     }
 
     fn audit_stream(stream: StreamId, acknowledged: &[bool], arrived: &[u32]) -> DeliveryAudit {
-        let sent = SentMessages([(stream, published(acknowledged))].into());
+        let sent = SentMessages([(stream, ack_times(acknowledged))].into());
         let received = ReceivedMessages([(stream, arrived.to_vec())].into());
         DeliveryAudit::compute(&plan(), &sent, [received].iter())
     }
@@ -205,7 +206,7 @@ mod tests {
 
     #[test]
     fn subscriber_without_deliveries_loses_every_message() {
-        let sent = SentMessages([(QOS_1, published(&[true; 5]))].into());
+        let sent = SentMessages([(QOS_1, ack_times(&[true; 5]))].into());
         assert_eq!(DeliveryAudit::compute(&plan(), &sent, [ReceivedMessages::default()].iter()).lost.count, 5);
     }
 
@@ -249,7 +250,7 @@ mod tests {
     fn delivery_without_subscription_is_detected() {
         let plan = StreamPlan { root: "d".into(), publishers: 2, topics: 1, subscribers: 24 };
         let other = StreamId { publisher: 1, ..QOS_1 };
-        let sent = SentMessages([(other, published(&[true]))].into());
+        let sent = SentMessages([(other, ack_times(&[true]))].into());
         let is_subscribed = |subscriber: usize| plan.filter(subscriber).matches(other);
         assert!(!is_subscribed(22), "it listens to publisher 0 only");
         let got = |subscriber: usize| {
@@ -264,7 +265,7 @@ mod tests {
     #[test]
     fn all_violations_are_counted_but_examples_are_capped() {
         let plan = StreamPlan { root: "d".into(), publishers: 1, topics: 1, subscribers: 20 };
-        let sent = SentMessages([(QOS_2, published(&[true; 100]))].into());
+        let sent = SentMessages([(QOS_2, ack_times(&[true; 100]))].into());
         let again = || ReceivedMessages([(QOS_2, [vec![0; 100], (1..100).collect()].concat())].into());
         let all: Vec<ReceivedMessages> = (0..20).map(|_| again()).collect();
         let audit = DeliveryAudit::compute(&plan, &sent, all.iter());

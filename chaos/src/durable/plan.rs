@@ -152,7 +152,7 @@ mod tests {
         pairs.flat_map(|(publisher, topic)| [1, 2].map(|qos| StreamId { publisher, topic, qos }))
     }
 
-    fn matching(plan: &StreamPlan, stream: StreamId) -> impl Iterator<Item = usize> {
+    fn matching_subscribers(plan: &StreamPlan, stream: StreamId) -> impl Iterator<Item = usize> {
         (0..plan.subscribers).filter(move |&subscriber| plan.filter(subscriber).matches(stream))
     }
 
@@ -161,10 +161,10 @@ mod tests {
         let plan = plan();
         let mut copies = 0;
         for stream in streams(&plan) {
-            let online = matching(&plan, stream)
+            let online = matching_subscribers(&plan, stream)
                 .filter(|&subscriber| plan.online_pattern(subscriber) == OnlinePattern::Always)
                 .count();
-            let offline = matching(&plan, stream).count() - online;
+            let offline = matching_subscribers(&plan, stream).count() - online;
             assert!(online >= 2 && offline == online, "{stream}: {online} there, {offline} away");
             copies += online + offline;
         }

@@ -17,7 +17,7 @@ use crate::durable::stats::WorkloadStats;
 use crate::mqtt::link::{ConnectionError, MqttConnection, PING_INTERVAL};
 use crate::mqtt::wire::{self, AckReply, InboundPacket, PublishPacket};
 
-/// Messages are sent in bursts, because ordering bugs only show among messages that are in flight together.
+/// The range of the number of messages in a burst. Ordering bugs only show among messages that are in flight together.
 const BURST_SIZE: std::ops::RangeInclusive<usize> = 1..=7;
 const MEAN_BURST_SIZE: f64 = 4.0;
 /// The range of the time after which a publisher drops its own connection.

@@ -37,7 +37,7 @@ pub enum AckOutcome {
 pub struct PublisherSession {
     /// The origin of the acknowledgement times in `sent`.
     started: Instant,
-    /// In the order they were first sent.
+    /// The messages whose acknowledgement flow is not complete, in the order in which they were first sent.
     in_flight: VecDeque<InFlightMessage>,
     last_id: u16,
     pub sent: SentMessages,
@@ -158,7 +158,7 @@ mod tests {
         AckPacket { packet_id, code }
     }
 
-    fn ids(session: &PublisherSession) -> Vec<(u16, bool)> {
+    fn in_flight_ids(session: &PublisherSession) -> Vec<(u16, bool)> {
         session.in_flight().map(|message| (message.packet_id, message.released)).collect()
     }
 
@@ -190,9 +190,9 @@ mod tests {
         }
         session.handle_ack(&InboundPacket::PubRec(ack(1, 0)), now).unwrap();
         session.handle_ack(&InboundPacket::PubAck(ack(2, 0)), now).unwrap();
-        assert_eq!(ids(&session), [(1, true), (3, false), (4, false)]);
+        assert_eq!(in_flight_ids(&session), [(1, true), (3, false), (4, false)]);
         session.discard_released();
-        assert_eq!(ids(&session), [(3, false), (4, false)]);
+        assert_eq!(in_flight_ids(&session), [(3, false), (4, false)]);
     }
 
     #[test]

@@ -21,12 +21,13 @@ use crate::mqtt::wire::{self, AckReply, InboundPacket};
 
 /// The range of the time for which an always-online subscriber keeps one connection.
 const CONNECTION_LIFETIME_MS: std::ops::Range<u64> = 1_000..25_000;
-/// The ranges of the times for which an intermittent subscriber is online and offline.
+/// The range of the time for which an intermittent subscriber stays online.
 const INTERMITTENT_ONLINE_MS: std::ops::Range<u64> = 100..3_000;
+/// The range of the time for which an intermittent subscriber stays offline.
 const INTERMITTENT_OFFLINE_MS: std::ops::Range<u64> = 1_000..12_000;
 /// How long a connection that is due to end waits for one more message, so that it can be dropped right after it.
 const LAST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longer than any run.
+/// A timeout that is longer than any run.
 const NO_TIME_LIMIT: Duration = Duration::from_secs(1 << 30);
 
 /// The task that receives the streams for one subscriber.
@@ -34,7 +35,7 @@ pub struct StreamSubscriber {
     pub number: usize,
     pub plan: Arc<StreamPlan>,
     pub dialer: SessionDialer,
-    /// Shared with the workload, which audits it during the drain.
+    /// The session state and the received messages. It is shared with the workload, which audits it during the drain.
     pub state: Arc<Mutex<SubscriberSession>>,
     pub phase: watch::Receiver<WorkloadPhase>,
     pub stats: Arc<WorkloadStats>,

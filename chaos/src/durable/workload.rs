@@ -105,8 +105,8 @@ impl DurableWorkload {
         tokio::time::timeout(SUBSCRIBE_TIMEOUT, all).await.unwrap_or_else(timed_out)
     }
 
-    /// Starts the subscribers, and publishers that send `rate` messages per second in total, each with at most `window`
-    /// in flight.
+    /// Starts the subscribers, and publishers that send `rate` messages per second in total, each with at most
+    /// `max_in_flight` unacknowledged.
     pub fn start(&mut self, rate: f64, max_in_flight: usize, rng: &mut SmallRng) {
         self.started = Instant::now();
         for subscriber in self.subscribers.drain(..) {

@@ -16,7 +16,7 @@ use crate::sockets;
 
 /// The loopback address from which all invalid logins come.
 pub const FLOOD_SOURCE_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
-/// Each of these clients has one attempt in progress at a time.
+/// The number of clients that send the invalid logins. Each has one attempt in progress at a time.
 const FLOOD_CLIENT_COUNT: u32 = 250;
 
 /// How the broker responded to the invalid logins.

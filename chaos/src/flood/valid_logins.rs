@@ -19,7 +19,7 @@ const PASSWORD: &str = "right";
 const CHEAP_PASSWORD_HASH: &str =
     "$argon2id$v=19$m=8,t=1,p=1$OMdN/4+XpC8SWrHK9fl6fQ$CTQFo1jnaS2VrQ6d46skEck0n+8tYzXo9yLUqsZ+XtU";
 const CACHED_LOGIN_INTERVAL: Duration = Duration::from_millis(20);
-/// First logins are rare, because each one needs an expensive password hash.
+/// The time between the first logins of two new users. It is long, because each one needs an expensive password hash.
 const FIRST_LOGIN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time from opening the connection to the CONNACK, or the error.

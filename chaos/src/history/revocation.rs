@@ -24,7 +24,7 @@ pub enum RevokedAccess {
 
 impl RevokedAccess {
     /// Returns the reason that the disconnect event must give.
-    pub fn reason(&self) -> &'static str {
+    pub fn disconnect_reason(&self) -> &'static str {
         match self {
             Self::Login { .. } => "not_authenticated",
             Self::Connect | Self::Subscriptions => "not_authorized",

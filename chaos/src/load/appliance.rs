@@ -20,7 +20,7 @@ use crate::mqtt::wire::{ConnectPacket, MqttVersion, WillMessage};
 
 /// The range of the Session Expiry Interval.
 const SESSION_EXPIRY_SECS: std::ops::Range<u32> = 3..8;
-/// Short enough that either the next connection or the will may come first.
+/// The longest Will Delay Interval: short enough that either the next connection or the will may come first.
 const MAX_WILL_DELAY_SECS: u32 = 2;
 /// How long a superseded connection is watched: longer than a fault and the fence that follows it.
 const SUPERSEDED_WATCH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,7 +28,7 @@ const CONNECTION_LIFETIME_MS: std::ops::Range<u64> = 0..500;
 /// A node that was paused may respond to one ping before it closes its connections, so a second one follows after this
 /// delay.
 const LIVENESS_RECHECK_DELAY: Duration = Duration::from_millis(500);
-/// The final connect is retried, because the crowd may hold all connection slots for a moment.
+/// How often the final connect is attempted. The crowd clients may hold all connection slots for a moment.
 const MAX_FINAL_ATTEMPTS: usize = 20;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -38,9 +38,9 @@ pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
         writer: ValueWriter::new(&context, format!("{VALUE_TOPIC_PREFIX}appliance-{number}")),
         client_id: format!("appliance-{number}"),
         context,
-        connections: 0,
+        connection_count: 0,
         disconnect: None,
-        session: None,
+        ended_session: None,
         to_supersede: None,
         superseded_tasks: JoinSet::new(),
     };
@@ -54,11 +54,11 @@ struct Appliance {
     context: LoadContext,
     client_id: String,
     writer: ValueWriter,
-    connections: u64,
+    connection_count: u64,
     /// The graceful end of the last connection. The next CONNACK completes this record.
     disconnect: Option<GracefulDisconnect>,
     /// When the last connection ended, and the Session Expiry Interval in seconds.
-    session: Option<(RunTime, u32)>,
+    ended_session: Option<(RunTime, u32)>,
     /// A connection that is left open for the next one to take over.
     to_supersede: Option<RecordedConnection>,
     superseded_tasks: JoinSet<()>,
@@ -79,7 +79,7 @@ impl Appliance {
             3 if expiry > 0 => Some(0),
             4 if expiry > 0 => Some(rng.random_range(SESSION_EXPIRY_SECS)),
             5..8 => {
-                self.session = Some((connection.abort(), expiry));
+                self.ended_session = Some((connection.abort(), expiry));
                 return;
             }
             _ => {
@@ -93,7 +93,7 @@ impl Appliance {
         let disconnected_at = connection.disconnect_and_close(changed).await;
         // A DISCONNECT on a broken connection may be lost, so nothing is promised for it.
         if result.is_ok() {
-            self.session = Some((disconnected_at, expiry));
+            self.ended_session = Some((disconnected_at, expiry));
             let client_id = self.client_id.clone();
             let topic = self.writer.topic().to_owned();
             let will = self.will_text();
@@ -114,11 +114,13 @@ impl Appliance {
     }
 
     fn will_text(&self) -> String {
-        format!("offline {}", self.connections)
+        format!("offline {}", self.connection_count)
     }
 
+    /// Connects to a random node, and completes the records of the previous connection. Also returns the new Session
+    /// Expiry Interval in seconds.
     async fn connect(&mut self, rng: &mut SmallRng) -> Result<(RecordedConnection, u32), ConnectionError> {
-        self.connections += 1;
+        self.connection_count += 1;
         let session_expiry_secs = if rng.random_bool(0.3) { 0 } else { rng.random_range(SESSION_EXPIRY_SECS) };
         let delay_secs = if rng.random_bool(0.6) { 0 } else { rng.random_range(1..=MAX_WILL_DELAY_SECS) };
         let topic = self.writer.topic().to_owned();
@@ -131,7 +133,7 @@ impl Appliance {
             will,
             ..clean_connect(self.client_id.clone(), MqttVersion::V5)
         };
-        let session = self.session.take();
+        let session = self.ended_session.take();
         let requested_at = self.context.recorder.now();
         let connection = match RecordedConnection::open(&self.context, self.context.random_node(rng), &connect).await {
             Ok(connection) => connection,
@@ -180,7 +182,7 @@ impl Appliance {
         connection: &mut RecordedConnection,
         rng: &mut SmallRng,
     ) -> Result<(), ConnectionError> {
-        let online = format!("online {}", self.connections);
+        let online = format!("online {}", self.connection_count);
         self.writer.publish(connection, &online).await?;
         if rng.random_bool(0.2) {
             self.compare_while_connected(connection, &online, rng).await?;
@@ -216,7 +218,7 @@ impl Appliance {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             };
-            let online = format!("online {}", self.connections);
+            let online = format!("online {}", self.connection_count);
             let result = async {
                 self.writer.publish(&mut connection, &online).await?;
                 self.compare_while_connected(&mut connection, &online, rng).await

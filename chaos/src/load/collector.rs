@@ -14,10 +14,11 @@ use crate::load::{DELIVERY_TIMEOUT, LoadContext};
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 
-/// More than one session's inbox holds on a small broker with default settings.
+/// How many messages are retained: more than one session's inbox holds on a small broker with default settings.
 const RETAINED_MESSAGE_COUNT: usize = 3_000;
 const PUBLISH_BATCH_SIZE: usize = 50;
-const SESSION_EXPIRY_SECS: u32 = 60;
+/// The Session Expiry Interval of the subscriber in the rounds with a persistent session.
+const SUBSCRIBER_SESSION_EXPIRY_SECS: u32 = 60;
 /// The pause between rounds, which leaves CPU time for the other clients.
 const ROUND_PAUSE_MS: std::ops::Range<u64> = 1_000..8_000;
 /// A persistent subscriber reconnects after this long, in the middle of the delivery.
@@ -66,7 +67,7 @@ async fn collect_retained(
     let is_persistent = rng.random_bool(0.5);
     let client_id = format!("collector-{worker}.{number}");
     let first = ConnectPacket {
-        session_expiry_secs: if is_persistent { SESSION_EXPIRY_SECS } else { 0 },
+        session_expiry_secs: if is_persistent { SUBSCRIBER_SESSION_EXPIRY_SECS } else { 0 },
         ..clean_connect(client_id, MqttVersion::V5)
     };
     let mut connection = RecordedConnection::open(context, node, &first).await?;

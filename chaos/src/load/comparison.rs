@@ -16,10 +16,11 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(12);
 /// An extra wait that gives a stale value the chance to arrive.
 const LATE_VALUE_WAIT_MS: std::ops::Range<u64> = 50..400;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Connects refused with this code are retried, because the crowd holds the connection slots only briefly.
+/// The CONNACK reason code at the connection limit. Such connects are retried, because the crowd clients hold the
+/// connection slots only briefly.
 const QUOTA_EXCEEDED: u8 = 0x97;
 const MAX_CONNECT_RETRIES: usize = 30;
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Takes a snapshot of `topic` on all nodes, once they agree or the timeout has passed.
 ///
@@ -80,7 +81,7 @@ async fn fetch_retained(context: &LoadContext, topic: &str, node: usize) -> Resu
         if !matches!(opened, Err(ConnectionError::Refused(QUOTA_EXCEEDED))) {
             break;
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        tokio::time::sleep(CONNECT_RETRY_INTERVAL).await;
         opened = RecordedConnection::open(context, node, &connect).await;
     }
     let mut connection = opened?;

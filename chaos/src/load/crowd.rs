@@ -10,8 +10,9 @@ use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::MqttVersion;
 
-/// The crowd connects during the first `CROWDED_MS` of each period.
+/// The time from the start of one surge of connects to the start of the next.
 const PERIOD_MS: u128 = 10_000;
+/// How long the clients keep connecting at the start of each period.
 const CROWDED_MS: u128 = 3_000;
 const QUOTA_EXCEEDED: u8 = 0x97;
 

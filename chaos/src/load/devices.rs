@@ -11,7 +11,7 @@ use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::MqttVersion;
 
-/// Most connections are short, and the others long.
+/// The range of the lifetime of a short connection. Most connections are short.
 const SHORT_CONNECTION_MS: std::ops::Range<u64> = 50..800;
 const LONG_CONNECTION_MS: std::ops::Range<u64> = 2_000..20_000;
 

@@ -11,7 +11,8 @@ use crate::load::LoadContext;
 use crate::mqtt::wire::PublishPacket;
 
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// A healthy node sends at least a comment line within this time.
+/// How long a reader waits for data before it tries the next node. A healthy node sends at least a comment line within
+/// this time.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Reads all events from the first one on, until `stopping` becomes `true`.

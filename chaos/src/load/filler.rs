@@ -12,8 +12,9 @@ use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::MqttVersion;
 
 const PAYLOAD_BYTES: usize = 200_000;
-/// How long the disks stay full, and then empty.
+/// The range of the time for which the disks stay full.
 const DISK_FULL_MS: std::ops::Range<u64> = 1_000..8_000;
+/// The range of the time for which the disks stay empty.
 const DISK_EMPTY_MS: std::ops::Range<u64> = 2_000..20_000;
 /// How long it may take until a message is accepted again: snapshots must first replace the deleted data.
 const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);

@@ -11,11 +11,12 @@ use serde_json::{Value, json};
 use crate::history::RejectedLimitChange;
 use crate::load::LoadContext;
 
-/// Longer than a node tries to commit a change.
+/// The timeout of an admin API request: longer than a node tries to commit a change.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// Far above any real number of connections. Each node's writer counts up from a different multiple of it.
+/// A connection limit far above any real number of connections. Each node's writer counts up from a different multiple
+/// of it.
 const UNREACHABLE_LIMIT: u64 = 1_000_000;
-/// Longer than most partitions last.
+/// The range of a writer's pause after a rejected change: longer than most partitions last.
 const PAUSE_AFTER_REJECTION_MS: std::ops::Range<u64> = 8_000..12_000;
 /// Appears in an error response if the change may still take effect.
 const UNDECIDED_MARKER: &str = "undecided";

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::history::{SessionListing, SessionPage};
 use crate::load::LoadContext;
 
-/// Small, so that many sessions change between the first page and the last.
+/// The number of sessions per page. It is small, so that many sessions change between the first page and the last.
 const PAGE_SIZE: usize = 10;
 
 /// Records complete listings until the workload stops.

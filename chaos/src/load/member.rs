@@ -14,7 +14,7 @@ use crate::mqtt::wire::{ConnectPacket, Login, MqttVersion};
 
 /// How often a client uses a password that was never valid.
 const BAD_PASSWORD_PROBABILITY: f64 = 0.05;
-/// Short connections, and occasional ones that outlast a fence.
+/// The ranges of a connection's lifetime: usually short, and occasionally long enough to outlast a fence.
 const CONNECTION_LIFETIME_MS: [std::ops::Range<u64>; 2] = [200..4_000, 8_000..25_000];
 
 /// Returns the topic to which the clients of `username` subscribe.
@@ -34,7 +34,7 @@ pub async fn run(context: LoadContext, name: String, login: Arc<Mutex<Login>>, m
         let client_id = format!("{}-{name}-{connection_count}", login.username);
         let Login { username, password } = login.clone();
         let credentials = ClientCredentials { client_id: client_id.clone(), username, password };
-        context.recorder.update(|history| history.members.push(credentials));
+        context.recorder.update(|history| history.credentials.push(credentials));
         let version = if rng.random_bool(0.7) { MqttVersion::V5 } else { MqttVersion::V311 };
         let topic = topic(&login.username);
         let connect = ConnectPacket { login: Some(login), ..clean_connect(client_id, version) };

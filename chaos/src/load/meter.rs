@@ -19,7 +19,7 @@ use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 const READING_INTERVAL_MS: std::ops::Range<u64> = 50..250;
 /// The meter pauses after a move for longer than most partitions last, so that a stale reading would stay visible.
 const PAUSE_AFTER_MOVE_MS: std::ops::Range<u64> = 500..9_000;
-/// Half of the sessions end with their connection.
+/// The two Session Expiry Intervals from which each connection picks one at random.
 const SESSION_EXPIRY_SECS: [u32; 2] = [0, 3_600];
 
 /// Runs one meter until the workload stops.

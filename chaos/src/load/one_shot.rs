@@ -14,11 +14,11 @@ use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::MqttVersion;
 
-/// The first message of each publisher is retained.
+/// How many messages each publisher sends. The first is retained.
 const MESSAGES_PER_PUBLISHER: usize = 5;
 /// The subscriber moves to another node after this many publishers.
 const PUBLISHERS_PER_SUBSCRIBER: usize = 8;
-/// Without a fault, only a busy machine delays the messages.
+/// How long the subscriber waits for a publisher's messages. Without a fault, only a busy machine delays them.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs one subscriber and its publishers until the workload stops.

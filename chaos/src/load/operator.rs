@@ -18,8 +18,8 @@ use crate::mqtt::wire::Login;
 /// How many clients log in as each operator's user.
 pub const CLIENTS_PER_OPERATOR: usize = 3;
 /// How long a revocation stays in force. The longer range makes a partitioned node fence itself meanwhile.
-const HOLD_MS: [std::ops::Range<u64>; 2] = [200..4_000, 10_000..15_000];
-/// Longer than a node tries to commit a change.
+const REVOCATION_DURATION_MS: [std::ops::Range<u64>; 2] = [200..4_000, 10_000..15_000];
+/// The timeout of an admin API request: longer than a node tries to commit a change.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs one operator and its clients until the workload stops.
@@ -90,7 +90,7 @@ impl AccessOperator<'_> {
                 0 => account = self.set_password(Some(account)).await?,
                 1 => {
                     account = self.remove_user(account).await?;
-                    self.hold().await;
+                    self.wait_before_lifting().await;
                     account = self.set_password(Some(account)).await?;
                 }
                 2 => {
@@ -116,8 +116,8 @@ impl AccessOperator<'_> {
         Ok(())
     }
 
-    async fn hold(&mut self) {
-        let range = HOLD_MS[usize::from(self.rng.random_bool(0.3))].clone();
+    async fn wait_before_lifting(&mut self) {
+        let range = REVOCATION_DURATION_MS[usize::from(self.rng.random_bool(0.3))].clone();
         self.context.sleep_random(&mut self.rng, range).await;
     }
 
@@ -162,7 +162,7 @@ impl AccessOperator<'_> {
         let path = format!("{section}/{}", self.username);
         let (requested_at, acknowledged_at) = self.send_request(Method::PUT, &path, Some(body)).await;
         let index = self.record_revocation(revoked, requested_at, acknowledged_at)?;
-        self.hold().await;
+        self.wait_before_lifting().await;
         let (requested_at, acknowledged_at) = self.send_request(Method::DELETE, &path, None).await;
         self.revocations[index].lifted = Some(RevocationLift { requested_at, acknowledged_at });
         acknowledged_at.map(drop).ok_or(UnknownOutcome)

@@ -13,7 +13,8 @@ use crate::mqtt::wire::MqttVersion;
 
 /// The timeout of a whole probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A connect refused with this code is not a failed probe: the crowd holds all connection slots.
+/// The CONNACK reason code at the connection limit. It does not count as a failed probe, because the crowd clients
+/// cause it on purpose.
 const QUOTA_EXCEEDED: u8 = 0x97;
 
 /// Probes `node` until the workload stops.

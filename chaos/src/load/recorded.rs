@@ -11,7 +11,7 @@ use crate::load::LoadContext;
 use crate::mqtt::link::{ConnectionError, KEEP_ALIVE_SECS, MqttConnection};
 use crate::mqtt::wire::{self, AckReply, ConnectPacket, InboundPacket, MqttVersion, PublishPacket};
 
-/// Longer than a leader failure and an election.
+/// How long to wait for the broker's response to a packet: longer than a leader failure and an election.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for the broker's DISCONNECT after a write has failed.

@@ -12,7 +12,7 @@ use crate::load::{DELIVERY_TIMEOUT, LoadContext};
 use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{self, ConnectPacket, InboundPacket, MqttVersion};
 
-/// More than can be queued for one member with default settings.
+/// How many messages are published in a round: more than can be queued for one member with default settings.
 const JOBS_PER_ROUND: usize = 4_000;
 const PUBLISH_BATCH_SIZE: usize = 50;
 /// How many jobs can be in flight to the stuck member.

@@ -12,7 +12,7 @@ use crate::mqtt::wire::{MqttVersion, PublishPacket};
 
 /// The common prefix of all topics with recorded values.
 pub const VALUE_TOPIC_PREFIX: &str = "values/";
-/// Shorter than the keep alive.
+/// The observer pings after this long without a message. It is shorter than the keep alive.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 

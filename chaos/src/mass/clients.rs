@@ -19,9 +19,9 @@ use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 use crate::sockets;
 
-/// The limit per process.
+/// How many connects each client process has in progress at a time.
 const MAX_CONCURRENT_CONNECTS: usize = 64;
-/// Long enough that the clients never need to ping.
+/// The clients' keep alive: long enough that they never need to ping.
 const KEEP_ALIVE_SECS: u16 = 3_600;
 const CONNECT_ALL_TIMEOUT: Duration = Duration::from_secs(180);
 const EXTRA_OPEN_FILES: u64 = 100;

@@ -174,6 +174,7 @@ pub fn subscribe_all(output: &mut Vec<u8>, version: MqttVersion, packet_id: u16,
     write_packet(output, 0x82, &body);
 }
 
+/// Encodes a PUBACK, PUBREC, PUBREL or PUBCOMP without a reason code.
 pub fn reply(output: &mut Vec<u8>, reply: AckReply) {
     let (first_byte, packet_id) = match reply {
         AckReply::PubAck(id) => (0x40, id),
@@ -320,10 +321,10 @@ fn parse_connack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<Conn
                 0x24 | 0x25 | 0x28 | 0x29 | 0x2A => drop(properties.u8()?),
                 0x13 | 0x22 => drop(properties.u16()?),
                 0x11 | 0x27 => drop(properties.bytes(4)?),
-                0x12 | 0x15 | 0x16 | 0x1A | 0x1C | 0x1F => drop(properties.prefixed()?),
+                0x12 | 0x15 | 0x16 | 0x1A | 0x1C | 0x1F => drop(properties.length_prefixed_bytes()?),
                 0x26 => {
-                    properties.prefixed()?;
-                    properties.prefixed()?;
+                    properties.length_prefixed_bytes()?;
+                    properties.length_prefixed_bytes()?;
                 }
                 other => return Err(MalformedCause::InvalidProperty(other)),
             }
@@ -339,11 +340,11 @@ fn parse_disconnect(body: &mut BodyReader<'_>) -> Result<InboundPacket, Malforme
     let mut properties = BodyReader(if body.0.is_empty() { &[] } else { body.properties()? });
     while !properties.0.is_empty() {
         match properties.u8()? {
-            0x1C => server_reference = Some(String::from_utf8_lossy(properties.prefixed()?).into_owned()),
-            0x1F => drop(properties.prefixed()?),
+            0x1C => server_reference = Some(String::from_utf8_lossy(properties.length_prefixed_bytes()?).into_owned()),
+            0x1F => drop(properties.length_prefixed_bytes()?),
             0x26 => {
-                properties.prefixed()?;
-                properties.prefixed()?;
+                properties.length_prefixed_bytes()?;
+                properties.length_prefixed_bytes()?;
             }
             other => return Err(MalformedCause::InvalidProperty(other)),
         }
@@ -357,7 +358,7 @@ fn parse_publish(
     body: &mut BodyReader<'_>,
 ) -> Result<PublishPacket, MalformedCause> {
     let qos = first_byte >> 1 & 3;
-    let topic = std::str::from_utf8(body.prefixed()?)?.to_owned();
+    let topic = std::str::from_utf8(body.length_prefixed_bytes()?)?.to_owned();
     let packet_id = match qos {
         0 => 0,
         1 | 2 => body.u16()?,
@@ -400,7 +401,7 @@ impl<'a> BodyReader<'a> {
     }
 
     /// Reads a string or binary field with a two-byte length prefix.
-    fn prefixed(&mut self) -> Result<&'a [u8], MalformedCause> {
+    fn length_prefixed_bytes(&mut self) -> Result<&'a [u8], MalformedCause> {
         let length = self.u16()?;
         self.bytes(length.into())
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-/// `/proc/net/tcp` changes while it is read, so one read may miss a line.
+/// How often `/proc/net/tcp` is searched for a socket. It changes while it is read, so one read may miss a line.
 const MAX_TABLE_READS: usize = 3;
 
 /// Returns the index in `pids` of the process whose socket at `peer_address` is connected to `own_address`.

@@ -13,11 +13,11 @@ use crate::load::LoadContext;
 use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 
-/// Shorter than the keep alive.
+/// The time between a device's pings: shorter than the keep alive.
 const PING_INTERVAL: Duration = Duration::from_secs(40);
 /// The delay before a refused client tries the next node.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// Longer than the run.
+/// The Session Expiry Interval of the devices with persistent sessions: longer than the run.
 const SESSION_EXPIRY_SECS: u32 = 24 * 3_600;
 
 /// The number of connected devices and their reconnect times, shared by all devices.

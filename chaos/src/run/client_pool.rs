@@ -40,7 +40,7 @@ pub struct ClientPool {
     stop_listeners: watch::Sender<bool>,
     stop_event_streams: watch::Sender<bool>,
     storm_count: Arc<watch::Sender<u64>>,
-    nodes: Arc<AtomicUsize>,
+    active_nodes: Arc<AtomicUsize>,
     /// The numbers of queued messages and of operations at the last progress line.
     last_progress: Mutex<(u64, usize)>,
 }
@@ -50,7 +50,7 @@ impl ClientPool {
     pub fn connection_limit(scenario: &Scenario) -> u64 {
         let plan = &scenario.streams.plan;
         // Half of the subscribers are offline until the other clients have left.
-        let others = clients::connections(&scenario.clients, scenario.nodes);
+        let others = clients::required_connections(&scenario.clients, scenario.nodes);
         let subscribers_and_others = plan.subscribers.max(plan.subscribers / 2 + others);
         // Each node has a probe and a value observer. Two more listeners receive the wills and the events.
         let observers = 2 * scenario.nodes + 2;
@@ -117,7 +117,7 @@ impl ClientPool {
             stop_listeners,
             stop_event_streams,
             storm_count,
-            nodes,
+            active_nodes: nodes,
             last_progress,
         })
     }
@@ -128,8 +128,8 @@ impl ClientPool {
     }
 
     /// Returns the shared number of nodes that the clients use. It includes the spare node only while that is joined.
-    pub fn nodes(&self) -> Arc<AtomicUsize> {
-        Arc::clone(&self.nodes)
+    pub fn active_nodes(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.active_nodes)
     }
 
     /// Prints a progress line to stderr once per `interval`. Never returns.
@@ -170,6 +170,8 @@ impl ClientPool {
     }
 }
 
+/// Starts the subscribers that only observe: one for the retained values on each node, one for the wills, and one for
+/// `$events/#`.
 async fn start_listeners(
     context: &LoadContext,
     stop: &watch::Sender<bool>,

@@ -68,7 +68,7 @@ impl ClientKind {
 
     /// Returns how many connection slots one client needs. Clients that connect rarely use the headroom, and the crowd
     /// takes what is left.
-    fn connections(self) -> usize {
+    fn connections_per_client(self) -> usize {
         match self {
             Self::Devices | Self::Takeovers | Self::Appliances | Self::Meters => 1,
             Self::Collectors | Self::Fillers => 1,
@@ -76,15 +76,15 @@ impl ClientKind {
             Self::Barriers | Self::Retained | Self::Wills | Self::Rivals | Self::OneShots => 2,
             Self::Operators => operator::CLIENTS_PER_OPERATOR,
             Self::Sleepers | Self::Limits | Self::Crowd => 0,
-            // They are counted by `StreamLoad`.
+            // `ClientPool::connection_limit` counts these from the stream plan.
             Self::Streams => 0,
         }
     }
 }
 
 /// Returns how many connections these clients need, not counting the streams.
-pub fn connections(kinds: &[ClientKind], nodes: usize) -> usize {
-    kinds.iter().map(|kind| kind.count(nodes) * kind.connections()).sum()
+pub fn required_connections(kinds: &[ClientKind], nodes: usize) -> usize {
+    kinds.iter().map(|kind| kind.count(nodes) * kind.connections_per_client()).sum()
 }
 
 /// Spawns the clients of these kinds, a health probe for each node, and a client that lists the sessions.

@@ -11,9 +11,9 @@ use crate::net::LinkCondition;
 use crate::run::inject::{ChaosInjector, leader_or_first_node};
 use crate::run::schedule::{FaultKind, PlannedFault};
 
-/// Longer than an election takes.
+/// How long the leader stays partitioned to force an election: longer than an election takes.
 const ELECTION_WAIT: Duration = Duration::from_millis(1_500);
-/// The attempts to make the node the leader. Each election may choose another node.
+/// How many elections are forced at most to make a node the leader. Each may choose another node.
 const MAX_ELECTIONS: usize = 4;
 
 impl ChaosInjector {

@@ -69,11 +69,11 @@ pub(super) async fn roll_back(cluster: &mut ChaosCluster, planned: &PlannedFault
     let failed = || format!("failed to copy the files of node-{node}");
     let volume_snapshot = tempfile::tempdir().with_context(failed)?;
     cluster.kill(node)?;
-    damage::copy_replicated(cluster.data_dir(node), volume_snapshot.path()).with_context(failed)?;
+    damage::copy_replicated_dirs(cluster.data_dir(node), volume_snapshot.path()).with_context(failed)?;
     cluster.spawn(node)?;
     cluster.wait_until_ready(node).await?;
     sleep(planned.duration).await;
     cluster.kill(node)?;
-    damage::copy_replicated(volume_snapshot.path(), cluster.data_dir(node)).with_context(failed)?;
+    damage::copy_replicated_dirs(volume_snapshot.path(), cluster.data_dir(node)).with_context(failed)?;
     cluster.spawn(node)
 }

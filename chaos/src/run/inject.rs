@@ -30,12 +30,21 @@ pub struct ChaosInjector {
     storm_count: Arc<watch::Sender<u64>>,
     status: Arc<Mutex<String>>,
     /// How many nodes the clients use.
-    pub(super) nodes: Arc<AtomicUsize>,
+    pub(super) active_nodes: Arc<AtomicUsize>,
 }
 
 impl ChaosInjector {
-    pub fn new(recorder: &Arc<RunRecorder>, storm_count: Arc<watch::Sender<u64>>, nodes: Arc<AtomicUsize>) -> Self {
-        Self { recorder: Arc::clone(recorder), storm_count, status: Arc::new(Mutex::new("no fault".into())), nodes }
+    pub fn new(
+        recorder: &Arc<RunRecorder>,
+        storm_count: Arc<watch::Sender<u64>>,
+        active_nodes: Arc<AtomicUsize>,
+    ) -> Self {
+        Self {
+            recorder: Arc::clone(recorder),
+            storm_count,
+            status: Arc::new(Mutex::new("no fault".into())),
+            active_nodes,
+        }
     }
 
     /// Returns the shared description of the current fault, for progress lines.
@@ -157,7 +166,7 @@ impl ChaosInjector {
             FaultKind::ClockJump => self.inject_clock_jumps(cluster, planned, nodes[0]).await,
             FaultKind::RollingRestart => self.restart_all_nodes(cluster, planned).await,
             FaultKind::Join => self.join_and_remove(cluster, planned).await,
-            FaultKind::Replace => self.replace(cluster, nodes[0], planned.duration).await,
+            FaultKind::Replace => self.replace_with_empty_disk(cluster, nodes[0], planned.duration).await,
             FaultKind::Storm => {
                 self.storm_count.send_modify(|storms| *storms += 1);
                 tokio::time::sleep(planned.duration).await;
@@ -237,6 +246,7 @@ pub(super) async fn leader_or_first_node(cluster: &ChaosCluster) -> anyhow::Resu
     Ok(cluster.leader().await?.unwrap_or(0))
 }
 
+/// Applies a network fault and waits for its duration. The caller heals the network.
 async fn break_network(net: &FaultyNetwork, size: usize, planned: &PlannedFault, nodes: &[usize]) {
     let target = nodes[0];
     let others = (0..size).filter(|&other| other != target);

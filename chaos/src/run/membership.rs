@@ -40,13 +40,13 @@ impl ChaosInjector {
             .await
             .with_context(|| format!("node-{spare} has joined but does not serve"))?;
         self.set_status(format!("node-{spare} has joined, for {:.1} s", planned.duration.as_secs_f32()));
-        self.nodes.store(spare + 1, Ordering::Relaxed);
+        self.active_nodes.store(spare + 1, Ordering::Relaxed);
         tokio::time::sleep(planned.duration).await;
         // The new node must also have all events from before it joined.
         let seen = gather::fetch_event_digests(cluster, spare).await?;
         let watch = EventWatch { name: format!("node-{spare}"), after: 0, allows_duplicates: false, seen };
         self.recorder.update(|history| history.watches.push(watch));
-        self.nodes.store(spare, Ordering::Relaxed);
+        self.active_nodes.store(spare, Ordering::Relaxed);
         let started_at = self.recorder.now();
         self.set_status(format!("removing node-{spare}"));
         cluster.delete(api_node, &format!("nodes/node-{spare}")).await?;
@@ -57,7 +57,7 @@ impl ChaosInjector {
     }
 
     /// Kills a node, wipes its disk, restarts it after `downtime`, and waits until it holds its replicas again.
-    pub(super) async fn replace(
+    pub(super) async fn replace_with_empty_disk(
         &self,
         cluster: &mut ChaosCluster,
         node: usize,

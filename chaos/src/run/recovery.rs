@@ -67,7 +67,7 @@ pub fn format_percentiles(values: &[Duration]) -> [String; 3] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::{secs, span};
+    use crate::check::fixtures::{fault_span, secs};
     use crate::history::ProbeRecord;
 
     #[test]
@@ -87,7 +87,8 @@ mod tests {
             probe(1, 21, 24, true),
             probe(2, 20, 27, true),
         ];
-        let history = RunHistory { probes, spans: vec![span(FaultKind::Kill, &[2], 10, 20)], ..RunHistory::default() };
+        let history =
+            RunHistory { probes, spans: vec![fault_span(FaultKind::Kill, &[2], 10, 20)], ..RunHistory::default() };
         assert_eq!(
             measure_recovery(&history, history.spans.iter(), 3),
             RecoveryTimes { unaffected_nodes: vec![secs(3)], all_nodes: vec![secs(7)] }

@@ -146,7 +146,7 @@ fn format_seconds(time: Option<Duration>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::{secs, span};
+    use crate::check::fixtures::{fault_span, secs};
     use crate::durable::check::SentMessages;
     use crate::durable::plan::{StreamId, StreamPlan};
     use crate::history::{DurableHistory, OperationRecord};
@@ -155,7 +155,7 @@ mod tests {
     fn report_lists_operations_faults_and_promises() {
         let operations =
             vec![OperationRecord { kind: OperationKind::Connect, ended_at: secs(1), latency: Some(secs(1)) }];
-        let spans = vec![span(FaultKind::Kill, &[0], 1, 2), span(FaultKind::Kill, &[1], 3, 4)];
+        let spans = vec![fault_span(FaultKind::Kill, &[0], 1, 2), fault_span(FaultKind::Kill, &[1], 3, 4)];
         let history = RunHistory { operations, spans, ..RunHistory::default() };
         let mut verdict = Verdict::new("P1 one owner");
         verdict.expect(false, || "wrong".into());
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn run_without_operations_or_faults_fails() {
-        let mut history = RunHistory { spans: vec![span(FaultKind::Kill, &[0], 1, 2)], ..RunHistory::default() };
+        let mut history = RunHistory { spans: vec![fault_span(FaultKind::Kill, &[0], 1, 2)], ..RunHistory::default() };
         assert!(ensure_enough_activity(&history, secs(1)).is_err());
         let operation = OperationRecord { kind: OperationKind::Connect, ended_at: secs(1), latency: Some(secs(1)) };
         history.operations = vec![operation; 10];

@@ -213,9 +213,10 @@ impl FaultKind {
     }
 }
 
-/// Longer than `cluster.node_timeout`.
+/// The shortest duration of a long pause: longer than `cluster.node_timeout`, so that the node is declared down.
 const MIN_LONG_PAUSE_MS: u64 = 11_000;
-/// Keeps membership faults out of short runs, which have no time to move replicas.
+/// The shortest duration of a join or a replacement. It keeps them out of short runs, which have no time to move
+/// replicas.
 const MIN_MEMBERSHIP_FAULT_MS: u64 = 6_000;
 
 /// One fault with all its random parameters.
@@ -318,20 +319,20 @@ mod tests {
 
     const MAX_DURATION: Duration = Duration::from_secs(20);
 
-    fn first(seed: u64, count: usize) -> Vec<PlannedFault> {
+    fn first_faults(seed: u64, count: usize) -> Vec<PlannedFault> {
         FaultSchedule::new(seed, FaultKind::value_variants(), 5, MAX_DURATION).take(count).collect()
     }
 
     #[test]
     fn seed_determines_the_schedule() {
-        assert_eq!(first(7, 50), first(7, 50));
-        assert_ne!(first(7, 50), first(8, 50));
+        assert_eq!(first_faults(7, 50), first_faults(7, 50));
+        assert_ne!(first_faults(7, 50), first_faults(8, 50));
     }
 
     #[test]
     fn every_kind_occurs_before_any_repeats() {
         let kinds = FaultKind::value_variants();
-        let planned = first(3, kinds.len());
+        let planned = first_faults(3, kinds.len());
         assert!(kinds.iter().all(|kind| planned.iter().any(|planned| planned.fault == *kind)));
     }
 
@@ -348,7 +349,7 @@ mod tests {
 
     #[test]
     fn faults_target_a_minority_and_respect_the_max_duration() {
-        for planned in first(11, 200) {
+        for planned in first_faults(11, 200) {
             assert!((1..=2).contains(&planned.target_count) && planned.node_order.len() == 5);
             assert!(planned.duration <= MAX_DURATION);
         }

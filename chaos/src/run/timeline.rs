@@ -155,7 +155,7 @@ fn draw_latency(svg: &mut SvgWriter, buckets: &[TimeBucket], at: &impl Fn(usize)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::{secs, span};
+    use crate::check::fixtures::{fault_span, secs};
     use crate::history::{OperationKind, OperationRecord};
 
     fn operation(ended_ms: u64, took_ms: Option<u64>) -> OperationRecord {
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn timeline_labels_the_faults() {
-        let spans = vec![span(FaultKind::PartitionLeader, &[1], 3, 5)];
+        let spans = vec![fault_span(FaultKind::PartitionLeader, &[1], 3, 5)];
         let history = RunHistory { operations: vec![operation(9_000, Some(2))], spans, ..RunHistory::default() };
         let picture = draw(&history);
         assert!(picture.contains("partition of the leader [1] at 3.0 s for 2.0 s"));

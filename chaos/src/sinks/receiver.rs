@@ -34,7 +34,7 @@ pub struct Deliveries {
 }
 
 impl Deliveries {
-    /// Ignores malformed events: the final check reports them as missing.
+    /// Records the arrival of an event. A malformed one is ignored, so the final check reports it as missing.
     fn record(&mut self, event: &Value) {
         let Some(seq) = event["sequence"].as_str().and_then(|text| text.parse().ok()) else { return };
         let Some(client) = event["subject"].as_str() else { return };

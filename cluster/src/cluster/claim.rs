@@ -20,14 +20,14 @@ use crate::consensus::peer_monitor::silence_until_lease_expiry;
 use crate::replica::pending::{ClaimGuard, RosterResponse};
 use crate::shard::InboxReader;
 
-/// How many times a claim is proposed while other connections keep winning the race. From this attempt on, it takes the
-/// session without closing the owner first.
+/// The attempt from which a claim that keeps losing the race against other connections takes the session without
+/// closing its owner first.
 const MAX_TAKEOVER_ATTEMPTS: usize = 4;
 /// How many takeover requests must fail immediately before the other node counts as dead.
 const MAX_IMMEDIATE_FAILURES: u32 = 3;
 /// The delay between takeover requests. A request that fails sooner than this counts as an immediate failure.
 const TAKEOVER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// When the wills that are being published exceed this size, new connections with a will are rejected.
+/// The maximum total size of the wills that are being published. Above it, new connections with a will are rejected.
 const MAX_PENDING_WILL_BYTES: u64 = 256 << 20;
 /// The largest will that is accepted while any node is low on disk space.
 const MAX_WILL_BYTES_ON_LOW_DISK: usize = 4 << 10;
@@ -52,7 +52,7 @@ impl Cluster {
 
     async fn run_claim(&self, mut claim: Claim) -> Result<ClaimOutcome, ClusterError> {
         // Below this level, the roster cannot record that the session belongs to a device.
-        if claim.device && !self.wait_for_level(REGISTERED_DEVICES).await {
+        if claim.device && !self.wait_for_feature_level(REGISTERED_DEVICES).await {
             return Err(ClusterError::FeatureLevelTooLow);
         }
         if claim.will.as_ref().is_some_and(|will| self.exceeds_will_budget(will)) {
@@ -117,8 +117,8 @@ impl Cluster {
 
     /// Closes a local connection and returns its release, or `None` if it has released its session already.
     async fn close_local_connection(&self, connection: u64) -> Option<Release> {
-        let ending = self.inner.replica.observer().take_over(connection)?;
-        timeout(self.inner.config.claim_timeout, ending).await.ok()?.ok()
+        let release_receiver = self.inner.replica.observer().take_over(connection)?;
+        timeout(self.inner.config.claim_timeout, release_receiver).await.ok()?.ok()
     }
 
     /// Like [`Self::close_local_connection`], for a connection on another node.
@@ -192,8 +192,8 @@ impl Cluster {
     ) -> Result<Option<InboxReader>, ClusterError> {
         let (has_moved, will) = {
             let roster = self.roster();
-            let moved = |session: &RosterSession| !session.subscriptions.is_empty();
-            let has_moved = granted.session_present && roster.session(client_id).is_some_and(moved);
+            let has_subscriptions = |session: &RosterSession| !session.subscriptions.is_empty();
+            let has_moved = granted.session_present && roster.session(client_id).is_some_and(has_subscriptions);
             let will = if roster.level() < ORDERED_TAKEOVER {
                 None
             } else {

@@ -85,7 +85,7 @@ impl Cluster {
         if targets.is_empty() {
             return Vec::new();
         }
-        let body = self.inbox_body(message, targets.iter().flat_map(|shard| &shard.targets));
+        let body = self.encode_inbox_body(message, targets.iter().flat_map(|shard| &shard.targets));
         let expires_in_ms = remaining_lifetime_ms(message);
         let enqueue = |ShardTargets { shard, targets }| {
             let enqueue = Enqueue { message: body.clone(), targets, expires_in_ms, origin: None, copy_as_of: 0 };
@@ -98,7 +98,7 @@ impl Cluster {
     ///
     /// For a retained message, `read_point` is when it was read. The shard drops it if a newer one on its topic has
     /// overtaken it.
-    pub fn enqueue_for(
+    pub fn enqueue_for_session(
         &self,
         shard: GroupId,
         client_id: &str,
@@ -113,7 +113,7 @@ impl Cluster {
             retain: delivery.retain,
             subscription_ids: delivery.subscription_ids.as_slice().to_vec(),
         };
-        let message = self.inbox_body(&delivery.message, [&target]);
+        let message = self.encode_inbox_body(&delivery.message, [&target]);
         let expires_in_ms = remaining_lifetime_ms(&delivery.message);
         let copy_as_of = read_point.map_or(0, |read_point| read_point.index.0);
         let enqueue = Enqueue { message, targets: vec![target], expires_in_ms, origin: None, copy_as_of };
@@ -136,7 +136,7 @@ impl Cluster {
             incarnation: incarnation.0,
             epoch: epoch.0,
             packet_id: packet_id.get().into(),
-            message: self.inbox_body(message, targets.iter().flat_map(|shard| &shard.targets)),
+            message: self.encode_inbox_body(message, targets.iter().flat_map(|shard| &shard.targets)),
             expires_in_ms: remaining_lifetime_ms(message),
             targets,
         };
@@ -144,7 +144,7 @@ impl Cluster {
     }
 
     /// Encodes a message for storage in inboxes, stamped with the current time.
-    fn inbox_body<'a>(&self, message: &Message, targets: impl IntoIterator<Item = &'a InboxTarget>) -> Bytes {
+    fn encode_inbox_body<'a>(&self, message: &Message, targets: impl IntoIterator<Item = &'a InboxTarget>) -> Bytes {
         let nonce = nonce_for(self.replica(), targets);
         to_stamped_body(message, QueueStamp { queued_at_ms: wall_ms(), nonce })
     }

@@ -85,7 +85,7 @@ impl Cluster {
             let destinations: Vec<(String, u64)> =
                 outgoing.filter_map(|step| Some((address(step.to)?, step.count))).collect();
             if !destinations.is_empty()
-                && let Err(error) = self.request_send_away(node, destinations).await
+                && let Err(error) = self.request_redirect(node, destinations).await
             {
                 last_error = Some(error);
             }
@@ -94,13 +94,13 @@ impl Cluster {
     }
 
     /// Asks a node to redirect clients. Each destination is an MQTT address and a number of clients.
-    async fn request_send_away(
+    async fn request_redirect(
         &self,
         node: &NodeRecord,
         destinations: Vec<(String, u64)>,
     ) -> Result<(), OperationError> {
         if node.id() == self.node_id() {
-            self.inner.replica.observer().send_away(destinations);
+            self.inner.replica.observer().redirect_clients(destinations);
             return Ok(());
         }
         let targets = destinations.into_iter().map(|(address, count)| RedirectTarget { address, count }).collect();

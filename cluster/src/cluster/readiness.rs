@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::Cluster;
 
+/// How often a waiting client checks whether this node has become ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why this node does not accept connections.

@@ -145,7 +145,7 @@ impl Node for NodeService {
         let wire::SendAwayRequest { node, targets } = request.into_inner();
         self.check_recipient(NodeId(node))?;
         let destinations = targets.into_iter().map(|to| (to.address, to.count)).collect();
-        self.replica.observer().send_away(destinations);
+        self.replica.observer().redirect_clients(destinations);
         Ok(Response::new(wire::SendAwayReply {}))
     }
 
@@ -162,7 +162,7 @@ impl Node for NodeService {
         let request = request.into_inner();
         self.check_recipient(request.node())?;
         let release = match self.replica.observer().take_over(request.connection) {
-            Some(ending) => ending.await.ok(),
+            Some(release_receiver) => release_receiver.await.ok(),
             None => None,
         };
         Ok(Response::new(wire::TakeOverReply { release }))
@@ -235,23 +235,22 @@ impl Node for NodeService {
         let mut first =
             chunks.message().await?.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
         let header = first.header.take().ok_or_else(|| Status::invalid_argument("the snapshot has no header"))?;
-        let description =
-            header.meta.clone().ok_or_else(|| Status::invalid_argument("the snapshot has no metadata"))?;
+        let wire_meta = header.meta.clone().ok_or_else(|| Status::invalid_argument("the snapshot has no metadata"))?;
         self.check_recipient(header.to())?;
         self.groups.vote_guard().wait_for_first_survey().await;
         let vote = decode_vote(header.vote).map_err(invalid_argument)?;
-        let meta = decode_snapshot_meta(&description).map_err(invalid_argument)?;
+        let meta = decode_snapshot_meta(&wire_meta).map_err(invalid_argument)?;
         let group = self.group(header.group())?;
         reject_conflicting_snapshot(&group, meta.last_log_id.as_ref())?;
         if group.group_id == GroupId::ROSTER {
             // Fetch the events first, because a snapshot on this disk implies that all earlier events are here too.
-            self.fetch_events(&header.event_source_address, description.seq()).await?;
+            self.fetch_events(&header.event_source_address, wire_meta.seq()).await?;
         }
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        let seq = description.seq;
+        let seq = wire_meta.seq;
         let length = header.size_bytes;
         let file =
-            receive_snapshot(&group.snapshots, first, chunks, LogIndex(index), length, description.encode_to_vec())
+            receive_snapshot(&group.snapshots, first, chunks, LogIndex(index), length, wire_meta.encode_to_vec())
                 .await?;
         let Some(file) = file else {
             // This node has taken a newer snapshot meanwhile, which covers everything in this one.
@@ -469,12 +468,14 @@ impl NodeService {
         Ok(())
     }
 
-    fn group(&self, number: GroupId) -> Result<Arc<RaftGroup>, Status> {
-        self.groups.get(number).ok_or_else(|| Status::unavailable(format!("group {number} does not run on this node")))
+    fn group(&self, group_id: GroupId) -> Result<Arc<RaftGroup>, Status> {
+        self.groups
+            .get(group_id)
+            .ok_or_else(|| Status::unavailable(format!("group {group_id} does not run on this node")))
     }
 
-    fn shard(&self, number: GroupId) -> Result<Arc<ShardReplica>, Status> {
-        self.groups.shard(number).ok_or_else(|| Status::unavailable(format!("shard {number} is not on this node")))
+    fn shard(&self, group_id: GroupId) -> Result<Arc<ShardReplica>, Status> {
+        self.groups.shard(group_id).ok_or_else(|| Status::unavailable(format!("shard {group_id} is not on this node")))
     }
 
     /// Rejects a vote request if this replica has an empty log although its shard is formed.
@@ -528,7 +529,7 @@ async fn receive_snapshot(
     mut chunks: Streaming<wire::SnapshotChunk>,
     index: LogIndex,
     expected_bytes: u64,
-    description: Vec<u8>,
+    encoded_meta: Vec<u8>,
 ) -> Result<Option<SnapshotFile>, Status> {
     let snapshots = snapshots.clone();
     let mut writer = run_blocking(move || snapshots.begin()).await.flatten().map_err(internal_error)?;
@@ -543,7 +544,7 @@ async fn receive_snapshot(
     if length != expected_bytes {
         return Err(Status::data_loss(format!("{length} of {expected_bytes} snapshot bytes were received")));
     }
-    let finished = run_blocking(move || writer.finish(index.0, &description)).await;
+    let finished = run_blocking(move || writer.finish(index.0, &encoded_meta)).await;
     let newest = finished.map_err(internal_error)?.map_err(internal_error)?;
     Ok((LogIndex(newest.index) == index).then(|| SnapshotFile::new(newest)))
 }

@@ -66,7 +66,8 @@ impl Cluster {
     /// [`Self::readiness`].
     ///
     /// # Errors
-    /// [`ClusterStartError`]. Nothing on disk has been changed then.
+    /// [`ClusterStartError`]. No stored data has been removed then, unless it was corrupt and the other nodes have it
+    /// too.
     pub fn start(
         config: ClusterNodeConfig,
         observer: Arc<dyn ClusterObserver>,
@@ -108,13 +109,14 @@ impl Cluster {
         observer: Arc<dyn ClusterObserver>,
     ) -> Result<Cluster, ClusterStartError> {
         let config = Arc::new(config);
-        let NodeStorage { data_dir, log, snapshot_indexes, events, bodies, files, disk_space } = disk;
+        let NodeStorage { data_dir, log, snapshot_indexes, events, spill_store, files, disk_space } = disk;
         let disk_space = Arc::new(disk_space);
         let budget = config.inbox_memory_bytes / u64::from(config.shards.max(1));
-        let spill = SpillManager::new(bodies, budget, log.clone(), config.meters.spilled.clone(), disk_space.clone());
+        let spill =
+            SpillManager::new(spill_store, budget, log.clone(), config.meters.spilled.clone(), disk_space.clone());
         let log_sync = config.meters.log_sync.clone();
         log.on_sync(move |took| log_sync.record(took));
-        let feed = EventFeed::new(events, config.event_memory, config.event_retention);
+        let feed = EventFeed::new(events, config.max_cached_events, config.max_stored_events);
         let replica = Arc::new(RosterReplica::new(NodeId(data_dir.node_id()), feed, observer));
         let peers = PeerConnections::new(config.rpc_timeout, tls);
         let raft_config = build_config(&config.cluster_name, config.heartbeat_interval, config.election_timeout)
@@ -122,7 +124,7 @@ impl Cluster {
         let groups = RaftGroups::new(GroupEnvironment {
             me: replica.node_id(),
             log,
-            snapshot_dir: data_dir.snapshots(),
+            snapshot_dir: data_dir.snapshots_dir(),
             peers: peers.clone(),
             rpc_address: config.rpc_advertise.clone(),
             raft_config,
@@ -246,7 +248,7 @@ fn spawn_liveness_tasks(context: &Arc<NodeContext>, peer_monitor: PeerMonitor, b
     supervisor.spawn("heartbeats", heartbeats.run());
     supervisor.spawn("pings", peer_monitor.clone().run(context.clone()));
     let barrier_service = leader_service.clone();
-    let announce_barrier = async move { barrier_service.run().await };
+    let announce_barrier = async move { barrier_service.run_barrier_announcer().await };
     supervisor.spawn("barrier", announce_barrier.instrument(group_span(GroupId::ROSTER)));
     supervisor.spawn("fence", fence_on_lease_expiry(leases.clone(), replica.clone(), config.meters.fences.clone()));
     supervisor.spawn("stop on failure", stop_on_failure(context.clone()));

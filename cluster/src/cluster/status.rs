@@ -64,7 +64,7 @@ pub struct ShardTotals {
     /// The number of stored message bodies, including retained ones. A message counts once, however many inboxes it is
     /// in.
     pub messages: usize,
-    /// The size of the stored data.
+    /// The total size of the stored message bodies.
     pub bytes: u64,
     /// The number of retained messages.
     pub retained: usize,
@@ -165,7 +165,8 @@ impl Cluster {
         self.inner.peer_monitor.ping_status(node).0.filter(|silence| *silence > self.inner.config.route_lease)
     }
 
-    /// Returns whether a node responds to pings and does not report an unhealthy disk.
+    /// Returns false if a node has not responded to pings for a route lease, or reports an unhealthy disk. A node that
+    /// is not up is not pinged, so the result is true for it.
     pub fn is_responsive(&self, node: NodeId) -> bool {
         self.silence_of(node).is_none() && !self.inner.peer_monitor.has_unhealthy_disk(node)
     }
@@ -198,7 +199,7 @@ impl Cluster {
         }
         let replica = self.inner.groups.shard(group)?;
         let (index, copy) = spin_until_some(|| replica.consistent_copy());
-        Some(copy.write_outline_to(out).map(|()| index))
+        Some(copy.write_without_bodies_to(out).map(|()| index))
     }
 
     /// Transfers the leadership of every group that this node leads to another voter.

@@ -27,12 +27,12 @@ async fn start_ready_node(dir: &TempDir) -> Cluster {
     cluster
 }
 
-fn claim(client_id: &str) -> Claim {
+fn persistent_claim(client_id: &str) -> Claim {
     Claim { client_id: client_id.into(), session_expiry_secs: 60, ..Claim::default() }
 }
 
 async fn claim_session(cluster: &Cluster, client_id: &str) -> u64 {
-    match cluster.claim(claim(client_id)).await {
+    match cluster.claim(persistent_claim(client_id)).await {
         Ok(ClaimOutcome::Granted { epoch, .. }) => epoch.0,
         Ok(ClaimOutcome::Refused(reason)) => panic!("refused: {reason:?}"),
         Err(error) => panic!("{error}"),
@@ -54,7 +54,7 @@ fn count_disconnects(events: &[LifecycleEvent]) -> usize {
 async fn cancelled_claim_is_released_on_idle_node() {
     let dir = TempDir::new().unwrap();
     let cluster = start_ready_node(&dir).await;
-    let mut claiming = Box::pin(cluster.claim(claim("gone")));
+    let mut claiming = Box::pin(cluster.claim(persistent_claim("gone")));
     assert!(claiming.as_mut().now_or_never().is_none());
     // Wait until the claim is applied. One that has not left the node yet would just be dropped with its caller.
     assert_eq!(count_disconnects(&wait_for_events(&cluster, 1).await), 0);
@@ -69,7 +69,7 @@ async fn cancelled_claim_is_released_on_idle_node() {
 async fn claim_with_unread_response_is_released() {
     let dir = TempDir::new().unwrap();
     let cluster = start_ready_node(&dir).await;
-    let mut claiming = Box::pin(cluster.claim(claim("gone")));
+    let mut claiming = Box::pin(cluster.claim(persistent_claim("gone")));
     assert!(claiming.as_mut().now_or_never().is_none());
     let applied = wait_for_events(&cluster, 1).await;
     assert_eq!(count_disconnects(&applied), 0);

@@ -9,8 +9,8 @@ use rollcall_proto::schema::roster::roster_outcome;
 use crate::consensus::error::ClusterError;
 use crate::replica::pending::RosterResponse;
 
-/// How many changes are tracked. Beyond that, the oldest are dropped.
-const MAX_TRACKED_CHANGES: usize = 256;
+/// For how many timed-out administrative changes the status can be queried. Beyond that, the oldest are dropped.
+const MAX_UNDECIDED_CHANGES_TRACKED: usize = 256;
 
 /// The status of a change that failed with [`ClusterError::Undecided`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl ChangeTracker {
         let change_id = rand::random();
         let mut changes = self.0.lock();
         changes.push_back((change_id, ChangeStatus::Pending));
-        let excess = changes.len().saturating_sub(MAX_TRACKED_CHANGES);
+        let excess = changes.len().saturating_sub(MAX_UNDECIDED_CHANGES_TRACKED);
         changes.drain(..excess);
         drop(changes);
         let changes = self.clone();

@@ -48,7 +48,7 @@ pub(crate) struct HeartbeatSender {
     groups: Arc<RaftGroups>,
     peers: PeerConnections,
     interval: Duration,
-    /// `cluster.election`: how long a response counts as proof that the peer follows.
+    /// `cluster.election_timeout`: how long a response counts as proof that the peer follows.
     election_timeout: Duration,
     /// The arrival time and the content of each peer's last response.
     responses: Mutex<BTreeMap<NodeId, (BootTime, GroupTerms)>>,

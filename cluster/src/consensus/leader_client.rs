@@ -128,7 +128,7 @@ impl LeaderClient {
         let call = tokio::spawn(async move {
             timeout(request_timeout, client.propose(ProposeRequest { batch, group: group.0 })).await
         });
-        let reply = unwrap_response(call.await.map_err(|_| NotLeader(None))?, &address)?;
+        let reply = reply_or_not_leader(call.await.map_err(|_| NotLeader(None))?, &address)?;
         match reply.result {
             Some(propose_reply::Result::Applied(index)) => Ok(CommittedBatch {
                 index: LogIndex(index),
@@ -142,7 +142,7 @@ impl LeaderClient {
     }
 
     /// Asks the leader once for an index that covers everything committed so far. Also returns the voters, which are
-    /// empty during a membership change.
+    /// empty during a membership change or if the group has learners.
     pub(crate) async fn read_index(&mut self) -> Result<(LogIndex, Vec<NodeId>), NotLeader> {
         let Some(leader) = self.presumed_leader() else { return Err(self.record_redirect(NotLeader(None))) };
         let context = self.context.clone();
@@ -162,7 +162,7 @@ impl LeaderClient {
         let address = self.address_of(leader).ok_or(NotLeader(None))?;
         let mut client = self.context.peers.client(&address).map_err(|_| NotLeader(None))?;
         let call = client.confirm(ConfirmRequest { group: self.group.0 });
-        let reply = unwrap_response(timeout(self.context.config.rpc_timeout, call).await, &address)?;
+        let reply = reply_or_not_leader(timeout(self.context.config.rpc_timeout, call).await, &address)?;
         match &reply.result {
             Some(confirm_reply::Result::Index(index)) => Ok((LogIndex(*index), reply.members().collect())),
             Some(confirm_reply::Result::NotLeader(hint)) => Err(NotLeader(hint.known_leader())),
@@ -247,7 +247,7 @@ impl LeaderClient {
 }
 
 /// Extracts the reply of a gRPC call, and treats a failure or a timeout as an unknown leader.
-fn unwrap_response<T>(
+fn reply_or_not_leader<T>(
     response: Result<Result<Response<T>, Status>, tokio::time::error::Elapsed>,
     address: &str,
 ) -> Result<T, NotLeader> {

@@ -45,8 +45,8 @@ pub(crate) struct LeaderService {
     /// The roster group.
     group: Arc<RaftGroup>,
     replica: Arc<RosterReplica>,
-    table: Mutex<LeaseTable>,
-    /// Lock order: `table`, then this, then the roster.
+    lease_table: Mutex<LeaseTable>,
+    /// Lock order: `lease_table`, then this, then the roster.
     partitions: Mutex<PartitionDetector>,
     barrier: watch::Sender<LogIndex>,
     /// Notified when a grant or a progress report may have moved the barrier.
@@ -65,7 +65,7 @@ impl LeaderService {
             groups,
             group,
             replica,
-            table: Mutex::new(LeaseTable::new(route_lease)),
+            lease_table: Mutex::new(LeaseTable::new(route_lease)),
             partitions: Mutex::default(),
             barrier: watch::Sender::new(LogIndex(0)),
             changed: Notify::new(),
@@ -91,7 +91,7 @@ impl LeaderService {
         let index = group.log_writer.commit(term, batch).await?;
         let outcomes = shard.outcomes_of(&decoded);
         let predecessors = shard.predecessors(&decoded);
-        Ok(CommittedBatch { index: LogIndex(index), outcomes, time: shard.log_now(), predecessors })
+        Ok(CommittedBatch { index: LogIndex(index), outcomes, time: shard.log_time_now(), predecessors })
     }
 
     /// Adds the current wall-clock time to an encoded roster batch, for its events. Protobuf merges concatenated
@@ -126,7 +126,7 @@ impl LeaderService {
     fn validate_batch(&self, term: u64, bytes: Bytes) -> Result<Bytes, NotLeader> {
         let mut batch = RosterBatch::decode(bytes.clone()).map_err(|error| reject_undecodable(&error))?;
         self.reset_on_new_term(term);
-        let table = self.table.lock();
+        let table = self.lease_table.lock();
         let mut changed = false;
         for command in &mut batch.commands {
             if let Some(roster_command::Kind::NodeDown(down)) = &command.kind
@@ -144,11 +144,11 @@ impl LeaderService {
         let node = request.node();
         let epoch = request.node_epoch();
         let applied = LogIndex(request.applied_index);
-        let keeps_up = self.check_progress(request);
+        let keeps_up = self.check_node_keeps_up(request);
         let (term, index) = self.group.read_index().await?;
         self.reset_on_new_term(term);
         let index = {
-            let mut table = self.table.lock();
+            let mut table = self.lease_table.lock();
             table.report_applied(node, applied);
             let is_current = self.replica.roster().is_current(node, epoch);
             let mut partitions = self.partitions.lock();
@@ -161,14 +161,14 @@ impl LeaderService {
     }
 
     /// Returns whether the requesting node keeps up with the log, and warns when it stops doing so: see
-    /// [`LeaseTable::keeps_up`].
-    fn check_progress(&self, request: &FollowerReport) -> bool {
+    /// [`LeaseTable::check_keeps_up`].
+    fn check_node_keeps_up(&self, request: &FollowerReport) -> bool {
         let node = request.node();
         let now = boottime();
-        let mut table = self.table.lock();
+        let mut table = self.lease_table.lock();
         table.record_progress(*self.replica.applied().borrow(), now);
         let was_lagging = table.is_lagging(node);
-        let keeps_up = table.keeps_up(node, LogIndex(request.applied_index), request.slow_disk, now);
+        let keeps_up = table.check_keeps_up(node, LogIndex(request.applied_index), request.slow_disk, now);
         if !keeps_up && !was_lagging && table.has_route_lease(node, now) {
             let name = self.replica.node_name(node);
             tracing::warn!(node = name, slow_disk = request.slow_disk, "node is lagging; not renewing its lease");
@@ -178,11 +178,12 @@ impl LeaderService {
 
     /// Records how far a node has applied the roster log.
     pub(crate) fn report_applied(&self, node: NodeId, applied: LogIndex) {
-        self.table.lock().report_applied(node, applied);
+        self.lease_table.lock().report_applied(node, applied);
         self.changed.notify_one();
     }
 
-    /// Watches the barrier, which advances only while this node leads.
+    /// Watches the barrier: the log index that every node with a route lease has applied. It advances only while this
+    /// node leads.
     pub(crate) fn barrier(&self) -> watch::Receiver<LogIndex> {
         self.barrier.subscribe()
     }
@@ -204,7 +205,7 @@ impl LeaderService {
 
     /// Resets the lease table and the partition reports if `term` is new.
     fn reset_on_new_term(&self, term: u64) {
-        let mut table = self.table.lock();
+        let mut table = self.lease_table.lock();
         if table.term() < term {
             let members: Vec<NodeId> = self.group.members().into_keys().collect();
             table.start_term(term, members, boottime());
@@ -212,10 +213,10 @@ impl LeaderService {
         }
     }
 
-    /// Isolates one of each two nodes that reach this leader, but have not reached each other for `timeout`.
+    /// Denies leases to one node of each pair that reaches this leader, but has not reached each other for `timeout`.
     pub(crate) fn evaluate_partitions(&self, timeout: Duration) {
         let now = boottime();
-        let table = self.table.lock();
+        let table = self.lease_table.lock();
         let mut partitions = self.partitions.lock();
         let live_nodes: BTreeMap<NodeId, u64> = {
             let roster = self.replica.roster();
@@ -235,7 +236,7 @@ impl LeaderService {
     }
 
     /// Recomputes and announces the barrier whenever this node leads the roster.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run_barrier_announcer(&self) {
         let mut applied = self.replica.applied();
         let mut metrics = self.group.raft.server_metrics();
         loop {
@@ -243,7 +244,7 @@ impl LeaderService {
             if let Some(term) = self.leader_term() {
                 self.reset_on_new_term(term);
                 let now = boottime();
-                let mut table = self.table.lock();
+                let mut table = self.lease_table.lock();
                 // Read the index before the roster. A node that the roster then shows as stopped, but that has
                 // restarted, has applied more than this index.
                 let index = *applied.borrow_and_update();
@@ -268,12 +269,12 @@ impl LeaderService {
     /// Returns the best voter to transfer the roster leadership to.
     pub(crate) fn successor(&self) -> Option<NodeId> {
         let voters = self.group.voters();
-        self.table.lock().successor(self.replica.node_id(), &voters, boottime())
+        self.lease_table.lock().successor(self.replica.node_id(), &voters, boottime())
     }
 
     /// Returns whether this node, as the roster leader, has granted `node` a route lease that has not expired.
     pub(crate) fn has_route_lease(&self, node: NodeId) -> bool {
-        self.table.lock().has_route_lease(node, boottime())
+        self.lease_table.lock().has_route_lease(node, boottime())
     }
 
     /// Returns the nodes that are up according to the roster but have had no lease for `node_timeout`, and denies them
@@ -283,7 +284,7 @@ impl LeaderService {
         self.reset_on_new_term(term);
         // Keep the usual lock order. A reader of the roster queues behind a waiting writer, so any other order could
         // deadlock.
-        let mut table = self.table.lock();
+        let mut table = self.lease_table.lock();
         let partitions = self.partitions.lock();
         let roster = self.replica.roster();
         let now = boottime();

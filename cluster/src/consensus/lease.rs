@@ -158,7 +158,7 @@ fn extend_expiry(last: u64, until: BootTime) -> u64 {
 struct LeaseHolder {
     epoch: NodeEpoch,
     /// The latest time at which its route lease can expire.
-    until: BootTime,
+    expires_at: BootTime,
     /// When it was last granted a lease, or when the leader first noticed its current epoch.
     last_granted_at: BootTime,
     /// The highest index that it has reported as applied.
@@ -214,10 +214,12 @@ impl LeaseTable {
         self.observing_since = now;
         self.blocked.clear();
         self.progress.clear();
-        let until = now + self.route_lease;
+        let expires_at = now + self.route_lease;
         self.holders = members
             .into_iter()
-            .map(|node| (node, LeaseHolder { epoch: NodeEpoch(0), until, last_granted_at: now, applied: LogIndex(0) }))
+            .map(|node| {
+                (node, LeaseHolder { epoch: NodeEpoch(0), expires_at, last_granted_at: now, applied: LogIndex(0) })
+            })
             .collect();
     }
 
@@ -234,17 +236,18 @@ impl LeaseTable {
         if self.is_blocked(node, epoch) {
             return None;
         }
-        let until = now + self.route_lease;
+        let expires_at = now + self.route_lease;
         let holder = self.holders.entry(node).or_default();
-        *holder = LeaseHolder { epoch, until, last_granted_at: now, applied: holder.applied };
+        *holder = LeaseHolder { epoch, expires_at, last_granted_at: now, applied: holder.applied };
         Some(read_index.max(self.announced_barrier))
     }
 
-    /// Returns whether a node that has applied the log up to `applied` may have its lease renewed.
+    /// Updates whether a node that has applied the log up to `applied` counts as lagging, and returns whether its lease
+    /// may be renewed.
     ///
     /// Every SUBACK in the cluster waits for all lease holders, so a holder may lag by at most half a route lease. A
     /// node that has fallen behind stays excluded for as long as its disk is slow.
-    pub(crate) fn keeps_up(
+    pub(crate) fn check_keeps_up(
         &mut self,
         node: NodeId,
         applied: LogIndex,
@@ -266,7 +269,7 @@ impl LeaseTable {
         self.lagging.contains(&node)
     }
 
-    /// Samples the leader's applied index, for [`Self::keeps_up`].
+    /// Samples the leader's applied index, for [`Self::check_keeps_up`].
     pub(crate) fn record_progress(&mut self, applied: LogIndex, now: BootTime) {
         if self.progress.back().is_none_or(|(at, index)| applied > *index && *at + PROGRESS_SAMPLE_INTERVAL <= now) {
             self.progress.push_back((now, applied));
@@ -294,7 +297,7 @@ impl LeaseTable {
         has_stopped: impl Fn(NodeId) -> bool,
         now: BootTime,
     ) -> LogIndex {
-        let holders = self.holders.iter().filter(|(node, holder)| holder.until > now && !has_stopped(**node));
+        let holders = self.holders.iter().filter(|(node, holder)| holder.expires_at > now && !has_stopped(**node));
         let held_back = holders.map(|(_, holder)| holder.applied).min();
         let index = held_back.map_or(own_applied, |applied| applied.min(own_applied));
         self.announced_barrier = self.announced_barrier.max(index);
@@ -303,13 +306,13 @@ impl LeaseTable {
 
     /// Returns when the next lease expires, which may let the barrier advance.
     pub(crate) fn next_expiry(&self, now: BootTime) -> Option<BootTime> {
-        self.holders.values().map(|holder| holder.until).filter(|until| *until > now).min()
+        self.holders.values().map(|holder| holder.expires_at).filter(|until| *until > now).min()
     }
 
-    /// Returns whether the leader itself holds a lease. Without a quorum it cannot tell which nodes have failed, so all
-    /// node timeouts restart.
+    /// Returns whether the leader itself holds a lease. Without one it cannot tell which nodes have failed, so this
+    /// call then restarts all node timeouts.
     pub(crate) fn may_detect_failures(&mut self, me: NodeId, now: BootTime) -> bool {
-        let confirmed = self.holders.get(&me).is_some_and(|holder| holder.until > now);
+        let confirmed = self.holders.get(&me).is_some_and(|holder| holder.expires_at > now);
         if !confirmed {
             self.observing_since = now;
         }
@@ -320,7 +323,7 @@ impl LeaseTable {
     pub(crate) fn is_overdue(&mut self, node: NodeId, epoch: NodeEpoch, node_timeout: Duration, now: BootTime) -> bool {
         let holder = self.holders.entry(node).or_insert(LeaseHolder {
             epoch,
-            until: now,
+            expires_at: now,
             last_granted_at: now,
             applied: LogIndex(0),
         });
@@ -334,13 +337,13 @@ impl LeaseTable {
 
     /// Returns the best next leader: the other voter with a valid lease that has applied the most.
     pub(crate) fn successor(&self, me: NodeId, voters: &BTreeSet<NodeId>, now: BootTime) -> Option<NodeId> {
-        let others = self.holders.iter().filter(|(node, holder)| **node != me && holder.until > now);
+        let others = self.holders.iter().filter(|(node, holder)| **node != me && holder.expires_at > now);
         let others = others.filter(|(node, _)| voters.contains(node));
         others.max_by_key(|(_, holder)| holder.applied).map(|(node, _)| *node)
     }
 
     pub(crate) fn has_route_lease(&self, node: NodeId, now: BootTime) -> bool {
-        self.holders.get(&node).is_some_and(|holder| holder.until > now)
+        self.holders.get(&node).is_some_and(|holder| holder.expires_at > now)
     }
 
     pub(crate) fn is_blocked(&self, node: NodeId, epoch: NodeEpoch) -> bool {
@@ -404,7 +407,7 @@ mod tests {
         let mut table = table_after_election();
         let mut keeps_up = |millis: u64, leader: u64, follower: u64, has_slow_disk: bool| {
             table.record_progress(LogIndex(leader), at(millis));
-            table.keeps_up(NodeId(2), LogIndex(follower), has_slow_disk, at(millis))
+            table.check_keeps_up(NodeId(2), LogIndex(follower), has_slow_disk, at(millis))
         };
         assert!(keeps_up(0, 10, 10, false));
         assert!(keeps_up(500, 20, 10, true));

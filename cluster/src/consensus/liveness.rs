@@ -94,14 +94,17 @@ impl GroupLiveness {
         *self.last_used_at.lock() = boottime();
     }
 
-    pub(crate) fn is_idle(&self, election: Duration, now: BootTime) -> bool {
-        now > *self.last_used_at.lock() + election * IDLE_AFTER_ELECTION_TIMEOUTS
+    /// Returns whether the group has not been used for [`IDLE_AFTER_ELECTION_TIMEOUTS`] election timeouts.
+    pub(crate) fn is_idle(&self, election_timeout: Duration, now: BootTime) -> bool {
+        now > *self.last_used_at.lock() + election_timeout * IDLE_AFTER_ELECTION_TIMEOUTS
     }
 
+    /// Records that this replica has started to transfer its leadership of `term`.
     pub(crate) fn record_transfer(&self, term: u64) {
         self.transferred_term.store(term, Ordering::Relaxed);
     }
 
+    /// Returns whether this replica has tried to transfer its leadership of `term`.
     pub(crate) fn is_transferring(&self, term: u64) -> bool {
         self.transferred_term.load(Ordering::Relaxed) == term
     }

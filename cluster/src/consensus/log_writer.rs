@@ -78,19 +78,21 @@ impl LogWriter {
 #[derive(Debug, Default)]
 struct LogTimeStamper {
     term: u64,
+    /// The log time from which later stamps are counted.
     last: LogTime,
-    at: BootTime,
+    /// The boot time at which `last` was set.
+    stamped_at: BootTime,
 }
 
 impl LogTimeStamper {
     /// Returns the log time for a new entry. `estimate` is this node's estimate of the current log time, and a lower
     /// bound.
     fn stamp(&mut self, term: u64, estimate: LogTime, now: BootTime) -> LogTime {
-        let continued = self.last.after(now.since(self.at).as_millis() as u64);
+        let continued = self.last.after(now.since(self.stamped_at).as_millis() as u64);
         if term != self.term || estimate > continued {
             // Do not continue from an earlier term of this node, whose count may be ahead of what other leaders have
             // logged since.
-            *self = LogTimeStamper { term, last: estimate, at: now };
+            *self = LogTimeStamper { term, last: estimate, stamped_at: now };
             return estimate;
         }
         continued

@@ -246,7 +246,7 @@ impl ProposalSource for RosterQueue {
     type Item = RosterProposal;
 
     async fn wait_until_non_empty(&mut self) -> bool {
-        while self.next_batch.is_empty() && !self.replica.pending.has_abandoned() {
+        while self.next_batch.is_empty() && !self.replica.pending.has_abandoned_claims() {
             tokio::select! {
                 biased;
                 first = self.queue.recv() => match first {
@@ -254,7 +254,7 @@ impl ProposalSource for RosterQueue {
                     None => return false,
                 },
                 // An abandoned claim needs a release, and an idle node has no other batch to add it to.
-                () = self.replica.pending.wait_for_abandoned() => {}
+                () = self.replica.pending.wait_for_abandoned_claim() => {}
             }
         }
         true
@@ -291,7 +291,7 @@ impl ProposalSource for RosterQueue {
     async fn propose_batch(&mut self, mut proposals: Vec<RosterProposal>, sequencer: &mut BatchSequencer) {
         // Drop the commands whose callers have timed out. They were told that nothing happened.
         proposals.retain(RosterProposal::is_wanted);
-        if proposals.is_empty() && !self.replica.pending.has_abandoned() {
+        if proposals.is_empty() && !self.replica.pending.has_abandoned_claims() {
             return;
         }
         proposals.iter().for_each(RosterProposal::mark_dispatched);
@@ -300,7 +300,7 @@ impl ProposalSource for RosterQueue {
         let number = sequencer.next_number();
         let mut commands = self.replica.pending.start(epoch, number, proposals);
         // Append these last, so that the other outcomes still line up with their callers.
-        commands.extend(self.replica.pending.take_abandoned());
+        commands.extend(self.replica.pending.take_abandoned_claims());
         self.config.meters.roster.batch_size.record(commands.len() as f64);
         let node = self.replica.node_id().0;
         let deadline_ms = self.batch_deadline(oldest_proposed_at);

@@ -29,7 +29,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 const PURGE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The size of one group's log, and when it last changed.
-struct LogUsage {
+struct GroupLogSize {
     size_bytes: u64,
     /// The size of the log when the last snapshot was requested, less what has been purged since.
     covered_bytes: u64,
@@ -46,17 +46,18 @@ struct PendingSnapshot {
     /// The log is then purged at least up to this index.
     purge_to: u64,
     requested_at: Instant,
-    /// The group's count of abandoned snapshots before the request. If it rises, this one has failed.
-    abandoned: u64,
+    /// How many of the group's snapshots had been left unfinished before the request. If that count rises, this one has
+    /// failed.
+    abandoned_count_before: u64,
 }
 
 /// Requests snapshots and log purges for all groups of this node.
 pub(crate) struct SnapshotScheduler {
     groups: Arc<RaftGroups>,
     disk_space: Arc<DiskSpaceMonitor>,
-    /// `cluster.snapshot_after`: the size of log that triggers a snapshot.
+    /// `cluster.snapshot_threshold`: the size of log that triggers a snapshot.
     snapshot_after_bytes: u64,
-    log_usage: BTreeMap<GroupId, LogUsage>,
+    log_usage: BTreeMap<GroupId, GroupLogSize>,
     pending: Option<PendingSnapshot>,
     /// The group that kept the oldest log segment alive at the last attempt to release it, and when that was.
     last_purge: Option<(SegmentPin, Instant)>,
@@ -95,7 +96,7 @@ impl SnapshotScheduler {
 
     fn update_log_usage(&mut self, group_id: GroupId) {
         let size_bytes = self.groups.log().group_bytes(group_id.0);
-        let new = || LogUsage { size_bytes: 0, covered_bytes: 0, changed_at: Instant::now(), requested_at: None };
+        let new = || GroupLogSize { size_bytes: 0, covered_bytes: 0, changed_at: Instant::now(), requested_at: None };
         let usage = self.log_usage.entry(group_id).or_insert_with(new);
         usage.covered_bytes = usage.covered_bytes.min(size_bytes);
         if usage.size_bytes != size_bytes {
@@ -113,7 +114,7 @@ impl SnapshotScheduler {
             purge_log(&group, pending.purge_to.max(latest.saturating_sub(ENTRIES_KEPT_BEHIND_SNAPSHOT))).await;
             return true;
         }
-        if group.snapshots.abandoned_count() > pending.abandoned {
+        if group.snapshots.abandoned_snapshot_count() > pending.abandoned_count_before {
             return true;
         }
         if pending.requested_at.elapsed() > SNAPSHOT_TIMEOUT {
@@ -132,20 +133,20 @@ impl SnapshotScheduler {
         let uncovered_bytes = usage.size_bytes - usage.covered_bytes;
         let is_low_on_disk = self.disk_space.is_low();
         // Scale the threshold with the state, so that a large state is not rewritten too often.
-        let bound = if is_low_on_disk {
+        let threshold_bytes = if is_low_on_disk {
             LOW_DISK_THRESHOLD_BYTES.max(snapshot_bytes / 4)
         } else {
             self.snapshot_after_bytes.max(snapshot_bytes)
         };
         // A corrupt segment is replaced immediately, however small the log is.
-        let max_log_bytes = if self.groups.log().has_retired_segment() { 0 } else { bound };
+        let max_log_bytes = if self.groups.log().has_retired_segment() { 0 } else { threshold_bytes };
         if let Some(pin) = self.pin_to_release(group.group_id, max_log_bytes) {
             return Some(pin.up_to);
         }
         if applied <= index {
             return None;
         }
-        if uncovered_bytes > bound {
+        if uncovered_bytes > threshold_bytes {
             return Some(0);
         }
         let since = if is_low_on_disk { usage.requested_at } else { Some(usage.changed_at) };
@@ -161,18 +162,18 @@ impl SnapshotScheduler {
         (is_log_oversized || is_snapshot_oversized).then_some(applied)
     }
 
-    /// Returns the group's hold on the oldest log segment if the whole log is larger than `bound`, unless releasing it
-    /// was just attempted.
-    fn pin_to_release(&self, group: GroupId, bound: u64) -> Option<SegmentPin> {
-        let pin = self.groups.log().oldest_pin().filter(|pin| pin.group == group.0)?;
+    /// Returns the group's hold on the oldest log segment if the whole log is larger than `threshold_bytes`, unless
+    /// releasing it was just attempted.
+    fn pin_to_release(&self, group: GroupId, threshold_bytes: u64) -> Option<SegmentPin> {
+        let pin = self.groups.log().oldest_segment_pin().filter(|pin| pin.group == group.0)?;
         let tried = self.last_purge.is_some_and(|(last, at)| last == pin && at.elapsed() < PURGE_RETRY_INTERVAL);
-        (!tried && self.groups.log().stats().disk_bytes > bound).then_some(pin)
+        (!tried && self.groups.log().stats().disk_bytes > threshold_bytes).then_some(pin)
     }
 
     /// Purges the log if an existing snapshot covers `purge_to`, and otherwise requests a snapshot. Returns false if
     /// there is nothing to do or no disk space.
     async fn request_snapshot(&mut self, group: &RaftGroup, purge_to: u64) -> bool {
-        if let Some(pin) = self.groups.log().oldest_pin().filter(|pin| pin.group == group.group_id.0) {
+        if let Some(pin) = self.groups.log().oldest_segment_pin().filter(|pin| pin.group == group.group_id.0) {
             self.last_purge = Some((pin, Instant::now()));
         }
         let latest = group.snapshots.latest().map_or(0, |snapshot| snapshot.index);
@@ -189,9 +190,14 @@ impl SnapshotScheduler {
             usage.covered_bytes = usage.size_bytes;
             usage.requested_at = Some(requested_at);
         }
-        let abandoned = group.snapshots.abandoned_count();
-        self.pending =
-            Some(PendingSnapshot { group: group.group_id, index: LogIndex(index), purge_to, requested_at, abandoned });
+        let abandoned_count_before = group.snapshots.abandoned_snapshot_count();
+        self.pending = Some(PendingSnapshot {
+            group: group.group_id,
+            index: LogIndex(index),
+            purge_to,
+            requested_at,
+            abandoned_count_before,
+        });
         if let Err(fatal) = group.raft.trigger().snapshot().await {
             log_fatal(group, &fatal, "failed to trigger snapshot");
             self.pending = None;

@@ -119,39 +119,43 @@ mod tests {
 
     const GROUP: GroupId = GroupId(1);
 
-    fn id(index: u64) -> LogId {
+    fn log_id_at(index: u64) -> LogId {
         decode_log_id(&wire::LogId { term: 1, node: 1, index })
     }
 
-    fn ahead(index: u64) -> BestPeerLogs {
-        [(GROUP, BestPeerLog { last: id(index), is_ahead: true })].into()
+    fn peer_log_ahead(index: u64) -> BestPeerLogs {
+        [(GROUP, BestPeerLog { last: log_id_at(index), is_ahead: true })].into()
     }
 
     /// Returns whether the guard allows campaigning, and voting for candidates with 9 and with 10 entries.
-    fn allowed(guard: &VoteGuard) -> [bool; 3] {
-        [guard.may_campaign(GROUP), guard.may_vote_for(GROUP, Some(id(9))), guard.may_vote_for(GROUP, Some(id(10)))]
+    fn election_permissions(guard: &VoteGuard) -> [bool; 3] {
+        [
+            guard.may_campaign(GROUP),
+            guard.may_vote_for(GROUP, Some(log_id_at(9))),
+            guard.may_vote_for(GROUP, Some(log_id_at(10))),
+        ]
     }
 
     #[test]
     fn starting_node_votes_only_for_newest_known_log() {
         let guard = VoteGuard::default();
-        assert_eq!(allowed(&guard), [false; 3]);
-        guard.update(ahead(10), None);
-        assert_eq!(allowed(&guard), [false, false, true]);
+        assert_eq!(election_permissions(&guard), [false; 3]);
+        guard.update(peer_log_ahead(10), None);
+        assert_eq!(election_permissions(&guard), [false, false, true]);
         guard.update(BestPeerLogs::new(), None);
-        assert_eq!(allowed(&guard), [true; 3]);
+        assert_eq!(election_permissions(&guard), [true; 3]);
     }
 
     #[test]
     fn node_with_lost_data_votes_only_when_safe() {
         let guard = VoteGuard::default();
         guard.begin_repair();
-        guard.update(ahead(10), None);
-        assert_eq!(allowed(&guard), [false; 3]);
-        guard.update(BestPeerLogs::new(), Some(ahead(10)));
-        assert_eq!(allowed(&guard), [false, false, true]);
+        guard.update(peer_log_ahead(10), None);
+        assert_eq!(election_permissions(&guard), [false; 3]);
+        guard.update(BestPeerLogs::new(), Some(peer_log_ahead(10)));
+        assert_eq!(election_permissions(&guard), [false, false, true]);
         guard.mark_repaired(GROUP);
-        assert_eq!(allowed(&guard), [true; 3]);
+        assert_eq!(election_permissions(&guard), [true; 3]);
         assert!(!guard.may_campaign(GroupId::ROSTER));
     }
 }

@@ -91,34 +91,34 @@ impl ClusterBootstrap {
         futures_util::future::join_all(requests).await.into_iter().flatten().next().is_some()
     }
 
-    /// Polls for this node's removal while it is not up, and records `node.place` once it is up.
+    /// Polls for this node's removal while it is not up, and records `node.host_id` once it is up.
     pub(crate) async fn watch_removal(self) {
-        let mut is_place_recorded = false;
+        let mut is_host_id_recorded = false;
         loop {
             sleep(REMOVAL_POLL_INTERVAL).await;
             let is_up = *self.replica.epoch().borrow() != NodeEpoch(0);
             if is_up {
-                is_place_recorded = is_place_recorded || self.record_place().await;
+                is_host_id_recorded = is_host_id_recorded || self.record_host_id().await;
             } else if matches!(self.raft.is_initialized().await, Ok(true)) && self.is_removed().await {
                 return self.discard_data_if_moved().await;
             }
         }
     }
 
-    /// Writes `node.place` to the data directory, and returns whether that is done.
-    async fn record_place(&self) -> bool {
-        let Some(place) = self.config.place.clone() else { return true };
+    /// Writes `node.host_id` to the data directory. Returns false if that has failed and must be retried.
+    async fn record_host_id(&self) -> bool {
+        let Some(host_id) = self.config.host_id.clone() else { return true };
         let data_dir = self.config.data_dir.clone();
-        let written = run_blocking(move || rollcall_storage::record_location(&data_dir, &place)).await.flatten();
+        let written = run_blocking(move || rollcall_storage::record_location(&data_dir, &host_id)).await.flatten();
         written.inspect_err(|error| tracing::warn!(%error, "failed to record node.place in data directory")).is_ok()
     }
 
-    /// Handles this node's removal. If `node.place` has changed, it discards its data and shuts down, to join as a new
-    /// node. In the same place it stays removed, even after a restart.
+    /// Handles this node's removal. If `node.host_id` has changed, it discards its data and shuts down, to join as a
+    /// new node. On the same host it stays removed, even after a restart.
     async fn discard_data_if_moved(self) {
-        let Some(place) = self.config.place.clone() else { return };
+        let Some(host_id) = self.config.host_id.clone() else { return };
         let data_dir = self.config.data_dir.clone();
-        match run_blocking(move || rollcall_storage::discard_if_relocated(&data_dir, &place)).await.flatten() {
+        match run_blocking(move || rollcall_storage::discard_if_relocated(&data_dir, &host_id)).await.flatten() {
             Ok(true) => {
                 tracing::warn!(
                     "removed node has a new node.place; discarding its data and exiting to join as a new node"

@@ -15,7 +15,7 @@ use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::MemberInfo;
 use crate::transport::protocol::PROTOCOL_VERSION;
 
-/// Why a node cannot join yet, although an existing member has its name.
+/// Why a new node cannot yet replace the existing member that has its name.
 #[derive(Debug, thiserror::Error)]
 enum NameConflictError {
     #[error(

@@ -95,13 +95,13 @@ impl MaintenanceTask {
         }
     }
 
-    /// Releases the sessions of dead nodes, in batches of `cluster.reap_batch`.
+    /// Releases the sessions of dead nodes, in batches of `cluster.reap_batch_size`.
     async fn reap_orphans(&self) {
         let orphans: Vec<_> = self.replica.roster().orphans().copied().collect();
         for orphans in orphans {
             let node = self.replica.node_name(orphans.node());
             tracing::info!(node, remaining = orphans.remaining, "releasing sessions of dead node");
-            let reap = ReapOrphans { node: orphans.node, epoch: orphans.epoch, limit: self.config.reap_batch };
+            let reap = ReapOrphans { node: orphans.node, epoch: orphans.epoch, limit: self.config.reap_batch_size };
             while self.replica.roster().orphans().any(|left| (left.node, left.epoch) == (reap.node, reap.epoch)) {
                 if !self.try_propose(roster_command::Kind::Reap(reap)).await {
                     return;

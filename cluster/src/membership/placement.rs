@@ -36,8 +36,8 @@ use shard_membership::ShardMembership;
 const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before retrying a shard that could not be started or formed.
 const START_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The delay between checks of a shard that is moving away. It is short because local readers get nothing from the
-/// replica's removal from the group until it is stopped.
+/// The delay between checks of a shard that is moving off this node. It is short because a replica that has left the
+/// group receives no more entries, and its readers only switch to another replica once it is stopped.
 const MOVING_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns a node's name and address from the roster, as a Raft member.
@@ -53,7 +53,7 @@ pub(crate) struct ShardManager {
     proposals: RosterClient,
     /// The shards that are skipped until the given time.
     retry_at: BTreeMap<GroupId, Instant>,
-    /// The shards that are known to have no files on this disk.
+    /// The shards that are not placed here and need no further check for leftover files.
     absent: BTreeSet<GroupId>,
 }
 

@@ -22,6 +22,7 @@ use crate::consensus::context::NodeContext;
 use crate::consensus::groups::{RaftGroup, group_name};
 use crate::node::clock::next_tick;
 
+/// How often the progress of the write-ahead log is sampled per route lease.
 const SAMPLES_PER_ROUTE_LEASE: u32 = 8;
 
 /// The task that measures the [`DiskHealth`](crate::DiskHealth) and reacts to a slow disk.

@@ -32,9 +32,9 @@ pub struct ClusterNodeConfig {
     pub zone: Option<String>,
     /// `cluster.peers`: the RPC addresses of the initial members, including this node. Empty for a single node.
     pub peers: Vec<String>,
-    /// `node.place`: where the node runs. A removed node that is started in another place discards its data and joins
-    /// as a new one.
-    pub place: Option<String>,
+    /// `node.host_id`: the host on which the node runs. A removed node that is started on another host discards its
+    /// data and joins as a new one.
+    pub host_id: Option<String>,
     /// `cluster.rpc_bind`: the address on which this node listens for other nodes.
     pub rpc_bind: SocketAddr,
     /// `cluster.rpc_advertise`: this node's address as the others list it in `cluster.peers`.
@@ -55,9 +55,9 @@ pub struct ClusterNodeConfig {
     pub replicas: u32,
     /// `cluster.voters`: the maximum number of voters in the roster group.
     pub max_voters: usize,
-    /// `cluster.heartbeat`: the time between two heartbeats of a leader.
+    /// `cluster.heartbeat_interval`: the time between two heartbeats of a leader.
     pub heartbeat_interval: Duration,
-    /// `cluster.election`: the minimum election timeout. The maximum is a third longer.
+    /// `cluster.election_timeout`: the minimum election timeout. The maximum is a third longer.
     pub election_timeout: Duration,
     /// `cluster.route_lease`: how long a node may match publishes without contact to the leader.
     pub route_lease: Duration,
@@ -67,13 +67,13 @@ pub struct ClusterNodeConfig {
     pub node_timeout: Duration,
     /// `cluster.batch_interval`: the time between two batches of a busy node.
     pub batch_interval: Duration,
-    /// `cluster.batch_commands`: the maximum number of commands in one batch.
+    /// `cluster.max_batch_commands`: the maximum number of commands in one batch.
     pub max_batch_commands: usize,
-    /// `cluster.queue`: how many roster commands may be queued. Further callers wait.
+    /// `cluster.max_pending_commands`: how many roster commands may be queued. Further callers wait.
     pub roster_queue_capacity: usize,
-    /// `cluster.shard_queue`: how many commands may be queued for one shard.
+    /// `cluster.max_pending_shard_commands`: how many commands may be queued for one shard.
     pub shard_queue_capacity: usize,
-    /// `cluster.shard_queue_bytes`: the maximum size of the commands that are queued for one shard.
+    /// `cluster.max_pending_shard_bytes`: the maximum size of the commands that are queued for one shard.
     pub shard_queue_bytes: usize,
     /// `cluster.claim_timeout`: how long a caller waits for its command to be applied.
     pub claim_timeout: Duration,
@@ -83,21 +83,21 @@ pub struct ClusterNodeConfig {
     pub link_window: usize,
     /// `cluster.link_window_bytes`: the maximum size of the unacknowledged messages on a link.
     pub link_window_bytes: usize,
-    /// `cluster.snapshot_after`: the size of a group's log that triggers a snapshot.
+    /// `cluster.snapshot_threshold`: the size of a group's log that triggers a snapshot.
     pub snapshot_after_bytes: u64,
-    /// `cluster.reap_batch`: how many sessions of a dead node one command releases.
-    pub reap_batch: u32,
-    /// `events.retention`: how many events are kept on disk.
-    pub event_retention: u64,
-    /// `events.memory`: how many of the latest events are cached in memory.
-    pub event_memory: usize,
+    /// `cluster.reap_batch_size`: how many sessions of a dead node one command releases.
+    pub reap_batch_size: u32,
+    /// `events.max_stored`: how many events are kept on disk.
+    pub max_stored_events: u64,
+    /// `events.cache_size`: how many of the latest events are cached in memory.
+    pub max_cached_events: usize,
     /// `inbox.max_messages`, `inbox.max_bytes` and `inbox.overflow`, for inboxes that are opened through this node.
     pub inbox_limits: InboxLimits,
     /// `sinks.max_messages` and `sinks.max_bytes`: the inbox limits of internal sessions.
     pub internal_inbox_limits: InboxLimits,
     /// `retained.max_messages` and `retained.max_bytes`, for the whole cluster.
     pub retained_limits: RetainedLimits,
-    /// `inbox.memory`: how much memory message bodies may take before they are spilled to disk.
+    /// `inbox.max_memory`: how much memory message bodies may take before they are spilled to disk.
     pub inbox_memory_bytes: u64,
     pub meters: ClusterMetrics,
     pub supervisor: Supervisor,

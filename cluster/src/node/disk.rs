@@ -44,7 +44,7 @@ pub(crate) struct NodeStorage {
     /// The index of each group's latest snapshot, by group id.
     pub snapshot_indexes: BTreeMap<u32, u64>,
     pub events: EventLog,
-    pub bodies: SpillStore,
+    pub spill_store: SpillStore,
     pub files: FileStore,
     pub disk_space: DiskSpaceMonitor,
 }
@@ -53,11 +53,11 @@ impl NodeStorage {
     /// Opens and verifies all stores.
     ///
     /// # Errors
-    /// [`DiskError`]. Nothing on disk has been changed then.
+    /// [`DiskError`] if a store is corrupt or cannot be opened. Corrupt files are left as they are.
     pub(crate) fn open(config: &ClusterNodeConfig) -> Result<NodeStorage, DiskError> {
         free_reserve_if_full(&config.data_dir);
         let data_dir = open_data_dir(config)?;
-        let log = RaftLog::open(&data_dir.raft_log(), raft_log_options(&data_dir))?;
+        let log = RaftLog::open(&data_dir.raft_log_dir(), raft_log_options(&data_dir))?;
         Self::open_with_log(config, data_dir, log)
     }
 
@@ -67,15 +67,15 @@ impl NodeStorage {
         data_dir: DataDir,
         log: RaftLog,
     ) -> Result<NodeStorage, DiskError> {
-        let snapshot_indexes = SnapshotStore::verify_all(&data_dir.snapshots())?;
-        let events = EventLog::open(&data_dir.events(), event_log_options(config.event_retention))?;
-        let bodies = SpillStore::open(&data_dir.bodies(), SpillOptions::default())?;
-        let dir = data_dir.files();
+        let snapshot_indexes = SnapshotStore::verify_all(&data_dir.snapshots_dir())?;
+        let events = EventLog::open(&data_dir.events_dir(), event_log_options(config.max_stored_events))?;
+        let spill_store = SpillStore::open(&data_dir.spill_dir(), SpillOptions::default())?;
+        let dir = data_dir.files_dir();
         let path = data_dir.path().to_owned();
         let failed = |source| DataDirError::Io { path: path.clone(), source };
         let files = FileStore::open(dir).map_err(failed)?;
         let disk_space = DiskSpaceMonitor::open(&data_dir, config.disk_reserve_bytes).map_err(failed)?;
-        Ok(NodeStorage { data_dir, log, snapshot_indexes, events, bodies, files, disk_space })
+        Ok(NodeStorage { data_dir, log, snapshot_indexes, events, spill_store, files, disk_space })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Monitors the free space on the local disk, and tracks which nodes are low on it.
 //!
-//! While a node is low, writes to it that can be rejected are, such as new retained messages. Everything else
-//! continues.
+//! While a node is low, optional writes to it, such as new retained messages, are rejected or held back. Everything
+//! else continues.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,11 +23,11 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_FILL_BYTES_PER_SECOND: u64 = 8 << 30;
 /// `disk.reserve` is capped at the disk's size divided by this.
 const MAX_RESERVE_DIVISOR: u64 = 4;
-/// The space that is kept free, divided by this, is left to the logs. Snapshots and spilling must not use it.
+/// Snapshots and spilling must leave the minimum free space, divided by this, for the logs.
 const LOG_HEADROOM_DIVISOR: u64 = 4;
 /// A snapshot counts as small if it is at most the free space divided by this.
 const SMALL_SNAPSHOT_DIVISOR: u64 = 8;
-/// A disk stays low until its free space exceeds the minimum by the minimum divided by this.
+/// A low disk counts as normal again only when its free space is above the minimum by this fraction (1/N) of it.
 const HYSTERESIS_DIVISOR: u64 = 8;
 /// Segments of the write-ahead log are sized so that this many fit on the disk.
 const MIN_LOG_SEGMENTS_PER_DISK: u64 = 32;
@@ -53,7 +53,7 @@ impl DiskSpaceMonitor {
     pub(crate) fn open(data_dir: &DataDir, reserve_bytes: u64) -> io::Result<DiskSpaceMonitor> {
         let usage = measure_usage(data_dir.path())?;
         let min_free_bytes = reserve_bytes.min(usage.total_bytes / MAX_RESERVE_DIVISOR);
-        let reserve = DiskReserve::new(data_dir.reserve(), log_segment_bytes(usage).min(min_free_bytes));
+        let reserve = DiskReserve::new(data_dir.reserve_path(), log_segment_bytes(usage).min(min_free_bytes));
         let me = data_dir.node_id();
         let dir = data_dir.path().to_owned();
         let space = DiskSpaceMonitor {
@@ -64,7 +64,7 @@ impl DiskSpaceMonitor {
             usage: Mutex::new(usage),
             low_nodes: watch::Sender::default(),
         };
-        space.evaluate(usage);
+        space.record_measurement(usage);
         Ok(space)
     }
 
@@ -74,7 +74,7 @@ impl DiskSpaceMonitor {
         loop {
             match measure_usage(&self.dir) {
                 Ok(usage) => {
-                    self.evaluate(usage);
+                    self.record_measurement(usage);
                     is_logged = false;
                 }
                 Err(error) if !is_logged => {
@@ -95,7 +95,7 @@ impl DiskSpaceMonitor {
     }
 
     /// Stores a measurement, updates whether the disk is low, and deletes or recreates the reserve file.
-    fn evaluate(&self, usage: DiskSpace) {
+    fn record_measurement(&self, usage: DiskSpace) {
         *self.usage.lock() = usage;
         let was_low = self.is_low();
         let needed = self.min_free_bytes + if was_low { self.min_free_bytes / HYSTERESIS_DIVISOR } else { 0 };
@@ -215,7 +215,7 @@ mod tests {
 
     use super::*;
 
-    fn space(dir: &Path, reserve_bytes: u64) -> DiskSpaceMonitor {
+    fn open_monitor(dir: &Path, reserve_bytes: u64) -> DiskSpaceMonitor {
         let identity = DataDirIdentity { cluster: "c".into(), node: "n".into() };
         DiskSpaceMonitor::open(&DataDir::open(dir, &identity, 7).unwrap(), reserve_bytes).unwrap()
     }
@@ -223,9 +223,9 @@ mod tests {
     #[test]
     fn low_disk_state_has_hysteresis() {
         let dir = tempfile::tempdir().unwrap();
-        let space = space(dir.path(), 800 << 10);
+        let space = open_monitor(dir.path(), 800 << 10);
         let results = [900, 800, 799, 850, 899, 900, 850].map(|kib| {
-            space.evaluate(DiskSpace { free_bytes: kib << 10, total_bytes: 10 << 20 });
+            space.record_measurement(DiskSpace { free_bytes: kib << 10, total_bytes: 10 << 20 });
             space.is_low()
         });
         assert_eq!(results, [false, false, true, true, true, false, false]);
@@ -234,9 +234,9 @@ mod tests {
     #[test]
     fn poll_interval_shrinks_with_free_space() {
         let dir = tempfile::tempdir().unwrap();
-        let space = space(dir.path(), 0);
+        let space = open_monitor(dir.path(), 0);
         let intervals = [0, 4, 400].map(|gib| {
-            space.evaluate(DiskSpace { free_bytes: gib << 30, total_bytes: 500 << 30 });
+            space.record_measurement(DiskSpace { free_bytes: gib << 30, total_bytes: 500 << 30 });
             space.poll_interval()
         });
         assert_eq!(intervals, [MIN_POLL_INTERVAL, Duration::from_millis(500), MAX_POLL_INTERVAL]);
@@ -245,18 +245,18 @@ mod tests {
     #[test]
     fn same_space_is_not_reserved_twice_between_polls() {
         let dir = tempfile::tempdir().unwrap();
-        let space = space(dir.path(), 800 << 10);
-        space.evaluate(DiskSpace { free_bytes: 900 << 10, total_bytes: 10 << 20 });
+        let space = open_monitor(dir.path(), 800 << 10);
+        space.record_measurement(DiskSpace { free_bytes: 900 << 10, total_bytes: 10 << 20 });
         assert_eq!([500, 500, 100].map(|kib| space.try_reserve(kib << 10)), [true, false, true]);
-        space.evaluate(DiskSpace { free_bytes: 900 << 10, total_bytes: 10 << 20 });
+        space.record_measurement(DiskSpace { free_bytes: 900 << 10, total_bytes: 10 << 20 });
         assert!(space.try_reserve(500 << 10));
     }
 
     #[test]
     fn small_snapshot_may_use_log_headroom() {
         let dir = tempfile::tempdir().unwrap();
-        let space = space(dir.path(), 800 << 10);
-        space.evaluate(DiskSpace { free_bytes: 160 << 10, total_bytes: 10 << 20 });
+        let space = open_monitor(dir.path(), 800 << 10);
+        space.record_measurement(DiskSpace { free_bytes: 160 << 10, total_bytes: 10 << 20 });
         assert!(!space.try_reserve(1));
         assert_eq!([21, 20, 20].map(|kib| space.try_reserve_for_snapshot(kib << 10)), [false, true, false]);
     }
@@ -264,9 +264,9 @@ mod tests {
     #[test]
     fn reserve_file_is_deleted_when_disk_fills_and_recreated_later() {
         let dir = tempfile::tempdir().unwrap();
-        let space = space(dir.path(), 800 << 10);
+        let space = open_monitor(dir.path(), 800 << 10);
         let kept = [2_000, 900, 799, 2_000].map(|kib| {
-            space.evaluate(DiskSpace { free_bytes: kib << 10, total_bytes: 10 << 20 });
+            space.record_measurement(DiskSpace { free_bytes: kib << 10, total_bytes: 10 << 20 });
             space.reserve.is_allocated()
         });
         assert_eq!(kept, [true, true, false, true]);
@@ -275,7 +275,7 @@ mod tests {
     #[test]
     fn low_disk_of_peer_is_tracked_per_node() {
         let dir = tempfile::tempdir().unwrap();
-        let space = space(dir.path(), 0);
+        let space = open_monitor(dir.path(), 0);
         space.set_low(NodeId(9), true);
         assert_eq!(
             (space.is_low(), space.is_low_on_any([7, 8].map(NodeId)), space.is_low_on_any([8, 9].map(NodeId))),

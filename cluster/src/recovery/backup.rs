@@ -32,8 +32,8 @@ use rollcall_proto::ids::{GroupId, Seq};
 const MAX_PAUSE_ATTEMPTS: u32 = 10;
 /// The maximum delay between two attempts. It is random, so that two concurrent backups do not keep colliding.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How many events are read and written at a time.
-const EVENTS_PER_READ: usize = 10_000;
+/// How many lifecycle events are copied from the event log into one record of the backup file.
+const EVENTS_PER_BACKUP_RECORD: usize = 10_000;
 
 /// The groups could not all be paused at the same moment, so no backup was taken.
 #[derive(Debug, thiserror::Error)]
@@ -126,14 +126,14 @@ impl ClusterBackup {
     }
 }
 
-/// Writes the retained events up to `until`.
+/// Copies all stored lifecycle events up to `until` into the backup.
 async fn write_events(context: &NodeContext, until: Seq, output: &mut BackupOutput) -> io::Result<()> {
     let mut after = context.replica.feed().first().previous();
     let mut has_started = false;
     while after < until {
         let replica = context.replica.clone();
         let from = after;
-        let mut events = run_blocking(move || replica.feed().read_raw(from, EVENTS_PER_READ)).await??;
+        let mut events = run_blocking(move || replica.feed().read_raw(from, EVENTS_PER_BACKUP_RECORD)).await??;
         events.retain(|(seq, _)| *seq <= until.0);
         let Some((first, _)) = events.first() else { break };
         let first_seq = *first;

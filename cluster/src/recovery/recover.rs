@@ -105,7 +105,8 @@ pub(crate) struct OfflineStorage {
 impl OfflineStorage {
     fn open(target: &RecoveryTarget) -> Result<Self, RecoverError> {
         let dir = DataDir::open_existing(&target.data_dir, &data_dir_identity(target))?;
-        let log = RaftLog::open(&dir.raft_log(), RaftLogOptions { allow_shortened: true, ..raft_log_options(&dir) })?;
+        let log =
+            RaftLog::open(&dir.raft_log_dir(), RaftLogOptions { allow_shortened: true, ..raft_log_options(&dir) })?;
         Ok(OfflineStorage { dir, log })
     }
 
@@ -139,7 +140,7 @@ impl OfflineStorage {
     }
 
     fn snapshot(&self, group: GroupId) -> Result<Option<SnapshotFile>, RecoverError> {
-        Ok(SnapshotStore::open(&self.dir.snapshots(), group.0)?.latest().map(SnapshotFile::new))
+        Ok(SnapshotStore::open(&self.dir.snapshots_dir(), group.0)?.latest().map(SnapshotFile::new))
     }
 
     async fn inspect_groups(&self) -> Result<Vec<StoredGroupSummary>, RecoverError> {

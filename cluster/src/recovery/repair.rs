@@ -3,7 +3,7 @@
 //! If its files are corrupt at startup, the node discards them, but only when the others have a quorum without it. It
 //! keeps its id, and the leaders send it everything again. If its disk was rolled back, nothing has to be discarded. In
 //! both cases the [`VoteGuard`](crate::consensus::vote_guard::VoteGuard) keeps it out of elections until it has caught
-//! up, and a marker file keeps that up across a restart.
+//! up. A marker file makes the repair continue after a restart.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -52,7 +52,7 @@ pub(crate) async fn discard_if_replicated(
     let deadline = Instant::now() + MAJORITY_TIMEOUT;
     while Instant::now() < deadline {
         let survey = PeerSurvey::collect(config, peers, NodeId(data_dir.node_id()), instance_id, &addresses).await;
-        if survey.duplicate().is_some() {
+        if survey.duplicate_node_failure().is_some() {
             break;
         }
         if have_intact_quorums(&survey.replies) {

@@ -58,8 +58,8 @@ pub async fn restore<R: Read>(backup: BackupRecords<R>, node: &RecoveryTarget) -
     if level > MAX_SUPPORTED_LEVEL {
         return Err(RestoreError::NewerLevel { found: level });
     }
-    let dir = DataDir::prepare(&node.data_dir, &data_dir_identity(node))?;
-    let created_dirs = [dir.snapshots(), dir.events(), dir.raft_log()];
+    let dir = DataDir::create_empty(&node.data_dir, &data_dir_identity(node))?;
+    let created_dirs = [dir.snapshots_dir(), dir.events_dir(), dir.raft_log_dir()];
     let restored = write_data_dir(dir, backup, node).await;
     if restored.is_err() {
         created_dirs.iter().for_each(|path| remove_dir(path));
@@ -85,12 +85,12 @@ async fn write_data_dir<R: Read>(
 ) -> Result<(), RestoreError> {
     let me = random_node_id();
     let mut snapshots = SnapshotImporter {
-        dir: dir.snapshots(),
+        dir: dir.snapshots_dir(),
         members: encode_membership(&single_node_membership(me, node)?),
-        open: None,
-        done: vec![],
+        current_group: None,
+        finished_groups: vec![],
     };
-    let events = EventLog::open(&dir.events(), EventLogOptions::default())?;
+    let events = EventLog::open(&dir.events_dir(), EventLogOptions::default())?;
     while let Some(kind) = backup.read()? {
         match kind {
             Kind::Events(next) => append_events(&events, next)?,
@@ -108,7 +108,7 @@ async fn write_data_dir<R: Read>(
     }
     events.sync()?;
     drop(events);
-    let log = RaftLog::open(&dir.raft_log(), raft_log_options(&dir))?;
+    let log = RaftLog::open(&dir.raft_log_dir(), raft_log_options(&dir))?;
     for group in &groups {
         LogStore::new(log.clone(), GroupId(group.number)).purge(decode_log_id(&snapshot_log_id(group))).await?;
     }
@@ -136,36 +136,37 @@ fn snapshot_log_id(group: &BackupGroup) -> wire::LogId {
 struct SnapshotImporter {
     dir: PathBuf,
     members: wire::RaftMembership,
-    open: Option<(BackupGroup, SnapshotWriter)>,
-    done: Vec<BackupGroup>,
+    current_group: Option<(BackupGroup, SnapshotWriter)>,
+    finished_groups: Vec<BackupGroup>,
 }
 
 impl SnapshotImporter {
     fn begin(&mut self, group: BackupGroup) -> Result<(), RestoreError> {
-        self.close()?;
+        self.finish_current_group()?;
         let writer = SnapshotStore::open(&self.dir, group.number)?.begin()?;
-        self.open = Some((group, writer));
+        self.current_group = Some((group, writer));
         Ok(())
     }
 
     fn write(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
-        let (_, writer) = self.open.as_mut().ok_or(RestoreError::Inconsistent("a state record precedes its group"))?;
+        let (_, writer) =
+            self.current_group.as_mut().ok_or(RestoreError::Inconsistent("a state record precedes its group"))?;
         Ok(writer.write_all(chunk)?)
     }
 
-    fn close(&mut self) -> Result<(), RestoreError> {
-        let Some((group, writer)) = self.open.take() else { return Ok(()) };
+    fn finish_current_group(&mut self) -> Result<(), RestoreError> {
+        let Some((group, writer)) = self.current_group.take() else { return Ok(()) };
         let last_log_id = Some(snapshot_log_id(&group));
         let members = Some(self.members.clone());
         let meta =
             wire::SnapshotMeta { last_log_id, membership_log_id: last_log_id, membership: members, seq: group.seq };
         writer.finish(group.index, &meta.encode_to_vec())?;
-        self.done.push(group);
+        self.finished_groups.push(group);
         Ok(())
     }
 
     fn finish(mut self) -> Result<Vec<BackupGroup>, RestoreError> {
-        self.close()?;
-        Ok(self.done)
+        self.finish_current_group()?;
+        Ok(self.finished_groups)
     }
 }

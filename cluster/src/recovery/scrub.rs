@@ -27,7 +27,9 @@ const FIRST_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long another node may take to send the events of one segment.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The name under which corruption of the write-ahead log is reported.
 const WAL_LABEL: &str = "the write-ahead log";
+/// The name under which corruption of the event log is reported.
 const EVENT_LOG_LABEL: &str = "the event log";
 
 /// The task that verifies all snapshots and log segments, over and over.
@@ -117,9 +119,9 @@ impl DiskScrubber {
         let log = self.context.groups.log().clone();
         for number in log.segments() {
             let reader = log.clone();
-            if !self.check_file(WAL_LABEL, move || reader.verify(number)).await {
+            if !self.check_file(WAL_LABEL, move || reader.verify_segment(number)).await {
                 is_intact = false;
-                log.retire(number);
+                log.retire_segment(number);
             }
         }
         if is_intact {
@@ -133,7 +135,7 @@ impl DiskScrubber {
         let mut is_intact = true;
         for segment in self.context.replica.feed().log().segments() {
             let replica = self.context.replica.clone();
-            if !self.check_file(EVENT_LOG_LABEL, move || replica.feed().log().verify(segment)).await {
+            if !self.check_file(EVENT_LOG_LABEL, move || replica.feed().log().verify_segment(segment)).await {
                 is_intact = false;
                 if let Err(error) = self.rewrite_events(segment).await {
                     tracing::warn!(%error, "failed to repair event log segment; will retry");
@@ -148,7 +150,9 @@ impl DiskScrubber {
 
     async fn rewrite_events(&self, segment: EventSegmentId) -> io::Result<()> {
         let replica = self.context.replica.clone();
-        let Some(seqs) = run_blocking(move || replica.feed().log().seal(segment)).await?? else { return Ok(()) };
+        let Some(seqs) = run_blocking(move || replica.feed().log().seal_segment(segment)).await?? else {
+            return Ok(());
+        };
         let replica = self.context.replica.clone();
         // Events beyond the retention may have been deleted on all other nodes.
         let retained = replica.feed().first().0.clamp(seqs.start, seqs.end)..seqs.end;
@@ -156,7 +160,7 @@ impl DiskScrubber {
             Some(events) => events,
             None => self.fetch_events(retained).await?,
         };
-        run_blocking(move || replica.feed().log().rewrite(segment, &events)).await?
+        run_blocking(move || replica.feed().log().rewrite_segment(segment, &events)).await?
     }
 
     async fn fetch_events(&self, seqs: Range<u64>) -> io::Result<Vec<(u64, Bytes)>> {

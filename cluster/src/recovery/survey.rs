@@ -33,7 +33,7 @@ use crate::node::config::ClusterNodeConfig;
 use crate::transport::peers::PeerConnections;
 
 /// For this many election timeouts after startup, a node votes only for the most up-to-date log that it knows of.
-const START_ELECTION_TIMEOUTS: u32 = 10;
+const STARTUP_PHASE_ELECTION_TIMEOUTS: u32 = 10;
 const MIN_SURVEY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the timeout of a survey request. It takes two round trips, because the responder first pings the caller's
@@ -82,7 +82,7 @@ impl PeerSurvey {
     }
 
     /// Returns a fatal failure if a peer reaches another process with this node's id.
-    pub(super) fn duplicate(&self) -> Option<NodeFailure> {
+    pub(super) fn duplicate_node_failure(&self) -> Option<NodeFailure> {
         let address = self.replies.iter().map(|reply| &reply.duplicate_address).find(|address| !address.is_empty())?;
         Some(NodeFailure::Duplicate(address.clone()))
     }
@@ -111,12 +111,12 @@ pub(crate) struct SurveyTask {
 impl SurveyTask {
     pub(crate) async fn run(self) {
         let NodeContext { config, replica, groups, leases, peers, instance_id, .. } = &*self.context;
-        let start_ends = boottime() + config.election_timeout * START_ELECTION_TIMEOUTS;
+        let start_ends = boottime() + config.election_timeout * STARTUP_PHASE_ELECTION_TIMEOUTS;
         loop {
             let survey =
                 PeerSurvey::collect(config, peers, replica.node_id(), *instance_id, &known_addresses(&self.context))
                     .await;
-            if let Some(duplicate) = survey.duplicate() {
+            if let Some(duplicate) = survey.duplicate_node_failure() {
                 return config.supervisor.fail(duplicate);
             }
             let best_logs = self.compare_logs(&survey).await;

@@ -85,8 +85,8 @@ impl EventFeed {
         }
     }
 
-    /// Returns the sequence number of the oldest retained event, or one above [`Self::last`] if there is none. Only
-    /// whole segments are deleted, so the disk may hold older ones.
+    /// Returns the sequence number of the oldest event within the retention, or one above [`Self::last`] if there is
+    /// none. Only whole segments are deleted, so the disk may hold older ones.
     pub fn first(&self) -> Seq {
         Seq(self.log.first_seq().max((self.last().0 + 1).saturating_sub(self.retention)))
     }
@@ -125,7 +125,7 @@ impl EventFeed {
     /// Returns up to `limit` events of one client whose sequence numbers are in `range`. If there may be more, it also
     /// returns the last number that was examined.
     ///
-    /// The first call reads all retained events, to build the index.
+    /// The first call reads all stored events, to build the index.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -188,7 +188,7 @@ impl EventFeed {
         Ok(Some(disconnects))
     }
 
-    /// Brings the index by client id up to date. The first call reads all retained events.
+    /// Brings the index by client id up to date. The first call reads all stored events.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -244,7 +244,8 @@ impl EventFeed {
         recent.drain(..excess.min(droppable));
     }
 
-    /// Writes the backlog whenever there is one. It returns only when the disk has failed.
+    /// Writes the events that are only in memory to disk, whenever there are any. It returns only when the disk has
+    /// failed.
     pub(crate) async fn run_backlog_writer(replica: Arc<super::RosterReplica>) -> io::Error {
         loop {
             replica.feed().has_backlog.notified().await;
@@ -268,7 +269,7 @@ impl EventFeed {
             self.log.append(&records)?;
         }
         self.trim_recent();
-        self.log.retain(self.retention)
+        self.log.retain_last(self.retention)
     }
 
     /// Returns the files on disk, for the scrubber.

@@ -28,6 +28,6 @@ impl LinkMessage {
     /// Returns the size in memory, which is never less than the encoded size in a frame.
     pub(crate) fn size_bytes(&self) -> usize {
         let recipient = |recipient: &ShareRecipient| size_of::<ShareRecipient>() + recipient.shared_filter.len();
-        self.message.weight() + self.recipients.iter().map(recipient).sum::<usize>()
+        self.message.memory_bytes() + self.recipients.iter().map(recipient).sum::<usize>()
     }
 }

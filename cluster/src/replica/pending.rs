@@ -123,7 +123,7 @@ impl<R> InFlightBatch<R> {
     }
 
     /// Returns whether the batch in flight has this epoch and number.
-    pub(crate) fn is_for(&self, epoch: NodeEpoch, number: u64) -> bool {
+    pub(crate) fn is_in_flight(&self, epoch: NodeEpoch, number: u64) -> bool {
         self.batch.lock().as_ref().is_some_and(|batch| (batch.0, batch.1) == (epoch, number))
     }
 
@@ -189,8 +189,8 @@ impl PendingProposals {
         self.abandoned.releases.lock().clear();
     }
 
-    pub(crate) fn is_for(&self, epoch: NodeEpoch, number: u64) -> bool {
-        self.in_flight.is_for(epoch, number)
+    pub(crate) fn is_in_flight(&self, epoch: NodeEpoch, number: u64) -> bool {
+        self.in_flight.is_in_flight(epoch, number)
     }
 
     pub(crate) fn in_flight(&self) -> &InFlightBatch<(Option<String>, oneshot::Sender<RosterResponse>)> {
@@ -198,16 +198,16 @@ impl PendingProposals {
     }
 
     /// Removes and returns the releases for abandoned claims.
-    pub(crate) fn take_abandoned(&self) -> Vec<RosterCommand> {
+    pub(crate) fn take_abandoned_claims(&self) -> Vec<RosterCommand> {
         std::mem::take(&mut self.abandoned.releases.lock())
     }
 
-    pub(crate) fn has_abandoned(&self) -> bool {
+    pub(crate) fn has_abandoned_claims(&self) -> bool {
         !self.abandoned.releases.lock().is_empty()
     }
 
-    /// Waits until a granted claim may have been abandoned.
-    pub(crate) async fn wait_for_abandoned(&self) {
+    /// Waits until a claim may have been granted to a caller that was cancelled, so that it needs a release.
+    pub(crate) async fn wait_for_abandoned_claim(&self) {
         self.abandoned.added.notified().await;
     }
 }

@@ -62,7 +62,7 @@ impl RetainedWriters {
 mod tests {
     use super::*;
 
-    fn position(node: NodeId, batch_number: u64, command_index: u32) -> OrderingPermitId {
+    fn permit_id(node: NodeId, batch_number: u64, command_index: u32) -> OrderingPermitId {
         OrderingPermitId { node: node.0, node_epoch: 1, batch_number, command_index }
     }
 
@@ -76,7 +76,7 @@ mod tests {
         writers.record_batch((NodeId(2), NodeEpoch(1), 1), &[(1, a.clone())]);
         assert_eq!(
             writers.predecessors(NodeId(2), NodeEpoch(1), 1),
-            [RetainPredecessor { command_index: 1, permit: Some(position(NodeId(1), 7, 0)) }]
+            [RetainPredecessor { command_index: 1, permit: Some(permit_id(NodeId(1), 7, 0)) }]
         );
         assert!(writers.predecessors(NodeId(2), NodeEpoch(1), 2).is_empty(), "another batch");
         writers.record_batch((NodeId(1), NodeEpoch(1), 8), &[(0, a.clone()), (1, a)]);
@@ -85,6 +85,6 @@ mod tests {
             .iter()
             .map(|predecessors| predecessors.permit.unwrap())
             .collect();
-        assert_eq!(positions, [position(NodeId(2), 1, 1), position(NodeId(1), 8, 0)]);
+        assert_eq!(positions, [permit_id(NodeId(2), 1, 1), permit_id(NodeId(1), 8, 0)]);
     }
 }

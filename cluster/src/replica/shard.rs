@@ -163,7 +163,7 @@ impl ShardReplica {
     }
 
     /// Returns the shard's current log time.
-    pub(crate) fn log_now(&self) -> LogTime {
+    pub(crate) fn log_time_now(&self) -> LogTime {
         // After the whole cluster was down, only the roster's time includes the downtime, until the shard's next entry.
         self.clock.now().max(self.roster_clock.now())
     }

@@ -36,7 +36,7 @@ pub(crate) struct SpillNamespace(u32);
 struct DeferredRemovals {
     read_guards: usize,
     freed: Vec<(SpillNamespace, u64)>,
-    forgotten: Vec<SpillNamespace>,
+    removed_namespaces: Vec<SpillNamespace>,
 }
 
 /// Defers all removals from the [`SpillManager`] while it exists, so that a snapshot can read the bodies that it refers
@@ -111,7 +111,7 @@ impl SpillManager {
     pub(crate) fn remove_namespace(&self, namespace: SpillNamespace) {
         let mut deferred = self.deferred.lock();
         if deferred.read_guards > 0 {
-            deferred.forgotten.push(namespace);
+            deferred.removed_namespaces.push(namespace);
         } else {
             self.bodies.remove_group(namespace.0);
         }
@@ -132,7 +132,7 @@ impl Drop for SpillReadGuard {
             for (namespace, id) in std::mem::take(&mut deferred.freed) {
                 self.bodies.remove(namespace.0, [id]);
             }
-            for namespace in std::mem::take(&mut deferred.forgotten) {
+            for namespace in std::mem::take(&mut deferred.removed_namespaces) {
                 self.bodies.remove_group(namespace.0);
             }
         }
@@ -150,7 +150,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let log = RaftLog::open(&dir.path().join("log"), RaftLogOptions::default()).unwrap();
         let bodies = SpillStore::open(&dir.path().join("bodies"), SpillOptions::default()).unwrap();
-        let spill = SpillManager::new(bodies, 0, log.clone(), Counter::noop(), disk(dir.path()));
+        let spill = SpillManager::new(bodies, 0, log.clone(), Counter::noop(), open_disk_monitor(dir.path()));
         // More than sled keeps in its cache.
         let many: Vec<_> = (0..40).map(|id| (id, Bytes::from(vec![id as u8; 4 << 20]))).collect();
         let namespace = spill.new_namespace();
@@ -172,7 +172,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let log = RaftLog::open(&dir.path().join("log"), RaftLogOptions::default()).unwrap();
         let bodies = SpillStore::open(&dir.path().join("bodies"), SpillOptions::default()).unwrap();
-        let spill = SpillManager::new(bodies, 0, log, Counter::noop(), disk(dir.path()));
+        let spill = SpillManager::new(bodies, 0, log, Counter::noop(), open_disk_monitor(dir.path()));
         let old = spill.new_namespace();
         let new = spill.new_namespace();
         let all = [(1, Bytes::from_static(b"one")), (2, Bytes::from_static(b"two"))];
@@ -189,7 +189,7 @@ mod tests {
         assert_eq!(spill.get(new, 1).unwrap(), all[0].1);
     }
 
-    fn disk(dir: &std::path::Path) -> Arc<DiskSpaceMonitor> {
+    fn open_disk_monitor(dir: &std::path::Path) -> Arc<DiskSpaceMonitor> {
         let identity = DataDirIdentity { cluster: "c".into(), node: "n".into() };
         Arc::new(DiskSpaceMonitor::open(&DataDir::open(&dir.join("node"), &identity, 7).unwrap(), 0).unwrap())
     }

@@ -19,7 +19,7 @@ struct WillRecorder(Mutex<Vec<Arc<Message>>>);
 
 impl ClusterObserver for WillRecorder {
     fn on_session_lost(&self, _: &LostConnection) {}
-    fn send_away(&self, _: Vec<(String, u64)>) {}
+    fn redirect_clients(&self, _: Vec<(String, u64)>) {}
 
     fn on_fenced(&self) {}
     fn on_roster_replaced(&self, _: &Roster) {}
@@ -55,7 +55,7 @@ impl ReplicaFixture {
     }
 
     /// Creates a replica that has applied its own `NodeUp`, and so has an epoch.
-    fn up() -> ReplicaFixture {
+    fn with_node_up() -> ReplicaFixture {
         let mut fixture = ReplicaFixture::new();
         fixture.replica.pending.start(NodeEpoch(0), 7, Vec::new());
         fixture.apply(
@@ -105,7 +105,7 @@ impl ReplicaFixture {
 
 #[test]
 fn will_is_delivered_when_its_entry_is_applied() {
-    let mut fixture = ReplicaFixture::up();
+    let mut fixture = ReplicaFixture::with_node_up();
     fixture.connect_and_drop("x", Some(5_000));
     let wills = fixture.wills.0.lock().clone();
     assert_eq!((&*wills[0].topic, &*wills[0].publisher, wills.len()), ("gone/x", "x", 1));
@@ -115,7 +115,7 @@ fn will_is_delivered_when_its_entry_is_applied() {
 
 #[test]
 fn undecodable_will_is_skipped() {
-    let mut fixture = ReplicaFixture::up();
+    let mut fixture = ReplicaFixture::with_node_up();
     let will = SessionWill { message: Bytes::from_static(&[0xff]), ..SessionWill::default() };
     let claim = Claim { client_id: "x".into(), will: Some(will), ..Claim::default() };
     fixture.apply(NodeEpoch(1), 1, roster_command::Kind::Claim(claim));
@@ -144,8 +144,8 @@ fn log_replay_after_restart_delivers_no_wills() {
 
 #[test]
 fn snapshot_delivers_only_missed_wills() {
-    let mut fixture = ReplicaFixture::up();
-    let mut ahead = ReplicaFixture::up();
+    let mut fixture = ReplicaFixture::with_node_up();
+    let mut ahead = ReplicaFixture::with_node_up();
     for other in [&mut fixture, &mut ahead] {
         other.connect_and_drop("known", None);
     }
@@ -163,7 +163,7 @@ fn snapshot_delivers_only_missed_wills() {
 
 #[test]
 fn unknown_feature_level_stops_replica() {
-    let mut fixture = ReplicaFixture::up();
+    let mut fixture = ReplicaFixture::with_node_up();
     for level in INITIAL_LEVEL + 1..=MAX_SUPPORTED_LEVEL {
         fixture.apply(NodeEpoch(1), u64::from(level), roster_command::Kind::RaiseLevel(RaiseLevel { level }));
     }
@@ -181,7 +181,7 @@ fn unknown_feature_level_stops_replica() {
 
 #[test]
 fn startup_snapshot_delivers_no_wills() {
-    let mut ahead = ReplicaFixture::up();
+    let mut ahead = ReplicaFixture::with_node_up();
     ahead.connect_and_drop("old", None);
     let mut fixture = ReplicaFixture::new();
     fixture.replica.install_roster(ahead.replica.roster().clone(), LogIndex(ahead.index));

@@ -26,8 +26,8 @@ const CLEANUP_INTERVAL: Duration = Duration::from_millis(250);
 const PAGES_PER_TICK: usize = PAGE_COUNT / 128;
 /// The maximum number of inboxes, topics or origins that each step handles per tick.
 const MAX_ITEMS_PER_TICK: usize = 1_000;
-/// How long an origin is remembered after its last message, once its session has ended. It must be longer than a
-/// partitioned leader of the origin's shard can keep resending.
+/// How long the deduplication state of an origin (a QoS 2 publisher or a will) is kept after its last message, once its
+/// session has ended. It must be longer than a partitioned leader of the origin's shard can keep resending.
 const ORIGIN_TTL: Duration = Duration::from_secs(3_600);
 
 /// The task that cleans up one shard while this node leads it.
@@ -83,7 +83,7 @@ impl ShardCleanupTask {
 
     /// Removes the expired messages of the inboxes in `pages`, and expired retained messages.
     async fn sweep_expired(&self, pages: Range<usize>) {
-        let now = self.replica.log_now();
+        let now = self.replica.log_time_now();
         let sweep = {
             let shard = self.replica.shard();
             SweepExpired {
@@ -98,7 +98,7 @@ impl ShardCleanupTask {
 
     /// Forgets old origins whose sessions have ended. It starts after `after`, and returns where to continue.
     async fn forget_origins(&self, after: Option<OriginKey>) -> Option<OriginKey> {
-        let cutoff = self.replica.log_now().before(ORIGIN_TTL.as_millis() as u64);
+        let cutoff = self.replica.log_time_now().before(ORIGIN_TTL.as_millis() as u64);
         let mut last = None;
         let mut origins = Vec::new();
         {

@@ -38,7 +38,7 @@ pub(crate) struct ShardClient {
     queue: ShardQueue,
     in_flight: InFlightBatch<ReplySlot>,
     /// The commands of the last batch that missed its deadline, by position in the batch, with their callers.
-    late: Mutex<Vec<(usize, ReplySlot)>>,
+    late_commands: Mutex<Vec<(usize, ReplySlot)>>,
     /// The shard's log time according to the leader's responses, used if there is no local replica.
     clock: LogClock,
     ordering_permits: Arc<OrderingPermits>,
@@ -61,7 +61,7 @@ impl ShardClient {
             context: context.clone(),
             queue,
             in_flight: InFlightBatch::default(),
-            late: Mutex::default(),
+            late_commands: Mutex::default(),
             clock: LogClock::default(),
             ordering_permits: Arc::default(),
             read_index_waiters: Mutex::default(),
@@ -153,7 +153,7 @@ impl BatchListener for ShardClient {
             for (at, (reply, outcome)) in replies.into_iter().zip(outcomes).enumerate() {
                 let Some(outcome) = outcome.kind else { continue };
                 if let shard_outcome::Kind::DeadlineExceeded(_) = outcome {
-                    self.late.lock().push((at, reply));
+                    self.late_commands.lock().push((at, reply));
                     continue;
                 }
                 let ordering_permit = reply
@@ -242,7 +242,7 @@ impl ProposalSource for ShardProposalSource {
             drop(batch);
             self.client.in_flight.start(epoch, number, replies);
             self.send_batch(encoded.clone(), number, sequencer).await;
-            (commands, replies) = self.take_late(encoded);
+            (commands, replies) = self.take_late_commands(encoded);
         }
     }
 }
@@ -288,14 +288,14 @@ impl ShardProposalSource {
         let lapse_count = context.leases.lapse_count();
         if std::mem::replace(&mut self.lapse_count, lapse_count) != lapse_count {
             let pairs = std::mem::take(commands).into_iter().zip(std::mem::take(replies));
-            (*commands, *replies) = self.drop_unwanted(pairs);
+            (*commands, *replies) = self.drop_obsolete_publishes(pairs);
         }
         true
     }
 
     /// Drops the obsolete publishes from `pairs` and also from the queue, so that a client's later messages are never
     /// applied without its earlier ones.
-    fn drop_unwanted(
+    fn drop_obsolete_publishes(
         &self,
         pairs: impl Iterator<Item = (ShardCommand, ReplySlot)>,
     ) -> (Vec<ShardCommand>, Vec<ReplySlot>) {
@@ -313,16 +313,16 @@ impl ShardProposalSource {
     fn batch_deadline(&self) -> u64 {
         let context = &self.client.context;
         let now = match context.groups.shard(self.client.shard_id) {
-            Some(replica) => replica.log_now(),
+            Some(replica) => replica.log_time_now(),
             None => self.client.clock.now(),
         };
-        // A node that does not know the shard's log time yet sets no deadline, this once.
+        // Until this node knows the shard's log time, its batches have no deadline.
         if now == LogTime::NEVER { 0 } else { now.after(context.leases.route_lease_remaining().as_millis() as u64).0 }
     }
 
     /// Returns the commands of `batch` that missed its deadline and are still wanted, to be proposed again.
-    fn take_late(&mut self, batch: Bytes) -> (Vec<ShardCommand>, Vec<ReplySlot>) {
-        let late = std::mem::take(&mut *self.client.late.lock());
+    fn take_late_commands(&mut self, batch: Bytes) -> (Vec<ShardCommand>, Vec<ReplySlot>) {
+        let late = std::mem::take(&mut *self.client.late_commands.lock());
         if late.is_empty() {
             return Default::default();
         }
@@ -330,7 +330,7 @@ impl ShardProposalSource {
         tracing::debug!(messages = late.len(), "messages missed their batch deadline");
         let retries =
             late.into_iter().filter_map(|(at, reply)| Some((std::mem::take(batch.commands.get_mut(at)?), reply)));
-        self.drop_unwanted(retries)
+        self.drop_obsolete_publishes(retries)
     }
 
     /// Returns whether the publisher is still connected to this node and waiting; for a retained message, on the same

@@ -74,7 +74,7 @@ impl HandoffTask {
 
     /// Submits one handoff to each of its target shards.
     async fn send(&self, pending: PendingHandoff) -> Result<Vec<ShardResponseFuture>, ClusterError> {
-        let now = self.replica.log_now();
+        let now = self.replica.log_time_now();
         let message = self.replica.load_body(pending.body).map_err(|error| {
             tracing::error!(%error, "failed to read message for handoff");
             ClusterError::MessageUnreadable

@@ -16,7 +16,7 @@ use crate::node::clock::boottime;
 use crate::replica::shard::ShardReplica;
 use crate::transport::peers::MAX_BATCH_BYTES;
 
-/// How often a read is attempted if spilled bodies keep being removed during it.
+/// How many times a read is attempted if spilled bodies keep being removed during it.
 const MAX_READ_ATTEMPTS: u32 = 5;
 
 /// A message from an inbox, ready to be sent to the client.
@@ -105,7 +105,7 @@ impl ShardReplica {
             let shard = self.shard();
             let inbox = shard.inbox(client_id)?;
             let later = (inbox.next_position() - 1).saturating_sub(after);
-            (inbox.incarnation(), later.min(inbox.len() as u64), inbox.bytes(), inbox.dropped())
+            (inbox.incarnation(), later.min(inbox.len() as u64), inbox.bytes(), inbox.dropped_count())
         };
         let (oldest, _) = self.read_inbox(client_id, incarnation, after, 1).ok()?;
         Some(InboxDepth {
@@ -135,7 +135,7 @@ impl ShardReplica {
             let mut read = Vec::new();
             for waiting in waiting {
                 let message = self.inbox_message(waiting, clock)?;
-                bytes += message.message.as_ref().map_or(0, |message| message.weight());
+                bytes += message.message.as_ref().map_or(0, |message| message.memory_bytes());
                 read.push(message);
                 if bytes >= MAX_BATCH_BYTES {
                     break;
@@ -178,7 +178,7 @@ impl ShardReplica {
             let mut bytes = 0;
             for RetainedItem { topic, body, expires_at } in page.items {
                 let (message, _) = self.load_message(body, clock.to_boot_time(expires_at))?;
-                bytes += message.weight();
+                bytes += message.memory_bytes();
                 messages.push(message);
                 if bytes >= limit.bytes.min(MAX_BATCH_BYTES) {
                     return Ok(RetainedMessagePage { messages, next: Some(topic.to_string()) });
@@ -212,7 +212,7 @@ struct ClockReading {
 
 impl ClockReading {
     fn take(replica: &ShardReplica) -> Self {
-        ClockReading { log: replica.log_now(), boot: boottime() }
+        ClockReading { log: replica.log_time_now(), boot: boottime() }
     }
 
     fn to_boot_time(&self, expires_at: LogTime) -> Option<BootTime> {

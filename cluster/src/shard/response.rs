@@ -24,7 +24,8 @@ pub struct ShardResponse {
     pub(super) predecessor: Option<OrderingPermitId>,
 }
 
-/// The pending response to a shard command. Dropping it does not cancel the command.
+/// The pending response to a shard command. Dropping it does not cancel the command, except for a retained message that
+/// is still queued.
 ///
 /// It fails with [`ClusterError::Superseded`] if the command was rejected because its node epoch or session epoch had
 /// ended. It fails with [`ClusterError::NodeNotUp`] if this node's epoch ends before the response, and then the command

@@ -1,7 +1,8 @@
 //! Publishes wills, on the roster leader.
 //!
-//! It fires the wills that are due, stores retained ones in their shards, puts published ones into inboxes, and finally
-//! drops them from the roster. Every step is idempotent, so a new leader can repeat it.
+//! A will takes four steps. It is *fired* when its delay has ended. If it is retained, it is stored in its shard. It is
+//! *matched* against the subscriptions: live sessions get it at that log entry, and this task puts it into the inboxes
+//! of persistent ones. Finally it is dropped from the roster. Every step is idempotent, so a new leader can repeat it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +58,7 @@ impl WillPublisher {
                 Some(leader_term) if leader_term == term => {}
                 Some(leader_term) => {
                     term = leader_term;
-                    delivered = self.replica.roster().wills_delivered();
+                    delivered = self.replica.roster().wills_delivered_up_to();
                 }
                 None => continue,
             }
@@ -69,14 +70,14 @@ impl WillPublisher {
     }
 
     async fn process_wills(&self, now: LogTime, delivered: &mut u64) -> Result<(), ClusterError> {
-        self.fire_due(now).await?;
-        self.commit_retained().await?;
+        self.fire_due_wills(now).await?;
+        self.store_retained_wills().await?;
         self.enqueue_in_inboxes(delivered).await?;
         self.report_delivered(*delivered).await?;
         self.drop_delivered(*delivered).await
     }
 
-    async fn fire_due(&self, now: LogTime) -> Result<(), ClusterError> {
+    async fn fire_due_wills(&self, now: LogTime) -> Result<(), ClusterError> {
         // Log time may lag behind `now`. A will that the roster does not find due yet is fired at a later tick.
         let wills = self.replica.roster().due_wills(now, MAX_WILLS_PER_COMMAND);
         if wills.is_empty() {
@@ -86,7 +87,7 @@ impl WillPublisher {
     }
 
     /// Stores the fired wills that are retained in their shards, and only then has them matched against subscriptions.
-    async fn commit_retained(&self) -> Result<(), ClusterError> {
+    async fn store_retained_wills(&self) -> Result<(), ClusterError> {
         let firing: Vec<Arc<PendingWill>> =
             self.replica.roster().firing_wills().take(MAX_WILLS_PER_COMMAND).cloned().collect();
         if firing.is_empty() {
@@ -161,7 +162,7 @@ impl WillPublisher {
     async fn report_delivered(&self, up_to: u64) -> Result<(), ClusterError> {
         let has_advanced = {
             let roster = self.replica.roster();
-            roster.level() >= ORDERED_TAKEOVER && roster.wills_delivered() < up_to
+            roster.level() >= ORDERED_TAKEOVER && roster.wills_delivered_up_to() < up_to
         };
         if !has_advanced {
             return Ok(());
@@ -176,7 +177,7 @@ impl WillPublisher {
         self.replica.routes().for_each_match(&message.topic, |route| {
             collector.add(route);
             let members = route.shared.values().filter_map(|group| group.member_for_will(message));
-            shared.extend(members.filter_map(|(client_id, member)| member.target(client_id, message)));
+            shared.extend(members.filter_map(|(client_id, member)| member.inbox_target(client_id, message)));
         });
         let roster = self.replica.roster();
         let mut targets = collector.finish(|client_id| roster.shard_of(client_id)).for_message(message);

@@ -56,11 +56,11 @@ pub(super) async fn run_device(context: ClientContext, seed: u64, follower_ready
     let mut number = 0;
     let mut disconnected_at = None;
     let mut current = None::<SimClient>;
-    let mut older = tokio::task::JoinSet::new();
+    let mut superseded_connections = tokio::task::JoinSet::new();
     loop {
         number += 1;
-        let is_last = !context.recorder.is_working();
-        let node = context.any_node(&mut rng);
+        let is_last = !context.recorder.is_fault_phase();
+        let node = context.random_node(&mut rng);
         let opened = context.connect(node, connect_options(number), &mut rng).await;
         // A refused attempt may have owned the session briefly, so its expiry is now unknown.
         let Ok(mut client) = opened else {
@@ -76,15 +76,15 @@ pub(super) async fn run_device(context: ClientContext, seed: u64, follower_ready
                 format!("P12: a session of {SESSION_EXPIRY_SECS} s was gone after {:?}", absence.unwrap_or_default()),
             );
         }
-        if let (Some(old), Some(granted)) = (current.take(), client.log.granted_at) {
-            older.spawn_local(old.observe_takeover(granted));
+        if let (Some(old), Some(granted)) = (current.take(), client.record.granted_at) {
+            superseded_connections.spawn_local(old.observe_takeover(granted));
         }
         let online = Bytes::from(format!("online {number}"));
         let published = client.publish(STATUS_TOPIC, online.clone(), true).await;
         if is_last && published.is_ok() {
             check_final_status(&context, &online, &mut rng).await;
             client.disconnect().await;
-            older.join_all().await;
+            superseded_connections.join_all().await;
             return;
         }
         context.pause(&mut rng, 0..120).await;
@@ -152,25 +152,25 @@ pub(super) async fn run_follower(context: ClientContext, seed: u64, ready: tokio
     let mut last_position = 0;
     let mut phase = context.recorder.phase.subscribe();
     loop {
-        let node = context.any_node(&mut rng);
+        let node = context.random_node(&mut rng);
         let Ok(mut client) = context.connect(node, ConnectOptions::persistent("follower".into()), &mut rng).await
         else {
             context.pause(&mut rng, 20..120).await;
             continue;
         };
         if ready.is_some() {
-            let received = client.subscribe(STATUS_TOPIC, QoS::AtLeastOnce).await;
+            let subscribe_result = client.subscribe(STATUS_TOPIC, QoS::AtLeastOnce).await;
             if std::mem::replace(&mut subscribe_sent, true) {
                 // The session may already have this subscription, in which case no event is expected.
-                client.log.subscribed.pop();
+                client.record.subscribed.pop();
             }
-            if received.is_err() {
+            if subscribe_result.is_err() {
                 continue;
             }
             ready.take().map(|sender| sender.send(()));
         }
         tokio::select! {
-            _ = listen(&context, &mut client, &mut last_position) => {}
+            _ = record_statuses(&context, &mut client, &mut last_position) => {}
             _ = phase.wait_for(|phase| *phase == SimPhase::Closing) => return client.disconnect().await,
         }
     }
@@ -178,7 +178,7 @@ pub(super) async fn run_follower(context: ClientContext, seed: u64, ready: tokio
 
 /// Records and acknowledges messages until the connection is lost. Those up to `last_position` are retransmissions, and
 /// are not recorded again.
-async fn listen(context: &ClientContext, client: &mut SimClient, last_position: &mut u64) -> ConnectionLost {
+async fn record_statuses(context: &ClientContext, client: &mut SimClient, last_position: &mut u64) -> ConnectionLost {
     loop {
         let (payload, position) = match client.next_message().await {
             Ok((_, payload, Some(position))) => (payload, position),

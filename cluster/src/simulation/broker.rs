@@ -52,16 +52,22 @@ pub(super) enum ClientPacket {
 /// A packet from a simulated broker to its client.
 #[derive(Debug)]
 pub(super) enum BrokerPacket {
+    /// A successful CONNACK, with its Session Present flag.
     Granted {
         present: bool,
     },
+    /// A CONNACK that refuses the connection.
     Refused,
+    /// A SUBACK, and whether it reports success.
     Subscribed(bool),
+    /// An UNSUBACK, and whether it reports success.
     Unsubscribed(bool),
-    /// Whether the message was accepted. It is refused if the disk is too full.
+    /// A PUBACK, and whether the message was accepted. It is refused if the disk is too full.
     Published(bool),
     Pong,
+    /// A DISCONNECT because the node is draining.
     GoAway,
+    /// A DISCONNECT because another connection has taken over the session.
     TakenOver,
     /// The connection was closed without a DISCONNECT at this simulated time. The client may notice it later.
     Closed(Duration),
@@ -89,7 +95,7 @@ pub(super) struct SimConnect {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CloseReason {
     /// The roster says that the connection no longer owns its session.
-    Lost,
+    OwnershipLost,
     /// A new connection is claiming the session, and is waiting to learn how this one ends.
     TakenOver,
     /// The node has lost its lease.
@@ -97,9 +103,9 @@ enum CloseReason {
     /// The node is draining.
     Drained,
     /// The client sent a DISCONNECT.
-    Left,
+    ClientDisconnected,
     /// The client dropped the connection without a DISCONNECT.
-    Vanished,
+    ClientDropped,
 }
 
 /// The channels through which other tasks reach a connection.
@@ -133,11 +139,12 @@ impl ConnectionTable {
         })
     }
 
+    /// Removes and returns the takeovers that are waiting to learn how connection `number` ends.
     fn take_successors(&self, number: u64) -> Vec<oneshot::Sender<Release>> {
         self.by_number.lock().get_mut(&number).map(|entry| std::mem::take(&mut entry.successors)).unwrap_or_default()
     }
 
-    fn end_all(&self, reason: CloseReason) {
+    fn close_all(&self, reason: CloseReason) {
         for connection in self.by_number.lock().values() {
             let _ = connection.end.send(reason);
         }
@@ -170,7 +177,7 @@ impl ConnectionTable {
 impl ClusterObserver for ConnectionTable {
     fn on_session_lost(&self, lost: &LostConnection) {
         if let Some(connection) = self.by_number.lock().get(&lost.owner.connection) {
-            let _ = connection.end.send(CloseReason::Lost);
+            let _ = connection.end.send(CloseReason::OwnershipLost);
         }
     }
 
@@ -184,7 +191,7 @@ impl ClusterObserver for ConnectionTable {
     }
 
     fn on_fenced(&self) {
-        self.end_all(CloseReason::Fenced);
+        self.close_all(CloseReason::Fenced);
     }
 
     fn on_roster_replaced(&self, roster: &Roster) {
@@ -192,15 +199,15 @@ impl ClusterObserver for ConnectionTable {
         let owned: BTreeSet<u64> =
             roster.owners().filter(|owner| owner.node == this_node).map(|owner| owner.connection).collect();
         for (_, lost_connection) in self.by_number.lock().iter().filter(|(number, _)| !owned.contains(number)) {
-            let _ = lost_connection.end.send(CloseReason::Lost);
+            let _ = lost_connection.end.send(CloseReason::OwnershipLost);
         }
     }
 
-    fn on_forwarded(&self, parcels: Vec<LinkMessage>) {
-        parcels.iter().for_each(|parcel| self.deliver_locally(&parcel.message));
+    fn on_forwarded(&self, messages: Vec<LinkMessage>) {
+        messages.iter().for_each(|forwarded| self.deliver_locally(&forwarded.message));
     }
 
-    fn send_away(&self, _: Vec<(String, u64)>) {}
+    fn redirect_clients(&self, _: Vec<(String, u64)>) {}
 
     fn on_registry_change(&self, _: &rollcall_state::roster::RegistryChange) {}
 
@@ -224,11 +231,11 @@ impl SimBroker {
         self.connections.cluster.lock().take();
     }
 
-    /// Sends all clients away, as on SIGTERM. The process may exit afterwards.
+    /// Drains the node as on SIGTERM: disconnects all clients with `go_away`. The process may exit afterwards.
     pub(super) async fn drain(&self) -> Result<(), ClusterError> {
-        // Clients are sent away even if the cluster could not record the drain.
+        // Clients are disconnected even if the cluster could not record the drain.
         let drain_started = self.cluster.begin_drain().await;
-        self.connections.end_all(CloseReason::Drained);
+        self.connections.close_all(CloseReason::Drained);
         wait_until(DRAIN_POLL_INTERVAL, || self.connections.by_number.lock().is_empty()).await;
         drain_started?;
         self.cluster.finish_drain().await
@@ -332,9 +339,10 @@ impl SimBroker {
                 cluster.shards().wait_for_capacity(GroupId(full.shard)).await;
                 continue;
             }
-            if let Some(short) = targets.iter().find(|targets| cluster.shards().is_low_on_disk(GroupId(targets.shard)))
+            if let Some(low_on_disk) =
+                targets.iter().find(|targets| cluster.shards().is_low_on_disk(GroupId(targets.shard)))
             {
-                cluster.shards().wait_for_disk_space(GroupId(short.shard)).await;
+                cluster.shards().wait_for_disk_space(GroupId(low_on_disk.shard)).await;
                 continue;
             }
             let sent = links.into_iter().map(|link| {

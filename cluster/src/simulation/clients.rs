@@ -24,24 +24,24 @@ const NO_DELIVERY_WAIT: Duration = Duration::from_millis(60);
 /// The interval between checks whether all messages have arrived.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The probability that a receiver reads nothing on a connection.
-const STUCK_PROBABILITY: f64 = 0.2;
-/// The fewest messages that the publisher sends, however short the faults are.
+const STALLED_RECEIVER_PROBABILITY: f64 = 0.2;
+/// The minimum number of messages that the publisher sends, even if the fault phase ends sooner.
 const MIN_PUBLISHES: u32 = 5;
 
 /// Connects one client id repeatedly to random nodes, usually while its previous connection is still open.
 pub(super) async fn run_takeovers(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let mut older = tokio::task::JoinSet::new();
+    let mut superseded_connections = tokio::task::JoinSet::new();
     let mut current: Option<SimClient> = None;
-    while context.recorder.is_working() {
-        let node = context.any_node(&mut rng);
+    while context.recorder.is_fault_phase() {
+        let node = context.random_node(&mut rng);
         let Ok(mut newer) = context.connect(node, ConnectOptions::clean(format!("taken-{seed}")), &mut rng).await
         else {
             context.pause(&mut rng, 20..120).await;
             continue;
         };
-        if let (Some(old), Some(granted)) = (current.take(), newer.log.granted_at) {
-            older.spawn_local(old.observe_takeover(granted));
+        if let (Some(old), Some(granted)) = (current.take(), newer.record.granted_at) {
+            superseded_connections.spawn_local(old.observe_takeover(granted));
         }
         let alive = newer.subscribe("taken", QoS::AtLeastOnce).await.is_ok();
         context.pause(&mut rng, 20..300).await;
@@ -56,14 +56,14 @@ pub(super) async fn run_takeovers(context: ClientContext, seed: u64) {
     if let Some(last) = current {
         last.disconnect().await;
     }
-    older.join_all().await;
+    superseded_connections.join_all().await;
 }
 
 /// Repeatedly subscribes on one node and publishes on another, with a new topic each time.
 pub(super) async fn run_subscribe_rounds(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut number = 0;
-    while context.recorder.is_working() {
+    while context.recorder.is_fault_phase() {
         number += 1;
         let topic = format!("rounds/{seed}/{number}");
         if run_round(&context, seed, &topic, &mut rng).await.is_err() {
@@ -75,8 +75,8 @@ pub(super) async fn run_subscribe_rounds(context: ClientContext, seed: u64) {
 /// Runs one round, which checks delivery of an optional retained message, then of a live one, and that nothing arrives
 /// after unsubscribing.
 async fn run_round(context: &ClientContext, seed: u64, topic: &str, rng: &mut SmallRng) -> Result<(), ConnectionLost> {
-    let subscriber_node = context.any_node(rng);
-    let publisher_node = context.any_node(rng);
+    let subscriber_node = context.random_node(rng);
+    let publisher_node = context.random_node(rng);
     let mut publisher =
         context.connect(publisher_node, ConnectOptions::clean(format!("publisher-{seed}")), rng).await?;
     let retained = rng.random_bool(0.3);
@@ -128,8 +128,8 @@ async fn run_round(context: &ClientContext, seed: u64, topic: &str, rng: &mut Sm
 /// limit.
 pub(super) async fn run_crowd_client(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    while context.recorder.is_working() {
-        let node = context.any_node(&mut rng);
+    while context.recorder.is_fault_phase() {
+        let node = context.random_node(&mut rng);
         if let Ok(mut client) = context.connect(node, ConnectOptions::clean(format!("crowd-{seed}")), &mut rng).await {
             for _ in 0..rng.random_range(1..4) {
                 context.pause(&mut rng, 10..150).await;
@@ -152,13 +152,13 @@ pub(super) async fn run_publisher(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let stream = StreamId { publisher: 0, topic: 0, qos: 1 };
     let topic = context.plan.topic(0, 0);
-    while context.subscribed.load(Ordering::Relaxed) < context.plan.subscribers {
+    while context.subscribed_receivers.load(Ordering::Relaxed) < context.plan.subscribers {
         context.pause(&mut rng, 5..60).await;
     }
     let mut number = 0;
     let mut client = None;
-    while context.recorder.is_working() || number < MIN_PUBLISHES {
-        let node = context.any_node(&mut rng);
+    while context.recorder.is_fault_phase() || number < MIN_PUBLISHES {
+        let node = context.random_node(&mut rng);
         let Some(open) = &mut client else {
             client = context.connect(node, ConnectOptions::clean("streams".into()), &mut rng).await.ok();
             context.pause(&mut rng, 5..60).await;
@@ -174,12 +174,13 @@ pub(super) async fn run_publisher(context: ClientContext, seed: u64) {
         number += 1;
         context.pause(&mut rng, 5..60).await;
     }
-    context.published.store(true, Ordering::Relaxed);
+    context.publisher_finished.store(true, Ordering::Relaxed);
     if let Some(last) = client {
         last.disconnect().await;
     }
 }
 
+/// Records in the history that message `number` was sent, and the time of its acknowledgement if it has one.
 fn record_sent(context: &ClientContext, stream: StreamId, number: u32, acknowledged: bool) {
     let at = acknowledged.then(|| context.recorder.now());
     context.recorder.update(|history| {
@@ -194,17 +195,17 @@ fn record_sent(context: &ClientContext, stream: StreamId, number: u32, acknowled
 pub(super) async fn run_receiver(context: ClientContext, seed: u64, subscriber: usize) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let client_id = format!("receiver-{subscriber}");
-    let mut had_session = None;
+    let mut last_session_at = None;
     let mut subscribe_sent = false;
     loop {
-        let finishing = !context.recorder.is_working();
-        let node = context.any_node(&mut rng);
+        let finishing = !context.recorder.is_fault_phase();
+        let node = context.random_node(&mut rng);
         let Ok(mut client) = context.connect(node, ConnectOptions::persistent(client_id.clone()), &mut rng).await
         else {
             context.pause(&mut rng, 20..120).await;
             continue;
         };
-        if let Some(disconnected_at) = had_session {
+        if let Some(disconnected_at) = last_session_at {
             let resumption = SessionResumption {
                 client_id: client_id.clone(),
                 disconnected_at,
@@ -216,16 +217,16 @@ pub(super) async fn run_receiver(context: ClientContext, seed: u64, subscriber: 
             let subscribed = client.subscribe(&context.plan.filter_text(subscriber), QoS::AtLeastOnce).await;
             if std::mem::replace(&mut subscribe_sent, true) {
                 // The session may already have this subscription, in which case no event is expected.
-                client.log.subscribed.pop();
+                client.record.subscribed.pop();
             }
             if subscribed.is_err() {
                 continue;
             }
-            context.subscribed.fetch_add(1, Ordering::Relaxed);
+            context.subscribed_receivers.fetch_add(1, Ordering::Relaxed);
         }
-        had_session = Some(context.recorder.now());
+        last_session_at = Some(context.recorder.now());
         let stay_duration = if finishing { DELIVERY_TIMEOUT } else { Duration::from_millis(rng.random_range(50..800)) };
-        if !finishing && rng.random_bool(STUCK_PROBABILITY) {
+        if !finishing && rng.random_bool(STALLED_RECEIVER_PROBABILITY) {
             // Neither read nor acknowledge what arrives meanwhile.
             tokio::time::sleep(stay_duration).await;
             continue;
@@ -247,7 +248,10 @@ async fn receive_messages(
     subscriber: usize,
     until_complete: bool,
 ) -> Result<(), ConnectionLost> {
-    while !(until_complete && context.published.load(Ordering::Relaxed) && has_received_all(context, subscriber)) {
+    while !(until_complete
+        && context.publisher_finished.load(Ordering::Relaxed)
+        && has_received_all(context, subscriber))
+    {
         let Ok(result) = timeout(POLL_INTERVAL, client.next_message()).await else { continue };
         let (_, payload, position) = result?;
         let Some((stream, number)) = plan::parse_payload(&payload) else { continue };
@@ -263,6 +267,7 @@ async fn receive_messages(
     Ok(())
 }
 
+/// Returns whether the subscriber has received every message whose publish was acknowledged.
 fn has_received_all(context: &ClientContext, subscriber: usize) -> bool {
     let mut all = true;
     context.recorder.update(|history| {
@@ -281,11 +286,11 @@ fn has_received_all(context: &ClientContext, subscriber: usize) -> bool {
 pub(super) async fn run_will_client(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut number = 0;
-    while context.recorder.is_working() {
+    while context.recorder.is_fault_phase() {
         number += 1;
         let token = format!("{seed}.{number}");
         let client_id = format!("mortal-{seed}");
-        let node = context.any_node(&mut rng);
+        let node = context.random_node(&mut rng);
         let will = Message {
             topic: "wills".into(),
             payload: token.clone().into(),
@@ -303,7 +308,7 @@ pub(super) async fn run_will_client(context: ClientContext, seed: u64) {
         let mut disposition = WillDisposition::Unknown;
         let mut peer = String::new();
         if let Ok(client) = opened {
-            peer.clone_from(&client.log.peer);
+            peer.clone_from(&client.record.peer);
             disposition = if rng.random_bool(0.4) { WillDisposition::Withdrawn } else { WillDisposition::Ungraceful };
             match disposition {
                 WillDisposition::Withdrawn => client.disconnect().await,
@@ -329,7 +334,7 @@ pub(super) async fn run_will_subscriber(
     let mut seen_positions = std::collections::BTreeSet::new();
     let mut phase = context.recorder.phase.subscribe();
     loop {
-        let node = context.any_node(&mut rng);
+        let node = context.random_node(&mut rng);
         let Ok(mut client) = context.connect(node, ConnectOptions::persistent("heir".into()), &mut rng).await else {
             context.pause(&mut rng, 20..120).await;
             continue;
@@ -337,7 +342,7 @@ pub(super) async fn run_will_subscriber(
         if subscribed.is_some() {
             let result = client.subscribe("wills", QoS::AtLeastOnce).await;
             if std::mem::replace(&mut subscribe_sent, true) {
-                client.log.subscribed.pop();
+                client.record.subscribed.pop();
             }
             if result.is_err() {
                 continue;

@@ -12,13 +12,14 @@ use tokio::time::timeout;
 use super::clients::DELIVERY_TIMEOUT;
 use super::sim_client::{ClientContext, ConnectOptions, ConnectionLost};
 
-/// Enough to fill several pages.
+/// The number of retained messages that the client publishes. It is enough to fill several pages.
 const RETAINED_COUNT: usize = 60;
 
+/// Publishes the retained messages, and then checks their delivery repeatedly until the faults are over.
 pub(super) async fn run_collector(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    while context.recorder.is_working() && retain_all(&context, &mut rng).await.is_err() {}
-    while context.recorder.is_working() {
+    while context.recorder.is_fault_phase() && publish_retained_messages(&context, &mut rng).await.is_err() {}
+    while context.recorder.is_fault_phase() {
         // After a lost connection, the next iteration tries again.
         let _ = check_all_delivered(&context, &mut rng).await;
         context.pause(&mut rng, 20..400).await;
@@ -29,9 +30,9 @@ fn topic(index: usize) -> String {
     format!("collection/{index}")
 }
 
-async fn retain_all(context: &ClientContext, rng: &mut SmallRng) -> Result<(), ConnectionLost> {
+async fn publish_retained_messages(context: &ClientContext, rng: &mut SmallRng) -> Result<(), ConnectionLost> {
     context.pause(rng, 5..60).await;
-    let mut client = context.connect(context.any_node(rng), ConnectOptions::clean("collector".into()), rng).await?;
+    let mut client = context.connect(context.random_node(rng), ConnectOptions::clean("collector".into()), rng).await?;
     for index in 0..RETAINED_COUNT {
         client.publish(&topic(index), Bytes::from_static(b"kept"), true).await?;
     }
@@ -39,9 +40,9 @@ async fn retain_all(context: &ClientContext, rng: &mut SmallRng) -> Result<(), C
     Ok(())
 }
 
-/// Subscribes to the whole collection, and records whether every message arrives in time.
+/// Subscribes to all the retained messages, and records whether each arrives in time.
 async fn check_all_delivered(context: &ClientContext, rng: &mut SmallRng) -> Result<(), ConnectionLost> {
-    let node = context.any_node(rng);
+    let node = context.random_node(rng);
     let mut client = context.connect(node, ConnectOptions::clean("collector".into()), rng).await?;
     let published_at = context.recorder.now();
     client.subscribe("collection/#", QoS::AtLeastOnce).await?;
@@ -53,7 +54,7 @@ async fn check_all_delivered(context: &ClientContext, rng: &mut SmallRng) -> Res
         Ok::<_, ConnectionLost>(())
     };
     let result = timeout(DELIVERY_TIMEOUT, receive_all).await;
-    let topic = format!("{} of {RETAINED_COUNT} messages of a collection", missing.len());
+    let topic = format!("{} of {RETAINED_COUNT} retained messages", missing.len());
     let arrived = matches!(result, Ok(Ok(())));
     let interrupted = matches!(result, Ok(Err(_)));
     let ended_at = context.recorder.now();

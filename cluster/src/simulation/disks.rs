@@ -49,7 +49,7 @@ pub(super) fn disk_space(dir: &Path) -> io::Result<DiskSpace> {
 }
 
 /// Returns whether any node has ever stored more than its disk's capacity.
-pub(super) fn have_overflowed() -> bool {
+pub(super) fn any_disk_overflowed() -> bool {
     OVERFLOWED.get()
 }
 

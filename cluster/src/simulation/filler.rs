@@ -15,23 +15,25 @@ const PAYLOAD_BYTES: usize = 100_000;
 /// How long it may take until space is free again. An idle log is replaced by a snapshot after a few seconds.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Retains large messages until one is refused, deletes them all, and repeats until the faults are over. Then checks
+/// that the disk space has been reclaimed.
 pub(super) async fn run_disk_filler(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut filler = DiskFiller { context, client: None };
     let payload = Bytes::from(vec![b'z'; PAYLOAD_BYTES]);
     let mut retained_count = 0;
-    while filler.context.recorder.is_working() {
+    while filler.context.recorder.is_fault_phase() {
         match filler.retain(retained_count, &payload, &mut rng).await {
             Ok(true) => retained_count += 1,
             Ok(false) => {
                 filler.context.pause(&mut rng, 100..1_000).await;
-                filler.delete(retained_count, &mut rng).await;
+                filler.delete_retained(retained_count, &mut rng).await;
                 retained_count = 0;
             }
             Err(ConnectionLost) => {}
         }
     }
-    filler.delete(retained_count, &mut rng).await;
+    filler.delete_retained(retained_count, &mut rng).await;
     let retain_again = async { while !matches!(filler.retain(0, &payload, &mut rng).await, Ok(true)) {} };
     if timeout(RECLAIM_TIMEOUT, retain_again).await.is_err() {
         let finding = format!("still no disk space {RECLAIM_TIMEOUT:?} after everything was deleted");
@@ -54,7 +56,7 @@ impl DiskFiller {
             Some(client) => client,
             None => {
                 self.context.pause(rng, 5..60).await;
-                let node = self.context.any_node(rng);
+                let node = self.context.random_node(rng);
                 self.context.connect(node, ConnectOptions::clean("filler".into()), rng).await?
             }
         };
@@ -64,7 +66,7 @@ impl DiskFiller {
     }
 
     /// Deletes all retained messages, including the one after the last acknowledged, which may have been stored too.
-    async fn delete(&mut self, retained_count: usize, rng: &mut SmallRng) {
+    async fn delete_retained(&mut self, retained_count: usize, rng: &mut SmallRng) {
         for index in (0..=retained_count).rev() {
             while !matches!(self.retain(index, &Bytes::new(), rng).await, Ok(true)) {}
         }

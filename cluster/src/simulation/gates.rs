@@ -15,7 +15,7 @@ use turmoil::net::TcpStream;
 #[derive(Default)]
 struct NetworkGates {
     /// The blocked directions, as sender and receiver.
-    closed: BTreeSet<(IpAddr, IpAddr)>,
+    blocked: BTreeSet<(IpAddr, IpAddr)>,
     /// The readers that are waiting for a direction to open.
     waiting: Vec<Waker>,
 }
@@ -25,14 +25,14 @@ thread_local! {
 }
 
 /// Blocks traffic from one node to another.
-pub(super) fn close(from: IpAddr, to: IpAddr) {
-    GATES.with_borrow_mut(|gates| gates.closed.insert((from, to)));
+pub(super) fn block_traffic(from: IpAddr, to: IpAddr) {
+    GATES.with_borrow_mut(|gates| gates.blocked.insert((from, to)));
 }
 
 /// Unblocks traffic from one node to another.
-pub(super) fn open(from: IpAddr, to: IpAddr) {
+pub(super) fn unblock_traffic(from: IpAddr, to: IpAddr) {
     let waiting = GATES.with_borrow_mut(|gates| {
-        gates.closed.remove(&(from, to));
+        gates.blocked.remove(&(from, to));
         std::mem::take(&mut gates.waiting)
     });
     waiting.into_iter().for_each(Waker::wake);
@@ -55,7 +55,7 @@ impl AsyncRead for GatedStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let direction = self.direction;
         let is_closed = GATES.with_borrow_mut(|gates| {
-            let is_closed = gates.closed.contains(&direction);
+            let is_closed = gates.blocked.contains(&direction);
             if is_closed {
                 gates.waiting.push(cx.waker().clone());
             }

@@ -25,7 +25,7 @@ use crate::transport::peers::PeerConnections;
 use crate::transport::socket::NodeSocket;
 
 const RPC_PORT: u16 = 7400;
-/// The most connections from other nodes that can wait to be accepted.
+/// The maximum number of connections from other nodes that can wait to be accepted.
 const ACCEPT_BACKLOG: usize = 16;
 /// The range of the time that one sync of the write-ahead log takes.
 const SYNC_LATENCY_MICROS: std::ops::Range<u64> = 100..4_000;
@@ -130,8 +130,8 @@ pub(super) fn node_config(node: usize, nodes: usize, root: &std::path::Path) -> 
         link_window: 64,
         // Small, so that nodes which were down catch up through snapshots.
         snapshot_after_bytes: 8 << 10,
-        reap_batch: 2,
-        event_retention: 1_000_000,
+        reap_batch_size: 2,
+        max_stored_events: 1_000_000,
         // Small, so that the messages of slow subscribers are spilled to disk.
         inbox_memory_bytes: 1 << 10,
         disk_reserve_bytes: disks::DISK_BYTES,
@@ -151,21 +151,21 @@ pub(super) struct NodeProcess {
     pub config: ClusterNodeConfig,
     pub running_nodes: RunningNodes,
     /// The node's data directory, which is on a RAM disk if there is one.
-    pub root: PathBuf,
+    pub data_dir: PathBuf,
 }
 
 impl NodeProcess {
     fn open_disk(&self) -> Result<(NodeStorage, ManualWriter), DiskError> {
         let data_dir = disk::open_data_dir(&self.config)?;
         let options = RaftLogOptions { segment_size_bytes: 256 << 10, ..RaftLogOptions::default() };
-        let (log, writer) = RaftLog::open_manual(&data_dir.raft_log(), options)?;
+        let (log, writer) = RaftLog::open_manual(&data_dir.raft_log_dir(), options)?;
         Ok((NodeStorage::open_with_log(&self.config, data_dir, log)?, writer))
     }
 
     /// Runs the node from the start of its process until the simulation kills it.
     pub(super) async fn run(self) -> turmoil::Result {
         clocks::register_runtime(self.node);
-        std::fs::create_dir_all(&self.root)?;
+        std::fs::create_dir_all(&self.data_dir)?;
         let (disk, writer) = match self.open_disk() {
             Ok(opened) => opened,
             Err(error) => {
@@ -178,7 +178,8 @@ impl NodeProcess {
         let listener = TcpListener::bind(("0.0.0.0", RPC_PORT)).await?;
         let config = ClusterNodeConfig { supervisor: Default::default(), ..self.config };
         let connections = ConnectionTable::new();
-        let cluster = Cluster::start_on(config, disk, None, accept(listener), connections.clone()).await?;
+        let cluster =
+            Cluster::start_on(config, disk, None, accept_rpc_connections(listener), connections.clone()).await?;
         let broker = SimBroker::new(cluster, connections);
         let (connects, mut incoming) = unbounded_channel::<SimConnect>();
         let drain_signal = Arc::new(Notify::new());
@@ -204,8 +205,8 @@ impl NodeProcess {
 }
 
 /// Returns the stream of incoming RPC connections.
-fn accept(listener: TcpListener) -> ReceiverStream<io::Result<NodeSocket>> {
-    let (accepted, wires) = mpsc::channel(ACCEPT_BACKLOG);
+fn accept_rpc_connections(listener: TcpListener) -> ReceiverStream<io::Result<NodeSocket>> {
+    let (accepted, sockets) = mpsc::channel(ACCEPT_BACKLOG);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             if accepted.send(super::wrap_stream(stream)).await.is_err() {
@@ -213,7 +214,7 @@ fn accept(listener: TcpListener) -> ReceiverStream<io::Result<NodeSocket>> {
             }
         }
     });
-    ReceiverStream::new(wires)
+    ReceiverStream::new(sockets)
 }
 
 /// Writes the node's write-ahead log with a random latency, subject to the current [`SyncMode`].

@@ -41,11 +41,12 @@ impl HistoryRecorder {
         write(&mut self.history.lock());
     }
 
-    pub(super) fn is_working(&self) -> bool {
+    /// Returns whether faults are still being injected, so that clients should keep working.
+    pub(super) fn is_fault_phase(&self) -> bool {
         *self.phase.borrow() == SimPhase::Working
     }
 
-    pub(super) fn take(&self) -> RunHistory {
+    pub(super) fn take_history(&self) -> RunHistory {
         std::mem::take(&mut self.history.lock())
     }
 }

@@ -31,30 +31,33 @@ use super::{appliance, clients, clocks, collector, disks, filler, gates, monoton
 use crate::node::config::ClusterNodeConfig;
 
 const NODE_COUNT: usize = 3;
-/// The roster and the only shard.
+/// The ids of the Raft groups: the roster and the only shard.
 const RAFT_GROUPS: [u32; 2] = [0, 1];
 /// The cluster's connection limit. It is lower than the number of clients.
 const MAX_CONNECTIONS: u64 = 12;
+/// The simulated time that passes in one step.
 const TICK_INTERVAL: Duration = Duration::from_millis(3);
 /// The longest delay of a message between nodes.
 const MAX_LATENCY: Duration = Duration::from_millis(3);
 const MIN_LATENCY: Duration = Duration::from_micros(100);
 /// The longest round trip when the nodes are far apart.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(250);
+/// The maximum delay of a message on a link that a fault has slowed.
 const SLOW_LINK_MAX_LATENCY: Duration = Duration::from_millis(60);
 /// How long a flapping link stays down, and how long it stays up.
 const FLAP_INTERVAL: Duration = Duration::from_millis(90);
 /// How long the cluster may take to form or heal, and clients to finish.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than it takes to detect a dead node and reap its sessions.
+/// How long the cluster runs after the clients have finished. It is longer than it takes to detect a dead node and reap
+/// its sessions.
 const SETTLE_TIME: Duration = Duration::from_secs(4);
 /// The probability that a fault also skews one node's wall clock, permanently.
 const CLOCK_SKEW_PROBABILITY: f64 = 0.3;
-/// One month, in either direction.
+/// The maximum skew of a node's wall clock, in either direction: one month.
 const MAX_CLOCK_SKEW_MS: i64 = 30 * 86_400_000;
 /// The number of clients that stay until the end, to observe the wills and status messages of the others.
 const OBSERVER_CLIENTS: usize = 2;
-/// The most faults in one simulation.
+/// The maximum number of faults in one simulation.
 const MAX_FAULTS: u32 = 3;
 const SUBSCRIBER_COUNT: usize = 2;
 /// The probability that a simulation includes the client that fills the disks.
@@ -97,8 +100,8 @@ pub(super) enum SimulationError {
 pub(super) fn simulate(seed: u64) -> Result<SimulationReport, SimulationError> {
     seeded_rng::seed_thread(seed);
     monotonic::freeze();
-    let memory = Path::new("/dev/shm");
-    let temp_parent = if memory.is_dir() { memory.to_path_buf() } else { std::env::temp_dir() };
+    let ram_disk = Path::new("/dev/shm");
+    let temp_parent = if ram_disk.is_dir() { ram_disk.to_path_buf() } else { std::env::temp_dir() };
     let root = tempfile::Builder::new().prefix("rollcall-simulation-").tempdir_in(temp_parent)?;
     let mut simulation = Simulation::new(seed, root.path());
     let report = simulation.run();
@@ -137,8 +140,13 @@ impl<'a> Simulation<'a> {
             let running_nodes: RunningNodes = running_nodes.clone();
             let root: PathBuf = config.data_dir.clone();
             sim.host(node_name(node), move || {
-                NodeProcess { node, config: config.clone(), running_nodes: running_nodes.clone(), root: root.clone() }
-                    .run()
+                NodeProcess {
+                    node,
+                    config: config.clone(),
+                    running_nodes: running_nodes.clone(),
+                    data_dir: root.clone(),
+                }
+                .run()
             });
         }
         let recorder = HistoryRecorder::new(MAX_CONNECTIONS);
@@ -158,8 +166,8 @@ impl<'a> Simulation<'a> {
             node_count: NODE_COUNT,
             recorder: recorder.clone(),
             plan,
-            subscribed: Arc::default(),
-            published: Arc::default(),
+            subscribed_receivers: Arc::default(),
+            publisher_finished: Arc::default(),
             last_device_status: Arc::default(),
         };
         sim.client("clients", run_clients(context, seed, active_clients.clone()));
@@ -275,13 +283,13 @@ impl<'a> Simulation<'a> {
         };
         tracing::info!(?fault, ?nodes, variant, at = ?self.sim.elapsed(), ?duration, "injecting fault");
         match fault {
-            FaultKind::Kill | FaultKind::KillAll => self.restart(&nodes, duration)?,
-            FaultKind::RollingRestart => self.drain(one, duration / 4)?,
+            FaultKind::Kill | FaultKind::KillAll => self.crash_and_restart(&nodes, duration)?,
+            FaultKind::RollingRestart => self.drain_and_restart(one, duration / 4)?,
             FaultKind::SlowDisk => self.delay_syncs(&nodes, SyncMode::Slow(duration / 4), duration)?,
             FaultKind::HangingDisk => self.delay_syncs(&nodes, SyncMode::Hang, 2 * duration)?,
             FaultKind::SyncError => self.fail_syncs(one, duration)?,
             FaultKind::FlippedBit | FaultKind::TruncatedLog | FaultKind::RolledBack => {
-                self.damage(fault, one, duration)?
+                self.restart_with_damaged_disk(fault, one, duration)?
             }
             FaultKind::Distance => self.add_wan_latency(duration)?,
             _ => self.disturb_network(fault, &nodes, variant, duration)?,
@@ -293,7 +301,7 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
-    fn restart(&mut self, nodes: &[usize], after: Duration) -> Result<(), SimulationError> {
+    fn crash_and_restart(&mut self, nodes: &[usize], after: Duration) -> Result<(), SimulationError> {
         for &node in nodes {
             self.crash(node);
         }
@@ -313,7 +321,7 @@ impl<'a> Simulation<'a> {
         self.advance(duration)?;
         for node in (0..NODE_COUNT).filter(|node| nodes.len() == NODE_COUNT || !nodes.contains(node)) {
             if !self.running_nodes.broker(node).is_some_and(|broker| broker.cluster().leases().may_keep_connections()) {
-                let finding = format!("P14: node-{node} has lost its clients after {mode:?} of {nodes:?}");
+                let finding = format!("P14: node-{node} lost its lease after {mode:?} of {nodes:?}");
                 self.recorder.update(|history| history.findings.push(finding));
             }
         }
@@ -329,21 +337,26 @@ impl<'a> Simulation<'a> {
             return Err(SimulationError::SurvivedDiskFailure { node });
         }
         disks::set_sync_mode(node, SyncMode::Normal);
-        self.restart(&[node], duration / 2)
+        self.crash_and_restart(&[node], duration / 2)
     }
 
     /// Kills a node, and restarts it with damaged or outdated files.
-    fn damage(&mut self, fault: FaultKind, node: usize, duration: Duration) -> Result<(), SimulationError> {
+    fn restart_with_damaged_disk(
+        &mut self,
+        fault: FaultKind,
+        node: usize,
+        duration: Duration,
+    ) -> Result<(), SimulationError> {
         let data_dir = self.root.join(node_name(node));
         let volume_snapshot = self.root.join("volume-snapshot");
         if fault == FaultKind::RolledBack {
-            damage::copy_replicated(&data_dir, &volume_snapshot)?;
+            damage::copy_replicated_dirs(&data_dir, &volume_snapshot)?;
             self.advance(duration)?;
         }
         self.crash(node);
         let dir = damage::REPLICATED_DIRS[self.rng.random_range(0..damage::REPLICATED_DIRS.len())];
         let damaged = match fault {
-            FaultKind::RolledBack => damage::copy_replicated(&volume_snapshot, &data_dir),
+            FaultKind::RolledBack => damage::copy_replicated_dirs(&volume_snapshot, &data_dir),
             FaultKind::TruncatedLog => damage::truncate_log(&data_dir),
             _ => damage::flip_bit(&data_dir.join(dir)).map(drop),
         };
@@ -374,13 +387,13 @@ impl<'a> Simulation<'a> {
     }
 
     /// Stops a node gracefully, and restarts it `after` that.
-    fn drain(&mut self, node: usize, after: Duration) -> Result<(), SimulationError> {
+    fn drain_and_restart(&mut self, node: usize, after: Duration) -> Result<(), SimulationError> {
         let started_at = self.sim.elapsed();
         self.running_nodes.request_drain(node);
         self.advance_until("a node did not drain", |simulation| simulation.running_nodes.is_stopped(node))?;
         let exited_at = self.sim.elapsed();
         self.recorder.update(|history| history.drains.push(DrainRecord { node, started_at, exited_at }));
-        self.restart(&[node], after)
+        self.crash_and_restart(&[node], after)
     }
 
     /// Blocks or slows the network around one node, or between two.
@@ -427,22 +440,22 @@ impl<'a> Simulation<'a> {
             (FaultKind::Slow, false) => {
                 self.sim.set_link_max_message_latency(node_name(from), node_name(to), MAX_LATENCY)
             }
-            (_, true) => gates::close(from_ip, to_ip),
-            (_, false) => gates::open(from_ip, to_ip),
+            (_, true) => gates::block_traffic(from_ip, to_ip),
+            (_, false) => gates::unblock_traffic(from_ip, to_ip),
         }
     }
 
     /// Adds the nodes' final states to the history, and runs the checkers.
     fn evaluate(&mut self) -> SimulationReport {
-        let mut history = self.recorder.take();
-        let logs: Vec<Vec<roster::LifecycleEvent>> = (0..NODE_COUNT).map(|node| self.events(node)).collect();
+        let mut history = self.recorder.take_history();
+        let logs: Vec<Vec<roster::LifecycleEvent>> = (0..NODE_COUNT).map(|node| self.logged_events(node)).collect();
         history.logs = logs
             .iter()
             .map(|log| log.iter().map(|event| (event.seq, hash(&event.encode_to_vec()))).collect())
             .collect();
         history.events = logs[0].iter().map(to_history_event).collect();
-        if disks::have_overflowed() {
-            history.findings.push("a node had more to write than its disk holds".into());
+        if disks::any_disk_overflowed() {
+            history.findings.push("a node exceeded its disk capacity".into());
         }
         for group in RAFT_GROUPS {
             let states: Vec<_> = (0..NODE_COUNT).map(|node| self.state_digest(node, GroupId(group))).collect();
@@ -453,7 +466,7 @@ impl<'a> Simulation<'a> {
         let acknowledged = |durable: &DurableHistory| durable.sent.0.values().flatten().flatten().count();
         SimulationReport {
             verdicts: check::check_all(&history),
-            digest: digest(&history),
+            digest: history_digest(&history),
             faults: history.spans.iter().map(|span| span.fault).collect(),
             events: history.events.len(),
             acknowledged: history.durable.as_ref().map_or(0, acknowledged),
@@ -461,7 +474,7 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    fn events(&self, node: usize) -> Vec<roster::LifecycleEvent> {
+    fn logged_events(&self, node: usize) -> Vec<roster::LifecycleEvent> {
         let Some(broker) = self.running_nodes.broker(node) else { return Vec::new() };
         let read = broker.cluster().events().read(Seq(0), usize::MAX);
         read.map_or(Vec::new(), |records| records.iter().map(|record| record.event.clone()).collect())
@@ -469,9 +482,10 @@ impl<'a> Simulation<'a> {
 
     /// Returns the node's applied index of a group, and a hash of that group's state.
     fn state_digest(&self, node: usize, group: GroupId) -> Option<(u64, u64)> {
-        let mut outline = Vec::new();
-        let index = self.running_nodes.broker(node)?.cluster().write_state_fingerprint(group, &mut outline)?.ok()?;
-        Some((index.0, hash(&outline)))
+        let mut fingerprint = Vec::new();
+        let index =
+            self.running_nodes.broker(node)?.cluster().write_state_fingerprint(group, &mut fingerprint)?.ok()?;
+        Some((index.0, hash(&fingerprint)))
     }
 
     fn crash_all(&mut self) {
@@ -558,7 +572,7 @@ fn to_history_event(event: &roster::LifecycleEvent) -> LoggedEvent {
 }
 
 /// Returns a hash of the whole history, including its timestamps.
-fn digest(history: &RunHistory) -> u64 {
+fn history_digest(history: &RunHistory) -> u64 {
     let mut hasher = DefaultHasher::new();
     format!("{history:?}").hash(&mut hasher);
     hasher.finish()

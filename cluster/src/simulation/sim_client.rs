@@ -25,9 +25,9 @@ const SUPERSEDED_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_SESSION_EXPIRY_SECS: u32 = 3_600;
 
 /// The MQTT reason code "Use another server".
-const GO_AWAY: u8 = 0x9C;
+const REASON_USE_ANOTHER_SERVER: u8 = 0x9C;
 /// The MQTT reason code "Session taken over".
-const TAKEN_OVER: u8 = 0x8E;
+const REASON_SESSION_TAKEN_OVER: u8 = 0x8E;
 
 /// The state that all simulated clients share.
 #[derive(Clone)]
@@ -38,9 +38,9 @@ pub(super) struct ClientContext {
     /// The topics and subscribers of the numbered message streams.
     pub plan: StreamPlan,
     /// The number of receivers that have subscribed.
-    pub subscribed: Arc<AtomicUsize>,
+    pub subscribed_receivers: Arc<AtomicUsize>,
     /// Whether the publisher has finished, with all its messages acknowledged.
-    pub published: Arc<AtomicBool>,
+    pub publisher_finished: Arc<AtomicBool>,
     /// The last status that the device's follower has received.
     pub last_device_status: Arc<Mutex<Bytes>>,
 }
@@ -59,14 +59,17 @@ pub(super) struct SimClient {
     messages: Vec<(String, Bytes, Option<u64>)>,
     pub session_present: bool,
     /// What the history will record about this connection.
-    pub log: ConnectionRecord,
+    pub record: ConnectionRecord,
 }
 
 impl Drop for SimClient {
     fn drop(&mut self) {
-        self.log.ended_at =
-            if self.log.end == ObservedEnd::ClientClosed { self.context.recorder.now() } else { self.log.ended_at };
-        let log = self.log.clone();
+        self.record.ended_at = if self.record.end == ObservedEnd::ClientClosed {
+            self.context.recorder.now()
+        } else {
+            self.record.ended_at
+        };
+        let log = self.record.clone();
         self.context.recorder.update(|history| history.connections.push(log));
     }
 }
@@ -91,7 +94,7 @@ impl ConnectOptions {
 }
 
 impl ClientContext {
-    pub(super) fn any_node(&self, rng: &mut SmallRng) -> usize {
+    pub(super) fn random_node(&self, rng: &mut SmallRng) -> usize {
         rng.random_range(0..self.node_count)
     }
 
@@ -111,7 +114,7 @@ impl ClientContext {
         let (to_client, from_broker) = unbounded_channel();
         let peer = format!("{}@{:016x}", options.client_id, rng.random::<u64>());
         let requested_at = self.recorder.now();
-        let log = ConnectionRecord {
+        let record = ConnectionRecord {
             client_id: options.client_id.clone(),
             peer: peer.clone(),
             node,
@@ -141,14 +144,14 @@ impl ClientContext {
         let context = self.clone();
         let messages = Vec::new();
         let mut client =
-            SimClient { context, to_broker: Some(to_broker), from_broker, messages, session_present: false, log };
+            SimClient { context, to_broker: Some(to_broker), from_broker, messages, session_present: false, record };
         let is_connack = |packet: &BrokerPacket| match packet {
             BrokerPacket::Granted { present } => Some(Ok(*present)),
             BrokerPacket::Refused => Some(Err(ConnectionLost)),
             _ => None,
         };
         client.session_present = client.wait_for_response(is_connack).await??;
-        client.log.granted_at = Some(self.recorder.now());
+        client.record.granted_at = Some(self.recorder.now());
         Ok(client)
     }
 }
@@ -158,24 +161,30 @@ impl SimClient {
         self.to_broker.as_ref().ok_or(ConnectionLost)?.send(packet).map_err(|_| ConnectionLost)
     }
 
+    /// Records that the connection has ended now, and returns the error for the caller to pass on.
     pub(super) fn record_end(&mut self, end: ObservedEnd) -> ConnectionLost {
         self.record_end_at(end, self.context.recorder.now())
     }
 
     /// Records how and when the connection ended, unless an end is already recorded.
     fn record_end_at(&mut self, end: ObservedEnd, at: Duration) -> ConnectionLost {
-        if self.log.end == ObservedEnd::ClientClosed {
-            self.log.end = end;
-            self.log.ended_at = at;
+        if self.record.end == ObservedEnd::ClientClosed {
+            self.record.end = end;
+            self.record.ended_at = at;
         }
         self.to_broker = None;
         ConnectionLost
     }
 
+    /// Waits for the next packet. If the broker ends the connection instead, records that and fails.
     pub(super) async fn next_packet(&mut self) -> Result<BrokerPacket, ConnectionLost> {
         match self.from_broker.recv().await {
-            Some(BrokerPacket::GoAway) => Err(self.record_end(ObservedEnd::BrokerDisconnect(GO_AWAY))),
-            Some(BrokerPacket::TakenOver) => Err(self.record_end(ObservedEnd::BrokerDisconnect(TAKEN_OVER))),
+            Some(BrokerPacket::GoAway) => {
+                Err(self.record_end(ObservedEnd::BrokerDisconnect(REASON_USE_ANOTHER_SERVER)))
+            }
+            Some(BrokerPacket::TakenOver) => {
+                Err(self.record_end(ObservedEnd::BrokerDisconnect(REASON_SESSION_TAKEN_OVER)))
+            }
             Some(BrokerPacket::Closed(at)) => Err(self.record_end_at(ObservedEnd::BrokerClosed, at)),
             Some(packet) => Ok(packet),
             None => Err(self.record_end(ObservedEnd::BrokerClosed)),
@@ -205,13 +214,13 @@ impl SimClient {
     }
 
     pub(super) async fn subscribe(&mut self, filter: &str, qos: QoS) -> Result<(), ConnectionLost> {
-        let index = self.log.subscribed.len();
-        self.log.subscribed.push((filter.into(), false));
+        let index = self.record.subscribed.len();
+        self.record.subscribed.push((filter.into(), false));
         self.send(ClientPacket::Subscribe { filter: filter.into(), qos })?;
         let granted = self
             .wait_for_response(|packet| if let BrokerPacket::Subscribed(done) = packet { Some(*done) } else { None })
             .await?;
-        self.log.subscribed[index].1 = granted;
+        self.record.subscribed[index].1 = granted;
         granted.then_some(()).ok_or(ConnectionLost)
     }
 
@@ -244,7 +253,7 @@ impl SimClient {
         let sent = self.context.recorder.now();
         self.send(ClientPacket::Ping)?;
         self.wait_for_response(|packet| matches!(packet, BrokerPacket::Pong).then_some(())).await?;
-        self.log.last_alive_at = sent;
+        self.record.last_alive_at = sent;
         Ok(())
     }
 
@@ -273,8 +282,8 @@ impl SimClient {
     /// Sends a DISCONNECT, and waits until the session is released.
     pub(super) async fn disconnect(mut self) {
         if self.send(ClientPacket::Disconnect).is_ok() {
-            self.log.end = ObservedEnd::ClientDisconnect;
-            self.log.ended_at = self.context.recorder.now();
+            self.record.end = ObservedEnd::ClientDisconnect;
+            self.record.ended_at = self.context.recorder.now();
             drop(timeout(RESPONSE_TIMEOUT, async { while self.from_broker.recv().await.is_some() {} }).await);
         }
     }
@@ -282,26 +291,26 @@ impl SimClient {
     /// Sends a DISCONNECT, and closes the connection at once.
     pub(super) fn disconnect_without_waiting(mut self) {
         if self.send(ClientPacket::Disconnect).is_ok() {
-            self.log.end = ObservedEnd::ClientDisconnect;
-            self.log.ended_at = self.context.recorder.now();
+            self.record.end = ObservedEnd::ClientDisconnect;
+            self.record.ended_at = self.context.recorder.now();
         }
     }
 
     /// Checks a connection that was taken over at time `at`: records whether it can still subscribe, and waits until it
     /// is closed.
     pub(super) async fn observe_takeover(mut self, at: Duration) {
-        self.log.superseded_at = Some(at);
-        if self.log.end != ObservedEnd::ClientClosed {
+        self.record.superseded_at = Some(at);
+        if self.record.end != ObservedEnd::ClientClosed {
             return;
         }
         let sent = self.context.recorder.now();
         let granted = self.subscribe("late", QoS::AtMostOnce).await.is_ok();
-        self.log.subscribed.pop();
-        self.log.late_subscribe = Some((sent, granted));
+        self.record.subscribed.pop();
+        self.record.late_subscribe = Some((sent, granted));
         let ending = async { while self.next_packet().await.is_ok() {} };
         if timeout(SUPERSEDED_CLOSE_TIMEOUT, ending).await.is_err() {
-            self.log.ended_at = self.context.recorder.now();
-            self.log.end = ObservedEnd::ClientDisconnect;
+            self.record.ended_at = self.context.recorder.now();
+            self.record.end = ObservedEnd::ClientDisconnect;
         }
     }
 }

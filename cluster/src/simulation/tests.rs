@@ -17,6 +17,7 @@ use super::run::{SimulationReport, simulate};
 const DEFAULT_SEED_COUNT: u64 = 4;
 /// Progress is printed after this many seeds.
 const PROGRESS_INTERVAL_SEEDS: u64 = 1_000;
+/// The name of the test that each subprocess runs.
 const SINGLE_SEED_TEST: &str = "simulation::tests::one_seed_keeps_every_promise";
 /// Starts the line on which a subprocess reports its results.
 const SUMMARY_PREFIX: &str = "simulated: ";

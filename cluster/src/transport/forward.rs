@@ -34,11 +34,12 @@ pub use crate::replica::link_message::LinkMessage;
 const MAX_BUFFERED_FRAMES: usize = 16;
 /// The delay before reconnecting to a node.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
-/// How often a link checks whether the other node's epoch has ended.
-const EPOCH_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a link checks whether the epoch of the node that it sends to has ended.
+const PEER_EPOCH_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A link that has had no acknowledgement for this long is reported as stalled.
 pub const LINK_STALL_THRESHOLD: Duration = Duration::from_secs(5);
+/// How often a link checks whether it is stalled.
 const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The links from this node to all others.
@@ -127,7 +128,7 @@ impl LinkSender {
         let mut was_stalled = false;
         loop {
             sleep(PROGRESS_CHECK_INTERVAL).await;
-            self.link.check_progress();
+            self.link.record_oldest_unacked();
             let is_stalled = self.link.stalled_for() >= LINK_STALL_THRESHOLD;
             if is_stalled == was_stalled {
                 continue;
@@ -146,7 +147,7 @@ impl LinkSender {
     async fn transmit_all(&self) {
         while self.replica.roster().is_current(self.node, self.link.epoch) {
             if self.link.unacked_count() > 0
-                || timeout(EPOCH_POLL_INTERVAL, self.link.wait_for_outgoing()).await.is_ok()
+                || timeout(PEER_EPOCH_POLL_INTERVAL, self.link.wait_for_outgoing()).await.is_ok()
             {
                 self.transmit().await;
                 sleep(RECONNECT_DELAY).await;
@@ -154,8 +155,8 @@ impl LinkSender {
         }
     }
 
-    async fn wait_for_epoch_end(&self) {
-        wait_until(EPOCH_POLL_INTERVAL, || !self.replica.roster().is_current(self.node, self.link.epoch)).await;
+    async fn wait_for_peer_epoch_end(&self) {
+        wait_until(PEER_EPOCH_POLL_INTERVAL, || !self.replica.roster().is_current(self.node, self.link.epoch)).await;
     }
 
     /// Sends messages and processes acknowledgements over one gRPC stream, until it fails.
@@ -199,7 +200,7 @@ impl LinkSender {
         tokio::select! {
             () = listening => {}
             () = sending => {}
-            () = self.wait_for_epoch_end() => {}
+            () = self.wait_for_peer_epoch_end() => {}
         }
     }
 }

@@ -35,7 +35,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How much a rejected peer may still send, which is read and discarded.
 const MAX_LINGER_BYTES: u64 = 64 << 10;
 
-/// A byte stream in both directions, as a trait object can hold it.
+/// A bidirectional byte stream. It combines both traits, so that a trait object can have them.
 pub(crate) trait AsyncReadWrite: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> AsyncReadWrite for T {}
@@ -176,11 +176,11 @@ pub(crate) fn accept(
                         // Sending fails only if the gRPC server has stopped with the node.
                         let _ = accepted.send(Ok(socket)).await;
                     }
-                    Err(HandshakeRejection { reason, farewell }) => {
+                    Err(HandshakeRejection { reason, final_response }) => {
                         if log_once.is_new(&from.ip().to_string(), &reason.to_string()) {
                             tracing::warn!(%from, %reason, "rejected connection to the node RPC port");
                         }
-                        if let Some((stream, final_bytes)) = farewell {
+                        if let Some((stream, final_bytes)) = final_response {
                             close_with_linger(stream, &final_bytes).await;
                         }
                     }
@@ -196,7 +196,7 @@ pub(crate) fn accept(
 struct HandshakeRejection {
     reason: io::Error,
     /// The socket and the bytes to send on it before it is closed, if the peer should learn the reason.
-    farewell: Option<(TcpStream, Vec<u8>)>,
+    final_response: Option<(TcpStream, Vec<u8>)>,
 }
 
 impl HandshakeRejection {
@@ -207,7 +207,7 @@ impl HandshakeRejection {
 
 impl From<io::Error> for HandshakeRejection {
     fn from(reason: io::Error) -> Self {
-        HandshakeRejection { reason, farewell: None }
+        HandshakeRejection { reason, final_response: None }
     }
 }
 
@@ -226,13 +226,13 @@ async fn handshake(stream: TcpStream, tls: Option<Arc<NodeTlsContext>>) -> Resul
     let mut first = [0];
     let encrypted = stream.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE_BYTE;
     let reject = |reason: &str, stream, final_bytes| {
-        Err(HandshakeRejection { reason: io::Error::other(reason), farewell: Some((stream, final_bytes)) })
+        Err(HandshakeRejection { reason: io::Error::other(reason), final_response: Some((stream, final_bytes)) })
     };
     match tls {
         Some(tls) if encrypted => match tls.acceptor().accept(stream).into_fallible().await {
             Ok(stream) => Ok(NodeSocket::Encrypted(Box::new(stream))),
             // rustls has already written the alert with the reason.
-            Err((reason, stream)) => Err(HandshakeRejection { reason, farewell: Some((stream, Vec::new())) }),
+            Err((reason, stream)) => Err(HandshakeRejection { reason, final_response: Some((stream, Vec::new())) }),
         },
         Some(_) => {
             let reason = "it does not speak TLS, and this node does: give it cluster.tls too";

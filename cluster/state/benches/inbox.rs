@@ -14,7 +14,7 @@ use rollcall_proto::schema::shard::{
 };
 use rollcall_state::inbox::Shard;
 
-/// The same allocator as in the broker.
+/// The global allocator. It is the broker's, so that time and memory are comparable.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -24,16 +24,16 @@ const COMMANDS_PER_BATCH: usize = 500;
 /// A shard, and the time that applying batches to it has taken.
 struct ShardBench {
     shard: Shard,
-    number: u64,
+    batch_number: u64,
     max_batch_time: Duration,
     total_time: Duration,
 }
 
 impl ShardBench {
     fn apply(&mut self, kinds: impl IntoIterator<Item = shard_command::Kind>) {
-        self.number += 1;
+        self.batch_number += 1;
         let commands: Vec<_> = kinds.into_iter().map(|kind| ShardCommand { kind: Some(kind) }).collect();
-        let batch = ShardBatch { node: 1, node_epoch: 1, number: self.number, commands, ..ShardBatch::default() };
+        let batch = ShardBatch { node: 1, node_epoch: 1, number: self.batch_number, commands, ..ShardBatch::default() };
         let start = thread_cpu_time();
         let effects = self.shard.apply(LogTime(1_000), &batch);
         let took = thread_cpu_time() - start;
@@ -117,52 +117,53 @@ fn resident_bytes() -> u64 {
 
 /// Prints the growth of resident memory per inbox since `before`, and returns the current size.
 fn report_memory_growth(label: &str, before: u64) -> u64 {
-    let thread_cpu_time = resident_bytes();
-    println!("{label:<46} {:>6} bytes each", thread_cpu_time.saturating_sub(before) / INBOX_COUNT as u64);
-    thread_cpu_time
+    let resident = resident_bytes();
+    println!("{label:<46} {:>6} bytes each", resident.saturating_sub(before) / INBOX_COUNT as u64);
+    resident
 }
 
 /// Clones the shard as a snapshot would, then applies the commands while the clone is alive. Returns the clone.
 fn apply_during_snapshot(
-    node: &mut ShardBench,
+    bench: &mut ShardBench,
     label: &str,
     kinds: impl IntoIterator<Item = shard_command::Kind>,
 ) -> Shard {
     let start = thread_cpu_time();
-    let snapshot = node.shard.clone();
+    let snapshot = bench.shard.clone();
     println!("{:<46} {:>8.2?}", "a clone", thread_cpu_time() - start);
-    node.apply_all(label, kinds);
+    bench.apply_all(label, kinds);
     snapshot
 }
 
 fn main() {
-    let mut node = ShardBench {
+    let mut bench = ShardBench {
         shard: Shard::new(GroupId(1)),
-        number: 0,
+        batch_number: 0,
         max_batch_time: Duration::ZERO,
         total_time: Duration::ZERO,
     };
     println!("{INBOX_COUNT} inboxes, messages of {} bytes", message(0).len());
     let mut memory = resident_bytes();
-    node.apply_all("Open", (0..INBOX_COUNT).map(open));
+    bench.apply_all("Open", (0..INBOX_COUNT).map(open));
     memory = report_memory_growth("an idle inbox", memory);
-    node.apply_all("Enqueue, one inbox each", scattered_numbers().map(enqueue));
+    bench.apply_all("Enqueue, one inbox each", scattered_numbers().map(enqueue));
     memory = report_memory_growth("a message alone in its inbox", memory);
-    node.apply_all("Enqueue, the second message", scattered_numbers().map(enqueue));
+    bench.apply_all("Enqueue, the second message", scattered_numbers().map(enqueue));
     memory = report_memory_growth("the second message", memory);
-    node.apply_all("Acknowledge of the second", scattered_numbers().map(|number| acknowledge(number, 2)));
-    node.apply_all("Retain, a topic each", scattered_numbers().map(retain));
+    bench.apply_all("Acknowledge of the second", scattered_numbers().map(|number| acknowledge(number, 2)));
+    bench.apply_all("Retain, a topic each", scattered_numbers().map(retain));
     report_memory_growth("a retained message", memory);
-    node.apply_all("Enqueue to one inbox of 1,000, dropping oldest", (0..INBOX_COUNT).map(|_| enqueue(0)));
+    bench.apply_all("Enqueue to one inbox of 1,000, dropping oldest", (0..INBOX_COUNT).map(|_| enqueue(0)));
 
-    println!("\na snapshot at {INBOX_COUNT} inboxes and {} messages", node.shard.body_count());
-    let snapshot = apply_during_snapshot(&mut node, "Enqueue after it", scattered_numbers().take(100_000).map(enqueue));
+    println!("\na snapshot at {INBOX_COUNT} inboxes and {} messages", bench.shard.body_count());
+    let snapshot =
+        apply_during_snapshot(&mut bench, "Enqueue after it", scattered_numbers().take(100_000).map(enqueue));
     drop(apply_during_snapshot(
-        &mut node,
+        &mut bench,
         "Acknowledge after it",
         scattered_numbers().take(100_000).map(|number| acknowledge(number, 1)),
     ));
-    drop(apply_during_snapshot(&mut node, "Retain after it", scattered_numbers().take(100_000).map(retain)));
+    drop(apply_during_snapshot(&mut bench, "Retain after it", scattered_numbers().take(100_000).map(retain)));
     let start = thread_cpu_time();
     let mut written = Vec::new();
     snapshot.write_to(&mut written, &|_| Ok(Bytes::new())).expect("failed to write snapshot");

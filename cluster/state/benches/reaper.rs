@@ -13,12 +13,12 @@ use rollcall_proto::schema::roster::{
 use rollcall_state::roster::Roster;
 use rustix::time::{ClockId, clock_gettime};
 
-/// The same allocator as in the broker.
+/// The global allocator. It is the broker's, so that times are comparable.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const SESSION_COUNT: usize = 1_000_000;
-/// The default of `cluster.reap_batch`.
+/// The number of sessions that one command reaps. It is the default of `cluster.reap_batch`.
 const REAP_BATCH_SIZE: u32 = 1_000;
 const FAILED_NODE: u64 = 1;
 const SURVIVING_NODE: u64 = 2;
@@ -28,15 +28,15 @@ const CLAIMS_PER_BATCH: usize = 500;
 
 struct ReaperBench {
     roster: Roster,
-    number: u64,
+    batch_number: u64,
 }
 
 impl ReaperBench {
     /// Applies the commands as one batch, and returns how long that took.
     fn apply(&mut self, node: u64, node_epoch: u64, kinds: impl IntoIterator<Item = roster_command::Kind>) -> Duration {
-        self.number += 1;
+        self.batch_number += 1;
         let commands = kinds.into_iter().map(|kind| RosterCommand { kind: Some(kind) }).collect();
-        let batch = RosterBatch { node, node_epoch, number: self.number, commands, ..RosterBatch::default() };
+        let batch = RosterBatch { node, node_epoch, number: self.batch_number, commands, ..RosterBatch::default() };
         let start = thread_cpu_time();
         let effects = self.roster.apply(LogTime(1_000), &batch);
         let took = thread_cpu_time() - start;
@@ -58,7 +58,7 @@ fn claim(number: usize) -> roster_command::Kind {
 }
 
 fn main() {
-    let mut bench = ReaperBench { roster: Roster::default(), number: 0 };
+    let mut bench = ReaperBench { roster: Roster::default(), batch_number: 0 };
     for node in [FAILED_NODE, SURVIVING_NODE] {
         let name = format!("node-{node}");
         bench.apply(node, 0, [roster_command::Kind::NodeUp(NodeUp { boot_id: node, name, ..NodeUp::default() })]);

@@ -18,7 +18,7 @@ use rollcall_proto::schema::roster::{
 use rollcall_state::roster::Roster;
 use rustix::time::{ClockId, clock_gettime};
 
-/// The same allocator as in the broker.
+/// The global allocator. It is the broker's, so that time and memory are comparable.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -30,15 +30,15 @@ const MAX_PAUSE: Duration = Duration::from_millis(50);
 
 struct RosterBench {
     roster: Roster,
-    number: u64,
+    batch_number: u64,
     bound_exceeded: bool,
 }
 
 impl RosterBench {
     fn apply(&mut self, node_epoch: u64, kinds: impl IntoIterator<Item = roster_command::Kind>) -> Duration {
-        self.number += 1;
+        self.batch_number += 1;
         let commands = kinds.into_iter().map(|kind| RosterCommand { kind: Some(kind) }).collect();
-        let batch = RosterBatch { node: 1, node_epoch, number: self.number, commands, ..RosterBatch::default() };
+        let batch = RosterBatch { node: 1, node_epoch, number: self.batch_number, commands, ..RosterBatch::default() };
         let start = thread_cpu_time();
         let effects = self.roster.apply(LogTime(1_000), &batch);
         let took = thread_cpu_time() - start;
@@ -67,10 +67,10 @@ impl RosterBench {
         }
         let rate = count as f64 / total.as_secs_f64();
         println!("{label:<40} {rate:>10.0} a second, slowest batch of {COMMANDS_PER_BATCH} {max_pause:>8.2?}");
-        self.check(rate >= min_rate && max_pause <= MAX_PAUSE);
+        self.check_bound(rate >= min_rate && max_pause <= MAX_PAUSE);
     }
 
-    fn check(&mut self, holds: bool) {
+    fn check_bound(&mut self, holds: bool) {
         if !holds {
             println!("{:>40}", "^ exceeds its bound");
             self.bound_exceeded = true;
@@ -129,14 +129,14 @@ fn main() {
     let sessions = std::env::var("SESSIONS").map_or(1_000_000, |text| text.parse().expect("SESSIONS is a number"));
     // Visit the sessions in an order that defeats CPU caches.
     let scattered = |range: Range<usize>| range.map(move |number| number.wrapping_mul(7_919) % sessions);
-    let mut bench = RosterBench { roster: Roster::default(), number: 0, bound_exceeded: false };
+    let mut bench = RosterBench { roster: Roster::default(), batch_number: 0, bound_exceeded: false };
     bench.apply(0, [roster_command::Kind::NodeUp(NodeUp { boot_id: 1, name: "node-1".into(), ..NodeUp::default() })]);
     let empty = resident_bytes();
     bench.apply_all("connect", MIN_COMMANDS_PER_SEC, 0..sessions, claim);
     bench.apply_all("subscribe", MIN_COMMANDS_PER_SEC, scattered(0..sessions), subscribe);
     let bytes_per_session = (resident_bytes() - empty) / sessions as u64;
     println!("{:<40} {bytes_per_session:>10} bytes", "a session with its subscription");
-    bench.check(bytes_per_session <= MAX_BYTES_PER_SESSION);
+    bench.check_bound(bytes_per_session <= MAX_BYTES_PER_SESSION);
     let start = thread_cpu_time();
     let snapshot = bench.roster.clone();
     println!("{:<40} {:>10.2?}", "a clone for a snapshot", thread_cpu_time() - start);

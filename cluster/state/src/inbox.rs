@@ -63,31 +63,31 @@ use crate::sorted_map::SortedMap;
 #[derive(Debug, Clone)]
 pub struct Shard {
     /// The id of its Raft group, starting at 1.
-    number: GroupId,
+    group_id: GroupId,
     /// The log time of the last applied entry.
     time: LogTime,
     /// By node id: the node's current epoch, and the number and outcomes of its last batch, by which retries are
     /// recognized.
     proposers: BTreeMap<u64, ProposerRecord>,
-    /// By client id.
+    /// The inboxes of persistent sessions, by client id.
     inboxes: PageMap<Inbox>,
     /// The messages that inboxes, retained topics and handoffs refer to.
     bodies: BodyStore,
     retained_topics: RetainedTopics,
-    /// QoS 2 messages that other shards have yet to apply, by number, which is the order of their arrival.
+    /// The QoS 2 messages that other shards have yet to apply, by handoff number. Numbers follow the order of arrival.
     handoffs: SortedMap<u64, Arc<Handoff>>,
     next_handoff_number: u64,
-    /// Deduplicates the handoffs that arrive from other logs.
+    /// Deduplicates handoffs: the QoS 2 messages and wills that other shards and the roster pass to this shard.
     origins: OriginTracker,
     /// Detects outdated copies of retained messages.
     retained_order: RetainedOrder,
 }
 
 impl Shard {
-    /// Creates an empty shard for the Raft group `number`, which is 1 or higher.
-    pub fn new(number: GroupId) -> Self {
+    /// Creates an empty shard for a Raft group, whose id is 1 or higher.
+    pub fn new(group_id: GroupId) -> Self {
         Shard {
-            number,
+            group_id,
             time: LogTime::NEVER,
             proposers: BTreeMap::new(),
             inboxes: PageMap::default(),
@@ -128,12 +128,12 @@ impl Shard {
         effects.outcomes.reserve_exact(batch.commands.len());
         let is_late = batch.deadline_ms != 0 && self.time > LogTime(batch.deadline_ms);
         if batch.orders_retained {
-            self.retained_order.advance(self.time);
+            self.retained_order.rotate_if_due(self.time);
         }
         for command in &batch.commands {
             let kind = if is_late && is_client_publish(command) {
                 shard_outcome::Kind::DeadlineExceeded(DeadlineExceeded {})
-            } else if batch.orders_retained && !self.order_retained(command) {
+            } else if batch.orders_retained && !self.check_retained_order(command) {
                 done(0)
             } else {
                 self.apply_command(command, &mut effects)
@@ -149,7 +149,7 @@ impl Shard {
 
     /// Records a retained message that the command enqueues. Returns false if the command is an outdated copy and must
     /// be skipped.
-    fn order_retained(&mut self, command: &ShardCommand) -> bool {
+    fn check_retained_order(&mut self, command: &ShardCommand) -> bool {
         match &command.kind {
             Some(shard_command::Kind::Enqueue(copy)) if copy.copy_as_of != 0 => {
                 return !self.retained_order.is_outdated(&copy.message, copy.copy_as_of);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::flat_map::{reserve_one, shrink_if_sparse};
 
-/// The number of pages. It is large enough that copying a page is cheap, even with millions of keys.
+/// The number of pages in a [`PageMap`]. It is large enough that copying a page is cheap, even with millions of keys.
 pub const PAGE_COUNT: usize = 32_768;
 
 /// A copy-on-write map from strings to `V`.

@@ -52,10 +52,10 @@ pub use list::{SessionFilter, SessionPage};
 pub use peer::PeerInfo;
 pub use placement::{SLOT_COUNT, slot_of};
 pub use plan::{plan_placements, plan_placements_in_zones};
-pub use session::{NEVER_EXPIRES, ReplacedConnection, RosterSession, SESSION_OVERFLOW, SessionOwner};
+pub use session::{NEVER_EXPIRES, OVERFLOW_DISCONNECT_DETAIL, ReplacedConnection, RosterSession, SessionOwner};
 pub use sorted_list::{SessionOrder, SortKey, SortedPage};
 pub use subscription::is_events_filter;
-pub use subscription_map::{SubscriptionMap, subscription_cost};
+pub use subscription_map::{SubscriptionMap, subscription_cost_bytes};
 pub use will::PendingWill;
 pub use zones::NodeZones;
 
@@ -73,6 +73,7 @@ use will::WillStore;
 pub struct Roster {
     /// 0 until the cluster is initialized.
     cluster_id: u64,
+    /// The limits on client connections, for the cluster and for each node.
     limits: ConnectionLimits,
     /// The log time of the last applied entry. It alone decides what has expired, regardless of wall clocks.
     time: LogTime,
@@ -82,15 +83,16 @@ pub struct Roster {
     seq: Seq,
     /// The highest epoch of any removed session. An unknown client id starts above it, so the epochs of a client id
     /// never repeat.
-    forgotten_epoch: Epoch,
+    max_removed_epoch: Epoch,
     /// The number of sessions that have an owner, including orphans.
     connections: u64,
-    /// The part of `connections` that belongs to internal sessions, which the limits do not count.
+    /// The number of connections of internal sessions. They are included in `connections`, but do not count towards the
+    /// limits.
     internal_connections: InternalConnections,
     nodes: BTreeMap<NodeId, NodeRecord>,
     /// The sessions still to be reaped, by node and ended epoch.
     orphans: BTreeMap<(NodeId, NodeEpoch), OrphanedSessions>,
-    /// By client id.
+    /// All sessions, online and offline, by client id.
     sessions: PageMap<RosterSession>,
     client_sessions: ClientSessionCounts,
     devices: DeviceSessions,
@@ -101,9 +103,9 @@ pub struct Roster {
     /// The number of replicas that each shard should have.
     replicas: u32,
     /// Nodes that were removed from the cluster and can never come up again.
-    removed: BTreeSet<NodeId>,
+    removed_nodes: BTreeSet<NodeId>,
     /// How many times the feature level was raised.
-    levels_above_first: u32,
+    levels_above_initial: u32,
     /// Registry values by `section/name`.
     registry: SortedMap<Arc<str>, Bytes>,
 }
@@ -173,8 +175,8 @@ impl Roster {
         for command in &batch.commands {
             let kind = match &command.kind {
                 Some(roster_command::Kind::InitCluster(init)) => self.init_cluster(init, effects),
-                Some(roster_command::Kind::NodeUp(up)) => self.node_up(batch.node(), up, effects),
-                Some(roster_command::Kind::Recovered(recovered)) => self.cluster_recovered(recovered, effects),
+                Some(roster_command::Kind::NodeUp(up)) => self.apply_node_up(batch.node(), up, effects),
+                Some(roster_command::Kind::Recovered(recovered)) => self.apply_cluster_recovered(recovered, effects),
                 Some(_) | None => roster_outcome::Kind::Stale(Stale {}),
             };
             effects.outcomes.push(wrap_outcome(kind));
@@ -195,27 +197,27 @@ impl Roster {
             Some(Kind::Unsubscribe(unsubscribe)) => self.unsubscribe(proposer, unsubscribe, effects),
             Some(Kind::Kick(kick)) => self.kick(proposer, kick, effects),
             Some(Kind::Expire(expire)) => self.expire(expire, effects),
-            Some(Kind::ConnectionRefused(refused)) => self.connection_refused(proposer, refused, effects),
-            Some(Kind::Overflowed(overflowed)) => self.overflowed(proposer, overflowed, effects),
+            Some(Kind::ConnectionRefused(refused)) => self.apply_connection_refused(proposer, refused, effects),
+            Some(Kind::Overflowed(overflowed)) => self.apply_inbox_overflowed(proposer, overflowed, effects),
             Some(Kind::FireWills(fire)) => self.fire_wills(fire, effects),
-            Some(Kind::MatchWills(committed)) => self.match_wills(committed, effects),
-            Some(Kind::DeliveredWills(delivered)) => self.delivered_wills(delivered),
+            Some(Kind::MatchWills(committed)) => self.publish_committed_wills(committed, effects),
+            Some(Kind::DeliveredWills(delivered)) => self.mark_wills_delivered(delivered),
             Some(Kind::DropWills(drop_wills)) => self.drop_wills(drop_wills),
             Some(Kind::PlaceShards(place_shards)) => self.place_shards(place_shards, effects),
             Some(Kind::SetLimits(limits)) => {
                 self.limits = *limits;
                 done()
             }
-            Some(Kind::NodeDraining(_)) => self.node_draining(proposer),
-            Some(Kind::NodeStopped(_)) => self.node_stopped(proposer),
-            Some(Kind::NodeDown(down)) => self.node_down(down, effects),
-            Some(Kind::NodeLeaving(leaving_node)) => self.node_leaving(leaving_node.node()),
-            Some(Kind::NodeRemoved(removed)) => self.node_removed(removed.node(), effects),
+            Some(Kind::NodeDraining(_)) => self.apply_node_draining(proposer),
+            Some(Kind::NodeStopped(_)) => self.apply_node_stopped(proposer),
+            Some(Kind::NodeDown(down)) => self.apply_node_down(down, effects),
+            Some(Kind::NodeLeaving(leaving_node)) => self.apply_node_leaving(leaving_node.node()),
+            Some(Kind::NodeRemoved(removed)) => self.apply_node_removed(removed.node(), effects),
             Some(Kind::Reap(reap)) => self.reap(proposer, reap, effects),
             Some(Kind::InitCluster(init)) => self.init_cluster(init, effects),
             Some(Kind::RaiseLevel(raise)) => self.raise_level(raise),
             Some(Kind::SetRegistryEntry(register)) => self.set_registry_entry(proposer, register, effects),
-            Some(Kind::CertificateRejected(rejected)) => self.certificate_rejected(proposer, rejected, effects),
+            Some(Kind::CertificateRejected(rejected)) => self.apply_certificate_rejected(proposer, rejected, effects),
             Some(Kind::SetZone(set)) => self.set_zone(proposer, set),
             Some(Kind::NodeUp(_)) => conflict("a node that is up cannot come up"),
             Some(Kind::Recovered(_)) => conflict("a cluster that is at work is not recovered"),
@@ -285,7 +287,7 @@ impl Roster {
 
     /// Returns whether the node was a member and has been removed from the cluster.
     pub fn was_removed(&self, id: NodeId) -> bool {
-        self.removed.contains(&id)
+        self.removed_nodes.contains(&id)
     }
 
     /// Returns a node that is being removed from the cluster, if there is one.
@@ -328,12 +330,12 @@ impl Roster {
     }
 
     /// Returns the changes that build a route table with all live and durable subscriptions from scratch.
-    pub fn routes(&self) -> impl Iterator<Item = RouteChange> + '_ {
+    pub fn initial_route_changes(&self) -> impl Iterator<Item = RouteChange> + '_ {
         self.sessions.iter().flat_map(|entry| {
             let client_id = &entry.key;
             let session = &entry.value;
-            let live = session.owner.map(|owner| session.live_routes(client_id.clone(), owner));
-            let durable_routes = session.durable.then(|| session.durable_routes(client_id.clone()));
+            let live = session.owner.map(|owner| session.live_route_additions(client_id.clone(), owner));
+            let durable_routes = session.durable.then(|| session.durable_route_additions(client_id.clone()));
             live.into_iter().flatten().chain(durable_routes.into_iter().flatten())
         })
     }

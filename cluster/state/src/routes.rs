@@ -54,13 +54,13 @@ impl ShareMember {
     }
 
     /// Returns the RETAIN flag that this member receives.
-    pub fn retain(&self, message: &Message) -> bool {
+    pub fn retain_flag(&self, message: &Message) -> bool {
         message.retain && self.options.retain_as_published
     }
 
     /// Returns the inbox target for delivering the message to this member. `None` if it has no inbox, or the delivery
     /// QoS is 0.
-    pub fn target(&self, client_id: &str, message: &Message) -> Option<InboxTarget> {
+    pub fn inbox_target(&self, client_id: &str, message: &Message) -> Option<InboxTarget> {
         let incarnation = self.durable?;
         let qos = self.qos(message);
         let id = self.options.subscription_id;
@@ -68,7 +68,7 @@ impl ShareMember {
             client_id: client_id.into(),
             incarnation: incarnation.0,
             qos: qos as u32,
-            retain: self.retain(message),
+            retain: self.retain_flag(message),
             subscription_ids: (id > 0).then_some(id).into_iter().collect(),
         })
     }

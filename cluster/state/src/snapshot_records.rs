@@ -4,7 +4,8 @@ use std::io::{self, Read, Write};
 
 use prost::Message;
 
-/// A larger length indicates corruption. Even a session with the most subscriptions possible stays far below it.
+/// The maximum size of a record. A larger length indicates corruption: even a session with as many subscriptions as
+/// possible stays far below it.
 const MAX_RECORD_BYTES: usize = 256 << 20;
 
 /// An error reading a roster or shard snapshot.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use crate::flat_map::{reserve_one, shrink_if_sparse};
 
-/// The most keys in a chunk, which bounds what the first write after a clone copies.
+/// The maximum number of keys in a chunk, which bounds what the first write after a clone copies.
 const MAX_CHUNK_LEN: usize = 64;
 
 /// A sorted map that is cheap to clone, stored as a list of shared chunks.
@@ -25,7 +25,7 @@ pub struct SortedMap<K, V> {
 /// A non-empty run of entries, sorted by key.
 #[derive(Debug, Clone)]
 struct Chunk<K, V> {
-    /// At most the lowest key of this chunk, and above every key of the previous one.
+    /// A key that is at most the lowest key of this chunk, and above every key of the previous one.
     lower_bound: K,
     items: Arc<Vec<(K, V)>>,
 }

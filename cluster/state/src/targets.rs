@@ -135,7 +135,7 @@ mod tests {
         SubscriptionOptions { qos, no_local, subscription_id, ..SubscriptionOptions::default() }
     }
 
-    fn ids(targets: &[ShardTargets]) -> Vec<(u32, &str, u32)> {
+    fn summarize_targets(targets: &[ShardTargets]) -> Vec<(u32, &str, u32)> {
         targets
             .iter()
             .flat_map(|shard| shard.targets.iter().map(|t| (shard.shard, t.client_id.as_str(), t.qos)))
@@ -152,7 +152,7 @@ mod tests {
         collector.add(&route(&[("a", subscription_options(1, false, 3))]));
         collector.add(&route(&[("a", subscription_options(2, true, 9)), ("bb", subscription_options(1, false, 0))]));
         let targets = collector.finish(shard_of).for_message(&message(QoS::ExactlyOnce, "p"));
-        assert_eq!(ids(&targets), [(1, "a", 2), (2, "bb", 1)]);
+        assert_eq!(summarize_targets(&targets), [(1, "a", 2), (2, "bb", 1)]);
         assert_eq!(targets[0].targets[0].subscription_ids, [3, 9]);
         assert!(!targets[0].targets[0].retain, "no subscription has Retain As Published");
     }
@@ -162,7 +162,7 @@ mod tests {
         let mut collector = TargetCollector::default();
         collector.add(&route(&[("a", subscription_options(0, false, 0)), ("bb", subscription_options(1, false, 0))]));
         let targets = collector.finish(shard_of);
-        assert_eq!(ids(&targets.for_message(&message(QoS::AtLeastOnce, "p"))), [(2, "bb", 1)]);
+        assert_eq!(summarize_targets(&targets.for_message(&message(QoS::AtLeastOnce, "p"))), [(2, "bb", 1)]);
         assert_eq!(targets.for_message(&message(QoS::AtMostOnce, "p")), []);
     }
 
@@ -171,7 +171,7 @@ mod tests {
         let mut collector = TargetCollector::default();
         collector.add(&route(&[("a", subscription_options(1, true, 0)), ("bb", subscription_options(1, true, 0))]));
         let targets = collector.finish(shard_of);
-        assert_eq!(ids(&targets.for_message(&message(QoS::AtLeastOnce, "a"))), [(2, "bb", 1)]);
+        assert_eq!(summarize_targets(&targets.for_message(&message(QoS::AtLeastOnce, "a"))), [(2, "bb", 1)]);
     }
 
     #[test]
@@ -181,9 +181,12 @@ mod tests {
         collector.add(&route(&[("a", subscription_options(1, false, 9)), ("bb", subscription_options(0, false, 9))]));
         let targets = collector.finish(shard_of);
         let own = targets.for_message(&message(QoS::ExactlyOnce, "a"));
-        assert_eq!((ids(&own), &*own[0].targets[0].subscription_ids), (vec![(1, "a", 1), (2, "bb", 1)], &[9][..]));
         assert_eq!(
-            ids(&targets.for_message(&message(QoS::ExactlyOnce, "bb"))),
+            (summarize_targets(&own), &*own[0].targets[0].subscription_ids),
+            (vec![(1, "a", 1), (2, "bb", 1)], &[9][..])
+        );
+        assert_eq!(
+            summarize_targets(&targets.for_message(&message(QoS::ExactlyOnce, "bb"))),
             [(1, "a", 2)],
             "QoS 0 bypasses the inbox"
         );

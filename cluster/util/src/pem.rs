@@ -244,24 +244,24 @@ mod tests {
 
     use super::*;
 
-    fn contents(bytes: impl Into<Vec<u8>>) -> PemFile {
+    fn pem_file(bytes: impl Into<Vec<u8>>) -> PemFile {
         PemFile::new("file.pem", bytes)
     }
 
-    fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
+    fn self_signed_authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
         let mut params = CertificateParams::new([name.to_owned()]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
     }
 
-    fn issued(by: &CertifiedIssuer<'static, KeyPair>) -> (Certificate, KeyPair) {
+    fn issue_node_certificate(by: &CertifiedIssuer<'static, KeyPair>) -> (Certificate, KeyPair) {
         let key = KeyPair::generate().unwrap();
         (CertificateParams::new(["node".to_owned()]).unwrap().signed_by(&key, by).unwrap(), key)
     }
 
     #[test]
     fn all_authorities_are_read_from_sloppily_joined_files() {
-        let [one, other] = ["one", "other"].map(|name| authority(name).pem());
+        let [one, other] = ["one", "other"].map(|name| self_signed_authority(name).pem());
         let utf16 = format!("{one}{other}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
         for file in [
             format!("{one}{other}").into_bytes(),
@@ -270,29 +270,29 @@ mod tests {
             format!("{one}{other}").replace('\n', " \t\n").into_bytes(),
             [&[0xFF, 0xFE], &utf16[..]].concat(),
         ] {
-            assert_eq!(contents(file).root_store().unwrap().len(), 2);
+            assert_eq!(pem_file(file).root_store().unwrap().len(), 2);
         }
-        assert_eq!(contents(authority("alone").der().to_vec()).root_store().unwrap().len(), 1, "as DER");
+        assert_eq!(pem_file(self_signed_authority("alone").der().to_vec()).root_store().unwrap().len(), 1, "as DER");
         let cut = format!("{}{other}", &one[..one.len() / 2]);
-        assert!(matches!(contents(cut).root_store(), Err(PemError::Corrupt { .. } | PemError::Pem { .. })));
+        assert!(matches!(pem_file(cut).root_store(), Err(PemError::Corrupt { .. } | PemError::Pem { .. })));
     }
 
     #[test]
     fn reversed_chain_is_reordered() {
-        let authority = authority("one");
-        let (node, key) = issued(&authority);
-        let key = contents(key.serialize_pem());
+        let authority = self_signed_authority("one");
+        let (node, key) = issue_node_certificate(&authority);
+        let key = pem_file(key.serialize_pem());
         for chain in [format!("{}{}", node.pem(), authority.pem()), format!("{}{}", authority.pem(), node.pem())] {
-            assert_eq!(contents(chain).certified_key(&key).unwrap().cert[0], *node.der());
+            assert_eq!(pem_file(chain).certified_key(&key).unwrap().cert[0], *node.der());
         }
     }
 
     #[test]
     fn unusable_key_error_names_the_cause() {
-        let (node, key) = issued(&authority("one"));
+        let (node, key) = issue_node_certificate(&self_signed_authority("one"));
         let other = KeyPair::generate().unwrap().serialize_pem();
         let encrypted = key.serialize_pem().replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
-        let last_error = |key: String| contents(node.pem()).certified_key(&contents(key)).unwrap_err().to_string();
+        let last_error = |key: String| pem_file(node.pem()).certified_key(&pem_file(key)).unwrap_err().to_string();
         assert!(last_error(other).contains("does not belong to the certificate"));
         assert!(last_error(encrypted).contains("openssl pkey"));
         assert!(last_error(node.pem()).contains("has no private key"));

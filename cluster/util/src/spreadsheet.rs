@@ -115,7 +115,7 @@ fn parse_quoted(text: &str) -> Option<(String, &str)> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> (Vec<String>, Vec<(usize, Vec<String>)>) {
+    fn parse_columns_and_rows(text: &str) -> (Vec<String>, Vec<(usize, Vec<String>)>) {
         let table = CsvTable::parse(text, |columns| columns.iter().any(|name| name == "username"));
         (table.columns, table.rows.into_iter().map(|row| (row.line, row.cells)).collect())
     }
@@ -126,11 +126,11 @@ mod tests {
             let cells = |name: &str, age: &str| vec![name.to_owned(), age.to_owned()];
             (cells("username", "age"), vec![(line, cells("eve", "7")), (line + 1, cells("a;b", "8"))])
         };
-        assert_eq!(read("User name,Age\r\neve,7\r\na;b,8\r\n"), named(2));
-        assert_eq!(read("\"USER_NAME\";\"age\"\neve;7\n\"a;b\";8"), named(2));
-        assert_eq!(read("user-name\tage\neve\t7\na;b\t8"), named(2));
-        assert_eq!(read("sep=;\nOur users;\n\nusername;age\neve;7\n\"a;b\";8"), named(5));
-        assert_eq!(read("username, age\n eve , 7\n \"a;b\" ,8\n,\n"), named(2));
+        assert_eq!(parse_columns_and_rows("User name,Age\r\neve,7\r\na;b,8\r\n"), named(2));
+        assert_eq!(parse_columns_and_rows("\"USER_NAME\";\"age\"\neve;7\n\"a;b\";8"), named(2));
+        assert_eq!(parse_columns_and_rows("user-name\tage\neve\t7\na;b\t8"), named(2));
+        assert_eq!(parse_columns_and_rows("sep=;\nOur users;\n\nusername;age\neve;7\n\"a;b\";8"), named(5));
+        assert_eq!(parse_columns_and_rows("username, age\n eve , 7\n \"a;b\" ,8\n,\n"), named(2));
     }
 
     #[test]
@@ -143,11 +143,12 @@ mod tests {
 
     #[test]
     fn separator_is_guessed_from_frequency_without_header() {
-        let rows = |text| read(text).1.into_iter().map(|(_, cells)| cells.concat()).collect::<Vec<_>>();
+        let rows =
+            |text| parse_columns_and_rows(text).1.into_iter().map(|(_, cells)| cells.concat()).collect::<Vec<_>>();
         assert_eq!(rows("a;b\nc;d,e"), ["ab", "cd,e"]);
         assert_eq!(rows("a,b\nc,d;e"), ["ab", "cd;e"]);
         assert_eq!(rows("alone"), ["alone"]);
         assert_eq!(rows("\" a \",b"), [" a b"]);
-        assert_eq!(read("a,\"half"), (vec![], vec![(1, vec!["a".into(), "\"half".into()])]));
+        assert_eq!(parse_columns_and_rows("a,\"half"), (vec![], vec![(1, vec!["a".into(), "\"half".into()])]));
     }
 }

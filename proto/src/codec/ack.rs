@@ -38,7 +38,7 @@ pub(super) fn decode_properties(mut block: PropertyReader) -> Result<AckProperti
     while let Some(id) = block.next_id()? {
         match id {
             property::REASON_STRING => block.string(&mut p.reason_string)?,
-            property::USER_PROPERTY => block.user(&mut p.user)?,
+            property::USER_PROPERTY => block.user_property(&mut p.user)?,
             _ => return block.reject_property(),
         }
     }
@@ -65,6 +65,6 @@ pub(super) fn write<W: PacketSink>(packet_type: PacketType, p: &Ack, version: Ve
 impl WriteProperties for AckProperties {
     fn write<W: PacketSink>(&self, sink: &mut W) {
         sink.property_string(property::REASON_STRING, self.reason_string.as_ref());
-        sink.user(&self.user);
+        sink.user_properties(&self.user);
     }
 }

@@ -51,7 +51,7 @@ fn decode_properties(reader: &mut PacketBodyReader) -> Result<ConnAckProperties,
             property::ASSIGNED_CLIENT_ID => block.string(&mut p.assigned_client_id)?,
             property::TOPIC_ALIAS_MAXIMUM => block.u16(&mut p.topic_alias_maximum)?,
             property::REASON_STRING => block.string(&mut p.reason_string)?,
-            property::USER_PROPERTY => block.user(&mut p.user)?,
+            property::USER_PROPERTY => block.user_property(&mut p.user)?,
             property::WILDCARD_SUBSCRIPTION_AVAILABLE => block.flag(&mut p.wildcard_subscription_available)?,
             property::SUBSCRIPTION_IDS_AVAILABLE => block.flag(&mut p.subscription_ids_available)?,
             property::SHARED_SUBSCRIPTION_AVAILABLE => block.flag(&mut p.shared_subscription_available)?,
@@ -94,7 +94,7 @@ impl WriteProperties for ConnAckProperties {
         sink.property_string(property::ASSIGNED_CLIENT_ID, self.assigned_client_id.as_ref());
         sink.property_u16(property::TOPIC_ALIAS_MAXIMUM, self.topic_alias_maximum);
         sink.property_string(property::REASON_STRING, self.reason_string.as_ref());
-        sink.user(&self.user);
+        sink.user_properties(&self.user);
         sink.flag(property::WILDCARD_SUBSCRIPTION_AVAILABLE, self.wildcard_subscription_available);
         sink.flag(property::SUBSCRIPTION_IDS_AVAILABLE, self.subscription_ids_available);
         sink.flag(property::SHARED_SUBSCRIPTION_AVAILABLE, self.shared_subscription_available);

@@ -132,7 +132,7 @@ fn decode_properties(reader: &mut PacketBodyReader) -> Result<ConnectProperties,
             property::TOPIC_ALIAS_MAXIMUM => block.u16(&mut p.topic_alias_maximum)?,
             property::REQUEST_RESPONSE_INFORMATION => block.flag(&mut p.request_response_information)?,
             property::REQUEST_PROBLEM_INFORMATION => block.flag(&mut p.request_problem_information)?,
-            property::USER_PROPERTY => block.user(&mut p.user)?,
+            property::USER_PROPERTY => block.user_property(&mut p.user)?,
             property::AUTHENTICATION_METHOD => block.string(&mut p.authentication_method)?,
             property::AUTHENTICATION_DATA => block.binary(&mut p.authentication_data)?,
             _ => return block.reject_property(),
@@ -153,7 +153,7 @@ fn decode_will_properties(reader: &mut PacketBodyReader) -> Result<WillPropertie
             property::CONTENT_TYPE => block.string(&mut p.content_type)?,
             property::RESPONSE_TOPIC => block.response_topic(&mut p.response_topic)?,
             property::CORRELATION_DATA => block.binary(&mut p.correlation_data)?,
-            property::USER_PROPERTY => block.user(&mut p.user)?,
+            property::USER_PROPERTY => block.user_property(&mut p.user)?,
             _ => return block.reject_property(),
         }
     }
@@ -210,7 +210,7 @@ impl WriteProperties for ConnectProperties {
         sink.property_u16(property::TOPIC_ALIAS_MAXIMUM, self.topic_alias_maximum);
         sink.flag(property::REQUEST_RESPONSE_INFORMATION, self.request_response_information);
         sink.flag(property::REQUEST_PROBLEM_INFORMATION, self.request_problem_information);
-        sink.user(&self.user);
+        sink.user_properties(&self.user);
         sink.authentication(self.authentication_method.as_ref(), self.authentication_data.as_ref());
     }
 }
@@ -223,6 +223,6 @@ impl WriteProperties for WillProperties {
         sink.property_string(property::CONTENT_TYPE, self.content_type.as_ref());
         sink.response_topic(self.response_topic.as_ref());
         sink.property_binary(property::CORRELATION_DATA, self.correlation_data.as_ref());
-        sink.user(&self.user);
+        sink.user_properties(&self.user);
     }
 }

@@ -28,7 +28,7 @@ fn decode_properties(reader: &mut PacketBodyReader) -> Result<DisconnectProperti
         match id {
             property::SESSION_EXPIRY => block.u32(&mut p.session_expiry)?,
             property::REASON_STRING => block.string(&mut p.reason_string)?,
-            property::USER_PROPERTY => block.user(&mut p.user)?,
+            property::USER_PROPERTY => block.user_property(&mut p.user)?,
             property::SERVER_REFERENCE => block.string(&mut p.server_reference)?,
             _ => return block.reject_property(),
         }
@@ -48,7 +48,7 @@ pub(super) fn decode_auth(reader: &mut PacketBodyReader) -> Result<Auth, DecodeE
             property::AUTHENTICATION_METHOD => block.string(&mut p.authentication_method)?,
             property::AUTHENTICATION_DATA => block.binary(&mut p.authentication_data)?,
             property::REASON_STRING => block.string(&mut p.reason_string)?,
-            property::USER_PROPERTY => block.user(&mut p.user)?,
+            property::USER_PROPERTY => block.user_property(&mut p.user)?,
             _ => return block.reject_property(),
         }
     }
@@ -102,7 +102,7 @@ impl WriteProperties for DisconnectProperties {
     fn write<W: PacketSink>(&self, sink: &mut W) {
         sink.property_u32(property::SESSION_EXPIRY, self.session_expiry);
         sink.property_string(property::REASON_STRING, self.reason_string.as_ref());
-        sink.user(&self.user);
+        sink.user_properties(&self.user);
         sink.property_string(property::SERVER_REFERENCE, self.server_reference.as_ref());
     }
 }
@@ -111,6 +111,6 @@ impl WriteProperties for AuthProperties {
     fn write<W: PacketSink>(&self, sink: &mut W) {
         sink.authentication(self.authentication_method.as_ref(), self.authentication_data.as_ref());
         sink.property_string(property::REASON_STRING, self.reason_string.as_ref());
-        sink.user(&self.user);
+        sink.user_properties(&self.user);
     }
 }

@@ -62,7 +62,7 @@ pub enum DecodeError {
     #[error("property {0:#04x} appears twice")]
     DuplicateProperty(u8),
     #[error("property {0:#04x} has a value out of its range")]
-    PropertyValue(u8),
+    InvalidPropertyValue(u8),
     #[error("reason code {code:#04x} is not allowed in {packet_type}")]
     ReasonNotAllowed { packet_type: PacketType, code: u8 },
     #[error("the CONNACK flags are neither 0 nor session present, or a refusal has session present")]
@@ -94,7 +94,7 @@ impl DecodeError {
             | DecodeError::PacketIdZero
             | DecodeError::EmptyTopicWithoutAlias
             | DecodeError::DuplicateProperty(_)
-            | DecodeError::PropertyValue(_)
+            | DecodeError::InvalidPropertyValue(_)
             | DecodeError::ReasonNotAllowed { .. }
             | DecodeError::EmptyList(_)
             | DecodeError::InvalidRetainHandling
@@ -134,7 +134,7 @@ pub enum EncodeError {
     #[error("a string contains U+0000")]
     NulInString,
     #[error("a packet identifier belongs to a PUBLISH with QoS 1 or 2, and to no other")]
-    PacketIdAndQoS,
+    PacketIdQoSMismatch,
     #[error("a QoS 0 PUBLISH cannot be a duplicate")]
     DupOnQoS0,
     #[error("a topic or will topic has a wildcard or is empty")]
@@ -142,7 +142,7 @@ pub enum EncodeError {
     #[error("a PUBLISH without a topic needs a topic alias, and MQTT 5.0")]
     EmptyTopicWithoutAlias,
     #[error("property {0:#04x} has a value out of its range")]
-    PropertyValue(u8),
+    InvalidPropertyValue(u8),
     #[error("reason code {reason:?} is not allowed in {packet_type}")]
     ReasonNotAllowed { packet_type: PacketType, reason: ReasonCode },
     #[error("a CONNACK that refuses cannot have session present")]

@@ -80,7 +80,7 @@ impl PropertyReader {
     }
 
     fn check_range(&self, valid: bool) -> Result<(), DecodeError> {
-        if valid { Ok(()) } else { Err(DecodeError::PropertyValue(self.id)) }
+        if valid { Ok(()) } else { Err(DecodeError::InvalidPropertyValue(self.id)) }
     }
 
     pub fn flag(&mut self, slot: &mut Option<bool>) -> Result<(), DecodeError> {
@@ -93,7 +93,7 @@ impl PropertyReader {
         let qos = match self.reader.u8()? {
             0 => QoS::AtMostOnce,
             1 => QoS::AtLeastOnce,
-            _ => return Err(DecodeError::PropertyValue(self.id)),
+            _ => return Err(DecodeError::InvalidPropertyValue(self.id)),
         };
         self.set_once(slot, qos)
     }
@@ -134,7 +134,7 @@ impl PropertyReader {
         Ok(value)
     }
 
-    pub fn one_subscription_id(&mut self, slot: &mut Option<u32>) -> Result<(), DecodeError> {
+    pub fn single_subscription_id(&mut self, slot: &mut Option<u32>) -> Result<(), DecodeError> {
         let value = self.subscription_id()?;
         self.set_once(slot, value)
     }
@@ -156,9 +156,9 @@ impl PropertyReader {
         self.set_once(slot, value)
     }
 
-    pub fn user(&mut self, user: &mut UserProperties) -> Result<(), DecodeError> {
+    pub fn user_property(&mut self, user_property: &mut UserProperties) -> Result<(), DecodeError> {
         let name = self.reader.string()?;
-        user.push(&name, &self.reader.string()?);
+        user_property.push(&name, &self.reader.string()?);
         Ok(())
     }
 }
@@ -174,7 +174,7 @@ pub(super) trait PropertySink: PacketSink {
     fn maximum_qos(&mut self, value: Option<QoS>) {
         if let Some(qos) = value {
             if qos == QoS::ExactlyOnce {
-                self.report_error(EncodeError::PropertyValue(MAXIMUM_QOS));
+                self.report_error(EncodeError::InvalidPropertyValue(MAXIMUM_QOS));
             }
             self.bytes(&[MAXIMUM_QOS, qos as u8]);
         }
@@ -189,7 +189,7 @@ pub(super) trait PropertySink: PacketSink {
 
     fn positive_u16(&mut self, id: u8, value: Option<u16>) {
         if value == Some(0) {
-            self.report_error(EncodeError::PropertyValue(id));
+            self.report_error(EncodeError::InvalidPropertyValue(id));
         }
         self.property_u16(id, value);
     }
@@ -203,7 +203,7 @@ pub(super) trait PropertySink: PacketSink {
 
     fn positive_u32(&mut self, id: u8, value: Option<u32>) {
         if value == Some(0) {
-            self.report_error(EncodeError::PropertyValue(id));
+            self.report_error(EncodeError::InvalidPropertyValue(id));
         }
         self.property_u32(id, value);
     }
@@ -213,7 +213,7 @@ pub(super) trait PropertySink: PacketSink {
             self.u8(SUBSCRIPTION_ID);
             self.varint(value);
         } else {
-            self.report_error(EncodeError::PropertyValue(SUBSCRIPTION_ID));
+            self.report_error(EncodeError::InvalidPropertyValue(SUBSCRIPTION_ID));
         }
     }
 
@@ -226,7 +226,7 @@ pub(super) trait PropertySink: PacketSink {
 
     fn response_topic(&mut self, value: Option<&ByteString>) {
         if value.is_some_and(|topic| crate::topic::validate_name(topic).is_err()) {
-            self.report_error(EncodeError::PropertyValue(RESPONSE_TOPIC));
+            self.report_error(EncodeError::InvalidPropertyValue(RESPONSE_TOPIC));
         }
         self.property_string(RESPONSE_TOPIC, value);
     }
@@ -238,8 +238,8 @@ pub(super) trait PropertySink: PacketSink {
         }
     }
 
-    fn user(&mut self, user: &UserProperties) {
-        for (name, value) in user.iter() {
+    fn user_properties(&mut self, user_properties: &UserProperties) {
+        for (name, value) in user_properties.iter() {
             self.u8(USER_PROPERTY);
             self.string(name);
             self.string(value);

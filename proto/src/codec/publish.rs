@@ -115,7 +115,7 @@ fn split_properties_and_payload(body: Bytes) -> Result<(Option<Box<PublishProper
             property::TOPIC_ALIAS => block.topic_alias(&mut p.topic_alias)?,
             property::RESPONSE_TOPIC => block.response_topic(&mut p.response_topic)?,
             property::CORRELATION_DATA => block.binary(&mut p.correlation_data)?,
-            property::USER_PROPERTY => block.user(&mut p.user)?,
+            property::USER_PROPERTY => block.user_property(&mut p.user)?,
             property::SUBSCRIPTION_ID => p.subscription_ids.push(block.subscription_id()?),
             property::CONTENT_TYPE => block.string(&mut p.content_type)?,
             _ => return block.reject_property(),
@@ -182,11 +182,11 @@ pub fn encode_publish(parts: &PublishParts<'_>, version: Version, out: &mut Byte
         write_parts(parts, version, out);
         return Ok(());
     }
-    encode_plain(parts, version, out)
+    encode_without_properties(parts, version, out)
 }
 
 /// The fast path for a PUBLISH without properties, which needs no counting pass.
-fn encode_plain(p: &PublishParts<'_>, version: Version, out: &mut BytesMut) -> Result<(), EncodeError> {
+fn encode_without_properties(p: &PublishParts<'_>, version: Version, out: &mut BytesMut) -> Result<(), EncodeError> {
     validate_parts(p, version)?;
     let topic_len = u16::try_from(p.topic.len()).map_err(|_| EncodeError::FieldTooLong(p.topic.len()))?;
     let id_len = if p.packet_id.is_some() { 2 } else { 0 };
@@ -206,7 +206,7 @@ fn encode_plain(p: &PublishParts<'_>, version: Version, out: &mut BytesMut) -> R
 
 fn validate_parts(p: &PublishParts<'_>, version: Version) -> Result<(), EncodeError> {
     if p.packet_id.is_some() != (p.qos != QoS::AtMostOnce) {
-        return Err(EncodeError::PacketIdAndQoS);
+        return Err(EncodeError::PacketIdQoSMismatch);
     }
     if p.dup && p.qos == QoS::AtMostOnce {
         return Err(EncodeError::DupOnQoS0);
@@ -275,7 +275,7 @@ impl WriteProperties for PublishProperties {
         sink.positive_u16(property::TOPIC_ALIAS, self.topic_alias);
         sink.response_topic(self.response_topic.as_ref());
         sink.property_binary(property::CORRELATION_DATA, self.correlation_data.as_ref());
-        sink.user(&self.user);
+        sink.user_properties(&self.user);
         for &id in &self.subscription_ids {
             sink.subscription_id(id);
         }

@@ -66,8 +66,8 @@ fn decode_properties(reader: &mut PacketBodyReader) -> Result<SubscribePropertie
     let mut p = SubscribeProperties::default();
     while let Some(id) = block.next_id()? {
         match id {
-            property::SUBSCRIPTION_ID => block.one_subscription_id(&mut p.subscription_id)?,
-            property::USER_PROPERTY => block.user(&mut p.user)?,
+            property::SUBSCRIPTION_ID => block.single_subscription_id(&mut p.subscription_id)?,
+            property::USER_PROPERTY => block.user_property(&mut p.user)?,
             _ => return block.reject_property(),
         }
     }
@@ -93,7 +93,7 @@ fn decode_unsubscribe_properties(reader: &mut PacketBodyReader) -> Result<Unsubs
     let mut p = UnsubscribeProperties::default();
     while let Some(id) = block.next_id()? {
         match id {
-            property::USER_PROPERTY => block.user(&mut p.user)?,
+            property::USER_PROPERTY => block.user_property(&mut p.user)?,
             _ => return block.reject_property(),
         }
     }
@@ -143,12 +143,12 @@ impl WriteProperties for SubscribeProperties {
         if let Some(id) = self.subscription_id {
             sink.subscription_id(id);
         }
-        sink.user(&self.user);
+        sink.user_properties(&self.user);
     }
 }
 
 impl WriteProperties for UnsubscribeProperties {
     fn write<W: PacketSink>(&self, sink: &mut W) {
-        sink.user(&self.user);
+        sink.user_properties(&self.user);
     }
 }

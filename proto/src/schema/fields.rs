@@ -3,6 +3,7 @@
 use super::{node, roster, shard};
 use crate::ids::{Epoch, GroupId, LogIndex, NodeEpoch, NodeId, Seq};
 
+/// Generates for each listed field a method of the same name that returns it as the given newtype.
 macro_rules! fields {
     ($($message:ty { $($field:ident: $kind:ident),* })*) => {$(
         impl $message {$(
@@ -76,6 +77,7 @@ fields! {
     shard::InboxRecord { incarnation: Epoch, epoch: Epoch, roster_index: LogIndex }
 }
 
+/// Generates for each listed repeated field a method of the same name that iterates over it as node ids.
 macro_rules! lists_of_nodes {
     ($($message:ty { $field:ident })*) => {$(
         impl $message {

@@ -52,7 +52,7 @@ pub struct ConnectRequest {
     /// The text between the bars that follow the client id. See [`SessionConfig::client_id_parameters`].
     ///
     /// [`SessionConfig::client_id_parameters`]: super::SessionConfig::client_id_parameters
-    pub parameters: Option<ByteString>,
+    pub client_id_parameters: Option<ByteString>,
     /// The client id, without its parameters. Never empty.
     pub client_id: ByteString,
     /// Whether the server assigned the client id.
@@ -60,16 +60,16 @@ pub struct ConnectRequest {
     pub version: Version,
     pub clean_start: bool,
     /// The negotiated keep alive in seconds, or 0 if it is disabled.
-    pub keep_alive: u16,
+    pub keep_alive_secs: u16,
     /// The session expiry interval in seconds, where 0xFFFF_FFFF means never. MQTT 3 requests 0 with Clean Session, and
     /// never without it.
-    pub session_expiry: u32,
+    pub session_expiry_secs: u32,
     pub username: Option<ByteString>,
     pub password: Option<Bytes>,
     pub authentication: Option<AuthenticationStart>,
     pub will: Option<Will>,
     /// The user properties of the CONNECT.
-    pub user: UserProperties,
+    pub user_properties: UserProperties,
 }
 
 /// The enhanced authentication method and initial data from a CONNECT.
@@ -87,7 +87,7 @@ pub struct SubscribeRequest {
     /// The valid filters with their options. Never empty.
     pub filters: Vec<(ByteString, SubscribeOptions)>,
     pub subscription_id: Option<u32>,
-    pub user: UserProperties,
+    pub user_properties: UserProperties,
 }
 
 /// The filters of a valid UNSUBSCRIBE.
@@ -109,7 +109,7 @@ pub struct SessionClose {
     /// The will to publish after its delay, or `None` if there is none or it was discarded.
     pub will: Option<Box<Will>>,
     /// The new session expiry interval in seconds, if the client's DISCONNECT changed it.
-    pub session_expiry: Option<u32>,
+    pub session_expiry_secs: Option<u32>,
 }
 
 /// The stage that a connection had reached when it closed.

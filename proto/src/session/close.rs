@@ -47,9 +47,13 @@ impl Session {
                 self.version = version.unwrap_or(Version::V311);
                 if let DecodeError::BadWillTopic(connect) = error {
                     self.store_client_identity(connect);
-                    self.refuse_connect(DisconnectReason::BadWillMessage, ReasonCode::TopicNameInvalid, None);
+                    self.refuse_invalid_connect(DisconnectReason::BadWillMessage, ReasonCode::TopicNameInvalid, None);
                 } else {
-                    self.refuse_connect(DisconnectReason::TcpClosed, error.reason_code(), Some("malformed packet"));
+                    self.refuse_invalid_connect(
+                        DisconnectReason::TcpClosed,
+                        error.reason_code(),
+                        Some("malformed packet"),
+                    );
                 }
             }
         }
@@ -146,7 +150,12 @@ impl Session {
     }
 
     /// Refuses a CONNECT that is invalid or violates the listener's rules.
-    pub(super) fn refuse_connect(&mut self, reason: DisconnectReason, code: ReasonCode, detail: Option<&'static str>) {
+    pub(super) fn refuse_invalid_connect(
+        &mut self,
+        reason: DisconnectReason,
+        code: ReasonCode,
+        detail: Option<&'static str>,
+    ) {
         if self.is_v5() || has_v3_return_code(code) {
             self.send_refusal(code, None, detail.map(ByteString::from_static));
         }
@@ -179,7 +188,7 @@ impl Session {
         reason: DisconnectReason,
         detail: Option<&'static str>,
         stage: CloseStage,
-        session_expiry: Option<u32>,
+        session_expiry_secs: Option<u32>,
     ) {
         self.stage = SessionStage::Closed;
         // A will applies only after a successful CONNACK [MQTT-3.1.2-7].
@@ -189,7 +198,7 @@ impl Session {
             detail,
             stage,
             will,
-            session_expiry,
+            session_expiry_secs,
         })));
     }
 }

@@ -39,7 +39,8 @@ pub struct SessionConfig {
     /// Whether an unauthorized publish is just dropped, and acknowledged as successful in MQTT 3. Otherwise a client
     /// that cannot be sent an error code is disconnected.
     pub drops_forbidden: bool,
-    pub shared_subscriptions: bool,
+    /// Whether clients may make shared subscriptions.
+    pub shared_subscriptions_available: bool,
     /// The maximum number of levels in a filter. Each level costs time and memory on every node.
     pub max_topic_levels: usize,
     /// The maximum number of QoS 1 and 2 publishes that a client may have in flight.
@@ -47,15 +48,16 @@ pub struct SessionConfig {
     /// The number of topic aliases that a client may set, or 0 to disable them.
     pub topic_alias_maximum: u16,
     /// The maximum number of topic aliases used towards a client, within the client's own limit.
-    pub topic_aliases_sent: u16,
+    pub max_outbound_topic_aliases: u16,
     /// Reading from a client stops when this many of its SUBSCRIBE and UNSUBSCRIBE packets are unacknowledged.
     pub max_pending_requests: usize,
     /// The maximum number of QoS 1 and 2 messages in flight to a client, within its Receive Maximum.
-    pub outbound_window: NonZeroU16,
+    pub max_outbound_in_flight: NonZeroU16,
     /// The maximum number of QoS 1 and 2 messages that wait for space in the send window.
-    pub outbound_queue: usize,
+    pub max_queued_messages: usize,
     /// The maximum total size of the messages that wait for space in the send window.
-    pub outbound_queue_bytes: usize,
+    pub max_queued_bytes: usize,
+    /// What to do with a message that would exceed `max_queued_messages` or `max_queued_bytes`.
     pub overflow: OverflowPolicy,
 }
 
@@ -79,15 +81,15 @@ impl Default for SessionConfig {
             retain_ignored: false,
             accepts_v5: true,
             drops_forbidden: false,
-            shared_subscriptions: true,
+            shared_subscriptions_available: true,
             max_topic_levels: 128,
             receive_maximum: NonZeroU16::MIN.saturating_add(99),
             topic_alias_maximum: 16,
-            topic_aliases_sent: 16,
+            max_outbound_topic_aliases: 16,
             max_pending_requests: 16,
-            outbound_window: NonZeroU16::MIN.saturating_add(999),
-            outbound_queue: 1000,
-            outbound_queue_bytes: 16 * 1024 * 1024,
+            max_outbound_in_flight: NonZeroU16::MIN.saturating_add(999),
+            max_queued_messages: 1000,
+            max_queued_bytes: 16 * 1024 * 1024,
             overflow: OverflowPolicy::DropOldest,
         }
     }

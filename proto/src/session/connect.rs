@@ -45,7 +45,7 @@ impl Session {
         self.store_client_identity(&connect);
         match self.check_connect(&connect, parameters.is_some()) {
             Ok(()) => self.request_claim(connect, parameters),
-            Err(refusal) => self.refuse_connect(refusal.reason, refusal.code, refusal.detail),
+            Err(refusal) => self.refuse_invalid_connect(refusal.reason, refusal.code, refusal.detail),
         }
     }
 
@@ -59,9 +59,9 @@ impl Session {
         let p = &connect.properties;
         self.wants_problem_information = p.request_problem_information.unwrap_or(true);
         self.outbound = OutboundState::new(
-            p.receive_maximum.map_or(u16::MAX, |m| m.max(1)).min(self.config.outbound_window.get()),
+            p.receive_maximum.map_or(u16::MAX, |m| m.max(1)).min(self.config.max_outbound_in_flight.get()),
             p.maximum_packet_size,
-            p.topic_alias_maximum.unwrap_or(0).min(self.config.topic_aliases_sent),
+            p.topic_alias_maximum.unwrap_or(0).min(self.config.max_outbound_topic_aliases),
         );
     }
 
@@ -141,7 +141,7 @@ impl Session {
     }
 
     /// Prepares the CONNACK properties and emits [`SessionAction::Claim`].
-    fn request_claim(&mut self, connect: Connect, parameters: Option<ByteString>) {
+    fn request_claim(&mut self, connect: Connect, client_id_parameters: Option<ByteString>) {
         let limit = self.config.session_expiry_max_secs;
         let p = connect.properties;
         self.requested_expiry_secs = match (connect.version, connect.clean_start) {
@@ -149,15 +149,15 @@ impl Session {
             (Version::V31 | Version::V311, true) => 0,
             (Version::V31 | Version::V311, false) => u32::MAX,
         };
-        let session_expiry = self.requested_expiry_secs.min(limit);
-        let is_capped = session_expiry != self.requested_expiry_secs;
-        self.connack_properties_mut().session_expiry = is_capped.then_some(session_expiry);
+        let session_expiry_secs = self.requested_expiry_secs.min(limit);
+        let is_capped = session_expiry_secs != self.requested_expiry_secs;
+        self.connack_properties_mut().session_expiry = is_capped.then_some(session_expiry_secs);
         if self.is_v5() {
             advertise_capabilities(&self.config.clone(), self.connack_properties_mut());
         }
         if !self.connack_fits_client() {
             let detail = Some("the client allows no packet as large as its CONNACK");
-            return self.refuse_connect(DisconnectReason::TcpClosed, ReasonCode::PacketTooLarge, detail);
+            return self.refuse_invalid_connect(DisconnectReason::TcpClosed, ReasonCode::PacketTooLarge, detail);
         }
         let will = connect.will.map(detach_will);
         self.will = will.clone().map(Box::new);
@@ -170,18 +170,18 @@ impl Session {
         self.stage = SessionStage::Claiming;
         let client_id_assigned = self.connack_properties_mut().assigned_client_id.is_some();
         self.actions.push_back(SessionAction::Claim(Box::new(ConnectRequest {
-            parameters,
+            client_id_parameters,
             client_id: self.client_id.clone(),
             client_id_assigned,
             version: connect.version,
             clean_start: connect.clean_start,
-            keep_alive: self.keep_alive_secs,
-            session_expiry,
+            keep_alive_secs: self.keep_alive_secs,
+            session_expiry_secs,
             username: self.username.clone(),
             password: connect.password,
             authentication,
             will,
-            user: p.user,
+            user_properties: p.user,
         })));
     }
 
@@ -258,7 +258,7 @@ fn advertise_capabilities(config: &SessionConfig, p: &mut ConnAckProperties) {
     p.retain_available = (!config.retain_available).then_some(false);
     p.maximum_packet_size = Some(config.max_packet_bytes);
     p.topic_alias_maximum = (config.topic_alias_maximum > 0).then_some(config.topic_alias_maximum);
-    p.shared_subscription_available = (!config.shared_subscriptions).then_some(false);
+    p.shared_subscription_available = (!config.shared_subscriptions_available).then_some(false);
 }
 
 fn check_will(will: &Will, config: &SessionConfig) -> Result<(), ReasonCode> {

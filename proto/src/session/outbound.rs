@@ -24,17 +24,19 @@ const PACKET_ID_COUNT: usize = u16::MAX as usize;
 /// The in-flight messages to one client, and the queue of those that wait for the send window.
 ///
 /// Packet ids are allocated sequentially, so those in flight form a dense range. `slots` has one byte for each id from
-/// the oldest unfinished one, which makes a lookup a subtraction. In a persistent session the caller assigns all ids
-/// instead, and they are kept in `external_slots`.
+/// the oldest unacknowledged one, which makes a lookup a subtraction. In a persistent session the caller assigns all
+/// ids instead, and they are kept in `external_slots`.
 #[derive(Debug, Default)]
 pub(super) struct OutboundState {
+    /// The acknowledgement state of each packet id that the session has allocated itself.
     slots: VecDeque<OutboundSlot>,
     /// The packet id of the first slot, minus one.
     first_slot_offset: usize,
     /// Whether the caller assigns the packet ids.
     uses_external_ids: bool,
+    /// The acknowledgement state of each packet id that the caller has assigned.
     external_slots: BTreeMap<PacketId, OutboundSlot>,
-    /// The number of unfinished messages in `slots` and `external_slots`.
+    /// The number of QoS 1 and 2 messages that were sent and are not fully acknowledged.
     in_flight: usize,
     /// The limit on `in_flight`.
     window: InFlightWindow,
@@ -61,6 +63,7 @@ struct SharedInFlight {
 /// How far the acknowledgement of an outbound message has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OutboundSlot {
+    /// The message is fully acknowledged. The slot is removed once all older ones are done too.
     Done,
     /// QoS 1: the PUBLISH has been sent.
     AwaitPubAck,
@@ -138,7 +141,7 @@ impl OutboundState {
         if let Some(shared) = &mut self.shared
             && let Some(delivery) = shared.deliveries.remove(&id)
         {
-            shared.bytes -= delivery.message.weight();
+            shared.bytes -= delivery.message.memory_bytes();
         }
         if self.uses_external_ids {
             self.in_flight -= usize::from(self.external_slots.remove(&id).is_some());
@@ -159,7 +162,7 @@ impl OutboundState {
     }
 
     fn push(&mut self, delivery: Delivery) {
-        self.queue_bytes += delivery.message.weight();
+        self.queue_bytes += delivery.message.memory_bytes();
         self.queue.push_back(detach_if_backlog(delivery, self.queue.len()));
     }
 
@@ -167,14 +170,14 @@ impl OutboundState {
     fn keep_shared(&mut self, id: PacketId, delivery: Delivery, max_bytes: usize) {
         let new = || Box::new(SharedInFlight { deliveries: BTreeMap::new(), bytes: 0, max_bytes });
         let shared = self.shared.get_or_insert_with(new);
-        shared.bytes += delivery.message.weight();
+        shared.bytes += delivery.message.memory_bytes();
         let delivery = detach_if_backlog(delivery, shared.deliveries.len());
         shared.deliveries.insert(id, delivery);
     }
 
     fn pop(&mut self) -> Option<Delivery> {
         let delivery = self.queue.pop_front()?;
-        self.queue_bytes -= delivery.message.weight();
+        self.queue_bytes -= delivery.message.memory_bytes();
         Some(delivery)
     }
 }

@@ -43,6 +43,7 @@ impl IdleTimer {
         }
     }
 
+    /// Returns when the client will have been idle for too long, or `None` if the timer is paused or has no limit.
     pub(super) fn deadline(&self) -> Option<BootTime> {
         let is_running = self.paused_since.is_none() && self.timeout_ns < u64::MAX;
         is_running.then(|| self.last_seen + Duration::from_nanos(self.timeout_ns))

@@ -11,7 +11,7 @@ use rollcall_proto::reason::ReasonCode;
 
 use super::generators;
 use super::oracle;
-use super::round_trip::{decoder_for, encoded};
+use super::round_trip::{decoder_for, encode_to_bytes};
 
 /// The known ways in which mqttbytes misreads valid packets.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -78,7 +78,7 @@ fn is_unchecked_by_oracle(error: &DecodeError) -> bool {
         | DecodeError::EmptyTopicWithoutAlias
         | DecodeError::TopicAliasZero
         | DecodeError::DuplicateProperty(_)
-        | DecodeError::PropertyValue(_)
+        | DecodeError::InvalidPropertyValue(_)
         | DecodeError::InvalidConnAckFlags
         | DecodeError::EmptyList(_)
         | DecodeError::ReservedSubscribeOptions
@@ -103,11 +103,11 @@ fn is_unchecked_by_oracle(error: &DecodeError) -> bool {
 }
 
 /// Returns whether [`OracleReadBug::SubscriptionIdMiscounted`] may hide an error after a subscription identifier.
-fn may_miscount(version: Version, bytes: &[u8]) -> bool {
+fn oracle_may_miscount_subscription_id(version: Version, bytes: &[u8]) -> bool {
     version == Version::V5 && matches!(bytes[0] >> 4, 3 | 8) && bytes.contains(&0x0B)
 }
 
-fn packet_in_common_version() -> impl Strategy<Value = (Version, Packet)> {
+fn any_packet_in_common_version() -> impl Strategy<Value = (Version, Packet)> {
     prop_oneof![Just(Version::V311), Just(Version::V5)].prop_flat_map(|v| (Just(v), generators::packet_of(v)))
 }
 
@@ -115,8 +115,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(10_000))]
 
     #[test]
-    fn codec_and_oracle_decode_each_others_output((version, packet) in packet_in_common_version()) {
-        let bytes = encoded(&packet, version);
+    fn codec_and_oracle_decode_each_others_output((version, packet) in any_packet_in_common_version()) {
+        let bytes = encode_to_bytes(&packet, version);
         if known_read_bug(version, &packet).is_some() {
             return Ok(());
         }
@@ -134,14 +134,14 @@ proptest! {
 
     #[test]
     fn mutated_bytes_decode_alike_except_for_known_differences(
-        (version, packet) in packet_in_common_version(),
-        mutation in proptest::collection::vec(mutation(), 1..4),
+        (version, packet) in any_packet_in_common_version(),
+        mutation in proptest::collection::vec(any_mutation(), 1..4),
     ) {
-        let mut bytes = encoded(&packet, version).to_vec();
+        let mut bytes = encode_to_bytes(&packet, version).to_vec();
         for mutation in mutation {
             mutation.apply(&mut bytes);
         }
-        compare(version, &bytes)?;
+        assert_decoders_agree(version, &bytes)?;
     }
 }
 
@@ -154,7 +154,7 @@ enum Mutation {
     Add(prop::sample::Index, u8),
 }
 
-fn mutation() -> impl Strategy<Value = Mutation> {
+fn any_mutation() -> impl Strategy<Value = Mutation> {
     let at = any::<prop::sample::Index>;
     prop_oneof![
         (at(), any::<u8>()).prop_map(|(at, byte)| Mutation::Set(at, byte)),
@@ -187,7 +187,8 @@ impl Mutation {
     }
 }
 
-fn compare(version: Version, bytes: &[u8]) -> Result<(), TestCaseError> {
+/// Checks that our decoder and mqttbytes give the same result for `bytes`, apart from the known differences.
+fn assert_decoders_agree(version: Version, bytes: &[u8]) -> Result<(), TestCaseError> {
     let mut buf = BytesMut::from(bytes);
     let ours = Decoder::with_version(version, DEFAULT_MAX_PACKET_BYTES).decode(&mut buf);
     let oracle_packet = oracle::read(version, bytes);
@@ -201,7 +202,7 @@ fn compare(version: Version, bytes: &[u8]) -> Result<(), TestCaseError> {
             prop_assert_eq!(oracle::translate(oracle_packet), oracle::normalize(packet), "{:?}", bytes);
         }
         (Err(error), Some(_)) => {
-            let known = is_unchecked_by_oracle(&error) || may_miscount(version, bytes);
+            let known = is_unchecked_by_oracle(&error) || oracle_may_miscount_subscription_id(version, bytes);
             prop_assert!(known, "{error:?} in {bytes:?}");
         }
         (Ok(_) | Err(_), _) => {}
@@ -213,7 +214,7 @@ fn decode_with_both(version: Version, bytes: &[u8]) -> (Result<Packet, DecodeErr
     let mut buf = BytesMut::from(bytes);
     let ours = Decoder::with_version(version, DEFAULT_MAX_PACKET_BYTES).decode(&mut buf);
     let oracle_packet = oracle::read(version, bytes).map(|(packet, _)| oracle::translate(packet));
-    (ours.map(|packet| packet.expect("the packet is whole")), oracle_packet)
+    (ours.map(|packet| packet.expect("packet should be complete")), oracle_packet)
 }
 
 #[test]

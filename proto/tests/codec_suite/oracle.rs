@@ -126,19 +126,19 @@ fn reason(byte: u8) -> ReasonCode {
     ReasonCode::from_byte(byte).unwrap()
 }
 
-fn credentials(login: Option<(String, String)>) -> (Option<ByteString>, Option<Bytes>) {
+fn translate_credentials(login: Option<(String, String)>) -> (Option<ByteString>, Option<Bytes>) {
     let (username, password) = login.unwrap_or_default();
     (Some(username).filter(|s| !s.is_empty()).map(Into::into), Some(password).filter(|s| !s.is_empty()).map(Into::into))
 }
 
-fn plain_ack(pkid: u16) -> Ack {
+fn success_ack(pkid: u16) -> Ack {
     Ack { packet_id: id(pkid), reason: ReasonCode::Success, properties: None }
 }
 
 fn translate_v4(packet: v4::Packet) -> Packet {
     let no_properties = AckProperties::default();
     match packet {
-        v4::Packet::Connect(p) => Packet::Connect(Box::new(connect_v4(p))),
+        v4::Packet::Connect(p) => Packet::Connect(Box::new(translate_connect_v4(p))),
         v4::Packet::ConnAck(p) => {
             let codes = [0x00, 0x84, 0x85, 0x88, 0x86, 0x87];
             let reason = reason(codes[p.code as usize]);
@@ -154,10 +154,10 @@ fn translate_v4(packet: v4::Packet) -> Packet {
             properties: None,
             payload: p.payload,
         }),
-        v4::Packet::PubAck(p) => Packet::PubAck(plain_ack(p.pkid)),
-        v4::Packet::PubRec(p) => Packet::PubRec(plain_ack(p.pkid)),
-        v4::Packet::PubRel(p) => Packet::PubRel(plain_ack(p.pkid)),
-        v4::Packet::PubComp(p) => Packet::PubComp(plain_ack(p.pkid)),
+        v4::Packet::PubAck(p) => Packet::PubAck(success_ack(p.pkid)),
+        v4::Packet::PubRec(p) => Packet::PubRec(success_ack(p.pkid)),
+        v4::Packet::PubRel(p) => Packet::PubRel(success_ack(p.pkid)),
+        v4::Packet::PubComp(p) => Packet::PubComp(success_ack(p.pkid)),
         v4::Packet::Subscribe(p) => {
             let option = |requested| SubscribeOptions { qos: qos(requested), ..SubscribeOptions::default() };
             let filters = p.filters.into_iter().map(|f| (f.path.into(), option(f.qos))).collect();
@@ -189,8 +189,8 @@ fn translate_v4(packet: v4::Packet) -> Packet {
     }
 }
 
-fn connect_v4(p: v4::Connect) -> Connect {
-    let (username, password) = credentials(p.login.map(|login| (login.username, login.password)));
+fn translate_connect_v4(p: v4::Connect) -> Connect {
+    let (username, password) = translate_credentials(p.login.map(|login| (login.username, login.password)));
     let will = p.last_will.map(|will| Will {
         topic: will.topic.into(),
         payload: will.message,
@@ -223,11 +223,11 @@ macro_rules! ack {
 
 fn translate_v5(packet: v5::Packet) -> Packet {
     match packet {
-        v5::Packet::Connect(p) => Packet::Connect(Box::new(connect_v5(p))),
+        v5::Packet::Connect(p) => Packet::Connect(Box::new(translate_connect_v5(p))),
         v5::Packet::ConnAck(p) => Packet::ConnAck(Box::new(ConnAck {
             session_present: p.session_present,
             reason: reason(p.code as u8),
-            properties: p.properties.map(connack_properties).unwrap_or_default(),
+            properties: p.properties.map(translate_connack_properties).unwrap_or_default(),
         })),
         v5::Packet::Publish(p) => Packet::Publish(Publish {
             dup: p.dup,
@@ -235,14 +235,14 @@ fn translate_v5(packet: v5::Packet) -> Packet {
             retain: p.retain,
             topic: p.topic.into(),
             packet_id: PacketId::new(p.pkid),
-            properties: p.properties.map(|p| Box::new(publish_properties(p))),
+            properties: p.properties.map(|p| Box::new(translate_publish_properties(p))),
             payload: p.payload,
         }),
         v5::Packet::PubAck(p) => Packet::PubAck(ack!(p)),
         v5::Packet::PubRec(p) => Packet::PubRec(ack!(p)),
         v5::Packet::PubRel(p) => Packet::PubRel(ack!(p)),
         v5::Packet::PubComp(p) => Packet::PubComp(ack!(p)),
-        v5::Packet::Subscribe(p) => Packet::Subscribe(Box::new(subscribe_v5(p))),
+        v5::Packet::Subscribe(p) => Packet::Subscribe(Box::new(translate_subscribe_v5(p))),
         v5::Packet::SubAck(p) => Packet::SubAck(Box::new(SubAck {
             packet_id: id(p.pkid),
             reasons: p.return_codes.into_iter().map(|code| reason(code as u8)).collect(),
@@ -264,19 +264,19 @@ fn translate_v5(packet: v5::Packet) -> Packet {
         v5::Packet::PingResp => Packet::PingResp,
         v5::Packet::Disconnect(p) => Packet::Disconnect(Box::new(Disconnect {
             reason: reason(p.reason_code as u8),
-            properties: p.properties.map(disconnect_properties).unwrap_or_default(),
+            properties: p.properties.map(translate_disconnect_properties).unwrap_or_default(),
         })),
     }
 }
 
-fn connect_v5(p: v5::Connect) -> Connect {
-    let (username, password) = credentials(p.login.map(|login| (login.username, login.password)));
+fn translate_connect_v5(p: v5::Connect) -> Connect {
+    let (username, password) = translate_credentials(p.login.map(|login| (login.username, login.password)));
     let will = p.last_will.map(|will| Will {
         topic: will.topic.into(),
         payload: will.message,
         qos: qos(will.qos),
         retain: will.retain,
-        properties: will.properties.map(will_properties).unwrap_or_default(),
+        properties: will.properties.map(translate_will_properties).unwrap_or_default(),
     });
     Connect {
         version: Version::V5,
@@ -287,11 +287,11 @@ fn connect_v5(p: v5::Connect) -> Connect {
         username,
         password,
         will,
-        properties: p.properties.map(connect_properties).unwrap_or_default(),
+        properties: p.properties.map(translate_connect_properties).unwrap_or_default(),
     }
 }
 
-fn connect_properties(p: v5::ConnectProperties) -> ConnectProperties {
+fn translate_connect_properties(p: v5::ConnectProperties) -> ConnectProperties {
     ConnectProperties {
         session_expiry: p.session_expiry_interval,
         receive_maximum: p.receive_maximum,
@@ -305,7 +305,7 @@ fn connect_properties(p: v5::ConnectProperties) -> ConnectProperties {
     }
 }
 
-fn will_properties(p: v5::WillProperties) -> WillProperties {
+fn translate_will_properties(p: v5::WillProperties) -> WillProperties {
     WillProperties {
         delay_interval: p.delay_interval,
         payload_format: flag(p.payload_format_indicator),
@@ -317,7 +317,7 @@ fn will_properties(p: v5::WillProperties) -> WillProperties {
     }
 }
 
-fn connack_properties(p: v5::ConnAckProperties) -> ConnAckProperties {
+fn translate_connack_properties(p: v5::ConnAckProperties) -> ConnAckProperties {
     ConnAckProperties {
         session_expiry: p.session_expiry_interval,
         receive_maximum: p.receive_max,
@@ -339,7 +339,7 @@ fn connack_properties(p: v5::ConnAckProperties) -> ConnAckProperties {
     }
 }
 
-fn publish_properties(p: v5::PublishProperties) -> PublishProperties {
+fn translate_publish_properties(p: v5::PublishProperties) -> PublishProperties {
     PublishProperties {
         payload_format: flag(p.payload_format_indicator),
         message_expiry: p.message_expiry_interval,
@@ -356,7 +356,7 @@ fn ack_properties(reason_string: Option<String>, user_properties: Vec<(String, S
     AckProperties { reason_string: string(reason_string), user: user(user_properties) }
 }
 
-fn disconnect_properties(p: v5::DisconnectProperties) -> DisconnectProperties {
+fn translate_disconnect_properties(p: v5::DisconnectProperties) -> DisconnectProperties {
     DisconnectProperties {
         session_expiry: p.session_expiry_interval,
         reason_string: string(p.reason_string),
@@ -365,7 +365,7 @@ fn disconnect_properties(p: v5::DisconnectProperties) -> DisconnectProperties {
     }
 }
 
-fn subscribe_v5(p: v5::Subscribe) -> Subscribe {
+fn translate_subscribe_v5(p: v5::Subscribe) -> Subscribe {
     let filter = |f: v5::SubscribeFilter| {
         let retain_handling = match f.retain_forward_rule {
             v5::RetainForwardRule::OnEverySubscribe => RetainHandling::Send,

@@ -10,7 +10,7 @@ const V311: Version = Version::V311;
 const V5: Version = Version::V5;
 
 /// Prefixes `body` with a fixed header.
-fn framed(first: u8, body: &[u8]) -> BytesMut {
+fn frame_packet(first: u8, body: &[u8]) -> BytesMut {
     let len = u8::try_from(body.len()).unwrap();
     assert!(len < 0x80);
     let mut bytes = BytesMut::from(&[first, len][..]);
@@ -23,7 +23,7 @@ fn decode(version: Version, first: u8, body: &[u8]) -> Result<Packet, DecodeErro
         1 => Decoder::new(DEFAULT_MAX_PACKET_BYTES),
         _ => Decoder::with_version(version, DEFAULT_MAX_PACKET_BYTES),
     };
-    decoder.decode(&mut framed(first, body)).map(|packet| packet.expect("the packet is whole"))
+    decoder.decode(&mut frame_packet(first, body)).map(|packet| packet.expect("packet should be complete"))
 }
 
 #[track_caller]
@@ -37,7 +37,7 @@ fn assert_accepted(version: Version, first: u8, body: &[u8]) -> Packet {
 }
 
 /// Builds a CONNECT body from the protocol name and level, the flags, and the bytes after the keep alive.
-fn connect(protocol: &[u8], flags: u8, rest: &[u8]) -> Vec<u8> {
+fn connect_body(protocol: &[u8], flags: u8, rest: &[u8]) -> Vec<u8> {
     let name = &protocol[..protocol.len() - 1];
     let mut body = vec![0, u8::try_from(name.len()).unwrap()];
     body.extend_from_slice(protocol);
@@ -46,9 +46,12 @@ fn connect(protocol: &[u8], flags: u8, rest: &[u8]) -> Vec<u8> {
     body
 }
 
-const MQTT_31: &[u8] = b"MQIsdp\x03";
-const MQTT_311: &[u8] = b"MQTT\x04";
-const MQTT_5: &[u8] = b"MQTT\x05";
+/// The protocol name and level in a CONNECT of MQTT 3.1.
+const PROTOCOL_31: &[u8] = b"MQIsdp\x03";
+/// The protocol name and level in a CONNECT of MQTT 3.1.1.
+const PROTOCOL_311: &[u8] = b"MQTT\x04";
+/// The protocol name and level in a CONNECT of MQTT 5.0.
+const PROTOCOL_5: &[u8] = b"MQTT\x05";
 
 #[test]
 fn unsupported_protocol_has_a_dedicated_error() {
@@ -62,38 +65,46 @@ fn unsupported_protocol_has_a_dedicated_error() {
     ] {
         assert_eq!(error.reason_code(), ReasonCode::UnsupportedProtocolVersion);
         assert_eq!(error.reason_code().v3_return_code(), 1);
-        assert_rejected(V5, 0x10, &connect(protocol, 2, b"\x00\x01c"), error);
+        assert_rejected(V5, 0x10, &connect_body(protocol, 2, b"\x00\x01c"), error);
     }
 }
 
 #[test]
 fn version_is_known_after_a_malformed_connect() {
     let mut decoder = Decoder::new(DEFAULT_MAX_PACKET_BYTES);
-    let outcome = decoder.decode(&mut framed(0x10, &connect(MQTT_5, 1, b"\x00\x00\x01c")));
+    let outcome = decoder.decode(&mut frame_packet(0x10, &connect_body(PROTOCOL_5, 1, b"\x00\x00\x01c")));
     assert_eq!(outcome, Err(DecodeError::ReservedConnectFlag));
     assert_eq!(decoder.version(), Some(V5));
 }
 
+/// The reserved flag, will options without a will, will QoS 3 and, in 3.1.1, a password without a username are invalid.
+///
 /// [MQTT-3.1.2-3], [MQTT-3.1.2-11], [MQTT-3.1.2-12], [MQTT-3.1.2-13], [MQTT-3.1.2-3/3.1.1], [MQTT-3.1.2-11/3.1.1],
 /// [MQTT-3.1.2-13/3.1.1], [MQTT-3.1.2-14/3.1.1], [MQTT-3.1.2-15/3.1.1], [MQTT-3.1.2-22/3.1.1]
 #[test]
 fn inconsistent_connect_flags_are_rejected() {
     let id = b"\x00\x01c";
     let id_5 = b"\x00\x00\x01c";
-    for (protocol, rest) in [(MQTT_311, &id[..]), (MQTT_5, id_5)] {
-        assert_rejected(V5, 0x10, &connect(protocol, 0x03, rest), DecodeError::ReservedConnectFlag);
-        assert_rejected(V5, 0x10, &connect(protocol, 0x0A, rest), DecodeError::InvalidWillFlags);
-        assert_rejected(V5, 0x10, &connect(protocol, 0x22, rest), DecodeError::InvalidWillFlags);
-        assert_rejected(V5, 0x10, &connect(protocol, 0x1E, rest), DecodeError::InvalidQoS);
+    for (protocol, rest) in [(PROTOCOL_311, &id[..]), (PROTOCOL_5, id_5)] {
+        assert_rejected(V5, 0x10, &connect_body(protocol, 0x03, rest), DecodeError::ReservedConnectFlag);
+        assert_rejected(V5, 0x10, &connect_body(protocol, 0x0A, rest), DecodeError::InvalidWillFlags);
+        assert_rejected(V5, 0x10, &connect_body(protocol, 0x22, rest), DecodeError::InvalidWillFlags);
+        assert_rejected(V5, 0x10, &connect_body(protocol, 0x1E, rest), DecodeError::InvalidQoS);
     }
-    assert_rejected(V5, 0x10, &connect(MQTT_311, 0x42, b"\x00\x01c\x00\x01p"), DecodeError::PasswordWithoutUsername);
-    assert_accepted(V5, 0x10, &connect(MQTT_5, 0x42, b"\x00\x00\x01c\x00\x01p"));
-    assert_rejected(V5, 0x12, &connect(MQTT_311, 2, id), reserved_flags(PacketType::Connect, 2));
+    assert_rejected(
+        V5,
+        0x10,
+        &connect_body(PROTOCOL_311, 0x42, b"\x00\x01c\x00\x01p"),
+        DecodeError::PasswordWithoutUsername,
+    );
+    assert_accepted(V5, 0x10, &connect_body(PROTOCOL_5, 0x42, b"\x00\x00\x01c\x00\x01p"));
+    assert_rejected(V5, 0x12, &connect_body(PROTOCOL_311, 2, id), reserved_flags_error(PacketType::Connect, 2));
 }
 
 #[test]
 fn mqtt_31_tolerates_unused_bits_and_missing_credentials() {
-    let Packet::Connect(connect) = assert_accepted(V31, 0x1F, &connect(MQTT_31, 0xFB, b"\x00\x01c\x00\x01u")) else {
+    let Packet::Connect(connect) = assert_accepted(V31, 0x1F, &connect_body(PROTOCOL_31, 0xFB, b"\x00\x01c\x00\x01u"))
+    else {
         panic!("a CONNECT was expected");
     };
     assert_eq!(connect.version, V31);
@@ -107,35 +118,37 @@ fn mqtt_31_tolerates_unused_bits_and_missing_credentials() {
 
 #[test]
 fn decoder_accepts_an_empty_client_id() {
-    assert_accepted(V311, 0x10, &connect(MQTT_311, 0, b"\x00\x00"));
-    assert_accepted(V31, 0x10, &connect(MQTT_31, 0, b"\x00\x00"));
+    assert_accepted(V311, 0x10, &connect_body(PROTOCOL_311, 0, b"\x00\x00"));
+    assert_accepted(V31, 0x10, &connect_body(PROTOCOL_31, 0, b"\x00\x00"));
 }
 
-/// [MQTT-3.3.2-2], [MQTT-4.7.3-1]
+/// A will topic must not be empty or contain a wildcard [MQTT-3.3.2-2], [MQTT-4.7.3-1].
 #[test]
 fn bad_will_topic_error_carries_the_client_id() {
     for (protocol, client_id, will) in [
-        (MQTT_311, &b"\x00\x02me"[..], &b"\x00\x01#\x00\x00"[..]),
-        (MQTT_311, b"\x00\x02me", b"\x00\x00\x00\x00"),
-        (MQTT_31, b"\x00\x02me", b"\x00\x01+\x00\x00"),
-        (MQTT_5, b"\x00\x00\x02me", b"\x00\x00\x03a/+\x00\x00"),
+        (PROTOCOL_311, &b"\x00\x02me"[..], &b"\x00\x01#\x00\x00"[..]),
+        (PROTOCOL_311, b"\x00\x02me", b"\x00\x00\x00\x00"),
+        (PROTOCOL_31, b"\x00\x02me", b"\x00\x01+\x00\x00"),
+        (PROTOCOL_5, b"\x00\x00\x02me", b"\x00\x00\x03a/+\x00\x00"),
     ] {
         let rest = [client_id, will, b"\x00\x03you"].concat();
-        let Err(error) = decode(V5, 0x10, &connect(protocol, 0x86, &rest)) else { panic!("the will topic is bad") };
+        let Err(error) = decode(V5, 0x10, &connect_body(protocol, 0x86, &rest)) else {
+            panic!("will topic was accepted")
+        };
         assert_eq!(error.reason_code(), ReasonCode::TopicNameInvalid);
         let DecodeError::BadWillTopic(connect) = error else { panic!("{error}") };
         assert_eq!(&connect.client_id[..], "me");
         assert_eq!(connect.username.as_deref(), Some("you"));
     }
-    let worse = connect(MQTT_311, 0x86, b"\x00\x02me\x00\x01#\x00\x00\x00\x03yo");
+    let worse = connect_body(PROTOCOL_311, 0x86, b"\x00\x02me\x00\x01#\x00\x00\x00\x03yo");
     assert_rejected(V5, 0x10, &worse, DecodeError::UnexpectedEnd);
 }
 
-fn reserved_flags(packet_type: PacketType, flags: u8) -> DecodeError {
+fn reserved_flags_error(packet_type: PacketType, flags: u8) -> DecodeError {
     DecodeError::ReservedHeaderFlags { packet_type, flags }
 }
 
-/// [MQTT-2.1.3-1]
+/// The reserved flags in the fixed header must have their specified values [MQTT-2.1.3-1].
 #[test]
 fn reserved_header_flags_are_refused() {
     for first in 0x20..=0xFF_u8 {
@@ -151,7 +164,7 @@ fn reserved_header_flags_are_refused() {
         if flags == fixed {
             assert_eq!(outcome, Ok(None));
         } else {
-            assert_eq!(outcome, Err(reserved_flags(packet_type, flags)));
+            assert_eq!(outcome, Err(reserved_flags_error(packet_type, flags)));
         }
     }
     assert_rejected(V311, 0xF0, b"", DecodeError::AuthBeforeV5);
@@ -171,7 +184,7 @@ fn varint_has_at_most_four_bytes_and_is_minimal_in_v5() {
     };
     assert_eq!(padded(V311), Ok(Some(Packet::PingReq)));
     assert_eq!(padded(V5), Err(DecodeError::VarintNotMinimal));
-    let mut connect_5 = framed(0x10, &connect(MQTT_5, 2, b"\x00\x00\x01c"));
+    let mut connect_5 = frame_packet(0x10, &connect_body(PROTOCOL_5, 2, b"\x00\x00\x01c"));
     connect_5[1] |= 0x80;
     let padded = BytesMut::from(&[&connect_5[..2], &[0], &connect_5[2..]].concat()[..]);
     let outcome = Decoder::new(DEFAULT_MAX_PACKET_BYTES).decode(&mut padded.clone());
@@ -195,11 +208,11 @@ fn inconsistent_lengths_are_rejected() {
     assert_rejected(V311, 0xC0, b"\x00", DecodeError::TrailingBytes);
     assert_rejected(V311, 0xE0, b"\x00", DecodeError::TrailingBytes);
     assert_rejected(V311, 0xB0, b"\x00\x01\x00", DecodeError::TrailingBytes);
-    assert_rejected(V311, 0x10, &connect(MQTT_311, 2, b"\x00\x01c\x00"), DecodeError::TrailingBytes);
-    assert_rejected(V5, 0x10, &connect(MQTT_5, 2, b"\x00\x00\x01c\x00"), DecodeError::TrailingBytes);
+    assert_rejected(V311, 0x10, &connect_body(PROTOCOL_311, 2, b"\x00\x01c\x00"), DecodeError::TrailingBytes);
+    assert_rejected(V5, 0x10, &connect_body(PROTOCOL_5, 2, b"\x00\x00\x01c\x00"), DecodeError::TrailingBytes);
 }
 
-/// [MQTT-1.5.4-1], [MQTT-1.5.4-2]
+/// Every string must be valid UTF-8 without U+0000 [MQTT-1.5.4-1], [MQTT-1.5.4-2].
 #[test]
 fn strings_are_utf8_without_nul() {
     for (bad, error) in [
@@ -211,7 +224,7 @@ fn strings_are_utf8_without_nul() {
     ] {
         let string = [&[0, u8::try_from(bad.len()).unwrap()], bad].concat();
         assert_rejected(V311, 0x30, &string, error.clone());
-        assert_rejected(V311, 0x10, &connect(MQTT_311, 2, &string), error.clone());
+        assert_rejected(V311, 0x10, &connect_body(PROTOCOL_311, 2, &string), error.clone());
         assert_rejected(V311, 0x82, &[b"\x00\x01", &string[..], b"\x00"].concat(), error.clone());
         assert_rejected(V311, 0xA2, &[b"\x00\x01", &string[..]].concat(), error.clone());
         let user = [&[0x26][..], &string, b"\x00\x00"].concat();
@@ -237,7 +250,7 @@ fn publish_with_invalid_topic_or_flags_is_rejected() {
     assert_accepted(V5, 0x30, b"\x00\x00\x03\x23\x00\x01");
 }
 
-/// [MQTT-2.2.1-3]
+/// A packet identifier must not be 0 [MQTT-2.2.1-3].
 #[test]
 fn packet_id_0_is_rejected_in_every_packet_type() {
     for first in [0x40, 0x50, 0x62, 0x70, 0x90, 0xB0] {
@@ -288,7 +301,7 @@ fn authentication_data_requires_a_method() {
     assert_rejected(V5, 0xF0, &[&[0x18], &data[..]].concat(), DecodeError::AuthenticationMethodMissing);
     assert_rejected(V5, 0xF0, b"\x18\x00", DecodeError::AuthenticationMethodMissing);
     assert_rejected(V5, 0x20, &[&[0, 0], &data[..]].concat(), DecodeError::AuthenticationMethodMissing);
-    let body = connect(MQTT_5, 2, &[&data[..], b"\x00\x01c"].concat());
+    let body = connect_body(PROTOCOL_5, 2, &[&data[..], b"\x00\x01c"].concat());
     assert_rejected(V5, 0x10, &body, DecodeError::AuthenticationMethodMissing);
     assert_accepted(V5, 0xF0, b"");
 }
@@ -366,14 +379,14 @@ const ALL_LOCATIONS: &[PropertyLocation] = {
 };
 
 /// Decodes a packet that has these properties at `location`.
-fn with_properties(location: PropertyLocation, properties: &[u8]) -> Result<Packet, DecodeError> {
+fn decode_with_properties(location: PropertyLocation, properties: &[u8]) -> Result<Packet, DecodeError> {
     let mut block = vec![u8::try_from(properties.len()).unwrap()];
     block.extend_from_slice(properties);
     let around = |before: &[u8], after: &[u8]| [before, &block, after].concat();
     match location {
-        PropertyLocation::Connect => decode(V5, 0x10, &connect(MQTT_5, 2, &around(b"", b"\x00\x01c"))),
+        PropertyLocation::Connect => decode(V5, 0x10, &connect_body(PROTOCOL_5, 2, &around(b"", b"\x00\x01c"))),
         PropertyLocation::Will => {
-            decode(V5, 0x10, &connect(MQTT_5, 6, &around(b"\x00\x00\x01c", b"\x00\x01t\x00\x00")))
+            decode(V5, 0x10, &connect_body(PROTOCOL_5, 6, &around(b"\x00\x00\x01c", b"\x00\x01t\x00\x00")))
         }
         PropertyLocation::ConnAck => decode(V5, 0x20, &around(b"\x00\x00", b"")),
         PropertyLocation::Publish => decode(V5, 0x30, &around(b"\x00\x01t", b"payload")),
@@ -405,7 +418,7 @@ fn property_is_accepted_only_in_its_packet_types() {
     for &location in ALL_LOCATIONS {
         for &(property, locations) in PROPERTY_SAMPLES {
             let method = required_auth_method(location, property);
-            let outcome = with_properties(location, &[property, method].concat());
+            let outcome = decode_with_properties(location, &[property, method].concat());
             if locations.contains(&location) {
                 assert!(outcome.is_ok(), "{location:?} {property:?} {outcome:?}");
             } else {
@@ -416,7 +429,7 @@ fn property_is_accepted_only_in_its_packet_types() {
         for id in 0..=u8::MAX {
             if PROPERTY_SAMPLES.iter().all(|(property, _)| property[0] != id) {
                 let encoded = if id < 0x80 { vec![id, 0] } else { vec![id, 1, 0] };
-                let outcome = with_properties(location, &encoded);
+                let outcome = decode_with_properties(location, &encoded);
                 assert!(matches!(outcome, Err(DecodeError::PropertyNotAllowed { .. })), "{id:#x} {outcome:?}");
             }
         }
@@ -428,7 +441,7 @@ fn only_user_properties_and_publish_subscription_ids_may_repeat() {
     for &(property, locations) in PROPERTY_SAMPLES {
         for &location in locations {
             let method = required_auth_method(location, property);
-            let outcome = with_properties(location, &[property, property, method].concat());
+            let outcome = decode_with_properties(location, &[property, property, method].concat());
             if property[0] == 0x26 || property[0] == 0x0B && location == PropertyLocation::Publish {
                 assert!(outcome.is_ok(), "{location:?} {property:?}");
             } else {
@@ -458,9 +471,9 @@ fn out_of_range_property_value_is_rejected() {
         (b"\x2A\x02", &[PropertyLocation::ConnAck]),
     ] {
         for &location in locations {
-            let error = DecodeError::PropertyValue(property[0]);
+            let error = DecodeError::InvalidPropertyValue(property[0]);
             assert_eq!(error.reason_code(), ReasonCode::ProtocolError);
-            assert_eq!(with_properties(location, property), Err(error), "{location:?}");
+            assert_eq!(decode_with_properties(location, property), Err(error), "{location:?}");
         }
     }
 }

@@ -6,7 +6,7 @@ use rollcall_proto::codec::{DEFAULT_MAX_PACKET_BYTES, DecodeError, Decoder, Over
 use rollcall_proto::packet::{Packet, PacketId, PacketType, QoS, Version};
 
 use super::generators;
-use super::round_trip::{decoder_for, encoded};
+use super::round_trip::{decoder_for, encode_to_bytes};
 
 /// Decodes up to the end of `bytes` or the first error. Returns the packets, the error, and the number of bytes left.
 fn decode_all(mut decoder: Decoder, bytes: &[u8]) -> (Vec<Packet>, Option<DecodeError>, usize) {
@@ -41,7 +41,7 @@ proptest! {
 
     #[test]
     fn incomplete_packet_decodes_to_none((version, packet) in generators::packet()) {
-        let bytes = encoded(&packet, version);
+        let bytes = encode_to_bytes(&packet, version);
         for len in 0..bytes.len() {
             let mut cut = BytesMut::from(&bytes[..len]);
             prop_assert_eq!(decoder_for(&packet, version).decode(&mut cut), Ok(None));
@@ -49,10 +49,11 @@ proptest! {
         }
     }
 
-    /// The remaining length is adjusted, so the truncated packet appears complete.
+    /// Decodes every prefix of a packet's body. The remaining length is adjusted, so the truncated packet appears
+    /// complete.
     #[test]
     fn truncated_body_never_panics((version, packet) in generators::packet()) {
-        let bytes = encoded(&packet, version);
+        let bytes = encode_to_bytes(&packet, version);
         let header = 1 + bytes[1..].iter().position(|byte| byte & 0x80 == 0).unwrap() + 1;
         for len in 0..bytes.len() - header {
             let mut cut = BytesMut::from(&bytes[..1]);
@@ -74,13 +75,13 @@ proptest! {
 
     #[test]
     fn flipped_bit_never_panics((version, packet) in generators::packet()) {
-        let bytes = encoded(&packet, version);
+        let bytes = encode_to_bytes(&packet, version);
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             let whole = decode_all(decoder_for(&packet, version), &flipped);
             for packet in &whole.0 {
-                let again = encoded(packet, version);
+                let again = encode_to_bytes(packet, version);
                 let (packets, error, left) = decode_all(decoder_for(packet, version), &again);
                 prop_assert_eq!((packets, error, left), (vec![packet.clone()], None, 0));
             }
@@ -95,7 +96,7 @@ proptest! {
     ) {
         let mut bytes = BytesMut::new();
         for packet in &packets {
-            bytes.extend_from_slice(&encoded(packet, version));
+            bytes.extend_from_slice(&encode_to_bytes(packet, version));
         }
         if let Some((at, byte)) = damage {
             let at = at.index(bytes.len());
@@ -127,7 +128,11 @@ fn size_limit_is_checked_before_the_body_arrives() {
     let limit = 1 + 3 + 20_000;
     let header = [0x30, 0xA0, 0x9C, 0x01];
     let mut decoder = Decoder::with_version(Version::V311, limit);
-    assert_eq!(decoder.decode(&mut BytesMut::from(&header[..])), Ok(None), "20,000 bytes to come are allowed");
+    assert_eq!(
+        decoder.decode(&mut BytesMut::from(&header[..])),
+        Ok(None),
+        "a body of 20,000 bytes is within the limit"
+    );
     let mut decoder = Decoder::with_version(Version::V311, limit - 1);
     let mut buf = BytesMut::from(&header[..]);
     let too_large = DecodeError::PacketTooLarge { size: limit, limit: limit - 1 };

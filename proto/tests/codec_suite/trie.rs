@@ -9,7 +9,7 @@ use rollcall_proto::topic::{MAX_TOPIC_LEN, matches, validate_filter, validate_na
 use rollcall_proto::trie::TopicTrie;
 
 /// Generates filters from few levels and words, so that matches are frequent.
-fn filter() -> impl Strategy<Value = String> {
+fn any_filter() -> impl Strategy<Value = String> {
     let level = select(vec!["a", "b", "", "+", "+", "$x", "aé"]);
     (vec(level, 1..6), any::<bool>()).prop_filter_map("valid", |(mut levels, hash)| {
         if hash {
@@ -21,7 +21,7 @@ fn filter() -> impl Strategy<Value = String> {
     })
 }
 
-fn topic() -> impl Strategy<Value = String> {
+fn any_topic() -> impl Strategy<Value = String> {
     vec(select(vec!["a", "b", "", "$x", "aé", "c"]), 1..6)
         .prop_map(|levels| levels.join("/"))
         .prop_filter("valid", |topic| validate_name(topic).is_ok())
@@ -34,15 +34,15 @@ enum TrieOperation {
     Match(String),
 }
 
-fn step() -> impl Strategy<Value = TrieOperation> {
+fn any_operation() -> impl Strategy<Value = TrieOperation> {
     prop_oneof![
-        3 => filter().prop_map(TrieOperation::Insert),
-        2 => filter().prop_map(TrieOperation::Remove),
-        3 => topic().prop_map(TrieOperation::Match),
+        3 => any_filter().prop_map(TrieOperation::Insert),
+        2 => any_filter().prop_map(TrieOperation::Remove),
+        3 => any_topic().prop_map(TrieOperation::Match),
     ]
 }
 
-fn matched<T: Clone + Ord>(trie: &TopicTrie<T>, topic: &str) -> Vec<T> {
+fn matching_values<T: Clone + Ord>(trie: &TopicTrie<T>, topic: &str) -> Vec<T> {
     let mut found = Vec::new();
     trie.for_each_match(topic, |value| found.push(value.clone()));
     found.sort();
@@ -53,7 +53,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn trie_agrees_with_matching_each_filter(steps in vec(step(), 1..80)) {
+    fn trie_agrees_with_matching_each_filter(steps in vec(any_operation(), 1..80)) {
         let mut trie = TopicTrie::new();
         let mut model = BTreeMap::new();
         for (number, step) in steps.into_iter().enumerate() {
@@ -67,7 +67,7 @@ proptest! {
                     let mut expected: Vec<usize> =
                         model.iter().filter(|(filter, _)| matches(filter, &topic)).map(|(_, &n)| n).collect();
                     expected.sort_unstable();
-                    prop_assert_eq!(matched(&trie, &topic), expected);
+                    prop_assert_eq!(matching_values(&trie, &topic), expected);
                 }
             }
             prop_assert_eq!(trie.len(), model.len());
@@ -95,11 +95,11 @@ fn maximum_length_topics_do_not_overflow_the_stack() {
         trie.get_or_insert_with(filter, || number);
     }
     let run = move || {
-        assert_eq!(matched(&trie, &topic), [0, 2]);
-        assert_eq!(matched(&trie, &topic[..MAX_TOPIC_LEN / 2]), [1]);
+        assert_eq!(matching_values(&trie, &topic), [0, 2]);
+        assert_eq!(matching_values(&trie, &topic[..MAX_TOPIC_LEN / 2]), [1]);
         let copy = trie.clone();
         assert_eq!(trie.remove(&topic), Some(0));
-        assert_eq!(matched(&trie, &topic), [2]);
+        assert_eq!(matching_values(&trie, &topic), [2]);
         drop((trie, copy));
     };
     std::thread::Builder::new().stack_size(64 * 1024).spawn(run).unwrap().join().unwrap();

@@ -13,7 +13,7 @@ use crate::harness::*;
 const AUTH_METHOD: &str = "SCRAM-SHA-256";
 
 fn connect_with_auth(data: &'static str) -> Connect {
-    let mut packet = connect(Version::V5, "c");
+    let mut packet = connect_packet(Version::V5, "c");
     packet.properties.authentication_method = Some(AUTH_METHOD.into());
     packet.properties.authentication_data = Some(Bytes::from_static(data.as_bytes()));
     packet
@@ -34,13 +34,13 @@ fn authenticate_action(data: &'static str, is_reauthentication: bool) -> Vec<Ses
 
 /// Returns a session that is online after one challenge.
 fn authenticated_session() -> SessionHarness {
-    let mut harness = SessionHarness::new(config());
+    let mut harness = SessionHarness::new(test_config());
     let request = harness.claim(connect_with_auth("first"));
     let data = Bytes::from_static(b"first");
     assert_eq!(request.authentication, Some(AuthenticationStart { method: AUTH_METHOD.into(), data }));
     harness.session.send_challenge(Bytes::from_static(b"nonce"));
     // [MQTT-4.12.0-2], [MQTT-4.12.0-5]
-    assert_eq!(sent(&harness.actions()), [auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "nonce")]);
+    assert_eq!(sent_packets(&harness.actions()), [auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "nonce")]);
     assert!(harness.session.accepts_packets());
     assert_eq!(
         harness.handle(auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "proof")),
@@ -62,14 +62,18 @@ fn enhanced_authentication_and_reauthentication_succeed() {
         authenticate_action("anew", true)
     );
     harness.session.send_challenge(Bytes::from_static(b"n2"));
-    assert_eq!(sent(&harness.actions()), [auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "n2")]);
-    assert_eq!(sent(&harness.handle(Packet::PingReq)), [Packet::PingResp], "the connection goes on meanwhile");
+    assert_eq!(sent_packets(&harness.actions()), [auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "n2")]);
+    assert_eq!(
+        sent_packets(&harness.handle(Packet::PingReq)),
+        [Packet::PingResp],
+        "packets are handled during re-authentication"
+    );
     assert_eq!(
         harness.handle(auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "p2")),
         authenticate_action("p2", false)
     );
     harness.session.complete_authentication(Some(Bytes::from_static(b"s2")));
-    assert_eq!(sent(&harness.actions()), [auth(ReasonCode::Success, AUTH_METHOD, "s2")]);
+    assert_eq!(sent_packets(&harness.actions()), [auth(ReasonCode::Success, AUTH_METHOD, "s2")]);
 }
 
 #[test]
@@ -81,35 +85,40 @@ fn unexpected_auth_or_different_method_closes_the_connection() {
     ] {
         let actions = authenticated_session().handle(invalid);
         assert_eq!(disconnect_code(&actions), Some(ReasonCode::ProtocolError));
-        assert_eq!(close(&actions).reason, DisconnectReason::TcpClosed);
+        assert_eq!(expect_close(&actions).reason, DisconnectReason::TcpClosed);
     }
 }
 
 #[test]
 fn challenged_client_must_send_auth_within_the_connect_timeout() {
     let challenged = || {
-        let mut harness = SessionHarness::new(SessionConfig { connect_timeout: Duration::from_secs(1), ..config() });
+        let mut harness =
+            SessionHarness::new(SessionConfig { connect_timeout: Duration::from_secs(1), ..test_config() });
         harness.claim(connect_with_auth(""));
         harness.session.send_challenge(Bytes::new());
         harness.actions();
         harness
     };
-    let end = close(&challenged().handle(subscribe(1, &["a"])));
+    let end = expect_close(&challenged().handle(subscribe_packet(1, &["a"])));
     assert_eq!((end.stage, end.detail.is_some()), (CloseStage::BeforeClaim, true), "[MQTT-3.1.2-30]");
-    let end = close(&challenged().handle(disconnect(ReasonCode::Success)));
+    let end = expect_close(&challenged().handle(disconnect_packet(ReasonCode::Success)));
     assert_eq!((end.stage, end.detail), (CloseStage::BeforeClaim, None));
     let mut harness = challenged();
     assert_eq!(harness.advance(999), []);
-    assert_eq!(close(&harness.advance(1)).detail, Some("no AUTH in time"));
+    assert_eq!(expect_close(&harness.advance(1)).detail, Some("no AUTH in time"));
 }
 
 #[test]
 fn failed_authentication_closes_before_and_after_connack() {
-    let mut harness = SessionHarness::new(config());
+    let mut harness = SessionHarness::new(test_config());
     harness.claim(connect_with_auth(""));
     harness.session.refuse_connection(DisconnectReason::NotAuthenticated, ReasonCode::BadAuthenticationMethod, None);
     let actions = harness.actions();
-    assert_eq!(connack(&actions).reason, ReasonCode::BadAuthenticationMethod, "[MQTT-4.12.0-1], [MQTT-4.12.0-4]");
+    assert_eq!(
+        expect_connack(&actions).reason,
+        ReasonCode::BadAuthenticationMethod,
+        "[MQTT-4.12.0-1], [MQTT-4.12.0-4]"
+    );
     let mut harness = authenticated_session();
     harness.handle(auth(ReasonCode::ReAuthenticate, AUTH_METHOD, ""));
     harness.session.disconnect(DisconnectReason::NotAuthenticated, None);

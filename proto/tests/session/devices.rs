@@ -5,7 +5,7 @@ use rollcall_proto::reason::{DisconnectReason, ReasonCode};
 use rollcall_proto::session::{SessionAction, SessionConfig};
 
 use super::connect::expect_refusal;
-use super::harness::{SessionHarness, config, connect, publish, will};
+use super::harness::{SessionHarness, connect_packet, publish_packet, test_config, will};
 
 fn device_config() -> SessionConfig {
     SessionConfig {
@@ -15,16 +15,16 @@ fn device_config() -> SessionConfig {
         retain_ignored: true,
         accepts_v5: false,
         drops_forbidden: true,
-        ..config()
+        ..test_config()
     }
 }
 
 #[test]
 fn parameters_are_split_from_the_client_id() {
     let mut harness = SessionHarness::new(device_config());
-    let request = harness.claim(connect(Version::V311, "pk&dn|securemode=3,signmethod=hmacsha1|"));
+    let request = harness.claim(connect_packet(Version::V311, "pk&dn|securemode=3,signmethod=hmacsha1|"));
     assert_eq!(
-        (&*request.client_id, request.parameters.as_deref()),
+        (&*request.client_id, request.client_id_parameters.as_deref()),
         ("pk&dn", Some("securemode=3,signmethod=hmacsha1"))
     );
     // As sent by the platform's mini-program SDK, by its C SDK, and with no parameters.
@@ -33,30 +33,30 @@ fn parameters_are_split_from_the_client_id() {
         ("pk.dn|timestamp=1,_ss=1,securemode=2,ext=3,|", "timestamp=1,_ss=1,securemode=2,ext=3,"),
         ("pk&dn||", ""),
     ] {
-        let request = SessionHarness::new(device_config()).claim(connect(Version::V311, client_id));
-        assert_eq!(request.parameters.as_deref(), Some(expected), "{client_id}");
+        let request = SessionHarness::new(device_config()).claim(connect_packet(Version::V311, client_id));
+        assert_eq!(request.client_id_parameters.as_deref(), Some(expected), "{client_id}");
     }
     for client_id in ["pk&dn", "pk&dn|", "pk&dn|securemode=3", "|securemode=3|", "", "much too long|securemode=3|"] {
-        let (code, reason) = expect_refusal(connect(Version::V311, client_id), device_config());
+        let (code, reason) = expect_refusal(connect_packet(Version::V311, client_id), device_config());
         assert_eq!(code, Some(ReasonCode::ClientIdentifierNotValid), "{client_id}");
         assert!(
             [DisconnectReason::ClientIdInvalid, DisconnectReason::ClientIdTooLong].contains(&reason),
             "{client_id}"
         );
     }
-    let mut plain = SessionHarness::new(config());
-    assert_eq!(&*plain.claim(connect(Version::V311, "a|b=c|")).client_id, "a|b=c|");
-    let refused = expect_refusal(connect(Version::V5, "a|b=c|"), device_config());
+    let mut plain = SessionHarness::new(test_config());
+    assert_eq!(&*plain.claim(connect_packet(Version::V311, "a|b=c|")).client_id, "a|b=c|");
+    let refused = expect_refusal(connect_packet(Version::V5, "a|b=c|"), device_config());
     assert_eq!(refused, (Some(ReasonCode::UnsupportedProtocolVersion), DisconnectReason::TcpClosed));
 }
 
 #[test]
 fn retain_is_ignored_and_forbidden_publish_is_acknowledged() {
-    let mut retained = connect(Version::V311, "a|b=c|");
+    let mut retained = connect_packet(Version::V311, "a|b=c|");
     retained.will = Some(will("w"));
-    retained.will.as_mut().expect("a will").retain = true;
+    retained.will.as_mut().expect("will should be set").retain = true;
     let mut harness = SessionHarness::online_as(retained, device_config());
-    let Packet::Publish(plain) = publish("t", QoS::AtLeastOnce, 1) else { panic!("a PUBLISH") };
+    let Packet::Publish(plain) = publish_packet("t", QoS::AtLeastOnce, 1) else { panic!("expected a PUBLISH") };
     let actions = harness.handle(Packet::Publish(Publish { retain: true, ..plain }));
     let [SessionAction::Publish { token, message, .. }] = &actions[..] else { panic!("{actions:?}") };
     assert!(!message.retain);
@@ -64,7 +64,7 @@ fn retain_is_ignored_and_forbidden_publish_is_acknowledged() {
     assert!(matches!(&harness.actions()[..], [SessionAction::Send(Packet::PubAck(_))]));
     harness.session.reject_forbidden_publish(None);
     assert!(harness.actions().is_empty(), "QoS 0 has no acknowledgement");
-    assert!(harness.handle(publish("$events/x", QoS::AtMostOnce, 0)).is_empty());
-    let response = harness.handle(publish("/as/mqtt/status/pk/dn", QoS::AtLeastOnce, 2));
+    assert!(harness.handle(publish_packet("$events/x", QoS::AtMostOnce, 0)).is_empty());
+    let response = harness.handle(publish_packet("/as/mqtt/status/pk/dn", QoS::AtLeastOnce, 2));
     assert!(matches!(&response[..], [SessionAction::Send(Packet::PubAck(_))]), "{response:?}");
 }

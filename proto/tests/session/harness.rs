@@ -17,11 +17,11 @@ use rollcall_proto::time::BootTime;
 
 pub const ASSIGNED_CLIENT_ID: &str = "assigned-1";
 
-pub fn config() -> SessionConfig {
+pub fn test_config() -> SessionConfig {
     SessionConfig { assign_client_id: || ByteString::from_static(ASSIGNED_CLIENT_ID), ..SessionConfig::default() }
 }
 
-pub fn at(ms: u64) -> BootTime {
+pub fn at_ms(ms: u64) -> BootTime {
     BootTime::from_millis(ms)
 }
 
@@ -33,14 +33,15 @@ pub struct SessionHarness {
 
 impl SessionHarness {
     pub fn new(config: SessionConfig) -> Self {
-        SessionHarness { session: Session::new(Arc::new(config), at(0)), now: at(0) }
+        SessionHarness { session: Session::new(Arc::new(config), at_ms(0)), now: at_ms(0) }
     }
 
     /// Returns a session that is online with the client id `c`.
     pub fn online(version: Version, config: SessionConfig) -> Self {
-        Self::online_as(connect(version, "c"), config)
+        Self::online_as(connect_packet(version, "c"), config)
     }
 
+    /// Returns a session that is online after this CONNECT.
     pub fn online_as(connect: Connect, config: SessionConfig) -> Self {
         let mut harness = SessionHarness::new(config);
         harness.claim(connect);
@@ -58,20 +59,22 @@ impl SessionHarness {
         std::iter::from_fn(|| self.session.poll_action()).collect()
     }
 
+    /// Sends a CONNECT that must be valid, and returns the resulting claim request.
     pub fn claim(&mut self, connect: Connect) -> ConnectRequest {
         let actions = self.handle(Packet::Connect(Box::new(connect)));
         let [SessionAction::Claim(request)] = &actions[..] else { panic!("no claim: {actions:?}") };
         (**request).clone()
     }
 
+    /// Accepts the connection, and returns its CONNACK.
     pub fn grant(&mut self, session_present: bool) -> ConnAck {
         self.session.accept_connection(session_present, self.now);
-        connack(&self.actions())
+        expect_connack(&self.actions())
     }
 
     /// Sends a QoS 1 or 2 publish and returns its token.
     pub fn publish(&mut self, qos: QoS, id: u16) -> PublishToken {
-        let actions = self.handle(publish("t", qos, id));
+        let actions = self.handle(publish_packet("t", qos, id));
         let [SessionAction::Publish { token: Some(token), .. }] = &actions[..] else {
             panic!("not published: {actions:?}")
         };
@@ -83,6 +86,7 @@ impl SessionHarness {
         self.actions()
     }
 
+    /// Advances the clock by `ms` milliseconds, fires the timer, and returns the resulting actions.
     pub fn advance(&mut self, ms: u64) -> Vec<SessionAction> {
         self.now = self.now + Duration::from_millis(ms);
         self.session.handle_timeout(self.now);
@@ -90,7 +94,7 @@ impl SessionHarness {
     }
 }
 
-pub fn connect(version: Version, client_id: &str) -> Connect {
+pub fn connect_packet(version: Version, client_id: &str) -> Connect {
     Connect {
         version,
         is_bridge: false,
@@ -119,7 +123,7 @@ pub fn id(id: u16) -> PacketId {
 }
 
 /// Builds a PUBLISH. `packet_id` is ignored at QoS 0.
-pub fn publish(topic: &str, qos: QoS, packet_id: u16) -> Packet {
+pub fn publish_packet(topic: &str, qos: QoS, packet_id: u16) -> Packet {
     Packet::Publish(Publish {
         dup: false,
         qos,
@@ -135,11 +139,11 @@ pub fn ack(packet_id: u16, reason: ReasonCode) -> Ack {
     Ack { packet_id: id(packet_id), reason, properties: None }
 }
 
-pub fn ok(packet_id: u16) -> Ack {
+pub fn success_ack(packet_id: u16) -> Ack {
     ack(packet_id, ReasonCode::Success)
 }
 
-pub fn subscribe(packet_id: u16, filters: &[&str]) -> Packet {
+pub fn subscribe_packet(packet_id: u16, filters: &[&str]) -> Packet {
     Packet::Subscribe(Box::new(Subscribe {
         packet_id: id(packet_id),
         filters: filters.iter().map(|f| ((*f).into(), SubscribeOptions::default())).collect(),
@@ -147,7 +151,7 @@ pub fn subscribe(packet_id: u16, filters: &[&str]) -> Packet {
     }))
 }
 
-pub fn disconnect(reason: ReasonCode) -> Packet {
+pub fn disconnect_packet(reason: ReasonCode) -> Packet {
     Packet::Disconnect(Box::new(Disconnect { reason, properties: DisconnectProperties::default() }))
 }
 
@@ -176,7 +180,8 @@ pub fn delivery(payload: &'static str, qos: QoS) -> Delivery {
     }
 }
 
-pub fn connack(actions: &[SessionAction]) -> ConnAck {
+/// Returns the CONNACK, which must be the first action.
+pub fn expect_connack(actions: &[SessionAction]) -> ConnAck {
     match actions.first() {
         Some(SessionAction::Send(Packet::ConnAck(connack))) => (**connack).clone(),
         _ => panic!("no CONNACK: {actions:?}"),
@@ -184,7 +189,7 @@ pub fn connack(actions: &[SessionAction]) -> ConnAck {
 }
 
 /// Returns the close action, which must be the last one.
-pub fn close(actions: &[SessionAction]) -> SessionClose {
+pub fn expect_close(actions: &[SessionAction]) -> SessionClose {
     match actions.last() {
         Some(SessionAction::Close(close)) => (**close).clone(),
         _ => panic!("not closed: {actions:?}"),
@@ -201,7 +206,7 @@ pub fn disconnect_code(actions: &[SessionAction]) -> Option<ReasonCode> {
 
 /// Returns the first reason string in the packets that were sent.
 pub fn reason_string(actions: &[SessionAction]) -> Option<String> {
-    let text = sent(actions).into_iter().find_map(|packet| match packet {
+    let text = sent_packets(actions).into_iter().find_map(|packet| match packet {
         Packet::ConnAck(refusal) => refusal.properties.reason_string,
         Packet::PubAck(ack) | Packet::PubRec(ack) => ack.properties.and_then(|properties| properties.reason_string),
         Packet::SubAck(ack) => ack.properties.reason_string,
@@ -211,14 +216,15 @@ pub fn reason_string(actions: &[SessionAction]) -> Option<String> {
     text.map(|text| text.to_string())
 }
 
-pub fn sent(actions: &[SessionAction]) -> Vec<Packet> {
+/// Returns the packets that were sent, except for PUBLISH.
+pub fn sent_packets(actions: &[SessionAction]) -> Vec<Packet> {
     actions
         .iter()
         .filter_map(|a| if let SessionAction::Send(packet) = a { Some(packet.clone()) } else { None })
         .collect()
 }
 
-pub fn outgoing(actions: &[SessionAction]) -> Vec<OutgoingPublish> {
+pub fn outgoing_publishes(actions: &[SessionAction]) -> Vec<OutgoingPublish> {
     actions.iter().filter_map(|a| if let SessionAction::Deliver(out) = a { Some(out.clone()) } else { None }).collect()
 }
 

@@ -13,9 +13,14 @@ use crate::harness::*;
 const RECEIVE_MAXIMUM: u16 = 3;
 const OUTBOUND_WINDOW: u16 = 2;
 
+/// One input to the session: a packet from the client, or a call by its caller.
 #[derive(Debug, Clone)]
 enum ModelStep {
-    Publish { qos: QoS, id: u16, dup: bool },
+    Publish {
+        qos: QoS,
+        id: u16,
+        dup: bool,
+    },
     PubAck(u16),
     PubRec(u16, bool),
     PubRel(u16),
@@ -28,10 +33,11 @@ enum ModelStep {
     PauseKeepAlive(bool),
     Advance(u16),
     Ping,
+    /// Closes the session in one of four ways for the values 0 to 3, and trims it for all others.
     Rare(u8),
 }
 
-fn step() -> impl Strategy<Value = ModelStep> {
+fn any_step() -> impl Strategy<Value = ModelStep> {
     let qos = prop_oneof![Just(QoS::AtMostOnce), Just(QoS::AtLeastOnce), Just(QoS::ExactlyOnce)];
     let code = prop_oneof![
         6 => Just(ReasonCode::Success),
@@ -41,7 +47,7 @@ fn step() -> impl Strategy<Value = ModelStep> {
     prop_oneof![
         6 => (qos.clone(), 1..6_u16, prop::bool::weighted(0.3)).prop_map(|(qos, id, dup)| ModelStep::Publish { qos, id, dup }),
         4 => (1..8_u16).prop_map(ModelStep::PubAck),
-        4 => (1..8_u16, prop::bool::weighted(0.2)).prop_map(|(id, bad)| ModelStep::PubRec(id, bad)),
+        4 => (1..8_u16, prop::bool::weighted(0.2)).prop_map(|(id, is_error)| ModelStep::PubRec(id, is_error)),
         4 => (1..6_u16).prop_map(ModelStep::PubRel),
         4 => (1..8_u16).prop_map(ModelStep::PubComp),
         1 => (10..13_u16).prop_map(ModelStep::Subscribe),
@@ -70,7 +76,7 @@ struct SessionModel {
     /// The packet ids in flight to the client, with their QoS and whether a PUBREC has arrived.
     in_flight: BTreeMap<u16, (QoS, bool)>,
     /// The packet id of the PUBLISH that was fed last.
-    current: u16,
+    last_publish_id: u16,
     requests: BTreeSet<u16>,
     closed: bool,
 }
@@ -79,9 +85,9 @@ impl SessionModel {
     fn new(version: Version) -> Self {
         let config = SessionConfig {
             receive_maximum: RECEIVE_MAXIMUM.try_into().unwrap(),
-            outbound_window: OUTBOUND_WINDOW.try_into().unwrap(),
-            outbound_queue: 4,
-            ..config()
+            max_outbound_in_flight: OUTBOUND_WINDOW.try_into().unwrap(),
+            max_queued_messages: 4,
+            ..test_config()
         };
         SessionModel {
             harness: SessionHarness::online(version, config),
@@ -91,37 +97,38 @@ impl SessionModel {
             expected_acks: VecDeque::new(),
             received: BTreeSet::new(),
             in_flight: BTreeMap::new(),
-            current: 0,
+            last_publish_id: 0,
             requests: BTreeSet::new(),
             closed: false,
         }
     }
 
-    fn run(&mut self, step: ModelStep) {
+    /// Applies one step to the session and the model, and checks the resulting actions.
+    fn apply_step(&mut self, step: ModelStep) {
         match step {
             ModelStep::Publish { qos, id: number, dup } => {
-                self.current = number;
-                let Packet::Publish(plain) = publish("t", qos, number) else { unreachable!() };
+                self.last_publish_id = number;
+                let Packet::Publish(plain) = publish_packet("t", qos, number) else { unreachable!() };
                 self.feed(Packet::Publish(Publish { dup: dup && qos != QoS::AtMostOnce, ..plain }));
             }
             ModelStep::PubAck(id) => {
                 self.in_flight.retain(|&other, state| other != id || state.0 == QoS::ExactlyOnce);
-                self.feed(Packet::PubAck(ok(id)));
+                self.feed(Packet::PubAck(success_ack(id)));
             }
-            ModelStep::PubRec(id, bad) => self.pubrec(id, bad),
+            ModelStep::PubRec(id, is_error) => self.feed_pubrec(id, is_error),
             ModelStep::PubRel(id) => {
                 let expected = self.received.remove(&id);
                 let before = self.harness.session.is_closed();
-                let actions = self.feed(Packet::PubRel(ok(id)));
-                let comp = sent(&actions).into_iter().any(|p| p == Packet::PubComp(ok(id)));
+                let actions = self.feed(Packet::PubRel(success_ack(id)));
+                let comp = sent_packets(&actions).into_iter().any(|p| p == Packet::PubComp(success_ack(id)));
                 assert!(before || !expected || comp, "PUBREL must get a PUBCOMP");
             }
             ModelStep::PubComp(id) => {
                 self.in_flight.retain(|&other, state| other != id || *state != (QoS::ExactlyOnce, true));
-                self.feed(Packet::PubComp(ok(id)));
+                self.feed(Packet::PubComp(success_ack(id)));
             }
             ModelStep::Subscribe(id) => {
-                self.feed(subscribe(id, &["a"]));
+                self.feed(subscribe_packet(id, &["a"]));
             }
             ModelStep::AckPublish(at, code) => {
                 if !self.tokens.is_empty() {
@@ -151,20 +158,20 @@ impl SessionModel {
             }
             ModelStep::Rare(0) => self.harness.session.disconnect(DisconnectReason::Kicked, None),
             ModelStep::Rare(1) => self.harness.session.handle_closed(),
-            ModelStep::Rare(2) => drop(self.feed(disconnect(ReasonCode::Success))),
+            ModelStep::Rare(2) => drop(self.feed(disconnect_packet(ReasonCode::Success))),
             ModelStep::Rare(3) => drop(self.feed(Packet::PingResp)),
             ModelStep::Rare(_) => self.harness.session.trim(),
         }
         self.check_actions();
     }
 
-    fn pubrec(&mut self, id: u16, bad: bool) {
+    fn feed_pubrec(&mut self, id: u16, is_error: bool) {
         match self.in_flight.get_mut(&id) {
-            Some((QoS::ExactlyOnce, false)) if bad => drop(self.in_flight.remove(&id)),
+            Some((QoS::ExactlyOnce, false)) if is_error => drop(self.in_flight.remove(&id)),
             Some((QoS::ExactlyOnce, released)) => *released = true,
             _ => {}
         }
-        let reason = if bad { ReasonCode::UnspecifiedError } else { ReasonCode::Success };
+        let reason = if is_error { ReasonCode::UnspecifiedError } else { ReasonCode::Success };
         self.feed(Packet::PubRec(ack(id, reason)));
     }
 
@@ -177,25 +184,27 @@ impl SessionModel {
     fn check_actions(&mut self) -> Vec<SessionAction> {
         let actions = self.harness.actions();
         for action in &actions {
-            assert!(!self.closed, "an action after the end: {action:?}");
+            assert!(!self.closed, "action after the close: {action:?}");
             match action {
-                SessionAction::Publish { token, message, .. } => self.on_publish(*token, message.qos),
+                SessionAction::Publish { token, message, .. } => self.check_publish_action(*token, message.qos),
                 SessionAction::Send(Packet::PubAck(ack)) => {
                     self.check_ack(ack.packet_id.get(), QoS::AtLeastOnce);
                 }
-                SessionAction::Send(Packet::PubRec(ack)) => self.on_pubrec(ack.packet_id.get(), ack.reason.is_error()),
+                SessionAction::Send(Packet::PubRec(ack)) => {
+                    self.check_sent_pubrec(ack.packet_id.get(), ack.reason.is_error())
+                }
                 SessionAction::Deliver(out) => {
                     let qos = out.delivery.qos;
                     assert_eq!(out.packet_id.is_some(), qos != QoS::AtMostOnce);
                     if let Some(id) = out.packet_id {
                         let taken = self.in_flight.insert(id.get(), (qos, false));
-                        assert_eq!(taken, None, "a packet id given out twice");
-                        assert!(self.in_flight.len() <= usize::from(OUTBOUND_WINDOW), "above the window");
+                        assert_eq!(taken, None, "packet id was assigned twice");
+                        assert!(self.in_flight.len() <= usize::from(OUTBOUND_WINDOW), "send window was exceeded");
                     }
                     encode_outgoing(out, self.harness.session.version());
                 }
                 SessionAction::Subscribe(request) => {
-                    assert!(self.requests.insert(request.packet_id.get()), "a request id twice");
+                    assert!(self.requests.insert(request.packet_id.get()), "request was emitted twice");
                 }
                 SessionAction::Close(_) => self.closed = true,
                 SessionAction::Send(_) | SessionAction::Dropped { .. } => {}
@@ -215,15 +224,16 @@ impl SessionModel {
         actions
     }
 
-    fn on_publish(&mut self, token: Option<PublishToken>, qos: QoS) {
+    /// Checks the action for a PUBLISH from the client, and records the acknowledgement that it must get.
+    fn check_publish_action(&mut self, token: Option<PublishToken>, qos: QoS) {
         assert_eq!(token.is_some(), qos != QoS::AtMostOnce);
         let Some(token) = token else { return };
-        assert!(self.seen.insert(token), "a token given out twice");
+        assert!(self.seen.insert(token), "token was issued twice");
         self.tokens.push(token);
         if self.harness.session.version() == Version::V5 {
-            assert!(self.tokens.len() <= usize::from(RECEIVE_MAXIMUM), "above the receive maximum");
+            assert!(self.tokens.len() <= usize::from(RECEIVE_MAXIMUM), "receive maximum was exceeded");
         }
-        self.expected_acks.push_back((self.current, qos, token));
+        self.expected_acks.push_back((self.last_publish_id, qos, token));
     }
 
     /// Checks that a sent acknowledgement is the next expected one, and that the caller has confirmed its publish.
@@ -235,9 +245,9 @@ impl SessionModel {
         assert!(self.acknowledged.contains(&token), "acknowledged before the caller confirmed the publish");
     }
 
-    fn on_pubrec(&mut self, id: u16, refused: bool) {
+    fn check_sent_pubrec(&mut self, id: u16, refused: bool) {
         if self.received.contains(&id) {
-            assert!(!refused, "a repeated PUBREC repeats the first");
+            assert!(!refused, "a resent PUBREC must not be an error");
             return;
         }
         self.check_ack(id, QoS::ExactlyOnce);
@@ -253,11 +263,11 @@ proptest! {
     #[test]
     fn random_sequences_keep_the_invariants(
         version in prop_oneof![Just(Version::V31), Just(Version::V311), Just(Version::V5)],
-        steps in prop::collection::vec(step(), 1..200),
+        steps in prop::collection::vec(any_step(), 1..200),
     ) {
         let mut model = SessionModel::new(version);
         for step in steps {
-            model.run(step);
+            model.apply_step(step);
         }
         // Once the caller has confirmed all publishes, no acknowledgement may be outstanding.
         while let Some(token) = model.tokens.pop() {

@@ -25,14 +25,14 @@ fn unsubscribe(packet_id: u16, filters: &[&str]) -> Packet {
 #[test]
 fn suback_has_one_reason_per_filter_in_order() {
     // [MQTT-3.8.4-6]: a rejected filter gets its code at its own position, and is not passed to the caller.
-    let mut harness = SessionHarness::online(Version::V5, config());
-    let actions = harness.handle(subscribe(3, &["a/+", SHARED_EVENTS, "c"]));
+    let mut harness = SessionHarness::online(Version::V5, test_config());
+    let actions = harness.handle(subscribe_packet(3, &["a/+", SHARED_EVENTS, "c"]));
     let [SessionAction::Subscribe(request)] = &actions[..] else { panic!("{actions:?}") };
     let filters: Vec<&str> = request.filters.iter().map(|(f, _)| f.as_ref()).collect();
     assert_eq!(filters, ["a/+", "c"]);
     harness.session.acknowledge_subscribe(id(3), &[ReasonCode::GrantedQoS1, ReasonCode::NotAuthorized]);
     let reasons = [ReasonCode::GrantedQoS1, ReasonCode::TopicFilterInvalid, ReasonCode::NotAuthorized];
-    assert_eq!(sent(&harness.actions()), [Packet::SubAck(suback(3, &reasons))]);
+    assert_eq!(sent_packets(&harness.actions()), [Packet::SubAck(suback(3, &reasons))]);
     harness.session.acknowledge_subscribe(id(3), &[ReasonCode::Success]);
     assert_eq!(harness.actions(), [], "the SUBACK is sent only once");
 }
@@ -40,8 +40,8 @@ fn suback_has_one_reason_per_filter_in_order() {
 #[test]
 fn malformed_filter_closes_the_connection() {
     // [MQTT-4.13.1-1]
-    for packet in [subscribe(3, &["a", "b#"]), unsubscribe(3, &["a/#/b"])] {
-        let mut harness = SessionHarness::online(Version::V5, config());
+    for packet in [subscribe_packet(3, &["a", "b#"]), unsubscribe(3, &["a/#/b"])] {
+        let mut harness = SessionHarness::online(Version::V5, test_config());
         let actions = harness.handle(packet);
         let [SessionAction::Send(Packet::Disconnect(disconnect)), SessionAction::Close(_)] = &actions[..] else {
             panic!("{actions:?}")
@@ -54,8 +54,10 @@ fn malformed_filter_closes_the_connection() {
 fn requested_qos_is_capped_at_listener_maximum() {
     // [MQTT-3.2.2-10]
     for max_qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
-        let mut harness = SessionHarness::online(Version::V311, SessionConfig { max_qos, ..config() });
-        let Packet::Subscribe(mut packet) = subscribe(3, &["a", "b", "c"]) else { panic!("expected a SUBSCRIBE") };
+        let mut harness = SessionHarness::online(Version::V311, SessionConfig { max_qos, ..test_config() });
+        let Packet::Subscribe(mut packet) = subscribe_packet(3, &["a", "b", "c"]) else {
+            panic!("expected a SUBSCRIBE")
+        };
         for ((_, options), qos) in packet.filters.iter_mut().zip([QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce])
         {
             options.qos = qos;
@@ -70,75 +72,82 @@ fn requested_qos_is_capped_at_listener_maximum() {
 
 #[test]
 fn subscribe_with_only_rejected_filters_is_acknowledged_immediately() {
-    let mut harness = SessionHarness::online(Version::V311, config());
+    let mut harness = SessionHarness::online(Version::V311, test_config());
     let expected = Packet::SubAck(suback(3, &[ReasonCode::TopicFilterInvalid]));
-    assert_eq!(harness.handle(subscribe(3, &[SHARED_EVENTS])), [SessionAction::Send(expected)]);
+    assert_eq!(harness.handle(subscribe_packet(3, &[SHARED_EVENTS])), [SessionAction::Send(expected)]);
 }
 
 #[test]
 fn shared_subscriptions_can_be_turned_off() {
-    let mut harness = SessionHarness::online(Version::V5, SessionConfig { shared_subscriptions: false, ..config() });
+    let mut harness =
+        SessionHarness::online(Version::V5, SessionConfig { shared_subscriptions_available: false, ..test_config() });
     let expected = Packet::SubAck(suback(1, &[ReasonCode::SharedSubscriptionsNotSupported]));
-    assert_eq!(harness.handle(subscribe(1, &["$share/g/t"])), [SessionAction::Send(expected)]);
+    assert_eq!(harness.handle(subscribe_packet(1, &["$share/g/t"])), [SessionAction::Send(expected)]);
 }
 
 #[test]
 fn unsuback_has_one_reason_per_filter() {
-    let mut harness = SessionHarness::online(Version::V5, config());
+    let mut harness = SessionHarness::online(Version::V5, test_config());
     let actions = harness.handle(unsubscribe(4, &["a", "b"]));
     let [SessionAction::Unsubscribe(request)] = &actions[..] else { panic!("{actions:?}") };
     assert_eq!(request.filters, ["a", "b"]);
     harness.session.acknowledge_subscribe(id(4), &[ReasonCode::Success]);
-    assert_eq!(harness.actions(), [], "that was no SUBSCRIBE");
+    assert_eq!(harness.actions(), [], "an UNSUBSCRIBE must not get a SUBACK");
     let reasons = [ReasonCode::Success, ReasonCode::NoSubscriptionExisted];
     harness.session.acknowledge_unsubscribe(id(4), &reasons);
-    assert_eq!(sent(&harness.actions()), [Packet::UnsubAck(suback(4, &reasons))]);
+    assert_eq!(sent_packets(&harness.actions()), [Packet::UnsubAck(suback(4, &reasons))]);
 }
 
 #[test]
 fn requests_are_acknowledged_in_order() {
-    let mut harness = SessionHarness::online(Version::V5, config());
-    harness.handle(subscribe(1, &["a/#"]));
-    harness.handle(subscribe(2, &["b"]));
-    assert_eq!(harness.handle(subscribe(3, &[SHARED_EVENTS])), [], "its SUBACK waits for the earlier ones");
+    let mut harness = SessionHarness::online(Version::V5, test_config());
+    harness.handle(subscribe_packet(1, &["a/#"]));
+    harness.handle(subscribe_packet(2, &["b"]));
+    assert_eq!(harness.handle(subscribe_packet(3, &[SHARED_EVENTS])), [], "its SUBACK waits for the earlier ones");
     harness.session.acknowledge_subscribe(id(2), &[ReasonCode::GrantedQoS1]);
     assert_eq!(harness.actions(), []);
     harness.session.acknowledge_subscribe(id(1), &[ReasonCode::Success]);
     let expected = [(1, ReasonCode::Success), (2, ReasonCode::GrantedQoS1), (3, ReasonCode::TopicFilterInvalid)];
-    assert_eq!(sent(&harness.actions()), expected.map(|(number, reason)| Packet::SubAck(suback(number, &[reason]))));
+    assert_eq!(
+        sent_packets(&harness.actions()),
+        expected.map(|(number, reason)| Packet::SubAck(suback(number, &[reason])))
+    );
 }
 
 #[test]
 fn missing_reasons_default_to_unspecified_error() {
-    let mut harness = SessionHarness::online(Version::V5, config());
-    harness.handle(subscribe(1, &["a", "b"]));
+    let mut harness = SessionHarness::online(Version::V5, test_config());
+    harness.handle(subscribe_packet(1, &["a", "b"]));
     harness.session.acknowledge_subscribe(id(1), &[ReasonCode::Success]);
     let reasons = [ReasonCode::Success, ReasonCode::UnspecifiedError];
-    assert_eq!(sent(&harness.actions()), [Packet::SubAck(suback(1, &reasons))]);
+    assert_eq!(sent_packets(&harness.actions()), [Packet::SubAck(suback(1, &reasons))]);
 }
 
 #[test]
 fn packet_id_cannot_be_shared_by_pending_requests() {
     // [MQTT-2.2.1-3]
-    let mut harness = SessionHarness::online(Version::V5, config());
-    harness.handle(subscribe(1, &["a"]));
+    let mut harness = SessionHarness::online(Version::V5, test_config());
+    harness.handle(subscribe_packet(1, &["a"]));
     assert_eq!(disconnect_code(&harness.handle(unsubscribe(1, &["a"]))), Some(ReasonCode::ProtocolError));
 
-    let mut harness = SessionHarness::online(Version::V5, config());
+    let mut harness = SessionHarness::online(Version::V5, test_config());
     harness.publish(QoS::AtLeastOnce, 1);
-    assert_eq!(disconnect_code(&harness.handle(subscribe(1, &["a"]))), Some(ReasonCode::ProtocolError));
+    assert_eq!(disconnect_code(&harness.handle(subscribe_packet(1, &["a"]))), Some(ReasonCode::ProtocolError));
 
-    let mut harness = SessionHarness::online(Version::V5, config());
-    harness.handle(subscribe(1, &["a"]));
-    assert_eq!(disconnect_code(&harness.handle(publish("t", QoS::AtLeastOnce, 1))), Some(ReasonCode::ProtocolError));
+    let mut harness = SessionHarness::online(Version::V5, test_config());
+    harness.handle(subscribe_packet(1, &["a"]));
+    assert_eq!(
+        disconnect_code(&harness.handle(publish_packet("t", QoS::AtLeastOnce, 1))),
+        Some(ReasonCode::ProtocolError)
+    );
 }
 
 #[test]
 fn too_many_pending_requests_stop_reading() {
-    let mut harness = SessionHarness::online(Version::V5, SessionConfig { max_pending_requests: 2, ..config() });
-    harness.handle(subscribe(1, &["a"]));
+    let mut harness = SessionHarness::online(Version::V5, SessionConfig { max_pending_requests: 2, ..test_config() });
+    harness.handle(subscribe_packet(1, &["a"]));
     assert!(harness.session.accepts_packets());
-    harness.handle(subscribe(2, &["b"]));
+    harness.handle(subscribe_packet(2, &["b"]));
     assert!(!harness.session.accepts_packets());
     harness.session.acknowledge_subscribe(id(1), &[ReasonCode::Success]);
     assert!(harness.session.accepts_packets());
@@ -146,12 +155,12 @@ fn too_many_pending_requests_stop_reading() {
 
 #[test]
 fn filter_over_max_topic_levels_is_rejected() {
-    let mut harness = SessionHarness::online(Version::V5, SessionConfig { max_topic_levels: 3, ..config() });
-    let actions = harness.handle(subscribe(1, &["a/b/c", "$share/g/a/b/c"]));
+    let mut harness = SessionHarness::online(Version::V5, SessionConfig { max_topic_levels: 3, ..test_config() });
+    let actions = harness.handle(subscribe_packet(1, &["a/b/c", "$share/g/a/b/c"]));
     assert!(matches!(&actions[..], [SessionAction::Subscribe(request)] if request.filters.len() == 2), "{actions:?}");
     harness.session.acknowledge_subscribe(id(1), &[ReasonCode::Success; 2]);
     harness.actions();
-    let actions = harness.handle(subscribe(2, &["a/b/c/#", "$share/g/a/b/c/d"]));
+    let actions = harness.handle(subscribe_packet(2, &["a/b/c/#", "$share/g/a/b/c/d"]));
     let [SessionAction::Send(Packet::SubAck(suback))] = &actions[..] else { panic!("{actions:?}") };
     assert_eq!(suback.reasons, [ReasonCode::TopicFilterInvalid; 2]);
 }

@@ -15,7 +15,8 @@ use rustix::time::ClockId;
 
 use crate::{ProcessStatus, portable, read_clock};
 
-/// A clock that never jumps, and keeps counting while the machine is suspended.
+/// Returns the time since the machine booted. This clock never jumps, and keeps counting while the machine is
+/// suspended.
 #[inline]
 pub fn time_since_boot() -> Duration {
     read_clock(ClockId::Boottime)

@@ -9,13 +9,14 @@ use rustix::time::ClockId;
 
 use crate::{ProcessStatus, read_clock};
 
-/// A clock that never jumps. POSIX leaves open whether it counts while the machine is suspended; on macOS it does.
+/// Reads the monotonic clock, which never jumps. POSIX leaves open whether it counts while the machine is suspended; on
+/// macOS it does.
 #[inline]
 pub fn time_since_boot() -> Duration {
     read_clock(ClockId::Monotonic)
 }
 
-/// Always `None`, so the downtime of a restarted node is measured by the wall clock.
+/// Returns no boot id, because POSIX has none. The downtime of a restarted node is then measured by the wall clock.
 pub fn boot_id() -> Option<String> {
     None
 }
@@ -34,7 +35,7 @@ pub fn preallocate(file: &File, len: u64) -> io::Result<()> {
 /// Does nothing: not every system can be asked to forget its cached pages of a file.
 pub fn drop_cached_pages(_file: &File) {}
 
-/// Reports nothing: POSIX has no interface for the current values.
+/// Returns no memory or thread figures, because POSIX has no interface for the current values.
 pub fn process_status() -> ProcessStatus {
     ProcessStatus::default()
 }

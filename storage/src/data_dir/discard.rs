@@ -9,11 +9,11 @@ use std::path::Path;
 use super::{LOCK_FILE, META_FILE};
 use crate::disk::{DiskFile, remove_file, sync_dir};
 
-/// While this file exists, the next open empties the directory.
+/// The name of the marker file that makes the next open empty the directory.
 pub(super) const DISCARD_MARKER_FILE: &str = "discarded";
 const LOCATION_FILE: &str = "place";
 const LOCATION_TMP_FILE: &str = "place.tmp";
-/// Created by the file system at the root of a volume.
+/// The name of the directory that the file system creates at the root of a volume.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
 /// Durably records the location in which this directory's node is a member.
@@ -90,18 +90,18 @@ mod tests {
     fn relocated_data_is_deleted_on_next_open_only() {
         let tmp = tempfile::tempdir().unwrap();
         let held = open(tmp.path(), 7);
-        std::fs::create_dir(held.raft_log()).unwrap();
-        std::fs::write(held.raft_log().join("1.log"), "x").unwrap();
+        std::fs::create_dir(held.raft_log_dir()).unwrap();
+        std::fs::write(held.raft_log_dir().join("1.log"), "x").unwrap();
         record_location(tmp.path(), "here").unwrap();
         assert!(!discard_if_relocated(tmp.path(), "here").unwrap());
         assert!(discard_if_relocated(tmp.path(), "there").unwrap());
-        assert!(held.raft_log().join("1.log").exists());
+        assert!(held.raft_log_dir().join("1.log").exists());
         drop(held);
         let reopened = open(tmp.path(), 8);
-        assert_eq!((reopened.node_id(), reopened.created()), (8, true));
-        assert!(!reopened.raft_log().exists());
+        assert_eq!((reopened.node_id(), reopened.was_created()), (8, true));
+        assert!(!reopened.raft_log_dir().exists());
         drop(reopened);
-        assert_eq!(open(tmp.path(), 9).node_id(), 8, "once");
+        assert_eq!(open(tmp.path(), 9).node_id(), 8, "the directory is emptied only once");
     }
 
     #[test]

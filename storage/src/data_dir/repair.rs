@@ -7,9 +7,10 @@ use std::path::PathBuf;
 use super::DataDir;
 use crate::disk::{DiskFile, remove_file, sync_dir};
 
-/// Exists while the node is being repaired.
+/// The name of the marker file that exists while the node is being repaired.
 const REPAIRING_FILE: &str = "repairing";
-/// Exists while the damaged files are being removed, so that the removal is finished after a crash.
+/// The name of the marker file that exists while the damaged files are being removed, so that the removal is finished
+/// after a crash.
 const DISCARDING_FILE: &str = "discarding";
 
 /// A handle to the marker file that says that this node is being repaired from its peers.
@@ -22,7 +23,7 @@ pub struct RepairMarker {
 
 impl RepairMarker {
     pub(super) fn new(data_dir: &DataDir) -> Self {
-        let replicated_dirs = [data_dir.raft_log(), data_dir.snapshots(), data_dir.events()];
+        let replicated_dirs = [data_dir.raft_log_dir(), data_dir.snapshots_dir(), data_dir.events_dir()];
         RepairMarker { dir: data_dir.path().to_owned(), replicated_dirs }
     }
 

@@ -26,7 +26,7 @@ impl EventLog {
     ///
     /// # Errors
     /// If it is damaged or cannot be read. The log itself keeps working.
-    pub fn verify(&self, segment: EventSegmentId) -> Result<u64, EventLogError> {
+    pub fn verify_segment(&self, segment: EventSegmentId) -> Result<u64, EventLogError> {
         let Some((view, _)) = self.find(segment) else { return Ok(0) };
         match view.verify() {
             Err(_) if self.find(segment).is_none() => Ok(0),
@@ -39,7 +39,7 @@ impl EventLog {
     ///
     /// # Errors
     /// If the disk fails. All later writes then fail too.
-    pub fn seal(&self, segment: EventSegmentId) -> io::Result<Option<Range<u64>>> {
+    pub fn seal_segment(&self, segment: EventSegmentId) -> io::Result<Option<Range<u64>>> {
         let mut appender = self.lock()?;
         let active = self.active_view()?;
         if active.ordinal == segment.0 {
@@ -55,7 +55,7 @@ impl EventLog {
     ///
     /// # Errors
     /// `InvalidInput` if `events` is not such a suffix. Any other error is a disk failure.
-    pub fn rewrite(&self, segment: EventSegmentId, events: &[(u64, Bytes)]) -> io::Result<()> {
+    pub fn rewrite_segment(&self, segment: EventSegmentId, events: &[(u64, Bytes)]) -> io::Result<()> {
         let _appender = self.lock()?;
         let Some((_, seqs)) = self.find(segment) else { return Ok(()) };
         let first = seqs.end.saturating_sub(events.len() as u64).max(seqs.start);
@@ -98,14 +98,14 @@ mod tests {
             log.append(&events).unwrap();
             let segment = log.segments()[index];
             let (view, _) = log.find(segment).unwrap();
-            assert_eq!(log.verify(segment).unwrap(), view.end);
+            assert_eq!(log.verify_segment(segment).unwrap(), view.end);
             view.file.write_all_at(&[0xff], view.end / 2).unwrap();
-            assert!(log.verify(segment).unwrap_err().is_damage());
+            assert!(log.verify_segment(segment).unwrap_err().is_damage());
 
-            let seqs = log.seal(segment).unwrap().unwrap();
+            let seqs = log.seal_segment(segment).unwrap().unwrap();
             let first = seqs.end.saturating_sub(kept).max(seqs.start) as usize;
-            assert!(log.rewrite(segment, &events[..3]).is_err());
-            log.rewrite(segment, &events[first - 1..seqs.end as usize - 1]).unwrap();
+            assert!(log.rewrite_segment(segment, &events[..3]).is_err());
+            log.rewrite_segment(segment, &events[first - 1..seqs.end as usize - 1]).unwrap();
             let expected = if kept == u64::MAX { &events[..] } else { &events[first - 1..] };
             assert_eq!(log.read(0, 100).unwrap(), expected);
             assert_eq!(open().read(0, 100).unwrap(), expected);

@@ -97,7 +97,8 @@ impl EventSegmentFile {
         file.sync_all()?;
         file.rename_durably(&path)?;
         let mut segment = EventSegmentFile::empty(file, header);
-        segment.extend(&events.iter().map(|(_, payload)| RECORD_HEADER_BYTES + payload.len()).collect::<Vec<_>>());
+        segment
+            .index_appended(&events.iter().map(|(_, payload)| RECORD_HEADER_BYTES + payload.len()).collect::<Vec<_>>());
         Ok(segment)
     }
 
@@ -135,7 +136,7 @@ impl EventSegmentFile {
             sizes.push(found.size());
             rest = &rest[found.size()..];
         }
-        segment.extend(&sizes);
+        segment.index_appended(&sizes);
         if !rest.is_empty() {
             if !is_last || was_durable(rest, header.salt, next_seq) {
                 return Err(EventLogError::Corrupt { path: path.to_path_buf(), offset: segment.end });
@@ -177,7 +178,7 @@ impl EventSegmentFile {
     }
 
     /// Updates the index after records of these sizes were written at the end.
-    pub(super) fn extend(&mut self, sizes: &[usize]) {
+    pub(super) fn index_appended(&mut self, sizes: &[usize]) {
         for &size in sizes {
             if (self.next_seq - self.header.first_seq).is_multiple_of(INDEX_STRIDE) {
                 self.sparse_offsets.push(self.end);

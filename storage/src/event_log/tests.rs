@@ -29,7 +29,7 @@ fn read_all(log: &EventLog) -> Vec<(u64, Bytes)> {
     log.read(0, usize::MAX).unwrap()
 }
 
-fn files(dir: &Path) -> Vec<PathBuf> {
+fn segment_files(dir: &Path) -> Vec<PathBuf> {
     numbered_files(dir, SEGMENT_SUFFIX).unwrap().into_iter().map(|(_, path)| path).collect()
 }
 
@@ -53,7 +53,7 @@ fn events_are_readable_in_pages_before_and_after_reopen() {
     drop(log);
     let log = open(tmp.path()).unwrap();
     check(&log);
-    assert!(files(tmp.path()).len() > 5);
+    assert!(segment_files(tmp.path()).len() > 5);
 }
 
 #[test]
@@ -97,12 +97,12 @@ fn retention_removes_whole_segments_and_keeps_requested_count() {
     let tmp = tempfile::tempdir().unwrap();
     let log = open(tmp.path()).unwrap();
     log.append(&events(1..501, 100)).unwrap();
-    log.retain(100).unwrap();
+    log.retain_last(100).unwrap();
     let first = log.first_seq();
     assert!((300..=401).contains(&first), "{first}");
     assert_eq!(read_all(&log), events(first..501, 100));
     assert_eq!(log.read(5, 3).unwrap(), events(first..first + 3, 100));
-    log.retain(1000).unwrap();
+    log.retain_last(1000).unwrap();
     assert_eq!(log.first_seq(), first);
     drop(log);
     let log = open(tmp.path()).unwrap();
@@ -125,7 +125,7 @@ fn reset_restarts_at_given_seq() {
     log.append(&events(50..60, 10)).unwrap();
     drop(log);
     assert_eq!(read_all(&open(tmp.path()).unwrap()), events(50..60, 10));
-    assert_eq!(files(tmp.path()).len(), 1);
+    assert_eq!(segment_files(tmp.path()).len(), 1);
 }
 
 #[test]
@@ -134,25 +134,25 @@ fn interrupted_reset_is_completed_on_open() {
     let old = tempfile::tempdir().unwrap();
     let log = open(tmp.path()).unwrap();
     log.append(&events(1..101, 100)).unwrap();
-    for path in files(tmp.path()) {
+    for path in segment_files(tmp.path()) {
         fs::copy(&path, old.path().join(path.file_name().unwrap())).unwrap();
     }
     log.reset(1000).unwrap();
     log.append(&events(1000..1003, 10)).unwrap();
     drop(log);
     // The last of the old files was not yet removed, and what it held had never been synced.
-    let survivor = files(old.path()).pop().unwrap();
+    let survivor = segment_files(old.path()).pop().unwrap();
     let bytes = fs::read(&survivor).unwrap();
     fs::write(tmp.path().join(survivor.file_name().unwrap()), &bytes[..bytes.len() - 10]).unwrap();
     assert_eq!(read_all(&open(tmp.path()).unwrap()), events(1000..1003, 10));
-    assert_eq!(files(tmp.path()).len(), 1);
+    assert_eq!(segment_files(tmp.path()).len(), 1);
 }
 
 #[test]
 fn torn_tail_is_truncated_at_every_offset() {
     let tmp = tempfile::tempdir().unwrap();
     open(tmp.path()).unwrap().append(&events(1..4, 60)).unwrap();
-    let path = files(tmp.path()).remove(0);
+    let path = segment_files(tmp.path()).remove(0);
     let good = fs::read(&path).unwrap();
     let record = RECORD_HEADER_BYTES + 60;
     for cut in good.len() - record..good.len() {
@@ -175,7 +175,7 @@ fn damage_is_rejected_if_synced_and_truncated_otherwise() {
     log.sync().unwrap();
     log.append(&events(5..9, 60)).unwrap();
     drop(log);
-    let path = files(tmp.path()).remove(0);
+    let path = segment_files(tmp.path()).remove(0);
     let good = fs::read(&path).unwrap();
     let record = RECORD_HEADER_BYTES + 60;
     let first = good.len() - 8 * record;
@@ -188,7 +188,7 @@ fn damage_is_rejected_if_synced_and_truncated_otherwise() {
             Err(EventLogError::Corrupt { path: named, offset }) => {
                 assert!(at < 4, "byte {byte}");
                 assert_eq!((&named, offset), (&path, (first + at * record) as u64));
-                assert_eq!(fs::read(&path).unwrap(), bad, "a refused file was changed");
+                assert_eq!(fs::read(&path).unwrap(), bad, "a rejected file was modified");
             }
             Ok(log) => {
                 assert!(at >= 4, "byte {byte}");
@@ -203,12 +203,12 @@ fn damage_is_rejected_if_synced_and_truncated_otherwise() {
 fn damage_in_any_but_the_last_file_is_refused() {
     let tmp = tempfile::tempdir().unwrap();
     open(tmp.path()).unwrap().append(&events(1..101, 100)).unwrap();
-    let path = files(tmp.path()).remove(0);
+    let path = segment_files(tmp.path()).remove(0);
     let good = fs::read(&path).unwrap();
     fs::write(&path, &good[..good.len() - 1]).unwrap();
     assert!(matches!(open(tmp.path()), Err(EventLogError::Corrupt { .. })));
     fs::write(&path, &good).unwrap();
-    fs::remove_file(files(tmp.path()).remove(1)).unwrap();
+    fs::remove_file(segment_files(tmp.path()).remove(1)).unwrap();
     assert!(matches!(open(tmp.path()), Err(EventLogError::Gap { .. })));
 }
 
@@ -216,7 +216,7 @@ fn damage_in_any_but_the_last_file_is_refused() {
 fn damaged_header_and_a_newer_format_are_refused() {
     let tmp = tempfile::tempdir().unwrap();
     open(tmp.path()).unwrap().append(&events(1..4, 60)).unwrap();
-    let path = files(tmp.path()).remove(0);
+    let path = segment_files(tmp.path()).remove(0);
     let good = fs::read(&path).unwrap();
     for byte in 0..48 {
         let mut bad = good.clone();
@@ -232,7 +232,7 @@ fn damaged_header_and_a_newer_format_are_refused() {
 
 /// Asserts that every write fails with the original error, and that the stored events can still be read.
 fn assert_rejects_all_writes(log: &EventLog, expected_text: &str) {
-    let errors = [log.append(&[event(log.last_seq() + 1, 8)]), log.sync(), log.retain(0), log.reset(5000)];
+    let errors = [log.append(&[event(log.last_seq() + 1, 8)]), log.sync(), log.retain_last(0), log.reset(5000)];
     for error in errors.map(|result| result.unwrap_err().to_string()) {
         assert!(error.contains(expected_text) && error.contains("takes no more writes"), "{error}");
     }
@@ -314,7 +314,7 @@ fn readers_see_whole_events_in_order_while_the_log_grows_and_shrinks() {
         for seq in (1..=LAST).step_by(50) {
             log.append(&events(seq..seq + 50, 20)).unwrap();
             if seq % 1000 == 1 {
-                log.retain(5000).unwrap();
+                log.retain_last(5000).unwrap();
             }
         }
         log.sync().unwrap();
@@ -333,7 +333,7 @@ enum LogOp {
     Crash { cut: usize },
 }
 
-fn step() -> impl Strategy<Value = LogOp> {
+fn any_op() -> impl Strategy<Value = LogOp> {
     prop_oneof![
         6 => (0u64..5, 0u64..40, 0usize..300).prop_map(|(back, count, size)| LogOp::Append { back, count, size }),
         1 => (0u64..100).prop_map(LogOp::Retain),
@@ -348,7 +348,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn any_sequence_of_operations_restarts_and_crashes_equals_the_model(steps in prop::collection::vec(step(), 1..60)) {
+    fn any_sequence_of_operations_restarts_and_crashes_equals_the_model(steps in prop::collection::vec(any_op(), 1..60)) {
         let tmp = tempfile::tempdir().unwrap();
         let mut log = open(tmp.path()).unwrap();
         let mut kept = Vec::new();
@@ -364,7 +364,7 @@ proptest! {
                     next += count;
                 }
                 LogOp::Retain(records) => {
-                    log.retain(records).unwrap();
+                    log.retain_last(records).unwrap();
                     prop_assert!(next - log.first_seq() >= records.min(kept.len() as u64));
                     kept.retain(|event| event.0 >= log.first_seq());
                 }
@@ -386,8 +386,8 @@ proptest! {
                 LogOp::Crash { cut } => {
                     drop(log);
                     // A power cut loses some of what was not synced: never events at or before `synced`.
-                    let path = files(tmp.path()).pop().unwrap();
-                    let first = EventSegmentFile::open(&path, ordinal(&path), true, &small_options()).unwrap().first_seq();
+                    let path = segment_files(tmp.path()).pop().unwrap();
+                    let first = EventSegmentFile::open(&path, segment_ordinal(&path), true, &small_options()).unwrap().first_seq();
                     let mut durable = 48;
                     for event in kept.iter().filter(|event| (first..=synced).contains(&event.0)) {
                         durable += RECORD_HEADER_BYTES + event.1.len();
@@ -408,6 +408,6 @@ proptest! {
     }
 }
 
-fn ordinal(path: &Path) -> u64 {
+fn segment_ordinal(path: &Path) -> u64 {
     path.file_stem().unwrap().to_str().unwrap().parse().unwrap()
 }

@@ -91,12 +91,12 @@ impl GroupLog {
     }
 
     /// Returns the index of the first entry, if there is one.
-    pub(crate) fn first_entry(&self) -> Option<u64> {
+    pub(crate) fn first_entry_index(&self) -> Option<u64> {
         (!self.slots.is_empty()).then_some(self.first_index)
     }
 
     /// Returns the highest purged index.
-    pub(crate) fn purged(&self) -> Option<u64> {
+    pub(crate) fn purged_index(&self) -> Option<u64> {
         self.purged.as_ref().map(|purged| purged.0)
     }
 
@@ -153,7 +153,7 @@ impl GroupLog {
     }
 
     /// Removes the entries from index `from` on.
-    pub(crate) fn truncate(&mut self, from: u64) {
+    pub(crate) fn truncate_from(&mut self, from: u64) {
         while self.slots.len() as u64 > from.saturating_sub(self.first_index) {
             if let Some(slot) = self.slots.pop_back() {
                 self.bytes -= u64::from(slot.len);
@@ -239,7 +239,7 @@ mod tests {
     fn write_of_truncated_entry_does_not_mark_its_replacement() {
         let mut group = GroupLog::default();
         group.push(5, Bytes::from_static(b"void"), 1);
-        group.truncate(5);
+        group.truncate_from(5);
         group.push(5, Bytes::from_static(b"valid"), 2);
         // The writer only now reports where the first entry was written.
         group.mark_written(5, 1, 1, 40);

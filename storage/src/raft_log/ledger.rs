@@ -66,7 +66,7 @@ impl SegmentLedger {
             RecordKind::Entry => ledger.extend(segment, index),
             RecordKind::Vote => ledger.vote = Some(MetadataRecord { segment, index, payload: payload() }),
             RecordKind::Committed => ledger.committed = Some(MetadataRecord { segment, index, payload: payload() }),
-            RecordKind::Truncate => ledger.truncate(index),
+            RecordKind::Truncate => ledger.truncate_from(index),
             RecordKind::Purge => {
                 ledger.purge(index);
                 ledger.purged = Some(MetadataRecord { segment, index, payload: payload() });
@@ -81,7 +81,7 @@ impl SegmentLedger {
     }
 
     /// Returns a group that needs `segment`, which must be the oldest one.
-    pub(crate) fn pin(&self, segment: u64) -> Option<SegmentPin> {
+    pub(crate) fn find_pin(&self, segment: u64) -> Option<SegmentPin> {
         self.groups.iter().find_map(|(&group, ledger)| {
             let run = ledger.runs.front().filter(|run| run.segment == segment)?;
             Some(SegmentPin { group, up_to: run.last })
@@ -98,16 +98,9 @@ impl SegmentLedger {
                 (RecordKind::Committed, &ledger.committed),
                 (RecordKind::Purge, &ledger.purged),
             ];
-            for (kind, records_of_group) in records_of_group {
-                if let Some(records_of_group) =
-                    records_of_group.as_ref().filter(|records_of_group| records_of_group.segment <= segment)
-                {
-                    records.push(WalRecord {
-                        kind,
-                        group,
-                        index: records_of_group.index,
-                        payload: records_of_group.payload.clone(),
-                    });
+            for (kind, latest) in records_of_group {
+                if let Some(record) = latest.as_ref().filter(|record| record.segment <= segment) {
+                    records.push(WalRecord { kind, group, index: record.index, payload: record.payload.clone() });
                 }
             }
         }
@@ -123,7 +116,7 @@ impl GroupLedger {
         }
     }
 
-    fn truncate(&mut self, from: u64) {
+    fn truncate_from(&mut self, from: u64) {
         while self.runs.back().is_some_and(|run| run.first >= from) {
             self.runs.pop_back();
         }

@@ -140,35 +140,35 @@ fn checksum(record: &[u8], salt: u64, offset: u32) -> u32 {
 mod tests {
     use super::*;
 
-    fn sample() -> WalRecord {
+    fn sample_record() -> WalRecord {
         WalRecord { kind: RecordKind::Entry, group: 7, index: 42, payload: Bytes::from_static(b"payload") }
     }
 
-    fn encoded(salt: u64, offset: u32) -> Vec<u8> {
+    fn encode_sample(salt: u64, offset: u32) -> Vec<u8> {
         let mut buf = Vec::new();
-        sample().encode(&mut buf, salt, 40, offset);
+        sample_record().encode(&mut buf, salt, 40, offset);
         buf
     }
 
     #[test]
     fn record_round_trips() {
-        let buf = encoded(9, 100);
+        let buf = encode_sample(9, 100);
         let found = DecodedRecord::decode(&buf, 9, 100).unwrap();
         assert_eq!((found.kind, found.group, found.index, found.write_start), (RecordKind::Entry, 7, 42, 40));
         assert_eq!(found.payload, b"payload");
-        assert_eq!(found.size(), sample().size());
+        assert_eq!(found.size(), sample_record().size());
     }
 
     #[test]
     fn record_with_other_salt_or_offset_is_invalid() {
-        let buf = encoded(9, 100);
+        let buf = encode_sample(9, 100);
         assert!(DecodedRecord::decode(&buf, 8, 100).is_none());
         assert!(DecodedRecord::decode(&buf, 9, 101).is_none());
     }
 
     #[test]
     fn flipped_bit_and_truncation_are_detected() {
-        let buf = encoded(9, 100);
+        let buf = encode_sample(9, 100);
         for bit in 0..buf.len() * 8 {
             let mut bad = buf.clone();
             bad[bit / 8] ^= 1 << (bit % 8);

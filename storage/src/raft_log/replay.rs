@@ -61,7 +61,7 @@ impl WalReplay {
         }
         let tail = match opened {
             Some((segment, bytes)) => replay.replay_last(dir, segment, &bytes, options)?,
-            None => create_first(dir, options)?,
+            None => create_first_segment(dir, options)?,
         };
         replay.segments.insert(tail.segment.number, tail.segment.clone());
         replay.check_purged(dir)?;
@@ -73,7 +73,7 @@ impl WalReplay {
         let sealed = bytes.get(..end as usize).unwrap_or(bytes);
         let valid = self.replay_records(&segment, sealed)?;
         if valid as u64 != end {
-            return Err(corrupt(&segment, valid));
+            return Err(corruption_error(&segment, valid));
         }
         self.sealed_sizes.insert(segment.number, end);
         self.segments.insert(segment.number, segment);
@@ -91,18 +91,18 @@ impl WalReplay {
     ) -> Result<ActiveSegment, RaftLogError> {
         let valid = self.replay_records(&segment, bytes)?;
         if was_durable(bytes, segment.salt, valid) {
-            return Err(corrupt(&segment, valid));
+            return Err(corruption_error(&segment, valid));
         }
-        let failed = io_error(segment.file.path());
+        let to_log_error = io_error(segment.file.path());
         let end = valid as u64;
         check_end_mark(dir, WalPosition { segment: segment.number, offset: end }, options)?;
         let capacity = options.segment_size_bytes.max(end);
         if bytes[valid..].iter().any(|&byte| byte != 0) {
             tracing::warn!(path = %segment.file.path().display(), offset = valid, "truncating torn write in write-ahead log");
-            segment.zero_from(end).map_err(failed)?;
+            segment.zero_from(end).map_err(to_log_error)?;
         } else {
             // A killed process may have left records in the page cache that were never synced.
-            segment.file.sync_all().map_err(failed)?;
+            segment.file.sync_all().map_err(to_log_error)?;
         }
         Ok(ActiveSegment { segment, end, capacity, allocated_bytes: bytes.len() as u64 })
     }
@@ -145,7 +145,7 @@ impl WalReplay {
             }
             RecordKind::Vote => group.vote = Some(Bytes::copy_from_slice(record.payload)),
             RecordKind::Committed => group.committed = Some(Bytes::copy_from_slice(record.payload)),
-            RecordKind::Truncate => group.truncate(record.index),
+            RecordKind::Truncate => group.truncate_from(record.index),
             RecordKind::Purge => group.purge(record.index, Bytes::copy_from_slice(record.payload)),
             RecordKind::RemoveGroup => {
                 self.groups.remove(&record.group);
@@ -160,7 +160,7 @@ impl WalReplay {
     /// Checks that each group's first entry directly follows its purge point.
     fn check_purged(&self, dir: &Path) -> Result<(), RaftLogError> {
         for (&number, group) in &self.groups {
-            if let (Some(purged), Some(first)) = (group.purged(), group.first_entry())
+            if let (Some(purged), Some(first)) = (group.purged_index(), group.first_entry_index())
                 && first != purged + 1
             {
                 return Err(RaftLogError::EntriesMissing { path: dir.to_path_buf(), group: number, purged, first });
@@ -181,16 +181,16 @@ fn check_end_mark(dir: &Path, end: WalPosition, options: &RaftLogOptions) -> Res
 }
 
 /// Creates segment 1 of a new log.
-fn create_first(dir: &Path, options: &RaftLogOptions) -> Result<ActiveSegment, RaftLogError> {
+fn create_first_segment(dir: &Path, options: &RaftLogOptions) -> Result<ActiveSegment, RaftLogError> {
     check_end_mark(dir, WalPosition::default(), options)?;
     let capacity = options.segment_size_bytes;
-    let failed = io_error(dir);
-    let segment = Arc::new(WalSegment::create(dir, 1, 0, capacity, options).map_err(&failed)?);
-    let allocated_bytes = segment.file.len().map_err(failed)?;
+    let to_log_error = io_error(dir);
+    let segment = Arc::new(WalSegment::create(dir, 1, 0, capacity, options).map_err(&to_log_error)?);
+    let allocated_bytes = segment.file.len().map_err(to_log_error)?;
     Ok(ActiveSegment { segment, end: SEGMENT_HEADER_BYTES as u64, capacity, allocated_bytes })
 }
 
-fn corrupt(segment: &WalSegment, offset: usize) -> RaftLogError {
+fn corruption_error(segment: &WalSegment, offset: usize) -> RaftLogError {
     RaftLogError::Corrupt { path: segment.file.path().to_path_buf(), offset: offset as u64 }
 }
 

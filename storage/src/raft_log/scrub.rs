@@ -19,7 +19,7 @@ impl RaftLog {
     ///
     /// # Errors
     /// If it is damaged or cannot be read. The log itself keeps working.
-    pub fn verify(&self, number: u64) -> io::Result<u64> {
+    pub fn verify_segment(&self, number: u64) -> io::Result<u64> {
         let state = self.inner.shared.lock();
         let Some(segment) = state.segments.get(&number).cloned() else { return Ok(0) };
         let end = match state.segments.get(&(number + 1)) {
@@ -36,7 +36,7 @@ impl RaftLog {
     }
 
     /// Stops writing to a damaged segment. [`Self::has_retired_segment`] returns true until it has been deleted.
-    pub fn retire(&self, number: u64) {
+    pub fn retire_segment(&self, number: u64) {
         let mut state = self.inner.shared.lock();
         if number > state.retired_up_to && number == state.end.segment {
             self.inner.shared.enqueue(&mut state, WriteOp::Rotate);

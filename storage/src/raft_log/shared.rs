@@ -111,6 +111,7 @@ pub(crate) struct WalState {
     /// The segments up to this number should be deleted as soon as possible. 0 for none.
     pub(crate) retired_up_to: u64,
     pub(crate) stats: RaftLogStats,
+    /// A group whose entries keep the oldest segment from being deleted.
     pub(crate) pin: Option<SegmentPin>,
     next_op: u64,
 }

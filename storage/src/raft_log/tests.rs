@@ -50,12 +50,12 @@ fn read_all(log: &RaftLog, group: u32) -> Vec<(u64, Bytes)> {
 }
 
 /// Lists the segment files, oldest first.
-fn segments(dir: &Path) -> Vec<PathBuf> {
+fn segment_files(dir: &Path) -> Vec<PathBuf> {
     crate::disk::numbered_files(dir, SEGMENT_SUFFIX).unwrap().into_iter().map(|(_, path)| path).collect()
 }
 
 /// Returns the offset of each record in a segment, followed by the offset after the last one.
-fn offsets(path: &Path) -> Vec<usize> {
+fn record_offsets(path: &Path) -> Vec<usize> {
     let number = path.file_stem().unwrap().to_str().unwrap().parse().unwrap();
     let (segment, bytes) = WalSegment::open(path, number, &RaftLogOptions::default()).unwrap();
     let mut offsets = vec![SEGMENT_HEADER_BYTES];

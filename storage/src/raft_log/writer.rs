@@ -18,7 +18,7 @@ use super::shared::{SharedWal, WriteOp};
 use crate::disk::remove_file;
 use crate::failure::LogFailure;
 
-/// After a large batch, the write buffer shrinks back to this size.
+/// The capacity to which the write buffer shrinks back after a large batch.
 const MAX_RETAINED_BUFFER_BYTES: usize = 4 << 20;
 
 /// Where an entry was written: its group, index, operation number, segment and offset.
@@ -61,10 +61,10 @@ impl WalWriter {
 
     /// Writes one batch, calls its callbacks, and deletes unneeded segments. Returns false if that made the log fail.
     pub(crate) fn process_batch(&mut self, ops: Vec<WriteOp>, committed: &BTreeMap<u32, Bytes>) -> bool {
-        let size = ops.iter().map(WriteOp::size).sum();
+        let batch_bytes = ops.iter().map(WriteOp::size).sum();
         match self.write(&ops, committed) {
             Ok(written_entries) => {
-                self.publish_progress(written_entries, size);
+                self.publish_progress(written_entries, batch_bytes);
                 ops.into_iter().filter_map(WriteOp::into_done).for_each(|done| done(Ok(())));
             }
             Err(error) => {
@@ -193,22 +193,22 @@ impl WalWriter {
         Ok(())
     }
 
-    /// Updates the shared state after a write: entry locations, statistics and the cache. `size` is that of the
-    /// operations that left the queue.
-    pub(crate) fn publish_progress(&self, written_entries: Vec<WrittenEntry>, size: u64) {
+    /// Updates the shared state after a write: entry locations, statistics and the cache. `batch_bytes` is the size of
+    /// the operations that left the queue.
+    pub(crate) fn publish_progress(&self, written_entries: Vec<WrittenEntry>, batch_bytes: u64) {
         let mut state = self.shared.lock();
         for (group, index, op, segment, offset) in written_entries {
             if let Some(group) = state.groups.get_mut(&group) {
                 group.mark_written(index, op, segment, offset);
             }
         }
-        state.pin = self.sealed_sizes.first_key_value().and_then(|(&oldest, _)| self.ledger.pin(oldest));
+        state.pin = self.sealed_sizes.first_key_value().and_then(|(&oldest, _)| self.ledger.find_pin(oldest));
         state.end = WalPosition { segment: self.active.number, offset: self.end };
         state.stats.syncs = self.syncs;
         state.stats.written_bytes = self.written_bytes;
         state.stats.segments = self.sealed_sizes.len() as u64 + 1;
         state.stats.disk_bytes = self.sealed_sizes.values().sum::<u64>() + self.allocated_bytes;
-        state.stats.queued_bytes = state.stats.queued_bytes.saturating_sub(size);
+        state.stats.queued_bytes = state.stats.queued_bytes.saturating_sub(batch_bytes);
         state.evict(self.options.cache_bytes);
     }
 }

@@ -78,12 +78,12 @@ impl SpillIndex {
     }
 
     /// Returns the totals of one generation.
-    pub(super) fn live_in(&self, generation: u32) -> LiveTotals {
+    pub(super) fn live_totals_in(&self, generation: u32) -> LiveTotals {
         self.live.get(&generation).copied().unwrap_or_default()
     }
 
     /// Returns the totals of all generations.
-    pub(super) fn live(&self) -> LiveTotals {
+    pub(super) fn live_totals(&self) -> LiveTotals {
         self.live.values().fold(LiveTotals::default(), |sum, live| LiveTotals {
             bytes: sum.bytes + live.bytes,
             records: sum.records + live.records,
@@ -95,7 +95,7 @@ impl SpillIndex {
     ///
     /// Only a bounded number of keys is examined. The second value is the last of them, from which to continue, or
     /// `None` at the end.
-    pub(super) fn page(
+    pub(super) fn next_keys_to_compact(
         &self,
         generation: u32,
         after: Option<BodyKey>,

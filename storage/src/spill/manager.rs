@@ -15,7 +15,7 @@ use crate::failure::invalid_input;
 
 /// A generation is compacted once more than this many times its live bytes have been written to it.
 const COMPACTION_RATIO: u64 = 4;
-/// The most bytes moved in one compaction step. Puts wait while a step runs.
+/// The maximum number of bytes moved in one compaction step. Puts wait while a step runs.
 const COMPACTION_STEP_BYTES: u64 = 1 << 20;
 
 /// Owns the generations and the index, and implements the operations of the spill store.
@@ -25,7 +25,7 @@ pub(super) struct GenerationManager {
     options: SpillOptions,
     /// Held while writing to a generation, or opening or closing one. Lock it before `state`.
     write_lock: Mutex<()>,
-    /// Never locked during a sled call.
+    /// The index and the generations. This lock is never held during a sled call.
     state: Mutex<ManagerState>,
     work_available: Condvar,
     /// Notified when the background thread has no more tasks.
@@ -60,7 +60,7 @@ enum CleanupTask {
 impl ManagerState {
     /// Returns the next task. Deletions come before compactions.
     fn next_task(&self) -> Option<CleanupTask> {
-        let live_in = |generation: &SpillGeneration| self.index.live_in(generation.number);
+        let live_in = |generation: &SpillGeneration| self.index.live_totals_in(generation.number);
         let dead = self.generations.values().find(|generation| live_in(generation).records == 0);
         if let Some(dead) = dead {
             return Some(CleanupTask::Delete(dead.clone()));
@@ -75,7 +75,7 @@ impl ManagerState {
     /// compaction.
     fn seal_if_wasteful(&mut self, compact_above_bytes: u64) {
         let Some(current) = self.current.and_then(|number| self.generations.get(&number)) else { return };
-        let live = self.index.live_in(current.number);
+        let live = self.index.live_totals_in(current.number);
         if current.written_bytes() > compact_above_bytes
             && estimate_disk_bytes(live.bytes, live.records) < current.written_bytes() / COMPACTION_RATIO
         {
@@ -179,7 +179,7 @@ impl GenerationManager {
     }
 
     pub(super) fn stats(&self) -> SpillStats {
-        let live = self.state.lock().index.live();
+        let live = self.state.lock().index.live_totals();
         SpillStats { live_bytes: live.bytes, live_records: live.records, disk_bytes: disk_bytes(&self.dir) }
     }
 
@@ -236,7 +236,7 @@ impl GenerationManager {
     /// removed.
     fn compact_step(&self, old: &SpillGeneration) -> io::Result<()> {
         let state = self.state.lock();
-        let (keys, last) = state.index.page(old.number, state.compaction_cursor, COMPACTION_STEP_BYTES);
+        let (keys, last) = state.index.next_keys_to_compact(old.number, state.compaction_cursor, COMPACTION_STEP_BYTES);
         let locations: Vec<_> = keys.into_iter().filter_map(|key| Some((key, state.index.get(key)?))).collect();
         drop(state);
         let mut records = Vec::new();

@@ -32,23 +32,23 @@ fn assert_missing(bodies: &SpillStore, group: u32, id: u64) {
     assert_eq!(error.kind(), io::ErrorKind::NotFound, "{error}");
 }
 
-fn assert_all(bodies: &SpillStore, group: u32, ids: Range<u64>, size: usize) {
+fn assert_all_readable(bodies: &SpillStore, group: u32, ids: Range<u64>, size: usize) {
     for id in ids {
         assert_eq!(bodies.get(group, id).unwrap(), body(id, size), "{id}");
     }
 }
 
-fn live(bodies: &SpillStore) -> (u64, u64) {
+fn live_records_and_bytes(bodies: &SpillStore) -> (u64, u64) {
     let stats = bodies.stats();
     (stats.live_records, stats.live_bytes)
 }
 
 /// Lists all files under `dir`, recursively.
-fn files(dir: &Path) -> Vec<PathBuf> {
+fn list_files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for item in fs::read_dir(dir).unwrap() {
         let path = item.unwrap().path();
-        if path.is_dir() { found.extend(files(&path)) } else { found.push(path) }
+        if path.is_dir() { found.extend(list_files(&path)) } else { found.push(path) }
     }
     found.sort();
     found
@@ -80,11 +80,11 @@ fn assert_intact_or_error(bodies: &SpillStore, group: u32, ids: Range<u64>, size
 fn assert_recovers(bodies: &SpillStore) {
     (0..4).for_each(|group| bodies.remove_group(group));
     bodies.manager.wait_until_idle();
-    assert_eq!(live(bodies), (0, 0));
+    assert_eq!(live_records_and_bytes(bodies), (0, 0));
     // The first put may still hit a broken generation.
     let _ = bodies.put(1, &records(0..10, 100));
     bodies.put(1, &records(0..100, 100)).unwrap();
-    assert_all(bodies, 1, 0..100, 100);
+    assert_all_readable(bodies, 1, 0..100, 100);
 }
 
 #[test]
@@ -100,14 +100,14 @@ fn bodies_of_all_sizes_are_readable_until_removed() {
     for (&id, body) in &expected {
         assert_eq!(&bodies.get(3, id).unwrap(), body);
     }
-    assert_eq!(live(&bodies), (8, 7_374_101));
+    assert_eq!(live_records_and_bytes(&bodies), (8, 7_374_101));
     bodies.remove(3, [2, 4, 99]);
     bodies.remove(4, [3]);
     for id in [2, 4, 99] {
         assert_missing(&bodies, 3, id);
     }
     assert_eq!(bodies.get(3, 3).unwrap(), expected[&3]);
-    assert_eq!(live(&bodies), (6, 7_304_001));
+    assert_eq!(live_records_and_bytes(&bodies), (6, 7_304_001));
 }
 
 #[test]
@@ -121,10 +121,10 @@ fn groups_are_isolated() {
     bodies.remove(0, 10..20);
     bodies.remove_group(u32::MAX);
     assert_missing(&bodies, 0, 15);
-    assert_all(&bodies, 0, 20..50, 10);
-    assert_all(&bodies, 1, 0..50, 11);
+    assert_all_readable(&bodies, 0, 20..50, 10);
+    assert_all_readable(&bodies, 1, 0..50, 11);
     assert_missing(&bodies, u32::MAX, 15);
-    assert_eq!(live(&bodies), (90, 40 * 10 + 50 * 11));
+    assert_eq!(live_records_and_bytes(&bodies), (90, 40 * 10 + 50 * 11));
 }
 
 #[test]
@@ -133,9 +133,9 @@ fn put_replaces_existing_body() {
     let bodies = open(tmp.path());
     bodies.put(1, &records(0..10, 100)).unwrap();
     bodies.put(1, &records(5..15, 50)).unwrap();
-    assert_all(&bodies, 1, 0..5, 100);
-    assert_all(&bodies, 1, 5..15, 50);
-    assert_eq!(live(&bodies), (15, 5 * 100 + 10 * 50));
+    assert_all_readable(&bodies, 1, 0..5, 100);
+    assert_all_readable(&bodies, 1, 5..15, 50);
+    assert_eq!(live_records_and_bytes(&bodies), (15, 5 * 100 + 10 * 50));
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn disk_space_is_reclaimed_when_all_bodies_are_removed() {
     let bodies = open(tmp.path());
     for round in 0..20 {
         bodies.put(1, &records(round * 500..round * 500 + 500, 1000)).unwrap();
-        assert!(bodies.stats().disk_bytes > 0 || !files(tmp.path()).is_empty());
+        assert!(bodies.stats().disk_bytes > 0 || !list_files(tmp.path()).is_empty());
         bodies.remove(1, round * 500..round * 500 + 500);
         bodies.manager.wait_until_idle();
         assert_eq!(bodies.stats(), SpillStats::default());
@@ -170,7 +170,7 @@ fn compaction_reclaims_disk_space() {
         bodies.remove(group, (0..20_000).filter(|id| id % 100 != 0));
     }
     bodies.manager.wait_until_idle();
-    assert_eq!(live(&bodies), (200, 200_000));
+    assert_eq!(live_records_and_bytes(&bodies), (200, 200_000));
     let left = bodies.stats().disk_bytes;
     assert!(full > 15 << 20 && left < full / 8, "{full} bytes on disk became {left}");
     for from in (0..20_000).step_by(500) {
@@ -196,10 +196,10 @@ fn disk_usage_is_bounded_under_steady_turnover() {
             max_disk_bytes = max_disk_bytes.max(bodies.stats().disk_bytes);
         }
     }
-    // 40 MB went through, 2 MB are live.
+    // 40 MB were written, of which 2 MB are live.
     assert!(max_disk_bytes < 24 << 20, "{max_disk_bytes} bytes on disk");
     bodies.manager.wait_until_idle();
-    assert_all(&bodies, 1, 95_500..100_000, 400);
+    assert_all_readable(&bodies, 1, 95_500..100_000, 400);
 }
 
 #[test]
@@ -211,19 +211,19 @@ fn files_of_earlier_run_are_discarded() {
     // Keep a copy of the files, as if the process had been killed without cleaning up.
     let left = tmp.path().join("left");
     fs::create_dir(&left).unwrap();
-    for (number, path) in files(&dir).into_iter().enumerate() {
+    for (number, path) in list_files(&dir).into_iter().enumerate() {
         fs::copy(&path, left.join(number.to_string())).unwrap();
     }
     fs::write(left.join("db"), b"damaged").unwrap();
     drop(bodies);
-    assert_eq!(files(&dir), [] as [PathBuf; 0]);
+    assert_eq!(list_files(&dir), [] as [PathBuf; 0]);
     fs::rename(&left, dir.join("00000000")).unwrap();
     fs::write(dir.join("stray"), b"").unwrap();
     let bodies = open(&dir);
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
     assert_missing(&bodies, 1, 0);
     bodies.put(1, &records(0..10, 100)).unwrap();
-    assert_all(&bodies, 1, 0..10, 100);
+    assert_all_readable(&bodies, 1, 0..10, 100);
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn open_creates_missing_dir_and_replaces_file() {
     fs::write(&dir, b"no directory").unwrap();
     let bodies = open(&dir);
     bodies.put(1, &records(0..10, 100)).unwrap();
-    assert_all(&bodies, 1, 0..10, 100);
+    assert_all_readable(&bodies, 1, 0..10, 100);
 }
 
 #[test]
@@ -273,7 +273,7 @@ fn put_fails_while_file_replaces_dir() {
     assert_missing(&bodies, 1, 0);
     fs::remove_file(&dir).unwrap();
     bodies.put(1, &records(0..10, 100)).unwrap();
-    assert_all(&bodies, 1, 0..10, 100);
+    assert_all_readable(&bodies, 1, 0..10, 100);
 }
 
 #[test]
@@ -284,7 +284,7 @@ fn damaged_file_never_yields_corrupt_body() {
     for damage in 0..6 {
         bodies.put(1, &records(0..3000, 1000)).unwrap();
         bodies.put(2, &records(0..4, 700_000)).unwrap();
-        for path in files(tmp.path()) {
+        for path in list_files(tmp.path()) {
             let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
             let len = file.metadata().unwrap().len();
             let middle = vec![0xa5; (len / 4) as usize];
@@ -324,14 +324,14 @@ fn reads_are_correct_during_concurrent_puts_removes_and_compaction() {
                 }
             });
         }
-        scope.spawn(|| (0..30).for_each(|_| assert_all(&bodies, 9, 0..100, 200)));
+        scope.spawn(|| (0..30).for_each(|_| assert_all_readable(&bodies, 9, 0..100, 200)));
     });
     bodies.manager.wait_until_idle();
     for group in 0..2 {
-        assert_all(&bodies, group, LAST - 200..LAST, 300);
+        assert_all_readable(&bodies, group, LAST - 200..LAST, 300);
     }
-    assert_all(&bodies, 9, 0..100, 200);
-    assert_eq!(live(&bodies), (500, 4 * 100 * 300 + 100 * 200));
+    assert_all_readable(&bodies, 9, 0..100, 200);
+    assert_eq!(live_records_and_bytes(&bodies), (500, 4 * 100 * 300 + 100 * 200));
 }
 
 #[derive(Clone, Debug)]
@@ -343,7 +343,7 @@ enum StoreOp {
     Reopen,
 }
 
-fn step() -> impl Strategy<Value = StoreOp> {
+fn any_op() -> impl Strategy<Value = StoreOp> {
     let group = 0u32..3;
     let from = 0u64..60;
     let count = 0u64..40;
@@ -361,7 +361,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn any_sequence_of_operations_equals_the_model(steps in prop::collection::vec(step(), 1..50)) {
+    fn any_sequence_of_operations_equals_the_model(steps in prop::collection::vec(any_op(), 1..50)) {
         let tmp = tempfile::tempdir().unwrap();
         let mut bodies = open(tmp.path());
         let mut model: BTreeMap<(u32, u64), Bytes> = BTreeMap::new();
@@ -394,7 +394,7 @@ proptest! {
                 }
             }
             let sum = model.values().map(|body| body.len() as u64).sum();
-            prop_assert_eq!(live(&bodies), (model.len() as u64, sum));
+            prop_assert_eq!(live_records_and_bytes(&bodies), (model.len() as u64, sum));
         }
     }
 }

@@ -33,13 +33,14 @@ fn executable_dir() -> PathBuf {
     executable.parent().expect("the running program is in a directory").to_owned()
 }
 
-/// Cargo puts test executables in `deps`, and programs directly in the profile's directory.
-fn holds_tests(executable_dir: &Path) -> bool {
+/// Returns whether this is cargo's `deps` directory, which holds test executables. Programs are directly in the
+/// profile's directory.
+fn is_deps_dir(executable_dir: &Path) -> bool {
     executable_dir.ends_with("deps")
 }
 
 fn profile_dir_of(executable_dir: &Path) -> &Path {
-    if holds_tests(executable_dir) {
+    if is_deps_dir(executable_dir) {
         executable_dir.parent().expect("deps is in a profile directory")
     } else {
         executable_dir
@@ -58,7 +59,7 @@ fn build(workspace: &Path, executable_dir: &Path) -> PathBuf {
     if let Some(profile) = profile_dir.file_name().filter(|name| *name != "debug") {
         command.arg("--profile").arg(profile);
     }
-    if holds_tests(executable_dir) {
+    if is_deps_dir(executable_dir) {
         // Resolves the same features as `cargo test` at the root, so that its build is reused.
         command.args(["--workspace", "--test", SMALL_TEST_TARGET]);
     } else {

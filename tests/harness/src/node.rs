@@ -13,7 +13,8 @@ use crate::binary;
 use crate::ports::PortBlock;
 use crate::wait::Deadline;
 
-/// Only catches hangs: far longer than any start, rejoin or election on an overloaded machine.
+/// How long to wait for a node to become ready. It only catches hangs, so it is far longer than any start, rejoin or
+/// election on an overloaded machine.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(180);
 const READY_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// What the Rust runtime prints when any thread or task panics or overflows its stack.

@@ -10,7 +10,8 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::net::TcpSocket;
 
-/// Below the ephemeral ports (32768 and up on Linux), so that no client takes the port of a node while it restarts.
+/// The ports that can be reserved. They are below the ephemeral ports (32768 and up on Linux), so that no client takes
+/// the port of a node while it restarts.
 const PORT_RANGE: Range<u16> = 12_000..31_000;
 const BLOCK_SIZE: u16 = 50;
 const BLOCK_COUNT: usize = ((PORT_RANGE.end - PORT_RANGE.start) / BLOCK_SIZE) as usize;
@@ -44,13 +45,17 @@ impl PortBlock {
 
     /// Takes `count` consecutive ports from the block and returns the first. Panics if fewer are left.
     pub fn take(&mut self, count: u16) -> u16 {
-        assert!(self.has(count), "{count} ports requested, but only {} are left in the block", self.unused.len());
+        assert!(
+            self.has_unused_ports(count),
+            "{count} ports requested, but only {} are left in the block",
+            self.unused.len()
+        );
         let first = self.unused.start;
         self.unused.start += count;
         first
     }
 
-    fn has(&self, count: u16) -> bool {
+    fn has_unused_ports(&self, count: u16) -> bool {
         self.unused.len() >= usize::from(count)
     }
 }
@@ -61,7 +66,7 @@ impl PortBlock {
 pub fn reserve_consecutive(count: u16) -> u16 {
     static BLOCKS: Mutex<Vec<PortBlock>> = Mutex::new(Vec::new());
     let mut blocks = BLOCKS.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(block) = blocks.iter_mut().find(|block| block.has(count)) {
+    if let Some(block) = blocks.iter_mut().find(|block| block.has_unused_ports(count)) {
         return block.take(count);
     }
     let mut block = PortBlock::reserve();

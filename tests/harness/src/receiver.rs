@@ -128,7 +128,8 @@ impl WebhookReceiver {
         Self::start_with(ValidationPolicy::AllowWithRate(rate), |_| StatusCode::OK).await
     }
 
-    /// Starts a receiver that responds to validation requests with `consent`, and to all others with `respond`.
+    /// Starts a receiver that responds to validation requests according to `validation`, and to all others with
+    /// `respond`.
     pub async fn start_with<A: IntoResponse>(
         validation: ValidationPolicy,
         respond: impl Fn(&WebhookCall) -> A + Send + Sync + 'static,

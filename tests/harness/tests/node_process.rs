@@ -61,7 +61,7 @@ async fn fake_node() {
     std::future::pending().await
 }
 
-/// The directory and the ports of one fake node.
+/// The directory and the ports of one test's fake nodes.
 struct Fixture {
     dir: TempDir,
     ports: PortBlock,

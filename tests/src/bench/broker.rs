@@ -19,12 +19,13 @@ use crate::wait::until;
 
 /// The unit of CPU time in `/proc/PID/stat`, which is the same on all Linux systems.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
-/// RabbitMQ takes the longest to form a cluster on two busy cores.
+/// How long a node may take to accept a client. It allows for RabbitMQ, which is the slowest to form a cluster on two
+/// busy cores.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A broker is idle if it uses less than a tenth of a core during one interval. After the maximum number of checks, its
-/// current load is taken to be its idle load.
+/// A broker is idle if it uses less than a tenth of a core for this long.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
+/// After this many checks, a broker's current load is taken to be its idle load.
 const MAX_IDLE_CHECKS: usize = 40;
 
 /// The processes of one broker or cluster. They are killed when this is dropped.
@@ -84,7 +85,7 @@ impl BenchBroker {
             resources: vec![Box::new(processes), Box::new(dir)],
         };
         for &address in &broker.addresses {
-            until(&format!("{} lets clients in", broker.name), START_TIMEOUT, || async move {
+            until(&format!("{} accepts clients", broker.name), START_TIMEOUT, || async move {
                 let attempt = RawClient::try_connect(address, &ClientOptions::v311("probe").keep_alive(60)).await;
                 let (_, ack) = attempt.map_err(|error| error.to_string())?;
                 if ack.reason == ReasonCode::Success { Ok(()) } else { Err(format!("{:?}", ack.reason)) }
@@ -95,7 +96,7 @@ impl BenchBroker {
     }
 
     /// Keeps a helper process running until the broker is dropped.
-    pub(super) fn keep(&mut self, helper: Child) {
+    pub(super) fn keep_helper_process(&mut self, helper: Child) {
         self.resources.push(Box::new(helper));
     }
 

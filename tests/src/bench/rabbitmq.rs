@@ -38,7 +38,7 @@ impl BenchBroker {
         };
         let commands = (0..nodes).map(start).collect();
         let mut broker = Self::start_third_party(display_name("rabbitmq", nodes), mqtt, commands, dir).await;
-        broker.keep(helper);
+        broker.keep_helper_process(helper);
         broker
     }
 }

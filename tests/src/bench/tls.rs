@@ -35,6 +35,6 @@ impl TlsEndpoint {
 
     /// Returns the path of the CA certificate that clients must trust.
     pub fn ca_path(&self) -> PathBuf {
-        self.authority.certificate_path("ca")
+        self.authority.ca_certificate_path("ca")
     }
 }

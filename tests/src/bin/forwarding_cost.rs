@@ -98,7 +98,7 @@ impl StoreWriter {
     async fn write(&self, messages: &[Publish]) {
         match self {
             StoreWriter::Kafka(producer, topic) => {
-                let send = |message| producer.send_result(record(topic, message)).map_err(|(error, _)| error);
+                let send = |message| producer.send_result(kafka_record(topic, message)).map_err(|(error, _)| error);
                 let deliveries: Vec<_> =
                     messages.iter().map(|message| send(message).expect("failed to enqueue a record")).collect();
                 assert!(try_join_all(deliveries).await.expect("no delivery reports").iter().all(Result::is_ok));
@@ -113,7 +113,7 @@ impl StoreWriter {
 }
 
 /// Builds a Kafka record with those of a sink's headers that a subscriber can know.
-fn record<'a>(topic: &'a str, message: &'a Publish) -> FutureRecord<'a, str, [u8]> {
+fn kafka_record<'a>(topic: &'a str, message: &'a Publish) -> FutureRecord<'a, str, [u8]> {
     let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let headers = [
         ("mqtt_qos", (message.qos as u8).to_string()),
@@ -216,7 +216,7 @@ async fn main() {
         }
         eprintln!("{name}: with a sink {sinks:.1?}, with a consumer {consumers:.1?}");
         let [[sink, _], [nodes, consumer]] = [sinks, consumers].map(|mut rounds| {
-            rounds.sort_by(|message, other| (message[0] + message[1]).total_cmp(&(other[0] + other[1])));
+            rounds.sort_by(|one, other| (one[0] + one[1]).total_cmp(&(other[0] + other[1])));
             rounds[rounds.len() / 2]
         });
         table +=

@@ -42,7 +42,7 @@ struct GrowthArgs {
 const MAX_COST_RATIO: f64 = 1.2;
 const OPERATIONS_PER_ROUND: usize = 300;
 const MEASURED_ROUNDS: usize = 9;
-/// Lets a node finish its background work after it was filled.
+/// The pause after the nodes were filled, in which they finish their background work.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many clients or requests fill a node at the same time.

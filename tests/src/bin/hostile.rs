@@ -45,7 +45,7 @@ struct HostileArgs {
     max_memory_mib: u64,
 }
 
-const FILTERS_PER_SUBSCRIBE: usize = 64;
+const MAX_CONCURRENT_CONNECTS: usize = 64;
 /// The pause between the messages of the normal client.
 const MESSAGE_INTERVAL: Duration = Duration::from_millis(10);
 /// The mean pause between the actions of a misbehaving client: about the rate of one faulty device.
@@ -58,22 +58,22 @@ async fn main() -> ExitCode {
     let cluster = TestCluster::start_with(1, &["session.connect_timeout=2s"]).await;
     let address = cluster.nodes[0].mqtt();
     let pid = cluster.nodes[0].pid();
-    let baseline = measure(address, duration).await;
+    let baseline = measure_latency(address, duration).await;
     println!("  alone          {baseline}; {} MiB", resident_memory_bytes(pid) >> 20);
     let mut idle = connect_idle(address, arguments.idle).await;
-    let with_idle = measure(address, duration).await;
+    let with_idle = measure_latency(address, duration).await;
     println!("{:>7} idle     {with_idle}; {} MiB", idle.len(), resident_memory_bytes(pid) >> 20);
     let started = Instant::now();
     let subscribing = tokio::spawn(async move {
         for (number, client) in idle.iter_mut().enumerate() {
-            subscribe_widely(client, number, arguments.filters / arguments.idle.max(1)).await;
+            subscribe_to_unique_filters(client, number, arguments.filters / arguments.idle.max(1)).await;
         }
         (idle, started.elapsed())
     });
-    let while_subscribing = measure(address, duration).await;
+    let while_subscribing = measure_latency(address, duration).await;
     println!("while they subscribe {while_subscribing}; {} MiB", resident_memory_bytes(pid) >> 20);
     let (_idle, elapsed) = subscribing.await.expect("the subscribing task panicked");
-    let with_filters = measure(address, duration).await;
+    let with_filters = measure_latency(address, duration).await;
     println!(
         "{:>7} filters  {with_filters}; {} MiB, after {elapsed:.0?}",
         arguments.filters,
@@ -94,7 +94,7 @@ async fn main() -> ExitCode {
             }
         });
     }
-    let hostile = measure(address, duration).await;
+    let hostile = measure_latency(address, duration).await;
     stop.store(true, Ordering::Relaxed);
     crowd.join_all().await;
     let peak = peak_memory_bytes(pid) >> 20;
@@ -110,7 +110,7 @@ async fn main() -> ExitCode {
 }
 
 /// Measures the latency from publish to receive between two well-behaved clients.
-async fn measure(address: SocketAddr, duration: Duration) -> Latencies {
+async fn measure_latency(address: SocketAddr, duration: Duration) -> Latencies {
     let mut subscriber = RawClient::connect(address, &ClientOptions::v5("subscriber")).await;
     subscriber.subscribe("normal/traffic", QoS::AtMostOnce).await;
     let mut publisher = RawClient::connect(address, &ClientOptions::v5("publisher")).await;
@@ -130,7 +130,7 @@ async fn connect_idle(address: SocketAddr, count: usize) -> Vec<RawClient> {
     let mut connecting = JoinSet::new();
     let mut idle = Vec::with_capacity(count);
     for number in 0..count {
-        if connecting.len() >= FILTERS_PER_SUBSCRIBE {
+        if connecting.len() >= MAX_CONCURRENT_CONNECTS {
             idle.extend(connecting.join_next().await.map(|client| client.expect("an idle client failed to connect")));
         }
         connecting.spawn(async move {
@@ -144,10 +144,10 @@ async fn connect_idle(address: SocketAddr, count: usize) -> Vec<RawClient> {
 }
 
 /// Subscribes to `count` wildcard filters that no other client has.
-async fn subscribe_widely(client: &mut RawClient, number: usize, count: usize) {
-    const FILTERS_PER_SUBSCRIBE: usize = 100;
+async fn subscribe_to_unique_filters(client: &mut RawClient, number: usize, count: usize) {
+    const MAX_CONCURRENT_CONNECTS: usize = 100;
     let filters: Vec<String> = (0..count).map(|index| format!("idle/{number}/+/{index}/#")).collect();
-    for batch in filters.chunks(FILTERS_PER_SUBSCRIBE) {
+    for batch in filters.chunks(MAX_CONCURRENT_CONNECTS) {
         let requests: Vec<_> = batch.iter().map(|filter| (&**filter, SubscribeOptions::default())).collect();
         let suback = client.subscribe_with(&requests, SubscribeProperties::default()).await;
         assert!(suback.reasons.iter().all(|reason| !reason.is_error()), "a subscription is refused");

@@ -59,7 +59,7 @@ async fn publish_and_receive(cluster: &TestCluster, session: &ClientOptions, num
     let mut publisher = RawClient::connect(from.mqtt(), &ClientOptions::v5("publisher")).await;
     publisher.publish("upgrade/x", payload.as_bytes(), QoS::AtLeastOnce).await;
     let (mut client, ack) = RawClient::try_connect(to.mqtt(), session).await.expect("no CONNACK");
-    assert!(ack.session_present, "the session is there");
+    assert!(ack.session_present, "the session was lost");
     assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, payload.as_bytes());
 }
 
@@ -79,7 +79,7 @@ async fn main() {
     for index in 0..NODE_COUNT {
         cluster.nodes[index].terminate();
         let status = cluster.nodes[index].wait_for_exit(STEP_TIMEOUT).await;
-        assert!(status.success(), "it drained: {status}");
+        assert!(status.success(), "the node failed to drain: {status}");
         cluster.nodes[index].spec.program = None;
         cluster.nodes[index].spawn();
         cluster.wait_until_ready(index).await;
@@ -89,7 +89,7 @@ async fn main() {
             let levels = feature_levels(&cluster).await;
             assert!(
                 levels.iter().all(|level| *level == old_level),
-                "no new level while an old node is there: {levels:?}"
+                "the feature level changed while an old node was running: {levels:?}"
             );
             println!("node-{index} has the newer version; the feature level waits for the others: {levels:?}");
         }
@@ -103,7 +103,7 @@ async fn main() {
     wait_for_identical_states(&cluster).await;
     println!("all nodes have the newer version: the feature level has risen to {:?}", feature_levels(&cluster).await);
     cluster.join_customized(&[], |spec| spec.program = Some(old));
-    until("an old version is not let in any more", STEP_TIMEOUT, || async {
+    until("a node of the older version is refused", STEP_TIMEOUT, || async {
         let refused = cluster.nodes[NODE_COUNT].log_lines("its version is too old");
         (!refused.is_empty()).then_some(()).ok_or("not refused")
     })

@@ -65,9 +65,9 @@ impl RawClient {
 
     /// Publishes the messages at QoS 1, many at a time, and waits until the broker has accepted all of them.
     pub async fn publish_all(&mut self, messages: impl IntoIterator<Item = Publish>) {
-        const WINDOW: usize = 100;
+        const MAX_IN_FLIGHT: usize = 100;
         let messages: Vec<Publish> = messages.into_iter().collect();
-        for window in messages.chunks(WINDOW) {
+        for window in messages.chunks(MAX_IN_FLIGHT) {
             let mut ids = Vec::new();
             for message in window {
                 let id = self.next_packet_id();

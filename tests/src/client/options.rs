@@ -11,15 +11,15 @@ pub struct ClientOptions {
     pub version: Version,
     pub client_id: String,
     pub clean_start: bool,
-    /// In seconds. 0 disables it.
+    /// The keep alive in seconds. 0 disables it.
     pub keep_alive: u16,
-    /// In seconds (MQTT 5.0 only).
+    /// The Session Expiry Interval in seconds (MQTT 5.0 only).
     pub session_expiry: Option<u32>,
     pub username: Option<String>,
     pub password: Option<String>,
     /// The will's topic and payload.
     pub will: Option<(String, Vec<u8>)>,
-    /// In seconds (MQTT 5.0 only).
+    /// The Will Delay Interval in seconds (MQTT 5.0 only).
     pub will_delay: u32,
 }
 

@@ -51,7 +51,7 @@ impl TestKafka {
         TestKafka { address: address.to_owned(), creates_topics_on_demand: true, _process: Some(child) }
     }
 
-    /// A broker of librdkafka that runs in the test's own process, where faults can be injected.
+    /// Uses the librdkafka mock broker at `address`, which the test runs in its own process in order to inject faults.
     pub fn mock(address: String) -> Self {
         TestKafka { address, creates_topics_on_demand: true, _process: None }
     }

@@ -16,7 +16,7 @@ use crate::cluster::TestCluster;
 use crate::node::TestNode;
 
 pub const PUBLISHER_COUNT: u64 = 10;
-/// The limit per publisher.
+/// The maximum number of unacknowledged messages per publisher.
 const MAX_IN_FLIGHT: u64 = 50;
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
@@ -83,7 +83,7 @@ impl NumberedLoad {
             let (client, number) = line.split_once(' ').expect("the line is not CLIENT PAYLOAD");
             let number: u64 = number.parse().expect("the payload is not a number");
             let next = expected.entry(client).or_default();
-            assert!(number <= *next, "{client}: {number} has come before {next}");
+            assert!(number <= *next, "{client}: {number} arrived before {next}");
             *next += u64::from(number == *next);
         }
         let arrived: u64 = expected.values().sum();

@@ -16,7 +16,7 @@ use crate::external::run_successfully;
 use crate::ports;
 use crate::wait::until;
 
-/// PostgreSQL refuses to run as root.
+/// The user that runs the server if the tests run as root, which PostgreSQL refuses.
 const NOBODY_UID: u32 = 65_534;
 
 /// A PostgreSQL server with a temporary data directory. It is stopped when this is dropped.

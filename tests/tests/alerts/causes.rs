@@ -18,17 +18,17 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-/// Idle clients to connect, so that a limit can be set just above the connection count.
-pub const IDLE_CLIENTS: usize = 300;
-/// Clients that time out together. The alert needs more than ten, and more than 5 % of all clients.
-const SILENT_CLIENTS: usize = 40;
+/// The number of idle clients, which exist so that a limit can be set just above the connection count.
+pub const IDLE_CLIENT_COUNT: usize = 300;
+/// The number of clients that time out together. The alert needs more than ten, and more than 5 % of all clients.
+const SILENT_CLIENT_COUNT: usize = 40;
 
 /// A task that runs clients until it is dropped.
 pub struct BackgroundLoad(JoinHandle<()>);
 
 impl BackgroundLoad {
-    fn spawn(spawn: impl Future<Output = ()> + Send + 'static) -> Self {
-        BackgroundLoad(tokio::spawn(spawn))
+    fn spawn(task: impl Future<Output = ()> + Send + 'static) -> Self {
+        BackgroundLoad(tokio::spawn(task))
     }
 }
 
@@ -47,7 +47,7 @@ fn rate_limiter(period: Duration) -> Interval {
 
 pub async fn connect_idle_clients(node: SocketAddr) -> Vec<RawClient> {
     let mut clients = Vec::new();
-    for number in 0..IDLE_CLIENTS {
+    for number in 0..IDLE_CLIENT_COUNT {
         clients.push(RawClient::connect(node, &ClientOptions::v5(format!("staying-{number}"))).await);
     }
     clients
@@ -58,7 +58,7 @@ pub fn cause_keep_alive_timeouts(node: SocketAddr) -> BackgroundLoad {
     BackgroundLoad::spawn(async move {
         loop {
             let mut silent = Vec::new();
-            for number in 0..SILENT_CLIENTS {
+            for number in 0..SILENT_CLIENT_COUNT {
                 silent
                     .push(RawClient::connect(node, &ClientOptions::v5(format!("silent-{number}")).keep_alive(1)).await);
             }
@@ -99,9 +99,9 @@ pub fn cause_dropped_messages(node: SocketAddr) -> BackgroundLoad {
 /// Keeps publishing to an offline session, so that its shard keeps appending log entries.
 pub fn cause_shard_writes(node: SocketAddr) -> BackgroundLoad {
     BackgroundLoad::spawn(async move {
-        let mut absent = RawClient::connect(node, &ClientOptions::v5("absent").persistent()).await;
-        absent.subscribe("queue", QoS::AtLeastOnce).await;
-        absent.disconnect().await;
+        let mut offline_client = RawClient::connect(node, &ClientOptions::v5("absent").persistent()).await;
+        offline_client.subscribe("queue", QoS::AtLeastOnce).await;
+        offline_client.disconnect().await;
         let mut publisher = RawClient::connect(node, &ClientOptions::v5("steady")).await;
         loop {
             publisher.publish("queue", b"one more", QoS::AtLeastOnce).await;
@@ -111,7 +111,7 @@ pub fn cause_shard_writes(node: SocketAddr) -> BackgroundLoad {
 
 /// Sets the cluster's connection limit to 5 % above the number of idle clients.
 pub async fn limit_connections(node: &TestNode) {
-    let limits = json!({"max_connections": IDLE_CLIENTS + IDLE_CLIENTS / 20});
+    let limits = json!({"max_connections": IDLE_CLIENT_COUNT + IDLE_CLIENT_COUNT / 20});
     let response = node.api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("HTTP request failed");
     assert!(response.status().is_success(), "{}", response.status());
 }
@@ -138,8 +138,8 @@ pub async fn lower_file_limit(node: &TestNode) -> LoweredFileLimit {
     let open = sum_samples(&fetch_samples(&node.api()).await, "process_open_fds", &[]) as u64;
     let pid = Pid::from_raw(node.pid() as i32).expect("invalid process id");
     // Keep the hard limit, which the node inherited from this process.
-    let fewer = Rlimit { current: Some(open + open / 20), ..getrlimit(Resource::Nofile) };
-    let before = prlimit(Some(pid), Resource::Nofile, fewer).expect("failed to lower open-file limit");
+    let lowered = Rlimit { current: Some(open + open / 20), ..getrlimit(Resource::Nofile) };
+    let before = prlimit(Some(pid), Resource::Nofile, lowered).expect("failed to lower open-file limit");
     LoweredFileLimit(pid, before)
 }
 

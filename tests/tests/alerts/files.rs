@@ -79,9 +79,9 @@ fn metric_names_in(text: &str) -> BTreeSet<&str> {
 fn alerts_and_dashboards_use_only_known_metrics() {
     let mut known: BTreeSet<String> = BTreeSet::new();
     for metric in table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics) {
-        let endings: &[&str] =
+        let suffixes: &[&str] =
             if let MetricKind::Histogram(_) = metric.kind { &["_bucket", "_sum", "_count"] } else { &[""] };
-        known.extend(endings.iter().map(|ending| format!("{}{ending}", metric.name)));
+        known.extend(suffixes.iter().map(|suffix| format!("{}{suffix}", metric.name)));
     }
     let rules = fs::read_to_string(alerts_file()).expect("failed to read alert rules");
     let queries = panel_queries().into_iter().map(|(_, query)| query);
@@ -100,8 +100,8 @@ fn alerts_and_runbooks_match_one_to_one() {
     assert_eq!(alert_names(&rules), sections, "runbook sections must match the alerts, in order");
     for name in sections {
         for annotation in ["runbook: docs/runbooks.md", "runbook_url: http://127.0.0.1:8080/docs/runbooks"] {
-            let place = format!("{annotation}#{}", name.to_lowercase());
-            assert_eq!(rules.lines().filter(|line| line.trim() == place).count(), 1, "{place}");
+            let annotation_line = format!("{annotation}#{}", name.to_lowercase());
+            assert_eq!(rules.lines().filter(|line| line.trim() == annotation_line).count(), 1, "{annotation_line}");
         }
     }
 }

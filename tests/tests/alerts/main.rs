@@ -24,9 +24,11 @@ use rollcall_tests::wait::until;
 
 /// How long an alert may take to fire.
 ///
-/// The longest `for` and all ranges but one are ten minutes. The test scales minutes to seconds, and the two add up.
+/// The test scales the rules' minutes to seconds. The longest `for` clause and all ranges but one are then at most ten
+/// seconds, and an alert may need the sum of both.
 const FIRING_TIMEOUT: Duration = Duration::from_secs(40);
 
+/// Waits until each of these alerts has fired.
 async fn wait_for_alerts(prometheus: &Prometheus, alerts: &[&str]) {
     until(&format!("{alerts:?} fire"), FIRING_TIMEOUT, || async {
         let fired = prometheus.fired_alerts().await?;
@@ -130,7 +132,7 @@ async fn every_alert_fires_on_its_cause() {
     net.set_pair(healthy, faulty, LinkCondition::CUT);
     let file_limit = causes::lower_file_limit(&cluster.nodes[healthy]).await;
     let leader_address = cluster.nodes[leader].mqtt();
-    let busy = [
+    let loads = [
         causes::cause_refused_connections(leader_address),
         causes::cause_dropped_messages(leader_address),
         causes::cause_shard_writes(leader_address),
@@ -154,7 +156,7 @@ async fn every_alert_fires_on_its_cause() {
     net.heal();
     cause_disk_alerts(&prometheus, &disks[healthy], &fault).await;
     files::assert_panels_have_data(&prometheus).await;
-    drop((idle_clients, busy));
+    drop((idle_clients, loads));
 
     cause_node_loss_alerts(&mut cluster, &prometheus, leader, faulty).await;
     let all: BTreeSet<String> = files::alert_names(&rules).into_iter().collect();

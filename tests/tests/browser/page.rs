@@ -21,6 +21,7 @@ const ADMIN_TOKEN: &str = "let-me-in";
 /// How long the page may take to show a change: five times the documented delay.
 const UPDATE_DEADLINE: Duration = PROFILE.deadline(Duration::from_secs(5));
 
+/// Maximum time between two lines of the script's output.
 const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Writes a line to the standard input of the browser script.
@@ -39,15 +40,15 @@ async fn overview_shows_live_changes_and_runs_operator_actions() {
     let urls: Vec<String> = cluster.nodes.iter().map(|node| node.api().base().to_owned()).collect();
     send_line(&mut script_input, &json!({ "urls": urls, "token": ADMIN_TOKEN }).to_string()).await;
     let mut errors = Vec::new();
-    let mut seen = 0;
+    let mut check_count = 0;
     let mut clients = Vec::new();
     loop {
         let line = script.next_line(SCRIPT_LINE_TIMEOUT).await;
         println!("{line}");
-        let (word, rest) = line.split_once(' ').unwrap_or((&line, ""));
-        match word {
+        let (action, rest) = line.split_once(' ').unwrap_or((&line, ""));
+        match action {
             "connect" | "takeover" => {
-                let node = &cluster.nodes[if word == "connect" { 1 } else { 2 }];
+                let node = &cluster.nodes[if action == "connect" { 1 } else { 2 }];
                 let mut client = RawClient::connect(node.mqtt(), &ClientOptions::v5(rest)).await;
                 client.subscribe("plant/7/#", QoS::AtLeastOnce).await;
                 clients.push(client);
@@ -62,7 +63,7 @@ async fn overview_shows_live_changes_and_runs_operator_actions() {
             }
             "lose" | "restore" => {
                 let node = &mut cluster.nodes[rest.parse::<usize>().expect("expected a number")];
-                if word == "lose" {
+                if action == "lose" {
                     node.kill()
                 } else {
                     node.spawn()
@@ -76,14 +77,14 @@ async fn overview_shows_live_changes_and_runs_operator_actions() {
                 if Duration::from_millis(took) > UPDATE_DEADLINE && !what.starts_with("at last") {
                     errors.push(format!("{what}: seen after {took} ms"));
                 }
-                seen += 1;
+                check_count += 1;
             }
             "complaint" => errors.push(rest.to_owned()),
             _ => break,
         }
     }
     assert!(errors.is_empty(), "{}", errors.join("\n"));
-    assert!(seen > 10, "the script made only {seen} checks");
+    assert!(check_count > 10, "the script made only {check_count} checks");
 }
 
 /// Connects and disconnects clients forever, which causes a thousand events per second.
@@ -91,20 +92,22 @@ async fn churn_connections(node: SocketAddr) -> Infallible {
     let mut rounds = interval(Duration::from_millis(20));
     loop {
         rounds.tick().await;
-        let passing = (0..10).map(async |number| {
+        let clients = (0..10).map(async |number| {
             let client = ClientOptions::v5(format!("passer-{number}"));
             RawClient::connect(node, &client).await.disconnect().await;
         });
-        join_all(passing).await;
+        join_all(clients).await;
     }
 }
 
+/// Searches many sessions on the page while events stream in, and checks the 95th percentile of the search time.
+///
 /// `SESSIONS=1000000` tests the documented scale. Without `SESSIONS`, the deadline is five times as long.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_are_found_within_deadline_at_scale() {
-    let strict = std::env::var("SESSIONS").ok();
-    let count = strict.as_deref().unwrap_or("10000");
-    let deadline = PROFILE.deadline(Duration::from_millis(if strict.is_some() { 200 } else { 1_000 }));
+    let configured_count = std::env::var("SESSIONS").ok();
+    let count = configured_count.as_deref().unwrap_or("10000");
+    let deadline = PROFILE.deadline(Duration::from_millis(if configured_count.is_some() { 200 } else { 1_000 }));
     let cluster = PROFILE.start(1).await;
     let report = run_bench(&cluster, &["connect", "--clients", count, "--leave-sessions"]).await;
     println!("{report}");
@@ -121,5 +124,5 @@ async fn sessions_are_found_within_deadline_at_scale() {
     let mut took: Vec<u64> = took.collect();
     took.sort_unstable();
     let p95 = Duration::from_millis(took[took.len() * 95 / 100]);
-    assert!(took.len() >= 40 && p95 <= deadline, "p95 {p95:?}, allowed are {deadline:?}: {took:?}");
+    assert!(took.len() >= 40 && p95 <= deadline, "p95 {p95:?}, the deadline is {deadline:?}: {took:?}");
 }

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::page::send_line;
 
+/// Maximum time between two lines of the script's output.
 const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(40);
 /// Time between two messages of the client whose packets are captured.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(300);
@@ -39,7 +40,7 @@ async fn client_views_support_search_packet_capture_and_bulk_actions() {
     let mut script = RunningProgram::start(script);
     let mut script_input = script.child.stdin.take().expect("stdin is piped");
     let mut errors = Vec::new();
-    let mut seen = 0;
+    let mut check_count = 0;
     loop {
         let waiting_since = Instant::now();
         let line = loop {
@@ -65,10 +66,10 @@ async fn client_views_support_search_packet_capture_and_bulk_actions() {
                 send_line(&mut script_input, "done").await;
             }
             ("complaint", what) => errors.push(what.to_owned()),
-            ("seen", _) => seen += 1,
+            ("seen", _) => check_count += 1,
             _ => break,
         }
     }
     assert!(errors.is_empty(), "{}", errors.join("\n"));
-    assert!(seen >= 19, "the script made only {seen} checks");
+    assert!(check_count >= 19, "the script made only {check_count} checks");
 }

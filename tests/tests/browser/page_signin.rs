@@ -21,6 +21,7 @@ use crate::page::send_line;
 use balancer::RoundRobinBalancer;
 use provider::{CLIENT_ID, CLIENT_SECRET, MockOidcProvider, TokenFault, USER_PASSWORD};
 
+/// Maximum time between two lines of the script's output.
 const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A cluster behind a load balancer, configured to use a mock OpenID Connect provider.
@@ -72,8 +73,8 @@ impl SignInFixture {
         let started = self.get(&format!("{first}/api/v1/signin/start"), "").await;
         let form = redirect_location(&started);
         let mut start_cookie = extract_cookies(started.headers()).join("; ");
-        let given = format!("username={user}&password={}", USER_PASSWORD.replace(' ', "+"));
-        let request = self.http.post(form).header("content-type", "application/x-www-form-urlencoded").body(given);
+        let form_body = format!("username={user}&password={}", USER_PASSWORD.replace(' ', "+"));
+        let request = self.http.post(form).header("content-type", "application/x-www-form-urlencoded").body(form_body);
         let signed_in = request.send().await.expect("request to provider failed");
         let mut callback_url = redirect_location(&signed_in).replace(&self.balancer.url, &second);
         tamper(&mut callback_url, &mut start_cookie);
@@ -128,7 +129,7 @@ async fn oidc_session_is_valid_on_every_node_until_sign_out() {
     )
     .await;
     let mut errors = Vec::new();
-    let mut seen = 0;
+    let mut check_count = 0;
     loop {
         let line = script.next_line(SCRIPT_LINE_TIMEOUT).await;
         println!("{line}");
@@ -137,38 +138,40 @@ async fn oidc_session_is_valid_on_every_node_until_sign_out() {
                 let statuses = fixture.statuses_with_cookie(cookie).await;
                 send_line(&mut script_input, &statuses.iter().map(u16::to_string).collect::<Vec<_>>().join(" ")).await;
             }
-            ("seen", _) => seen += 1,
+            ("seen", _) => check_count += 1,
             ("complaint", what) => errors.push(what.to_owned()),
             _ => break,
         }
     }
     assert!(errors.is_empty(), "{}", errors.join("\n"));
-    assert!(seen > 10 && fixture.balancer.request_count() > 30, "the script made only {seen} checks");
+    assert!(check_count > 10 && fixture.balancer.request_count() > 30, "the script made only {check_count} checks");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_oidc_callback_is_rejected_with_reason() {
     let fixture = SignInFixture::start().await;
-    let refused = async |user: &str, status: u16, expected_text: &str, tamper: fn(&mut String, &mut String)| {
-        let visit = fixture.sign_in(user, tamper).await;
-        assert_eq!((visit.status, &visit.cookie), (status, &None), "{expected_text}: {}", visit.text);
-        assert!(visit.text.contains(expected_text), "{expected_text}: {}", visit.text);
+    let assert_refused = async |user: &str, status: u16, expected_text: &str, tamper: fn(&mut String, &mut String)| {
+        let callback = fixture.sign_in(user, tamper).await;
+        assert_eq!((callback.status, &callback.cookie), (status, &None), "{expected_text}: {}", callback.text);
+        assert!(callback.text.contains(expected_text), "{expected_text}: {}", callback.text);
     };
-    refused("ann", 400, "not begun in this browser", |callback_url, _| {
+    assert_refused("ann", 400, "not begun in this browser", |callback_url, _| {
         *callback_url = callback_url.replace("state=", "state=x")
     })
     .await;
-    refused("ann", 400, "not begun in this browser", |_, start_cookie| start_cookie.clear()).await;
-    refused("ann", 403, "invalid_grant", |callback_url, _| *callback_url = callback_url.replace("code=", "code=x"))
-        .await;
-    refused(
+    assert_refused("ann", 400, "not begun in this browser", |_, start_cookie| start_cookie.clear()).await;
+    assert_refused("ann", 403, "invalid_grant", |callback_url, _| {
+        *callback_url = callback_url.replace("code=", "code=x")
+    })
+    .await;
+    assert_refused(
         "eve",
         403,
         "eve, the provider knows you, but you have no role here: the claim groups has others",
         |_, _| {},
     )
     .await;
-    refused("nobody", 403, "access_denied: You &lt;b&gt;left", |_, _| {}).await;
+    assert_refused("nobody", 403, "access_denied: You &lt;b&gt;left", |_, _| {}).await;
     for (fault, expected_text) in [
         (TokenFault::WrongNonce, "made for another attempt"),
         (TokenFault::Expired, "ExpiredSignature"),
@@ -176,24 +179,24 @@ async fn invalid_oidc_callback_is_rejected_with_reason() {
         (TokenFault::WrongSignature, "InvalidSignature"),
     ] {
         fixture.provider.set_fault(Some(fault));
-        refused("ann", 403, expected_text, |_, _| {}).await;
+        assert_refused("ann", 403, expected_text, |_, _| {}).await;
     }
     fixture.provider.set_fault(None);
     fixture.provider.rotate_key();
-    let visit = fixture.sign_in("ann", |_, _| {}).await;
-    let cookie = visit.cookie.expect("sign-in failed after key rotation");
-    assert_eq!((visit.status, fixture.statuses_with_cookie(&cookie).await), (303, vec![200; 3]));
+    let callback = fixture.sign_in("ann", |_, _| {}).await;
+    let cookie = callback.cookie.expect("sign-in failed after key rotation");
+    assert_eq!((callback.status, fixture.statuses_with_cookie(&cookie).await), (303, vec![200; 3]));
     assert_eq!(fixture.statuses_with_cookie(&cookie.replace("rollcall=", "rollcall=x")).await, [401; 3]);
 
-    let change = async |headers: &[(&str, &str)]| {
+    let put_limits = async |headers: &[(&str, &str)]| {
         let url = format!("{}/api/v1/limits", fixture.cluster.nodes[2].api().base());
         let request = fixture.http.put(url).header(COOKIE, &cookie).json(&json!({ "max_connections": 1000 }));
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         request.send().await.expect("HTTP request failed").status().as_u16()
     };
-    assert_eq!(change(&[]).await, 403, "a form of another site cannot send the page's header");
-    assert_eq!(change(&[("x-rollcall-page", "1"), ("sec-fetch-site", "same-site")]).await, 403);
-    assert_eq!(change(&[("x-rollcall-page", "1"), ("sec-fetch-site", "same-origin")]).await, 200);
+    assert_eq!(put_limits(&[]).await, 403, "a form of another site cannot send the page's header");
+    assert_eq!(put_limits(&[("x-rollcall-page", "1"), ("sec-fetch-site", "same-site")]).await, 403);
+    assert_eq!(put_limits(&[("x-rollcall-page", "1"), ("sec-fetch-site", "same-origin")]).await, 200);
 
     let api = fixture.cluster.nodes[0].api().with_token("v1ewer");
     let expected = [

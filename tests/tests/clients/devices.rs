@@ -1,4 +1,4 @@
-//! Devices for Alibaba Cloud's IoT platform, played by Alibaba's own SDKs and by scripts that share no code with
+//! Devices for Alibaba Cloud's IoT platform, simulated by Alibaba's own SDKs and by scripts that share no code with
 //! Rollcall.
 
 use reqwest::Method;
@@ -33,7 +33,7 @@ async fn start_tls_fleet() -> (DeviceFleet, TempDir, String) {
             spec.settings.push(format!("{section}.tls.key={}", identity.key.display()));
         }
     });
-    let ca = authority.certificate_path("ca").display().to_string();
+    let ca = authority.ca_certificate_path("ca").display().to_string();
     (fleet.await, dir, ca)
 }
 

@@ -112,8 +112,8 @@ impl AllTransportsCluster {
         let first_port = ports::reserve_consecutive(3 * EXTRA_TRANSPORTS.len() as u16);
         let cluster = TestCluster::start_customized(3, &[], |spec| {
             let index: u16 = spec.name.trim_start_matches("node-").parse().expect("expected a number");
-            for (place, (kind, _)) in (0..).zip(EXTRA_TRANSPORTS) {
-                let port = first_port + index * EXTRA_TRANSPORTS.len() as u16 + place;
+            for (offset, (kind, _)) in (0..).zip(EXTRA_TRANSPORTS) {
+                let port = first_port + index * EXTRA_TRANSPORTS.len() as u16 + offset;
                 spec.settings.push(format!("listeners.{kind}.type={kind}"));
                 spec.settings.push(format!("listeners.{kind}.bind=127.0.0.1:{port}"));
                 if kind != "ws" {
@@ -122,11 +122,12 @@ impl AllTransportsCluster {
                 }
             }
         });
-        let ca = authority.certificate_path("ca");
+        let ca = authority.ca_certificate_path("ca");
         let tls = authority.client_config(&TLS13, None);
         AllTransportsCluster { cluster: cluster.await, first_port, ca, tls, certificate: identity.cert, _dir: dir }
     }
 
+    /// Returns a node's port for the transport at index `kind` of [`EXTRA_TRANSPORTS`].
     fn port(&self, node: u16, kind: usize) -> u16 {
         self.first_port + node * EXTRA_TRANSPORTS.len() as u16 + kind as u16
     }
@@ -254,19 +255,19 @@ async fn events_have_client_address_behind_haproxy() {
         "listeners.balanced.trusted_proxies=127.0.0.1".to_owned(),
     ];
     let cluster = TestCluster::start_with(1, &settings.each_ref().map(String::as_str)).await;
-    let front = listener + 1;
+    let haproxy_port = listener + 1;
     let file = cluster.scratch_path("haproxy.cfg");
     let configuration = format!(
         "defaults\n mode tcp\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n\
-         listen mqtt\n bind 127.0.0.1:{front}\n server node 127.0.0.1:{listener} send-proxy-v2\n"
+         listen mqtt\n bind 127.0.0.1:{haproxy_port}\n server node 127.0.0.1:{listener} send-proxy-v2\n"
     );
     std::fs::write(&file, configuration).expect("failed to write HAProxy configuration");
     let _haproxy = RunningProgram::start(command("haproxy", &["-db", "-f", &file.display().to_string()]));
     // The source address is one that no other connection of this test uses.
     let mut device = command("mosquitto_pub", &["-h", "127.0.0.1", "-A", "127.0.0.77", "-i", "device"]);
-    device.args(["-t", "t", "-m", "hello", "-q", "1", "-p", &front.to_string()]);
+    device.args(["-t", "t", "-m", "hello", "-q", "1", "-p", &haproxy_port.to_string()]);
     until("haproxy accepts", HANG_TIMEOUT, || async move {
-        tokio::net::TcpStream::connect(("127.0.0.1", front)).await.map(drop).map_err(|error| error.to_string())
+        tokio::net::TcpStream::connect(("127.0.0.1", haproxy_port)).await.map(drop).map_err(|error| error.to_string())
     })
     .await;
     run_successfully(device).await;
@@ -296,8 +297,8 @@ fn assert_azure_event_fields(event: &Value) {
     let keys = |value: &Value| value.as_object().expect("expected a JSON object").keys().cloned().collect::<Vec<_>>();
     let (_, expected) = AZURE_EVENT_FIELDS.iter().find(|(kind, _)| event["type"] == *kind).expect("unknown event type");
     assert_eq!(keys(&event["data"]), *expected);
-    let own = ["specversion", "id", "time", "type", "source", "subject", "sequence", "data"];
-    assert_eq!(keys(event), own, "`sequence` is an extension of CloudEvents");
+    let envelope_fields = ["specversion", "id", "time", "type", "source", "subject", "sequence", "data"];
+    assert_eq!(keys(event), envelope_fields, "`sequence` is an extension of CloudEvents");
 }
 
 /// Triggers one event of each type for a webhook in `mode`.
@@ -350,8 +351,8 @@ async fn trigger_azure_events(cluster: &TestCluster, mode: &str) -> (WebhookRece
 async fn azure_event_consumers_parse_webhook_calls_in_every_mode() {
     let cluster = TestCluster::start(1).await;
     let user = json!({ "password": "p" });
-    let entered = cluster.nodes[0].api().request(Method::PUT, "/api/v1/users/ann", Some(&user)).await;
-    assert!(entered.expect("HTTP request failed").status().is_success());
+    let response = cluster.nodes[0].api().request(Method::PUT, "/api/v1/users/ann", Some(&user)).await;
+    assert!(response.expect("HTTP request failed").status().is_success());
     for mode in ["structured", "binary", "batch"] {
         let (receiver, types_and_ids) = trigger_azure_events(&cluster, mode).await;
         let calls: Vec<Value> = receiver

@@ -10,7 +10,7 @@ use tokio::process::Command;
 
 use super::stdout_lines;
 
-const KEY: &str = "c2VjcmV0IG9mIHRoZSBiYWNrIGVuZA==";
+const SHARED_ACCESS_KEY: &str = "c2VjcmV0IG9mIHRoZSBiYWNrIGVuZA==";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn azure_pull_consumer_receives_events_from_any_node_with_and_without_tls() {
@@ -26,17 +26,17 @@ async fn azure_pull_consumer_receives_events_from_any_node_with_and_without_tls(
     cluster.wait_until_ready(0).await;
     cluster.wait_until_ready(1).await;
     let types = ["Microsoft.EventGrid.MQTTClientSessionConnected", "Microsoft.EventGrid.MQTTClientSessionDisconnected"];
-    let sink = json!({ "type": "pull", "secret": KEY, "types": types });
-    let made = cluster.nodes[0].api().request(Method::PUT, "/api/v1/sinks/backend", Some(&sink)).await;
-    assert!(made.expect("HTTP request failed").status().is_success());
+    let sink = json!({ "type": "pull", "secret": SHARED_ACCESS_KEY, "types": types });
+    let response = cluster.nodes[0].api().request(Method::PUT, "/api/v1/sinks/backend", Some(&sink)).await;
+    assert!(response.expect("HTTP request failed").status().is_success());
     for client_id in ["pump", "valve"] {
         RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5(client_id)).await.disconnect().await;
     }
     let mut consumer = Command::new(python());
-    consumer.arg(clients_dir().join("pull_consumer.py")).arg(KEY).kill_on_drop(true);
+    consumer.arg(clients_dir().join("pull_consumer.py")).arg(SHARED_ACCESS_KEY).kill_on_drop(true);
     consumer.args([0, 1].map(|node| cluster.nodes[node].api().base().to_owned()));
     consumer.arg(format!("https://localhost:{}", cluster.nodes[2].spec.http_port));
-    consumer.env("REQUESTS_CA_BUNDLE", authority.certificate_path("ca"));
+    consumer.env("REQUESTS_CA_BUNDLE", authority.ca_certificate_path("ca"));
     let expected = [
         "received Connected pump 1",
         "received Disconnected pump 1",

@@ -19,10 +19,11 @@ use rollcall_tests::wait::until;
 
 const ACCESS_KEY_ID: &str = "somebody";
 const SECRET_ACCESS_KEY: &str = "who-may-write";
-/// Enough messages for the upload to need more than two parts.
+/// The number of retained messages: enough for the upload to need more than two parts.
 const MESSAGE_COUNT: usize = 20;
 const PAYLOAD_BYTES: usize = 2_000_000;
 
+/// A MinIO process with the bucket `backups`.
 struct MinioServer {
     url: String,
     _server: RunningProgram,
@@ -47,7 +48,8 @@ impl MinioServer {
         Self { url: format!("http://{address}"), _server: server }
     }
 
-    async fn run(&self, secret: &str, arguments: &[&str]) -> Output {
+    /// Runs `rollcall` with this server as its S3 endpoint and `secret` as its secret access key.
+    async fn run_rollcall(&self, secret: &str, arguments: &[&str]) -> Output {
         let mut command = command(&rollcall_binary().display().to_string(), arguments);
         command
             .env("AWS_ENDPOINT_URL", &self.url)
@@ -56,14 +58,14 @@ impl MinioServer {
         command.output().await.expect("failed to run process")
     }
 
-    async fn run_ok(&self, arguments: &[&str]) -> String {
-        let output = self.run(SECRET_ACCESS_KEY, arguments).await;
+    async fn run_rollcall_ok(&self, arguments: &[&str]) -> String {
+        let output = self.run_rollcall(SECRET_ACCESS_KEY, arguments).await;
         assert!(output.status.success(), "{arguments:?}: {}", combined_output(&output));
         combined_output(&output)
     }
 
-    async fn assert_fails(&self, secret: &str, arguments: &[&str], expected_error: &str) {
-        let output = self.run(secret, arguments).await;
+    async fn assert_rollcall_fails(&self, secret: &str, arguments: &[&str], expected_error: &str) {
+        let output = self.run_rollcall(secret, arguments).await;
         let printed = combined_output(&output);
         assert!(!output.status.success() && printed.contains(expected_error), "{arguments:?}: {printed}");
         assert!(!printed.contains("Signature="), "the output leaks a signed URL: {printed}");
@@ -109,17 +111,22 @@ async fn s3_backup_is_restored_and_interrupted_upload_leaves_no_object() {
     for day in
         ["s3://backups/daily/rollcall-20260101T000000Z.backup", "s3://backups/daily/rollcall-20260102T000000Z.backup"]
     {
-        storage.run_ok(&back_up(day).each_ref().map(String::as_str)).await;
+        storage.run_rollcall_ok(&back_up(day).each_ref().map(String::as_str)).await;
     }
     let latest = back_up("s3://backups/daily/");
-    let output = storage.run_ok(&[&latest.each_ref().map(String::as_str)[..], &["--keep", "2"]].concat()).await;
+    let output =
+        storage.run_rollcall_ok(&[&latest.each_ref().map(String::as_str)[..], &["--keep", "2"]].concat()).await;
     assert!(output.starts_with("s3://backups/daily/rollcall-20"), "{output}");
 
     let file = cluster.scratch_path("file").display().to_string();
-    storage.run_ok(&["backup", "--url", &url, "--out", &file]).await;
+    storage.run_rollcall_ok(&["backup", "--url", &url, "--out", &file]).await;
     let url = serve_half_of_backup(std::fs::read(&file).expect("failed to read backup"));
     storage
-        .assert_fails(SECRET_ACCESS_KEY, &["backup", "--url", &url, "--out", "s3://backups/half"], "not complete")
+        .assert_rollcall_fails(
+            SECRET_ACCESS_KEY,
+            &["backup", "--url", &url, "--out", "s3://backups/half"],
+            "not complete",
+        )
         .await;
 
     cluster.kill_all();
@@ -128,14 +135,18 @@ async fn s3_backup_is_restored_and_interrupted_upload_leaves_no_object() {
     let restore = |from| {
         [&["restore", from], &settings.iter().flat_map(|setting| ["--set", setting]).collect::<Vec<_>>()[..]].concat()
     };
-    storage.assert_fails("wrong", &restore("s3://backups/daily/"), "SignatureDoesNotMatch").await;
-    storage.assert_fails(SECRET_ACCESS_KEY, &restore("s3://backups/half"), "NoSuchKey").await;
+    storage.assert_rollcall_fails("wrong", &restore("s3://backups/daily/"), "SignatureDoesNotMatch").await;
+    storage.assert_rollcall_fails(SECRET_ACCESS_KEY, &restore("s3://backups/half"), "NoSuchKey").await;
     storage
-        .assert_fails(SECRET_ACCESS_KEY, &restore("s3://backups/daily/rollcall-20260101T000000Z.backup"), "NoSuchKey")
+        .assert_rollcall_fails(
+            SECRET_ACCESS_KEY,
+            &restore("s3://backups/daily/rollcall-20260101T000000Z.backup"),
+            "NoSuchKey",
+        )
         .await;
-    storage.run_ok(&restore("s3://backups/daily/rollcall-20260102T000000Z.backup")).await;
+    storage.run_rollcall_ok(&restore("s3://backups/daily/rollcall-20260102T000000Z.backup")).await;
     std::fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).expect("failed to remove data dir");
-    storage.run_ok(&restore("s3://backups/daily/")).await;
+    storage.run_rollcall_ok(&restore("s3://backups/daily/")).await;
     cluster.nodes[0].spawn();
     cluster.wait_until_ready(0).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("reader")).await;

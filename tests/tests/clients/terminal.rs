@@ -57,7 +57,8 @@ async fn command_output_matches_docs_and_every_route_has_a_command() {
     let cluster = TestCluster::start_with(3, &["device_http.url=https://firmware.example.org"]).await;
     let dir: PathBuf = cluster.scratch_path("terminal");
     std::fs::create_dir(&dir).expect("failed to create directory");
-    let ports = |of: fn(&rollcall_tests::node::TestNode) -> u16| cluster.nodes.iter().map(of).collect::<Vec<_>>();
+    let ports =
+        |port_of: fn(&rollcall_tests::node::TestNode) -> u16| cluster.nodes.iter().map(port_of).collect::<Vec<_>>();
     let rpc = |node: &rollcall_tests::node::TestNode| {
         let bind = node.spec.setting("cluster.rpc_bind").expect("missing setting");
         bind.rsplit(':').next().and_then(|port| port.parse().ok()).expect("failed to parse address")
@@ -80,8 +81,8 @@ async fn command_output_matches_docs_and_every_route_has_a_command() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bench_command_accounts_for_every_message() {
     let cluster = TestCluster::start(3).await;
-    let taken = run_bench(&cluster, &["takeover", "--clients", "100"]).await;
-    assert_eq!(taken["clients"], 100, "{taken}");
+    let takeover_report = run_bench(&cluster, &["takeover", "--clients", "100"]).await;
+    assert_eq!(takeover_report["clients"], 100, "{takeover_report}");
     for (shape, qos, copies) in [("pairs", "0", 1), ("fan-in", "1", 1), ("fan-out", "2", 5)] {
         let load = ["publish", "--shape", shape, "--qos", qos, "--clients", "5", "--time", "1s"];
         let report = run_bench(&cluster, &load).await;

@@ -16,7 +16,8 @@ use tokio::time::sleep;
 
 use crate::PROFILE;
 
-async fn disconnect_reason(cluster: &TestCluster, client_id: &str) -> String {
+/// Waits for the client's disconnected event, and returns its `reason` field.
+async fn wait_for_disconnect_event_reason(cluster: &TestCluster, client_id: &str) -> String {
     string_field(&wait_for_disconnect_event(cluster, client_id).await, "reason").to_owned()
 }
 
@@ -91,7 +92,7 @@ async fn user_needs_password_and_is_disconnected_when_it_changes() {
         older.wait_for_close(PROFILE.revocation_deadline()).await.is_none(),
         "3.1.1 has no DISCONNECT from the server"
     );
-    assert_eq!(disconnect_reason(&cluster, "device").await, "not_authenticated");
+    assert_eq!(wait_for_disconnect_event_reason(&cluster, "device").await, "not_authenticated");
     assert_eq!(connack_reason(&cluster, 1, &first_password).await, ReasonCode::BadUserNameOrPassword);
     assert_eq!(connack_reason(&cluster, 1, &second_password).await, ReasonCode::Success);
     let users = cluster.nodes[2].api().get("users").await.expect("failed to get list");
@@ -105,7 +106,7 @@ async fn user_needs_password_and_is_disconnected_when_it_changes() {
 async fn policies_control_connect_publish_and_subscribe() {
     let cluster = PROFILE.start_with(3, &["access.default=deny"]).await;
     assert_eq!(connack_reason(&cluster, 1, &ClientOptions::v5("pump")).await, ReasonCode::NotAuthorized);
-    assert_eq!(disconnect_reason(&cluster, "pump").await, "not_authorized");
+    assert_eq!(wait_for_disconnect_event_reason(&cluster, "pump").await, "not_authorized");
     let everybody = json!({ "effect": "allow", "actions": ["connect"] });
     assert_eq!(put(&cluster, "policies/everybody", everybody).await, StatusCode::CREATED);
     let own = json!({ "effect": "allow", "actions": ["pub", "sub"], "resources": ["home/${ClientId}/#"] });
@@ -132,11 +133,14 @@ async fn policies_control_connect_publish_and_subscribe() {
         assert_eq!((&decision["allowed"], &decision["decided_by"]), (&json!(is_allowed), &json!(by)), "{query}");
     }
     let will = connack_reason(&cluster, 1, &ClientOptions::v5("wilful").will("home/other", b"x")).await;
-    assert_eq!((will, &*disconnect_reason(&cluster, "wilful").await), (ReasonCode::NotAuthorized, "bad_will_message"));
+    assert_eq!(
+        (will, &*wait_for_disconnect_event_reason(&cluster, "wilful").await),
+        (ReasonCode::NotAuthorized, "bad_will_message")
+    );
     let mut older = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v311("older")).await;
     older.publish_without_waiting("home/other", b"no").await;
     assert!(older.wait_for_close(HANG_TIMEOUT).await.is_none());
-    assert_eq!(disconnect_reason(&cluster, "older").await, "not_authorized");
+    assert_eq!(wait_for_disconnect_event_reason(&cluster, "older").await, "not_authorized");
     // Without the policy, its existing subscription is no longer allowed.
     assert_eq!(delete(&cluster, "policies/own").await, StatusCode::NO_CONTENT);
     assert_eq!(

@@ -83,7 +83,7 @@ async fn user_removal_reaches_all_nodes_despite_stale_or_invalid_files() {
     fs::write(&files[2], with_windows_encoding(&users_file_text(&["alice"]))).expect("failed to write file");
     wait_for_file_warnings(&cluster, &[]).await;
 
-    // A node that is up to date may go back to an earlier file.
+    // A node that is up to date may revert to an earlier version of the file.
     mount_users_file(&files[2], &["bob", "alice"]);
     wait_until_accepted(&cluster, 0, &user_options("bob")).await;
     alice.ping().await;
@@ -100,11 +100,11 @@ async fn invalid_users_file_fails_only_first_start_and_unsetting_it_removes_user
     assert!(!node.wait_for_exit(HANG_TIMEOUT).await.success());
     assert!(!node.log_lines("node-0.users: line 1").is_empty() && node.log_lines("hunter2").is_empty());
     mount_users_file(&file, &["alice"]);
-    let is_logged = async |cluster: &TestCluster, part: &str| {
+    let wait_for_log_line = async |cluster: &TestCluster, part: &str| {
         until(part, HANG_TIMEOUT, || async { cluster.nodes[0].log_lines(part).pop().ok_or_else(String::new) }).await
     };
     node.spawn();
-    is_logged(&cluster, "activated this node's access file").await;
+    wait_for_log_line(&cluster, "activated this node's access file").await;
     cluster.nodes[0].kill();
     fs::write(&file, "alice").expect("failed to write file");
     cluster.nodes[0].spawn();
@@ -113,6 +113,6 @@ async fn invalid_users_file_fails_only_first_start_and_unsetting_it_removes_user
     cluster.nodes[0].kill();
     cluster.nodes[0].spec.settings.pop();
     cluster.nodes[0].spawn();
-    is_logged(&cluster, "deactivated access file").await;
+    wait_for_log_line(&cluster, "deactivated access file").await;
     assert_eq!(connack_reason(&cluster, 0, &user_options("alice")).await, ReasonCode::BadUserNameOrPassword);
 }

@@ -17,10 +17,12 @@ fn json_body(call: &WebhookCall) -> Value {
     serde_json::from_slice(&call.body).expect("invalid JSON")
 }
 
+/// Returns the topics of the messages that arrive before the one with the payload `end`.
 async fn topics_before_marker(client: &mut RawClient) -> Vec<String> {
     client.messages_before(b"end").await.iter().map(|message| message.topic.to_string()).collect()
 }
 
+/// Responds to a login like an authentication backend for EMQX, with a different result for each user.
 fn emqx_authn_response(call: &WebhookCall) -> (StatusCode, String) {
     let acl = json!([
         { "permission": "allow", "action": "all", "topic": "own/${username}" },
@@ -38,7 +40,8 @@ fn emqx_authn_response(call: &WebhookCall) -> (StatusCode, String) {
     (StatusCode::OK, response.to_string())
 }
 
-/// Uses the first level of the topic as the result.
+/// Responds like an authorization backend for EMQX. The first level of the topic is the result, such as `allow` or
+/// `deny`.
 fn emqx_authz_response(call: &WebhookCall) -> (StatusCode, String) {
     match json_body(call)["topic"].as_str().and_then(|topic| topic.split('/').next()) {
         Some("broken") => (StatusCode::INTERNAL_SERVER_ERROR, String::new()),

@@ -26,14 +26,15 @@ use crate::PROFILE;
 const SESSION_COUNT: usize = 12;
 const PUBLISHER_COUNT: usize = 4;
 const MESSAGES_BEFORE_BACKUP: usize = PROFILE.size(100, 800);
-/// Large enough for some messages to be spilled to disk.
+/// The size of each payload: large enough for some messages to be spilled to disk.
 const PAYLOAD_BYTES: usize = PROFILE.size(24 << 10, 4 << 10);
 
-fn offline_session(index: usize) -> ClientOptions {
+fn offline_session_options(index: usize) -> ClientOptions {
     ClientOptions::v5(format!("away-{index}")).persistent()
 }
 
-/// Every second publisher has a persistent session and uses QoS 2, so its messages are handed off from its own inbox.
+/// Returns a publisher's options. Every second one has a persistent session and uses QoS 2, so its messages are handed
+/// off from its own inbox.
 fn publisher_options(index: usize) -> ClientOptions {
     let options = ClientOptions::v5(format!("publisher-{index}"));
     if index.is_multiple_of(2) { options } else { options.persistent() }
@@ -138,7 +139,7 @@ fn connect_packet_with_will() -> Connect {
 /// Creates the offline sessions, retained messages and limits that a restore must bring back.
 async fn create_initial_state(cluster: &TestCluster) {
     for index in 0..SESSION_COUNT {
-        let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &offline_session(index)).await;
+        let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &offline_session_options(index)).await;
         client.subscribe(&format!("to/{index}"), QoS::ExactlyOnce).await;
         client.disconnect().await;
     }
@@ -171,9 +172,10 @@ async fn assert_delivered(cluster: &TestCluster, acknowledged: &[(usize, String)
     let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &publisher_options(1)).await;
     for index in 0..SESSION_COUNT {
         publisher.publish(&format!("to/{index}"), b"last", QoS::ExactlyOnce).await;
-        let (mut client, ack) = RawClient::try_connect(cluster.nodes[index % 3].mqtt(), &offline_session(index))
-            .await
-            .expect("no CONNACK received");
+        let (mut client, ack) =
+            RawClient::try_connect(cluster.nodes[index % 3].mqtt(), &offline_session_options(index))
+                .await
+                .expect("no CONNACK received");
         assert!(ack.session_present, "away-{index}");
         let received = client.messages_before(b"last").await;
         let received: Vec<String> =
@@ -313,7 +315,7 @@ async fn invalid_restore_is_refused_and_leaves_directory_empty() {
     cluster.nodes[0].spawn();
     cluster.wait_until_ready(0).await;
     for index in 0..SESSION_COUNT {
-        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &offline_session(index)).await;
+        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &offline_session_options(index)).await;
         assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "waits", "away-{index}");
     }
 }

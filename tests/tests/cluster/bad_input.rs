@@ -10,7 +10,8 @@ use tokio::time::timeout;
 
 use crate::PROFILE;
 
-/// Keeps the connect timeout from closing a connection that the broker should have closed for its bytes.
+/// Settings that keep the connect timeout from closing a connection that the broker should have closed for its invalid
+/// bytes.
 const NO_CONNECT_TIMEOUT: [&str; 1] = ["session.connect_timeout=10m"];
 
 /// Invalid packets from a connected client: a description, the bytes, and the reason codes that a 5.0 DISCONNECT may

@@ -22,7 +22,7 @@ use rollcall_tests::access::{delete, put};
 
 use crate::PROFILE;
 
-/// The serial number in lowercase hexadecimal.
+/// Returns the serial number of the certificate in a PEM file, in lowercase hexadecimal.
 fn serial_number(file: &Path) -> String {
     let der = CertificateDer::from_pem_file(file).expect("failed to read certificate");
     let (_, certificate) = X509Certificate::from_der(&der).expect("failed to parse certificate");
@@ -41,15 +41,15 @@ async fn device_certificate_is_registered_activated_and_revoked() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let server = TestCa::new(dir.path(), "server");
     let (cluster, addresses) = start_with_certificate_registry(&server.issue("node")).await;
-    let ours = TestCa::new(dir.path(), "plant");
-    let prove = |code: &str| read_pem(&ours.issue(code).cert);
+    let device_ca = TestCa::new(dir.path(), "plant");
+    let issue_verification_certificate = |code: &str| read_pem(&device_ca.issue(code).cert);
     check_certificate_lifecycle(
         &cluster,
         addresses,
         &server,
-        &ours.certificate_path("plant"),
-        prove,
-        &ours.issue("VIN-1234-5678"),
+        &device_ca.ca_certificate_path("plant"),
+        issue_verification_certificate,
+        &device_ca.issue("VIN-1234-5678"),
     )
     .await;
 }
@@ -59,23 +59,28 @@ async fn auto_activated_devices_connect_with_certificate_identity_until_revoked(
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let server = TestCa::new(dir.path(), "server");
     let (cluster, addresses) = start_with_certificate_registry(&server.issue("node")).await;
-    let ours = TestCa::new(dir.path(), "plant");
-    let stranger = TestCa::new(dir.path(), "stranger");
-    let refused = json!({ "certificate": read_pem(&ours.certificate_path("plant")), "verification_certificate": read_pem(&stranger.issue("x").cert) });
+    let device_ca = TestCa::new(dir.path(), "plant");
+    let unrelated_ca = TestCa::new(dir.path(), "stranger");
+    let refused = json!({ "certificate": read_pem(&device_ca.ca_certificate_path("plant")), "verification_certificate": read_pem(&unrelated_ca.issue("x").cert) });
     post(&cluster, "ca-certificates/registration-code", json!({})).await;
     assert_eq!(
         post(&cluster, "ca-certificates", refused).await.0,
         StatusCode::UNPROCESSABLE_ENTITY,
-        "the credential belongs to another party"
+        "the verification certificate is from another CA"
     );
-    let ca_sn =
-        register_ca(&cluster, &ours.certificate_path("plant"), |code| read_pem(&ours.issue(code).cert), true).await;
+    let ca_sn = register_ca(
+        &cluster,
+        &device_ca.ca_certificate_path("plant"),
+        |code| read_pem(&device_ca.issue(code).cert),
+        true,
+    )
+    .await;
     let own = json!({ "effect": "deny", "actions": ["sub"], "resources": ["of/${Certificate.Subject.CN}"] });
     put(&cluster, "policies/own", own).await;
 
     // A client that has a device's certificate but not its key.
-    let device = ours.issue("pump");
-    let thief = ours.issue("thief");
+    let device = device_ca.issue("pump");
+    let thief = device_ca.issue("thief");
     assert!(
         try_connect_device(addresses[0], &server.client_config_with_wrong_key(&device, &thief), "pump").await.is_err()
     );
@@ -90,7 +95,7 @@ async fn auto_activated_devices_connect_with_certificate_identity_until_revoked(
     assert_eq!(listed["items"][0]["common_name"], "pump", "{listed}");
 
     // A certificate that is bound to one client id.
-    let bound = ours.issue("bound");
+    let bound = device_ca.issue("bound");
     let file = bound.cert.display().to_string();
     let registered = ctl_stdout(&cluster, &["certs", "add", &file, "--ca", &ca_sn, "--client-id", "valve"]).await;
     assert_eq!(registered, format!("{} is registered\n", serial_number(&bound.cert)));
@@ -99,12 +104,12 @@ async fn auto_activated_devices_connect_with_certificate_identity_until_revoked(
     try_connect_device(addresses[1], &bound, "valve").await.expect("bound client id was refused");
 
     // Upload a revocation list, and then delete the CA itself.
-    let second = ours.issue("second");
+    let second = device_ca.issue("second");
     let mut unrevoked = try_connect_device(addresses[1], &server.client_config(&TLS13, Some(&second)), "second")
         .await
         .expect("connection was refused");
     let crl = dir.path().join("crl.pem");
-    std::fs::write(&crl, ours.revoke(&[&device])).expect("failed to write file");
+    std::fs::write(&crl, device_ca.revocation_list_pem(&[&device])).expect("failed to write file");
     let output = ctl_stdout(&cluster, &["authorities", "crl", &ca_sn, &crl.display().to_string()]).await;
     assert_eq!(output, format!("{ca_sn} has a new revocation list\n"));
     assert_eq!(

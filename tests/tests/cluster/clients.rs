@@ -23,7 +23,7 @@ async fn connack_reason(cluster: &TestCluster, options: &ClientOptions) -> Reaso
     RawClient::try_connect(cluster.nodes[0].mqtt(), options).await.expect("no CONNACK received").1.reason
 }
 
-async fn create_entries(cluster: &TestCluster, entries: &[(&str, Value)]) {
+async fn create_registry_entries(cluster: &TestCluster, entries: &[(&str, Value)]) {
     for (path, body) in entries {
         assert_eq!(put(cluster, path, body.clone()).await, StatusCode::CREATED, "{path}");
     }
@@ -33,7 +33,7 @@ async fn create_entries(cluster: &TestCluster, entries: &[(&str, Value)]) {
 async fn client_gets_group_permissions_and_is_disconnected_when_disabled() {
     let cluster = PROFILE.start_with(2, &["access.default=deny", "access.sessions_per_client=2"]).await;
     let template = "plant/${client.attributes.floor}/${client.authenticationName}/#";
-    create_entries(
+    create_registry_entries(
         &cluster,
         &[
             ("users/pump", json!({ "password": "p" })),
@@ -109,25 +109,25 @@ async fn client_certificate_must_match_name_or_thumbprint() {
     ];
     let cluster = PROFILE.start_with(1, &settings).await;
     let client = authority.client_config(&TLS13, Some(&own));
-    let connects = async |name: &str| {
+    let connack_reason_as = async |name: &str| {
         let tunnel = tunnel::tls(address, client.clone()).await;
         let connected = RawClient::try_connect(tunnel, &ClientOptions::v5("device").username(name)).await;
         connected.map(|connected| connected.1.reason).ok()
     };
-    assert_eq!(connects("pump").await, None, "the certificate has no trusted issuer");
+    assert_eq!(connack_reason_as("pump").await, None, "the certificate has no trusted issuer");
     let der = CertificateDer::from_pem_file(&own.cert).expect("failed to parse certificate");
     let thumbprint = hex::encode_upper(digest(&SHA256, &der));
     let certificate = json!({ "validation_scheme": "ThumbprintMatch", "allowed_thumbprints": [thumbprint] });
-    create_entries(&cluster, &[("clients/pump", json!({ "certificate": certificate }))]).await;
-    assert_eq!(connects("pump").await, Some(ReasonCode::Success));
+    create_registry_entries(&cluster, &[("clients/pump", json!({ "certificate": certificate }))]).await;
+    assert_eq!(connack_reason_as("pump").await, Some(ReasonCode::Success));
     assert_eq!(
-        connects("fan").await,
+        connack_reason_as("fan").await,
         Some(ReasonCode::BadUserNameOrPassword),
         "the thumbprint is valid for one name only"
     );
     let subject = json!({ "certificate": { "validation_scheme": "SubjectMatchesAuthenticationName" } });
     assert_eq!(put(&cluster, "clients/pump", subject).await, StatusCode::NO_CONTENT);
-    assert_eq!(connects("pump").await, None, "the thumbprint is no longer allowed");
+    assert_eq!(connack_reason_as("pump").await, None, "the thumbprint is no longer allowed");
 }
 
 /// An MQTT 5.0 PUBLISH at QoS 0 to the topic `t`.
@@ -218,7 +218,7 @@ async fn webhook_gets_every_azure_disconnection_reason() {
     ];
     let mut cluster = PROFILE.start_with(3, &[&settings[..], &SHORT_LEASES].concat()).await;
     let receiver = WebhookReceiver::start().await;
-    create_entries(
+    create_registry_entries(
         &cluster,
         &[
             ("sinks/hook", json!({ "type": "webhook", "url": receiver.url, "subject_begins_with": "clients/ann" })),

@@ -12,7 +12,8 @@ use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 
-/// Each election is won by one of two nodes, so this many practically never all have the same winner.
+/// How many elections to force until the skewed node leads. Each is won by one of two nodes, so it practically never
+/// loses all of them.
 const MAX_ELECTIONS: usize = 24;
 const HOUR_SECS: i64 = 3_600;
 
@@ -30,6 +31,7 @@ async fn start_with_clock_offset(count: u16, offset_secs: i64) -> (TestCluster, 
     (cluster, clocks.into_inner().expect("mutex poisoned"))
 }
 
+/// Creates six offline sessions, each with a queued message that expires in ten minutes.
 async fn create_offline_sessions(cluster: &TestCluster) {
     for number in 0..6 {
         let mut client =
@@ -49,14 +51,14 @@ async fn create_offline_sessions(cluster: &TestCluster) {
 /// Waits until the leader has checked nearly every page of the roster for expired sessions, which takes half a minute.
 async fn wait_for_expiry_sweep(cluster: &TestCluster) {
     // These sessions expire at once, and their ids hash to pages all over the roster.
-    const MARKERS: usize = 100;
+    const MARKER_COUNT: usize = 100;
     let api = cluster.nodes[0].api();
-    let markers = (0..MARKERS).map(async |number| {
+    let markers = (0..MARKER_COUNT).map(async |number| {
         let options = ClientOptions { session_expiry: Some(1), ..ClientOptions::v5(format!("marker-{number}")) };
         RawClient::connect(cluster.nodes[0].mqtt(), &options).await.disconnect().await;
     });
     join_all(markers).await;
-    for number in 0..MARKERS {
+    for number in 0..MARKER_COUNT {
         until("the marker session is swept", 4 * HANG_TIMEOUT, || async {
             api.session(&format!("marker-{number}")).await.map_or(Ok(()), |session| Err(session.to_string()))
         })
@@ -69,10 +71,14 @@ async fn wait_for_cluster_clock(cluster: &TestCluster, ahead_secs: i64) {
     until("the cluster's clock follows the node's", HANG_TIMEOUT, || async {
         // The cluster's clock only advances with new log entries.
         RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("passer-by")).await.disconnect().await;
-        let date = cluster.nodes[0].api().get("cluster").await?["time"].as_i64().unwrap_or_default();
+        let cluster_time_ms = cluster.nodes[0].api().get("cluster").await?["time"].as_i64().unwrap_or_default();
         let now = std::time::UNIX_EPOCH.elapsed().expect("system clock is before 1970").as_millis() as i64;
         let expected = now + ahead_secs * 1_000;
-        if date.abs_diff(expected) < 60_000 { Ok(()) } else { Err(format!("{date} instead of {expected}")) }
+        if cluster_time_ms.abs_diff(expected) < 60_000 {
+            Ok(())
+        } else {
+            Err(format!("{cluster_time_ms} instead of {expected}"))
+        }
     })
     .await;
 }

@@ -16,6 +16,7 @@ async fn run_rollcall(arguments: &[&str]) -> Output {
     command(&rollcall_binary().display().to_string(), arguments).output().await.expect("failed to run process")
 }
 
+/// Asserts that a command has failed, and returns its standard error.
 fn failure_stderr(output: &Output) -> String {
     assert!(!output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
@@ -65,8 +66,8 @@ async fn ctl_accepts_utf16_csv_and_cidr_networks() {
     wait_for_reason(ReasonCode::Banned).await;
     assert_eq!(delete(&cluster, "block-rules/here").await, StatusCode::NO_CONTENT);
     wait_for_reason(ReasonCode::Success).await;
-    for nobody in ["127.0.0.300", "nonsense"] {
-        let rule = serde_json::json!({ "ip": nobody });
-        assert_eq!(put(&cluster, "block-rules/none", rule).await, StatusCode::UNPROCESSABLE_ENTITY, "{nobody}");
+    for invalid_ip in ["127.0.0.300", "nonsense"] {
+        let rule = serde_json::json!({ "ip": invalid_ip });
+        assert_eq!(put(&cluster, "block-rules/none", rule).await, StatusCode::UNPROCESSABLE_ENTITY, "{invalid_ip}");
     }
 }

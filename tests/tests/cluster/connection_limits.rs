@@ -14,7 +14,7 @@ const CLIENT_COUNT: usize = PROFILE.size(90, 300);
 const MAX_CONNECTIONS: usize = CLIENT_COUNT / 3;
 const ROUNDS: usize = PROFILE.size(3, 20);
 
-/// A third of the clients use 3.1.1, the others 5.0. Client `i` connects to node `i % 3`.
+/// Returns a client's options. On each node, a third of the clients use 3.1.1 and the others 5.0.
 fn client_options(round: usize, index: usize) -> ClientOptions {
     let client_id = format!("limit-{round}-{index}");
     if index % 9 < 3 { ClientOptions::v311(client_id) } else { ClientOptions::v5(client_id) }
@@ -58,7 +58,8 @@ async fn concurrent_connects_across_nodes_fill_limit_exactly() {
     cluster.agreed_events().await;
 }
 
-/// Since `before`, each accepted client has connected and disconnected once, and each other one was refused once.
+/// Asserts that after the event `before`, each accepted client has connected and disconnected once, and each other one
+/// was refused once.
 async fn assert_one_event_per_transition(cluster: &TestCluster, before: u64) {
     let api = cluster.nodes[0].api();
     let expected = (CLIENT_COUNT + MAX_CONNECTIONS) as u64;

@@ -27,13 +27,13 @@ fn unix_time_after_secs(seconds: u64) -> u64 {
     now.as_secs() + 1 + seconds
 }
 
-/// Signs a JWT for the user `eve`. `more` adds or overrides claims.
-pub fn sign_jwt(expires_at: u64, more: Value) -> String {
+/// Signs a JWT for the user `eve`. `extra_claims` adds or overrides claims.
+pub fn sign_jwt(expires_at: u64, extra_claims: Value) -> String {
     let mut claims = json!({ "sub": "eve", "exp": expires_at });
     claims
         .as_object_mut()
         .expect("expected a JSON object")
-        .extend(more.as_object().expect("expected a JSON object").clone());
+        .extend(extra_claims.as_object().expect("expected a JSON object").clone());
     encode(&Header::default(), &claims, &EncodingKey::from_secret(JWT_SECRET.as_bytes())).expect("failed to sign token")
 }
 
@@ -150,7 +150,7 @@ async fn token_in_username_does_not_appear_in_events() {
 }
 
 /// Starts a SCRAM exchange as `username`, and returns the salt and iteration count of the node's challenge.
-async fn scram_salt(cluster: &TestCluster, node: usize, username: &str) -> String {
+async fn fetch_scram_salt(cluster: &TestCluster, node: usize, username: &str) -> String {
     let node = cluster.nodes[node].mqtt();
     let mut client = RawClient::open_tcp(node, rollcall_proto::packet::Version::V5).await.expect("failed to connect");
     let connect =
@@ -166,10 +166,12 @@ async fn scram_does_not_reveal_which_users_exist() {
     let cluster = PROFILE.start_with(2, &["access.anonymous=false"]).await;
     put(&cluster, "users/eve", json!({ "password": "pencil", "scram": true })).await;
     for username in ["eve", "nobody"] {
-        let [one, other] = [scram_salt(&cluster, 0, username).await, scram_salt(&cluster, 1, username).await];
+        let [one, other] =
+            [fetch_scram_salt(&cluster, 0, username).await, fetch_scram_salt(&cluster, 1, username).await];
         assert_eq!(one, other, "{username}: the salt is the same on every node");
     }
-    let lengths = [scram_salt(&cluster, 0, "eve").await.len(), scram_salt(&cluster, 0, "nobody").await.len()];
+    let lengths =
+        [fetch_scram_salt(&cluster, 0, "eve").await.len(), fetch_scram_salt(&cluster, 0, "nobody").await.len()];
     assert_eq!(lengths[0], lengths[1]);
 }
 
@@ -220,9 +222,9 @@ async fn scram_and_shared_access_signatures_authenticate_clients() {
     let (mut eve, code) = connect_with_scram(&cluster, "quiet", "eve", "pencil").await;
     assert_eq!(code, ReasonCode::Success);
     eve.ping().await;
-    let mut binds = scram::ScramClient::new("eve", "pencil");
-    binds.header = "y,,";
-    assert_eq!(run_scram_exchange(&cluster, "could-bind", binds).await.1, ReasonCode::Success);
+    let mut with_channel_binding = scram::ScramClient::new("eve", "pencil");
+    with_channel_binding.header = "y,,";
+    assert_eq!(run_scram_exchange(&cluster, "could-bind", with_channel_binding).await.1, ReasonCode::Success);
     for (username, password) in [("eve", "pen"), ("nobody", "pencil"), ("adam", "pencil")] {
         let (_, code) = connect_with_scram(&cluster, "wrong", username, password).await;
         assert_eq!(code, ReasonCode::BadUserNameOrPassword, "{username} {password}");
@@ -243,5 +245,5 @@ async fn scram_and_shared_access_signatures_authenticate_clients() {
     RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v311("pump").credentials("hub/pump", &signature)).await;
     let other = ClientOptions::v311("valve").credentials("hub/pump", &signature);
     let refused = RawClient::try_connect(cluster.nodes[0].mqtt(), &other).await.expect("no CONNACK received").1.reason;
-    assert_eq!(refused, ReasonCode::BadUserNameOrPassword, "the credential belongs to another party");
+    assert_eq!(refused, ReasonCode::BadUserNameOrPassword, "the signature is for another device");
 }

@@ -57,13 +57,13 @@ async fn node_on_restored_volume_detects_rollback_and_catches_up() {
     let data_dir = cluster.nodes[node].spec.data_dir.clone();
     let volume_snapshot = cluster.scratch_path("volume");
     cluster.nodes[node].kill();
-    damage::copy_replicated(&data_dir, &volume_snapshot).expect("failed to copy data dir");
+    damage::copy_replicated_dirs(&data_dir, &volume_snapshot).expect("failed to copy data dir");
     cluster.nodes[node].spawn();
     cluster.wait_until_all_ready().await;
     publish_numbers(&cluster, node, 0..50).await;
     cluster.wait_for_same_seq().await;
     cluster.nodes[node].kill();
-    damage::copy_replicated(&volume_snapshot, &data_dir).expect("failed to copy data dir");
+    damage::copy_replicated_dirs(&volume_snapshot, &data_dir).expect("failed to copy data dir");
     cluster.nodes[node].spawn();
     cluster.wait_until_all_ready().await;
     wait_for_repair(&cluster.nodes[node]).await;
@@ -105,7 +105,7 @@ async fn running_leader_repairs_corrupt_files_and_new_node_gets_its_data() {
     for part in ["the write-ahead log", "the event log"] {
         assert!(cluster.nodes[leader].log_lines("has been repaired").iter().any(|line| line.contains(part)), "{part}");
     }
-    // It starts from the repaired files.
+    // The node must be able to start from the repaired files.
     cluster.nodes[leader].kill();
     cluster.nodes[leader].spawn();
     cluster.wait_until_all_ready().await;

@@ -26,6 +26,7 @@ use tokio::time::timeout;
 
 use crate::PROFILE;
 
+/// Returns the test fleet's device with this name.
 pub fn device(name: &str) -> FleetDevice {
     FleetDevice(name.to_owned())
 }
@@ -59,8 +60,8 @@ async fn second_connection_of_device_takes_over_and_statuses_stay_in_order() {
     third.disconnect().await;
 
     let statuses = receive_statuses(&mut watcher, 6).await;
-    let short: Vec<&str> = statuses.iter().map(|status| string_field(status, "status")).collect();
-    assert_eq!(short, ["online", "offline", "online", "offline", "online", "offline"]);
+    let states: Vec<&str> = statuses.iter().map(|status| string_field(status, "status")).collect();
+    assert_eq!(states, ["online", "offline", "online", "offline", "online", "offline"]);
     for pair in statuses.windows(2) {
         assert!(string_field(&pair[0], "utcLastTime") <= string_field(&pair[1], "utcLastTime"), "{statuses:?}");
         assert!(pair[0]["seq"].as_u64() < pair[1]["seq"].as_u64(), "{statuses:?}");
@@ -79,10 +80,11 @@ async fn second_connection_of_device_takes_over_and_statuses_stay_in_order() {
     assert!(watcher.try_next_message(Duration::from_millis(300)).await.is_none(), "each message arrives once");
     until("the sink has received the same statuses", HANG_TIMEOUT, || async {
         let calls = receiver.calls();
-        let mut taken: Vec<Value> = calls.iter().filter_map(|call| serde_json::from_slice(&call.body).ok()).collect();
+        let mut delivered: Vec<Value> =
+            calls.iter().filter_map(|call| serde_json::from_slice(&call.body).ok()).collect();
         // Order is only guaranteed per client id.
-        taken.sort_by_key(|status| status["seq"].as_u64());
-        if taken == statuses { Ok(()) } else { Err(format!("{taken:?}")) }
+        delivered.sort_by_key(|status| status["seq"].as_u64());
+        if delivered == statuses { Ok(()) } else { Err(format!("{delivered:?}")) }
     })
     .await;
     let events = fleet.cluster.agreed_events().await;
@@ -141,8 +143,8 @@ async fn device_is_limited_to_own_topics_and_other_publishes_are_dropped() {
     // 3.1.1 has a return code for an unsupported version, but none for a keep alive that is out of range.
     let refused = RawClient::try_connect(fleet.mqtt(1), &fan.options().keep_alive(10)).await;
     assert!(refused.is_err(), "a keep alive below the range");
-    let five = ClientOptions { version: Version::V5, ..fan.options() };
-    let (_, ack) = RawClient::try_connect(fleet.mqtt(1), &five).await.expect("no CONNACK received");
+    let v5_options = ClientOptions { version: Version::V5, ..fan.options() };
+    let (_, ack) = RawClient::try_connect(fleet.mqtt(1), &v5_options).await.expect("no CONNACK received");
     assert_eq!(ack.reason, ReasonCode::UnsupportedProtocolVersion);
 }
 
@@ -220,7 +222,7 @@ async fn rrpc_reaches_device_on_any_node_and_reports_timeout_or_offline() {
     assert_eq!(call("nobody", "?", json!({})).await.0, 404);
 }
 
-/// Adds parameters to the client id that the signature does not need, as Alibaba's SDKs do.
+/// Adds optional parameters to a signed client id, as Alibaba's SDKs do.
 fn with_client_id_parameters(options: ClientOptions, more: &str) -> ClientOptions {
     ClientOptions { client_id: options.client_id.replace("timestamp", &format!("{more},timestamp")), ..options }
 }
@@ -284,8 +286,8 @@ async fn gateway_acts_for_its_logged_in_sub_devices() {
         (reply["code"].as_u64().expect("missing code"), reply["data"].clone())
     };
     let session = |step: &str| format!("/ext/session/{}/combine/{step}", hub.path());
-    let login_params = |name: &str, of: &FleetDevice| {
-        let sign = of.options_with_id("behind").password;
+    let login_params = |name: &str, signer: &FleetDevice| {
+        let sign = signer.options_with_id("behind").password;
         json!({ "productKey": PRODUCT_KEY, "deviceName": name, "clientId": "behind", "timestamp": 789, "signMethod": "hmacSha1", "sign": sign })
     };
     let post = format!("/sys/{}/thing/event/property/post", valve.path());
@@ -367,7 +369,7 @@ async fn device_with_certificate_connects_without_its_name() {
     let certificate = json!({ "validation_scheme": "ThumbprintMatch", "allowed_thumbprints": [thumbprint] });
     assert_eq!(fleet.put(&format!("clients/pump&{PRODUCT_KEY}"), &json!({ "certificate": certificate })).await, 201);
     let config = authority.client_config(&TLS12, Some(&own));
-    let connects = async |node: usize, client_id: &str, username: &str| {
+    let try_connect = async |node: usize, client_id: &str, username: &str| {
         let tunnel = tunnel::tls(fleet.mqtt(node), config.clone()).await;
         let options = ClientOptions::v311(client_id).credentials(username, "").keep_alive(300);
         RawClient::try_connect(tunnel, &options).await.expect("no CONNACK received")
@@ -379,7 +381,7 @@ async fn device_with_certificate_connects_without_its_name() {
     })
     .await;
     // Connect first like Alibaba's Java example, and then like its C SDK once that knows the device's name.
-    let (mut client, ack) = connects(1, ".|securemode=2|", "").await;
+    let (mut client, ack) = try_connect(1, ".|securemode=2|", "").await;
     assert_eq!(ack.reason, ReasonCode::Success);
     let identity = client.next_message(HANG_TIMEOUT).await;
     assert_eq!(&*identity.topic, "/ext/auth/identity/response");
@@ -387,11 +389,11 @@ async fn device_with_certificate_connects_without_its_name() {
     assert_eq!((string_field(&identity, "productKey"), string_field(&identity, "deviceName")), (PRODUCT_KEY, "pump"));
     let known =
         format!("{PRODUCT_KEY}.pump|timestamp=2524608000000,_ss=1,_v=4.1.0,securemode=2,signmethod=hmacsha256,ext=3,|");
-    let (mut again, ack) = connects(1, &known, &format!("pump&{PRODUCT_KEY}")).await;
+    let (mut again, ack) = try_connect(1, &known, &format!("pump&{PRODUCT_KEY}")).await;
     assert_eq!(ack.reason, ReasonCode::Success);
     assert!(client.is_closed_within(HANG_TIMEOUT).await, "the same device takes over");
     assert_eq!(again.subscribe(&format!("/{}/user/x", pump.path()), QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
-    let (_, ack) = connects(1, &known, &format!("fan&{PRODUCT_KEY}")).await;
+    let (_, ack) = try_connect(1, &known, &format!("fan&{PRODUCT_KEY}")).await;
     assert_eq!(ack.reason, ReasonCode::NotAuthorized, "the certificate is another device's");
 }
 
@@ -414,15 +416,15 @@ async fn concurrent_product_update_never_restores_rotated_secret() {
     for round in 0..20 {
         let secret = format!("secret-{round}");
         let other = json!({ "registration": "open" });
-        let exchange = json!({ "registration": "open", "product_secret": secret });
+        let rotation = json!({ "registration": "open", "product_secret": secret });
         let [one, another] = [0, 1].map(|node| fleet.cluster.nodes[node].api());
-        let (changed, exchanged) = tokio::join!(
+        let (changed, rotated) = tokio::join!(
             one.request(Method::PUT, &path, Some(&other)),
-            another.request(Method::PUT, &path, Some(&exchange))
+            another.request(Method::PUT, &path, Some(&rotation))
         );
         let changed = changed.expect("HTTP request failed").status();
         assert!([StatusCode::NO_CONTENT, StatusCode::CONFLICT].contains(&changed), "{changed}");
-        assert_eq!(exchanged.expect("HTTP request failed").status(), StatusCode::NO_CONTENT);
+        assert_eq!(rotated.expect("HTTP request failed").status(), StatusCode::NO_CONTENT);
         let response = register_device(&fleet, &format!("valve-{round}"), &secret).await;
         assert_eq!(response["code"], 200, "round {round}: {response}");
     }

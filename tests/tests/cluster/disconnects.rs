@@ -23,7 +23,7 @@ async fn wait_for_disconnected_event(cluster: &TestCluster, client_id: &str) -> 
         let pair = until("the disconnected event is in the log", HANG_TIMEOUT, || async {
             let events = events_of_client(&api.events_after(0).await, client_id);
             match events.iter().position(|event| string_field(event, "event") == "client.disconnected") {
-                Some(place) => Ok((events[0].clone(), events[place].clone())),
+                Some(index) => Ok((events[0].clone(), events[index].clone())),
                 None => Err(format!("{events:?}")),
             }
         })
@@ -117,18 +117,18 @@ async fn silent_client_is_closed_after_one_and_a_half_keep_alives() {
 async fn terminated_node_sends_go_away_and_exits_cleanly() {
     let mut cluster = PROFILE.start(3).await;
     let name = cluster.nodes[0].event_name();
-    let mut modern = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("sent-away")).await;
-    let mut older = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v311("sent-away-311")).await;
+    let mut v5_client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("sent-away")).await;
+    let mut v311_client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v311("sent-away-311")).await;
     let mut elsewhere = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("stays")).await;
     cluster.nodes[0].terminate();
-    let disconnect = modern.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT");
+    let disconnect = v5_client.wait_for_close(HANG_TIMEOUT).await.expect("closed without DISCONNECT");
     match disconnect.reason {
         ReasonCode::UseAnotherServer => assert!(disconnect.properties.server_reference.is_some(), "{disconnect:?}"),
         other => assert_eq!(other, ReasonCode::ServerShuttingDown),
     }
-    assert_eq!(older.wait_for_close(HANG_TIMEOUT).await, None);
+    assert_eq!(v311_client.wait_for_close(HANG_TIMEOUT).await, None);
     let status = cluster.nodes[0].wait_for_exit(HANG_TIMEOUT).await;
-    assert!(status.success(), "a drained node ends with success, not {status}");
+    assert!(status.success(), "a drained node exits successfully, not {status}");
     for client in ["sent-away", "sent-away-311"] {
         assert_disconnected_event(&wait_for_disconnected_event(&cluster, client).await, "go_away", &name);
     }
@@ -148,7 +148,7 @@ async fn terminated_leader_hands_over_and_others_keep_serving() {
     let others = cluster.others(leader);
     cluster.nodes[leader].terminate();
     let status = cluster.nodes[leader].wait_for_exit(HANG_TIMEOUT).await;
-    assert!(status.success(), "a drained leader ends with success, not {status}");
+    assert!(status.success(), "a drained leader exits successfully, not {status}");
     let mut subscriber = RawClient::connect(cluster.nodes[others[0]].mqtt(), &ClientOptions::v5("after-sub")).await;
     let mut publisher = RawClient::connect(cluster.nodes[others[1]].mqtt(), &ClientOptions::v5("after-pub")).await;
     subscriber.subscribe("after/#", QoS::AtMostOnce).await;

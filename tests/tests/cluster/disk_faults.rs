@@ -11,24 +11,25 @@ use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 
+/// The topic to which the session of [`create_offline_session`] is subscribed.
 pub const QUEUED_TOPIC: &str = "to/the/absent";
 /// The size of each publisher's range of message numbers. Order is only guaranteed per publisher.
 const NUMBERS_PER_PUBLISHER: u32 = 500;
 
-pub fn offline_session() -> ClientOptions {
+pub fn offline_session_options() -> ClientOptions {
     ClientOptions::v5("absent").persistent()
 }
 
 /// Creates an offline session that is subscribed to [`QUEUED_TOPIC`].
 pub async fn create_offline_session(cluster: &TestCluster) {
-    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &offline_session()).await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &offline_session_options()).await;
     client.subscribe(QUEUED_TOPIC, QoS::AtLeastOnce).await;
     client.disconnect().await;
 }
 
 /// Resumes the offline session, and asserts that it gets all `acknowledged` numbers in the order of their publishers.
 pub async fn assert_queued(cluster: &TestCluster, node: usize, acknowledged: &[u32]) {
-    let mut client = RawClient::connect(cluster.nodes[node].mqtt(), &offline_session()).await;
+    let mut client = RawClient::connect(cluster.nodes[node].mqtt(), &offline_session_options()).await;
     let mut received = Vec::new();
     while acknowledged.iter().any(|number| !received.contains(number)) {
         let message = client.next_message(HANG_TIMEOUT).await;
@@ -86,7 +87,7 @@ async fn node_with_failed_disk_stops_serving_while_others_continue() {
         (DiskOperation::Write, InjectedErrno::Io, "Input/output error"),
     ];
     let mut acknowledged = Vec::new();
-    for (round, (operation, errno, words)) in faults.into_iter().enumerate() {
+    for (round, (operation, errno, expected_error)) in faults.into_iter().enumerate() {
         // The first round hits the roster's leader.
         let faulty = if round == 0 { cluster.leader().await } else { round };
         let other = (faulty + 1) % 3;
@@ -97,11 +98,11 @@ async fn node_with_failed_disk_stops_serving_while_others_continue() {
         let publishing = tokio::spawn(publish_until_failure(publisher, first));
         fault.inject_error(operation, errno);
         let error = wait_for_disk_failure(&cluster, faulty).await;
-        assert!(error.contains(words), "{operation:?} {errno:?}: {error}");
+        assert!(error.contains(expected_error), "{operation:?} {errno:?}: {error}");
         assert!(is_disk_failed_metric_set(&cluster, faulty).await);
         assert!(cluster.nodes[faulty].log_tail(1_000).contains("this node stops serving"));
         here.wait_for_close(HANG_TIMEOUT).await;
-        acknowledged.extend(publishing.await.expect("failed to wait for exit"));
+        acknowledged.extend(publishing.await.expect("publisher task failed"));
         // The node stays failed when the fault ends: unsynced data may be lost even if a later sync succeeds.
         fault.heal();
         let refused = RawClient::try_connect(cluster.nodes[faulty].mqtt(), &ClientOptions::v5("late")).await;
@@ -137,7 +138,7 @@ async fn leader_with_stalled_disk_hands_over_and_exits() {
     let mut cluster =
         PROFILE.start_customized(3, &settings, |spec| spec.env = FaultyDisk::for_data_dir(&spec.data_dir).env()).await;
     let faulty = cluster.leader().await;
-    let mut client = RawClient::connect(cluster.nodes[(faulty + 1) % 3].mqtt(), &offline_session()).await;
+    let mut client = RawClient::connect(cluster.nodes[(faulty + 1) % 3].mqtt(), &offline_session_options()).await;
     FaultyDisk::for_data_dir(&cluster.nodes[faulty].spec.data_dir).hang();
     // More entries than a replica accepts without syncing.
     for number in 0..100 {

@@ -64,13 +64,13 @@ async fn dry_run_predicts_exactly_which_clients_are_disconnected() {
     }
     assert_eq!(cluster.nodes[0].api().get("cluster").await.expect("HTTP request failed")["connections"], 12);
     put(&cluster, "policies/closer", secret).await;
-    let mut gone = Vec::new();
+    let mut disconnected = Vec::new();
     for (number, client) in clients.iter_mut().enumerate().take(4) {
         if client.is_closed_within(if number < 3 { PROFILE.revocation_deadline() } else { QUIET_PERIOD }).await {
-            gone.push(number);
+            disconnected.push(number);
         }
     }
-    assert_eq!(gone, [0, 1, 2]);
+    assert_eq!(disconnected, [0, 1, 2]);
     delete(&cluster, "users/ann").await;
     assert!(
         clients[4].is_closed_within(PROFILE.revocation_deadline()).await

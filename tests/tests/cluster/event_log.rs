@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 
 use crate::PROFILE;
 
-/// Each round connects, subscribes, unsubscribes and disconnects.
+/// The number of events in one round of a client: it connects, subscribes, unsubscribes and disconnects.
 const EVENTS_PER_ROUND: usize = 4;
 const WORKER_COUNT: usize = PROFILE.size(20, 60);
 const ROUNDS_PER_WORKER: usize = PROFILE.size(14, 84);

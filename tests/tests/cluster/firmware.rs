@@ -31,10 +31,10 @@ async fn acknowledged_firmware_version_survives_node_failure() {
     .await;
 }
 
-/// Plays one device until it has reported the new version or a failed download. It reconnects if its node fails.
-async fn simulate_device_upgrade(ports: FleetAddresses, number: usize) {
+/// Simulates one device until it has reported the new version or a failed download. It reconnects if its node fails.
+async fn simulate_device_upgrade(addresses: FleetAddresses, number: usize) {
     let device = device(&format!("d{number}"));
-    let mut nodes = ports.mqtt.into_iter().cycle().skip(number % 3);
+    let mut nodes = addresses.mqtt.into_iter().cycle().skip(number % 3);
     let old = device.ota_message("inform", &json!({ "version": "1.0" }));
     let new = device.ota_message("inform", &json!({ "version": "2.0" }));
     let failed = device.ota_message("progress", &json!({ "step": "-2", "desc": "" }));
@@ -64,7 +64,11 @@ async fn simulate_device_upgrade(ports: FleetAddresses, number: usize) {
         let report = if number.is_multiple_of(10) {
             &failed
         } else {
-            assert_eq!(download_firmware(&ports, &notice["data"]).await, notice["data"]["size"].as_u64(), "{notice}");
+            assert_eq!(
+                download_firmware(&addresses, &notice["data"]).await,
+                notice["data"]["size"].as_u64(),
+                "{notice}"
+            );
             &new
         };
         if client.try_publish(&report.topic, &report.payload).await {
@@ -75,10 +79,10 @@ async fn simulate_device_upgrade(ports: FleetAddresses, number: usize) {
 }
 
 /// Downloads the firmware from the first node that responds, like a load balancer would, and returns its size.
-async fn download_firmware(ports: &FleetAddresses, notice: &Value) -> Option<u64> {
+async fn download_firmware(addresses: &FleetAddresses, notice: &Value) -> Option<u64> {
     let url = string_field(notice, "url");
     let host = url.split('/').nth(2).expect("URL has no host");
-    for address in ports.http {
+    for address in addresses.http {
         if let Ok(response) = reqwest::get(url.replacen(host, &address.to_string(), 1)).await
             && response.status() == 200
             && let Ok(firmware) = response.bytes().await
@@ -101,12 +105,12 @@ async fn campaign_finishes_with_correct_counts_after_leader_failure() {
     let uploaded = reqwest::Client::new().put(url).body(vec![7_u8; 100_000]).send().await.expect("HTTP request failed");
     assert_eq!(uploaded.status(), 201, "{}", uploaded.text().await.unwrap_or_default());
 
-    let ports = fleet.addresses();
-    let mut upgrading: JoinSet<()> = (0..DEVICES).map(|number| simulate_device_upgrade(ports, number)).collect();
+    let addresses = fleet.addresses();
+    let mut upgrading: JoinSet<()> = (0..DEVICES).map(|number| simulate_device_upgrade(addresses, number)).collect();
     until("all devices have reported their version", Duration::from_secs(60), || async {
         let listed = api.get(&format!("products/{PRODUCT_KEY}/devices?limit=1000")).await?;
         let known = listed["items"].as_array().into_iter().flatten().filter(|item| item["version"] == "1.0").count();
-        if known == DEVICES { Ok(()) } else { Err(format!("{known} have")) }
+        if known == DEVICES { Ok(()) } else { Err(format!("{known} devices have reported it")) }
     })
     .await;
     let campaign = json!({ "product_key": PRODUCT_KEY, "version": "2.0", "rate": DEVICES / 5 });

@@ -24,7 +24,8 @@ fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Waits until the output of `rollcall ctl health` contains `needle`, or no longer contains them. Returns the output.
+/// Waits until the output of `rollcall ctl health` contains `needle`, or lacks it if `is_expected` is false. Returns
+/// the output.
 async fn wait_for_health_text(cluster: &TestCluster, needle: &str, is_expected: bool) -> String {
     until(&format!("health mentions {needle}: {is_expected}"), HANG_TIMEOUT, || async {
         let health = cluster.ctl(0, &["health"], "").await;
@@ -81,8 +82,8 @@ async fn quorum_loss_is_reported_and_undecided_change_can_be_tracked() {
     })
     .await;
     // An undecided change may or may not be applied, but the reported state must match what happened.
-    let is_made = api.get("limits").await.expect("failed to get limits")["max_connections"] == 77;
-    assert_eq!(decided["state"], if is_made { "made" } else { "not_made" }, "{decided}");
+    let is_applied = api.get("limits").await.expect("failed to get limits")["max_connections"] == 77;
+    assert_eq!(decided["state"], if is_applied { "made" } else { "not_made" }, "{decided}");
     cluster.wait_until_all_ready().await;
     wait_for_health_text(&cluster, "reaches no majority", false).await;
     assert_eq!(node_state_counts(&cluster).await, [3.0, 0.0]);

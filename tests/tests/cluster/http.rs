@@ -133,7 +133,7 @@ impl EventStream {
                 return event;
             }
             let chunk =
-                tokio::time::timeout(HANG_TIMEOUT, self.response.chunk()).await.expect("stream stalled or failed");
+                tokio::time::timeout(HANG_TIMEOUT, self.response.chunk()).await.expect("timed out reading stream");
             let chunk = chunk.expect("failed to read stream").expect("stream ended");
             self.buffer.push_str(std::str::from_utf8(&chunk).expect("invalid UTF-8"));
         }
@@ -253,7 +253,7 @@ async fn health_readiness_nodes_and_metrics_routes_report_state() {
         .await
         .expect("failed to read response body");
     let samples = metrics.lines().filter(|line| line.starts_with("rollcall_")).count();
-    assert!(samples > 5, "Prometheus samples of our own:\n{metrics}");
+    assert!(samples > 5, "too few rollcall_ samples:\n{metrics}");
     assert!(!metrics.contains("counted"), "a client id is never a label");
 
     // With two of three nodes down, the third is alive but must stop serving once its lease expires.

@@ -40,22 +40,26 @@ async fn http_publish_reaches_all_subscribers_or_one_client_on_any_node() {
     later.subscribe("kept", QoS::AtLeastOnce).await;
     assert_eq!(later.next_message(HANG_TIMEOUT).await.payload, "for later");
 
-    let only =
+    let direct_message =
         |client_id: &str, qos: u8| json!({ "topic": "to/one", "payload": "psst", "client_id": client_id, "qos": qos });
     for (client_id, client) in [("live-1", 1), ("live-0", 0)] {
         for qos in [0, 1] {
-            assert_eq!(publish(&cluster, 0, only(client_id, qos)).await, matched);
+            assert_eq!(publish(&cluster, 0, direct_message(client_id, qos)).await, matched);
             let message = clients[client].next_message(HANG_TIMEOUT).await;
             assert_eq!((&*message.topic, &*message.payload, message.qos as u8), ("to/one", &b"psst"[..], qos));
         }
     }
-    assert_eq!(publish(&cluster, 0, only("away", 1)).await, matched);
+    assert_eq!(publish(&cluster, 0, direct_message("away", 1)).await, matched);
     assert_eq!(later.next_message(HANG_TIMEOUT).await.payload, "psst", "delivered from the inbox");
     later.disconnect().await;
     cluster.wait_for_same_seq().await;
-    assert_eq!(publish(&cluster, 2, only("away", 0)).await, unmatched, "QoS 0 is not queued for offline sessions");
-    assert_eq!(publish(&cluster, 2, only("away", 1)).await, matched);
-    assert_eq!(publish(&cluster, 2, only("nobody", 1)).await.0, 404);
+    assert_eq!(
+        publish(&cluster, 2, direct_message("away", 0)).await,
+        unmatched,
+        "QoS 0 is not queued for offline sessions"
+    );
+    assert_eq!(publish(&cluster, 2, direct_message("away", 1)).await, matched);
+    assert_eq!(publish(&cluster, 2, direct_message("nobody", 1)).await.0, 404);
     for client in &mut clients {
         client.ping().await;
         assert_eq!(client.buffered_messages().count(), 0, "the message was for another client");

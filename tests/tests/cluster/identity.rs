@@ -23,7 +23,7 @@ async fn copy_of_running_node_is_refused() {
     let original = cluster.nodes[1].spec.data_dir.clone();
     cluster.nodes[1].pause();
     cluster.join_customized(&["node.name=node-1", "node.exit_delay=0s"], |copy| {
-        damage::copy_replicated(&original, &copy.data_dir).expect("failed to copy data dir");
+        damage::copy_replicated_dirs(&original, &copy.data_dir).expect("failed to copy data dir");
         fs::copy(original.join("meta"), copy.data_dir.join("meta")).expect("failed to copy data dir");
     });
     cluster.nodes[1].resume();
@@ -42,7 +42,7 @@ async fn nodes_can_change_address_singly_or_all_together() {
             node.spec.settings.push(format!("cluster.rpc_bind=127.0.0.1:{}", ports::reserve_consecutive(1)));
         }
         let addresses =
-            cluster.nodes.iter().map(|node| node.spec.setting("cluster.rpc_bind").expect("failed to parse address"));
+            cluster.nodes.iter().map(|node| node.spec.setting("cluster.rpc_bind").expect("missing setting"));
         let peers = format!("cluster.peers={}", addresses.collect::<Vec<_>>().join(","));
         for node in &mut cluster.nodes[moving] {
             node.spec.settings.push(peers.clone());

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use crate::PROFILE;
 
+/// How long to check that no further message arrives.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
 fn success_ack(packet_id: PacketId) -> Ack {
@@ -34,8 +35,8 @@ async fn receive_unacknowledged(client: &mut RawClient) -> Publish {
         .await
 }
 
-async fn wait_for_ack(client: &mut RawClient, what: fn(&Packet) -> Option<PacketId>) -> PacketId {
-    client.wait_for("an acknowledgement", HANG_TIMEOUT, what).await
+async fn wait_for_ack(client: &mut RawClient, select_packet_id: fn(&Packet) -> Option<PacketId>) -> PacketId {
+    client.wait_for("an acknowledgement", HANG_TIMEOUT, select_packet_id).await
 }
 
 fn pubrec_id(packet: &Packet) -> Option<PacketId> {
@@ -60,7 +61,7 @@ async fn assert_drained(cluster: &TestCluster, client: &mut RawClient) {
     assert_eq!(client.try_next_message(HANG_TIMEOUT).await.expect("marker did not arrive").topic, "marker");
 }
 
-/// Connects, subscribes and disconnects.
+/// Creates an offline session that is subscribed to `filter`.
 async fn create_offline_session(cluster: &TestCluster, node: usize, options: &ClientOptions, filter: &str, qos: QoS) {
     let mut client = RawClient::connect(cluster.nodes[node].mqtt(), options).await;
     client.subscribe(filter, qos).await;
@@ -344,7 +345,7 @@ async fn clients_with_full_inboxes_publishing_to_each_other_do_not_deadlock() {
         client.subscribe(&format!("to/{client_id}"), QoS::AtLeastOnce).await;
         pair.push((client, format!("to/{peer}")));
     }
-    // Neither acknowledges what it is sent while it publishes.
+    // Neither client acknowledges its incoming messages while it publishes.
     let flood = |(mut client, topic): (RawClient, String)| async move {
         for number in 0..MESSAGES {
             client.publish(&topic, &number.to_be_bytes(), QoS::AtLeastOnce).await;
@@ -358,8 +359,8 @@ async fn clients_with_full_inboxes_publishing_to_each_other_do_not_deadlock() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_message_is_skipped_while_packet_ids_are_exhausted() {
-    const PACKET_IDS: u32 = 32_767;
-    const MESSAGES: u32 = PACKET_IDS + 200;
+    const PACKET_ID_COUNT: u32 = 32_767;
+    const MESSAGES: u32 = PACKET_ID_COUNT + 200;
     let cluster = PROFILE.start_with(1, &["inbox.max_messages=100000", "inbox.max_bytes=64MiB"]).await;
     let away = persistent_options(Version::V311, "away");
     create_offline_session(&cluster, 0, &away, "many", QoS::AtLeastOnce).await;
@@ -375,7 +376,7 @@ async fn no_message_is_skipped_while_packet_ids_are_exhausted() {
     let mut client = resume_session(&cluster, 0, &away).await;
     let first = client.next_message_without_ack().await.packet_id.expect("missing packet id");
     for number in 1..MESSAGES {
-        if number == PACKET_IDS {
+        if number == PACKET_ID_COUNT {
             assert_eq!(client.try_next_message(QUIET_PERIOD).await, None, "all packet ids are in use");
             client.send(&Packet::PubAck(success_ack(first))).await.expect("failed to send");
         }

@@ -14,7 +14,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::PROFILE;
 
-/// Long enough for replicas to move one at a time on a busy machine.
+/// How long to wait for all replicas to move, which they do one at a time, on a busy machine.
 const REPLICA_MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until every group has the expected number of replicas, all with the same applied index and state hash.
@@ -97,7 +97,7 @@ async fn fourth_node_joins_under_load_and_all_replicas_agree() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connected_client_keeps_receiving_after_its_shard_moves() {
-    /// Enough clients for every node to have one in every shard.
+    /// The number of clients: enough for every node to have one in every shard.
     const CLIENTS: usize = 60;
     let mut cluster = PROFILE.start(3).await;
     let mut clients = Vec::new();

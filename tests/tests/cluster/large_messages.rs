@@ -5,8 +5,8 @@ use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 
 use crate::PROFILE;
 
-/// Larger than gRPC's default limit. The full size also exceeds the limit on requests between nodes of earlier
-/// versions.
+/// A payload size above gRPC's default message limit. In the `timing` target, it also exceeds the limit that earlier
+/// versions had on requests between nodes.
 const LARGE_PAYLOAD_BYTES: usize = PROFILE.size(5 << 20, 70 << 20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::PROFILE;
 
-fn second_listener(cluster: &TestCluster, node: usize) -> SocketAddr {
+fn second_listener_address(cluster: &TestCluster, node: usize) -> SocketAddr {
     cluster.nodes[node]
         .spec
         .setting("listeners.second.bind")
@@ -44,7 +44,7 @@ async fn listener_files_override_shared_files_and_changes_reach_every_node() {
     settings.push("access.anonymous=false".into());
     let mut cluster = start_with_second_listener(3, &settings.iter().map(String::as_str).collect::<Vec<_>>()).await;
     let shared = cluster.nodes[1].mqtt();
-    let own = second_listener(&cluster, 2);
+    let own = second_listener_address(&cluster, 2);
 
     assert!(!can_connect(shared, &user_options("bob")).await);
     assert!(!can_connect(own, &user_options("ann")).await);
@@ -68,7 +68,7 @@ async fn listener_files_override_shared_files_and_changes_reach_every_node() {
         cluster.wait_until_ready(index).await;
         if index == 0 {
             wait_for_file_warnings(&cluster, &["listeners.second.users_file is not set on node-0"]).await;
-            assert!(!can_connect(second_listener(&cluster, 0), &user_options("ann")).await);
+            assert!(!can_connect(second_listener_address(&cluster, 0), &user_options("ann")).await);
         }
     }
     until("the shared users file applies again", HANG_TIMEOUT, || async {
@@ -81,12 +81,12 @@ async fn listener_files_override_shared_files_and_changes_reach_every_node() {
 async fn policy_can_be_limited_to_listeners() {
     let cluster = start_with_second_listener(1, &[]).await;
     let mut on_first = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("first")).await;
-    let mut on_second = RawClient::connect(second_listener(&cluster, 0), &ClientOptions::v5("second")).await;
+    let mut on_second = RawClient::connect(second_listener_address(&cluster, 0), &ClientOptions::v5("second")).await;
     let policy = json!({ "effect": "deny", "actions": ["connect"], "listeners": ["second"] });
     assert!(put(&cluster, "policies/closed", policy).await.is_success());
     on_second.wait_for_close(PROFILE.revocation_deadline()).await;
     assert!(may_publish(&mut on_first, "a").await);
-    assert!(!can_connect(second_listener(&cluster, 0), &ClientOptions::v5("second")).await);
+    assert!(!can_connect(second_listener_address(&cluster, 0), &ClientOptions::v5("second")).await);
 }
 
 #[tokio::test]
@@ -106,7 +106,7 @@ async fn unknown_username_is_anonymous_refused_or_trusted() {
         put(&cluster, "policies/a", json!({ "effect": "allow", "actions": ["pub"], "username": "eve" })).await;
         put(&cluster, "policies/b", json!({ "effect": "deny", "actions": ["pub"] })).await;
         put(&cluster, "users/ann", json!({ "password_hash": BCRYPT_HASH })).await;
-        let address = second_listener(&cluster, 0);
+        let address = second_listener_address(&cluster, 0);
         assert!(can_connect(address, &ClientOptions::v5("c")).await);
         assert!(!can_connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("c")).await);
         assert!(
@@ -122,7 +122,7 @@ async fn unknown_username_is_anonymous_refused_or_trusted() {
 #[tokio::test]
 async fn username_can_replace_client_id() {
     let cluster = start_with_second_listener(1, &["listeners.second.client_id_from_username=true"]).await;
-    let address = second_listener(&cluster, 0);
+    let address = second_listener_address(&cluster, 0);
     let mut older = RawClient::connect(address, &ClientOptions::v5("one").username("ann")).await;
     assert!(cluster.nodes[0].api().session("ann").await.is_some());
     let _newer = RawClient::connect(address, &ClientOptions::v311("two").username("ann")).await;

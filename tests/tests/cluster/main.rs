@@ -1,6 +1,7 @@
 //! Functional tests on clusters of real processes on this machine, with one module per guarantee or feature.
 //!
 //! They need no other program and assert no speed. `timing.rs` runs some of them again at full size, with deadlines.
+//! P1, P2 and so on refer to the guarantees in `docs/guarantees.md`.
 
 mod access;
 mod access_files;

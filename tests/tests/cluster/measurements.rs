@@ -14,7 +14,8 @@ use crate::PROFILE;
 use crate::transports::{is_closed_by_peer, start_with_listener};
 
 const MEASUREMENT_WINDOW: Duration = Duration::from_secs(2);
-/// Counts all threads. An idle node has about 20, and would have about 50 if tasks polled for work every 100 ms.
+/// The limit on an idle node's wake-ups, over all its threads. It has about 20 per second, and would have about 50 if
+/// tasks polled for work every 100 ms.
 const MAX_WAKE_UPS_PER_SECOND: u64 = 35;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use crate::PROFILE;
 
-/// Long enough for every replica to move, one at a time, on a busy machine.
+/// How long to wait for all replicas to move, which they do one at a time, on a busy machine.
 const REPLICA_MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn ctl(cluster: &TestCluster, via_node: usize, arguments: &[&str]) -> Output {
@@ -34,7 +34,7 @@ fn combined_output(output: &Output) -> String {
 
 /// Waits until every group has exactly these voters, no learners, and a leader among the voters.
 async fn wait_for_voters(cluster: &TestCluster, via_node: usize, names: &[&str]) {
-    until("every group has the right members", REPLICA_MOVE_TIMEOUT, || async {
+    until("every group has the expected members", REPLICA_MOVE_TIMEOUT, || async {
         let view = cluster.nodes[via_node].api().get("cluster").await?;
         for group in view["groups"].as_array().ok_or("no groups")? {
             let mut voters: Vec<&str> =
@@ -62,19 +62,19 @@ async fn node_names(cluster: &TestCluster, via_node: usize) -> Vec<String> {
 }
 
 /// Creates an offline session called `name` with one queued message.
-async fn create_session_with_message(cluster: &TestCluster, name: &str, on: usize) {
-    let mut client = RawClient::connect(cluster.nodes[on].mqtt(), &ClientOptions::v5(name).persistent()).await;
+async fn create_session_with_message(cluster: &TestCluster, name: &str, node: usize) {
+    let mut client = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(name).persistent()).await;
     client.subscribe(name, QoS::AtLeastOnce).await;
     client.disconnect().await;
-    let mut publisher = RawClient::connect(cluster.nodes[on].mqtt(), &ClientOptions::v5("publisher")).await;
+    let mut publisher = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5("publisher")).await;
     publisher.publish(name, b"waits", QoS::AtLeastOnce).await;
 }
 
 /// Resumes a session of [`create_session_with_message`], and asserts that it gets its message.
-async fn assert_session_has_message(cluster: &TestCluster, name: &str, on: usize) {
+async fn assert_session_has_message(cluster: &TestCluster, name: &str, node: usize) {
     let options = ClientOptions::v5(name).persistent();
     let (mut client, ack) =
-        RawClient::try_connect(cluster.nodes[on].mqtt(), &options).await.expect("no CONNACK received");
+        RawClient::try_connect(cluster.nodes[node].mqtt(), &options).await.expect("no CONNACK received");
     assert!(ack.session_present, "{name}");
     assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, b"waits"[..]);
 }
@@ -241,14 +241,14 @@ async fn rebalance_moves_surplus_connections_to_other_nodes() {
         nodes["items"].as_array().expect("expected a list").iter().filter_map(|n| n["connections"].as_u64()).collect();
     assert_eq!(counts, [30, 30, 30]);
     let events = cluster.nodes[1].api().events_after(0).await;
-    let sent_away = events.iter().filter(|event| event["reason"] == "go_away").count();
-    assert_eq!(sent_away, CLIENTS * 2 / 3, "only the surplus is moved");
+    let redirected = events.iter().filter(|event| event["reason"] == "go_away").count();
+    assert_eq!(redirected, CLIENTS * 2 / 3, "only the surplus is moved");
     clients.abort_all();
 }
 
-fn recover_command(cluster: &TestCluster, node: usize, more: &[&str]) -> tokio::process::Command {
+fn recover_command(cluster: &TestCluster, node: usize, extra_arguments: &[&str]) -> tokio::process::Command {
     let mut recover = command(&rollcall_binary().display().to_string(), &["recover"]);
-    recover.args(more);
+    recover.args(extra_arguments);
     for setting in &cluster.nodes[node].spec.settings {
         recover.args(["--set", setting]);
     }

@@ -19,6 +19,7 @@ async fn resident_mib(node: &TestNode) -> f64 {
     node.api().metric("process_resident_memory_bytes").await / MIB
 }
 
+/// Builds a QoS 1 message that has these properties and an empty payload.
 fn with_properties(topic: &str, properties: PublishProperties) -> Publish {
     Publish { properties: Some(Box::new(properties)), ..new_publish(topic, "", QoS::AtLeastOnce) }
 }
@@ -53,7 +54,8 @@ fn random_message(random: &mut StdRng, shape: u32, max_bytes: usize) -> Publish 
     Publish { qos, retain: random.random_bool(0.2), ..message }
 }
 
-/// Returns the size that a message counts for. An inbox stores an empty user property in two bytes instead of five.
+/// Returns how many bytes a message counts towards a queue's limit. An inbox (`is_stored`) keeps an empty user property
+/// in two bytes instead of five.
 fn queued_size_bytes(message: Publish, is_stored: bool) -> usize {
     let empty_pairs = message
         .properties
@@ -100,7 +102,7 @@ async fn queued_bytes_stay_within_limit_for_every_packet_shape() {
             // One more message was in flight.
             assert!(
                 (MAX_QUEUED_BYTES / 4..=MAX_QUEUED_BYTES + MAX_PACKET_BYTES).contains(&bytes),
-                "seed {seed}: {bytes} bytes waited for {client_id}"
+                "seed {seed}: {bytes} bytes were queued for {client_id}"
             );
         }
     }
@@ -116,8 +118,8 @@ async fn small_queued_message_does_not_pin_its_read_buffer() {
     let pair =
         [new_publish("small", "x", QoS::AtLeastOnce), new_publish("unwanted", vec![0; 50_000], QoS::AtLeastOnce)];
     publisher.publish_all(pair.iter().cycle().take(8_000).cloned()).await;
-    let grown = resident_mib(node).await - before;
-    assert!(grown < 60.0, "4,000 messages of one byte take {grown} MiB");
+    let growth_mib = resident_mib(node).await - before;
+    assert!(growth_mib < 60.0, "4,000 messages of one byte take {growth_mib} MiB");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -192,13 +194,14 @@ async fn session_filters_stay_within_memory_budget() {
         granted += reasons.iter().filter(|reason| **reason != ReasonCode::QuotaExceeded).count();
     }
     assert_eq!(granted, 7_000, "each counts as about 9,500 bytes of 64 MiB");
-    let grown = resident_mib(node).await - before;
-    assert!(grown < 128.0, "memory grew by {grown} MiB");
+    let growth_mib = resident_mib(node).await - before;
+    assert!(growth_mib < 128.0, "memory grew by {growth_mib} MiB");
     client.unsubscribe(&filters[0]).await;
     assert_eq!(client.subscribe(&filters[9_999], QoS::AtMostOnce).await, ReasonCode::Success);
 }
 
-/// An implementation that is quadratic in the number of filters would take many minutes here.
+/// Subscribes to 50,000 event filters and unsubscribes again, which would take many minutes if it were quadratic in
+/// their number.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_can_hold_maximum_number_of_event_filters() {
     let cluster = PROFILE.start(1).await;
@@ -218,18 +221,18 @@ async fn broadcast_to_offline_sessions_is_stored_about_once() {
     const MESSAGES: usize = 4_000;
     let cluster = PROFILE.start_with(1, &["inbox.memory=16MiB"]).await;
     let node = &cluster.nodes[0];
-    let absent = |number: usize| ClientOptions::v5(format!("d{number}")).persistent();
+    let offline_options = |number: usize| ClientOptions::v5(format!("d{number}")).persistent();
     for number in 0..SESSIONS {
-        let mut client = RawClient::connect(node.mqtt(), &absent(number)).await;
+        let mut client = RawClient::connect(node.mqtt(), &offline_options(number)).await;
         client.subscribe("all", QoS::AtLeastOnce).await;
         client.disconnect().await;
     }
     let mut publisher = RawClient::connect(node.mqtt(), &ClientOptions::v5("publisher")).await;
     let before = resident_mib(node).await;
     publisher.publish_all((0..MESSAGES).map(|number| new_publish("all", number.to_string(), QoS::AtLeastOnce))).await;
-    let grown = resident_mib(node).await - before;
-    assert!(grown < 64.0, "memory grew by {grown} MiB");
-    let mut client = RawClient::connect(node.mqtt(), &absent(7)).await;
+    let growth_mib = resident_mib(node).await - before;
+    assert!(growth_mib < 64.0, "memory grew by {growth_mib} MiB");
+    let mut client = RawClient::connect(node.mqtt(), &offline_options(7)).await;
     for number in 0..MESSAGES {
         assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, number.to_string());
     }

@@ -44,7 +44,7 @@ impl SseMessageReader {
             let more = timeout(HANG_TIMEOUT, self.response.chunk())
                 .await
                 .expect("timed out reading stream")
-                .expect("stream stalled or failed");
+                .expect("failed to read stream");
             self.buffer += std::str::from_utf8(&more.expect("stream ended")).expect("invalid UTF-8");
         }
     }
@@ -116,7 +116,7 @@ async fn slow_stream_reports_dropped_message_count() {
         assert_eq!((&data["truncated"], &data["size"]), (&json!(true), &json!(size)));
         assert_eq!(data["payload"].as_str().map(str::len), Some(size - 1), "a megabyte is sent");
     }
-    assert!(received > 0 && dropped > 0, "{received} came, {dropped} were dropped");
+    assert!(received > 0 && dropped > 0, "{received} were received, {dropped} were dropped");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -22,22 +22,22 @@ fn all_metrics() -> impl Iterator<Item = &'static MetricSpec> {
 }
 
 /// Returns the table entry of a sample, whose name may have a histogram suffix.
-fn metric_of(sample: &MetricSample) -> &'static MetricSpec {
-    let is_of = |metric: &&MetricSpec| match metric.kind {
+fn metric_spec_of(sample: &MetricSample) -> &'static MetricSpec {
+    let matches_sample = |metric: &&MetricSpec| match metric.kind {
         MetricKind::Counter | MetricKind::Gauge => sample.name == metric.name,
         MetricKind::Histogram(_) => {
             let rest = sample.name.strip_prefix(metric.name);
             rest.is_some_and(|rest| ["_bucket", "_sum", "_count"].contains(&rest))
         }
     };
-    all_metrics().find(is_of).unwrap_or_else(|| panic!("{} is not in the table", sample.name))
+    all_metrics().find(matches_sample).unwrap_or_else(|| panic!("{} is not in the table", sample.name))
 }
 
 /// Asserts that a sample has the labels of its table entry, with allowed values.
 ///
 /// `names` lists the allowed values of labels that depend on the cluster.
 fn assert_labels_are_bounded(sample: &MetricSample, names: &BTreeMap<&str, Vec<&str>>) {
-    let row = metric_of(sample);
+    let row = metric_spec_of(sample);
     let labels: Vec<&str> = sample.labels.keys().map(String::as_str).filter(|name| *name != "le").collect();
     let expected: BTreeSet<&str> = row.labels.iter().map(|label| label.name).collect();
     assert_eq!(labels, expected.into_iter().collect::<Vec<_>>(), "{sample:?}");
@@ -109,7 +109,7 @@ async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
     assert_eq!(put(&cluster, "sinks/news", sink).await, StatusCode::CREATED);
     let before = until("every metric is exported by some node", HANG_TIMEOUT, || async {
         let samples = scrape_all_nodes(&cluster).await;
-        let exported: BTreeSet<&str> = samples.iter().flatten().map(|sample| metric_of(sample).name).collect();
+        let exported: BTreeSet<&str> = samples.iter().flatten().map(|sample| metric_spec_of(sample).name).collect();
         let missing: Vec<&str> =
             all_metrics().map(|metric| metric.name).filter(|name| !exported.contains(name)).collect();
         if missing.is_empty() { Ok(samples) } else { Err(format!("missing: {missing:?}")) }

@@ -5,25 +5,25 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::node::{NodeSpec, TestNode};
 use rollcall_tests::ports;
 
-/// Starts the cluster with leases short enough for a test to wait for their expiry. `change` may modify each node's
+/// Starts the cluster with leases short enough for a test to wait for their expiry. `customize` may modify each node's
 /// spec.
-pub async fn start(change: impl Fn(&mut NodeSpec)) -> (TestCluster, FaultyNetwork) {
+pub async fn start(customize: impl Fn(&mut NodeSpec)) -> (TestCluster, FaultyNetwork) {
     let first = ports::reserve_consecutive(3);
-    let fronts = [first, first + 1, first + 2];
-    let peers = fronts.map(|port| format!("127.0.0.1:{port}")).join(",");
+    let proxy_ports = [first, first + 1, first + 2];
+    let peers = proxy_ports.map(|port| format!("127.0.0.1:{port}")).join(",");
     let settings = ["cluster.route_lease=1s", "cluster.lease=2s", "cluster.node_timeout=3s"];
     let mut cluster = TestCluster::spawn_customized(3, &settings, |spec| {
         let index: u16 = spec.name.trim_start_matches("node-").parse().expect("invalid node name");
         spec.settings.push(format!("cluster.rpc_advertise=127.0.0.1:{}", first + index));
         spec.settings.push(format!("cluster.peers={peers}"));
-        change(spec);
+        customize(spec);
     });
-    let back = |node: &TestNode| {
+    let rpc_port = |node: &TestNode| {
         let bind = node.spec.setting("cluster.rpc_bind").expect("missing setting");
         bind.rsplit_once(':').expect("failed to parse address").1.parse().expect("expected a number")
     };
-    let backs: Vec<u16> = cluster.nodes.iter().map(back).collect();
-    let net = FaultyNetwork::start(&fronts, &backs).await.expect("failed to start proxy network");
+    let rpc_ports: Vec<u16> = cluster.nodes.iter().map(rpc_port).collect();
+    let net = FaultyNetwork::start(&proxy_ports, &rpc_ports).await.expect("failed to start proxy network");
     for (index, node) in cluster.nodes.iter().enumerate() {
         net.register_process(index, node.pid());
     }

@@ -20,8 +20,8 @@ use crate::PROFILE;
 const CLIENTS_PER_NODE: usize = PROFILE.size(30, 300);
 /// Maximum time from the kill to the CONNACK on another node.
 const FAILOVER_DEADLINE: Duration = PROFILE.deadline(Duration::from_secs(5));
-/// Clients of the killed node that never reconnect.
-const LOST_CLIENTS: usize = 25;
+/// The number of clients of the killed node that never reconnect.
+const LOST_CLIENT_COUNT: usize = 25;
 
 async fn connect_clients(node: SocketAddr, prefix: String, count: usize) -> Vec<RawClient> {
     let mut tasks = JoinSet::new();
@@ -46,6 +46,8 @@ async fn retry_until_accepted(node: SocketAddr, options: ClientOptions, killed: 
     (client, killed.elapsed())
 }
 
+/// Reconnects the killed node's clients to the survivors, and asserts that all are accepted within
+/// [`FAILOVER_DEADLINE`].
 async fn reconnect_elsewhere(cluster: &TestCluster, survivors: &[usize], killed: Instant) -> Vec<RawClient> {
     let mut tasks = JoinSet::new();
     for index in 0..CLIENTS_PER_NODE {
@@ -78,7 +80,7 @@ async fn assert_orphans_are_reaped(cluster: &TestCluster, survivors: &[usize]) {
     };
     let ends = until("every lost client has a disconnected event", HANG_TIMEOUT, || async {
         let ends = ended(&api.events_after(0).await);
-        if ends.len() >= LOST_CLIENTS { Ok(ends) } else { Err(format!("{} of {LOST_CLIENTS}", ends.len())) }
+        if ends.len() >= LOST_CLIENT_COUNT { Ok(ends) } else { Err(format!("{} of {LOST_CLIENT_COUNT}", ends.len())) }
     })
     .await;
     let survivor_names: Vec<String> = survivors.iter().map(|&index| cluster.nodes[index].event_name()).collect();
@@ -99,7 +101,7 @@ fn assert_one_disconnect_per_lost_connection(events: &[Value]) {
         let ends = ["client.disconnected(takeovered)", "client.disconnected(server_internal_error)"];
         assert!(ends.contains(&history[1].as_str()), "dead-{index}: {history:?}");
     }
-    for index in 0..LOST_CLIENTS {
+    for index in 0..LOST_CLIENT_COUNT {
         let history: Vec<String> =
             events_of_client(events, &format!("lost-{index}")).iter().map(event_summary).collect();
         assert_eq!(history, ["client.connected", "client.disconnected(server_internal_error)"], "lost-{index}");
@@ -123,6 +125,8 @@ async fn assert_same_state(cluster: &TestCluster) {
     .await;
 }
 
+/// Kills `victim` while all nodes have clients, checks the failover, restarts it, and checks that all nodes agree
+/// again.
 async fn check_failover(cluster: &mut TestCluster, victim: usize) {
     let survivors = cluster.others(victim);
     let mut bystanders = Vec::new();
@@ -132,14 +136,14 @@ async fn check_failover(cluster: &mut TestCluster, victim: usize) {
     }
     let address = cluster.nodes[victim].mqtt();
     let dead = connect_clients(address, "dead".into(), CLIENTS_PER_NODE).await;
-    let lost = connect_clients(address, "lost".into(), LOST_CLIENTS).await;
+    let lost = connect_clients(address, "lost".into(), LOST_CLIENT_COUNT).await;
     let before = cluster.agreed_events().await;
 
     cluster.nodes[victim].kill();
     let killed = Instant::now();
     let back = reconnect_elsewhere(cluster, &survivors, killed).await;
-    let (left, valid) = bystanders.split_at_mut(1);
-    assert_delivery_works(&mut left[0][0], &mut valid[0][0]).await;
+    let (left, right) = bystanders.split_at_mut(1);
+    assert_delivery_works(&mut left[0][0], &mut right[0][0]).await;
     assert_orphans_are_reaped(cluster, &survivors).await;
 
     cluster.nodes[victim].spawn();
@@ -151,8 +155,8 @@ async fn check_failover(cluster: &mut TestCluster, victim: usize) {
     for client in bystanders.iter_mut().flatten() {
         client.ping().await;
     }
-    let mut anew = RawClient::connect(address, &ClientOptions::v5("first-on-the-restarted-node")).await;
-    assert_delivery_works(&mut anew, &mut bystanders[0][0]).await;
+    let mut new_client = RawClient::connect(address, &ClientOptions::v5("first-on-the-restarted-node")).await;
+    assert_delivery_works(&mut new_client, &mut bystanders[0][0]).await;
     drop((dead, lost, back));
 }
 

@@ -33,9 +33,9 @@ async fn start_with_tls(dir: &TempDir, authority: &TestCa) -> TestCluster {
 /// Starts a separate node with these extra settings, which lists the cluster's nodes as its peers.
 fn start_extra_node(cluster: &TestCluster, name: &str, settings: &[String]) -> TestNode {
     let port = ports::reserve_consecutive(3);
-    let known = |node: &TestNode| node.spec.setting("cluster.rpc_bind").expect("missing setting").to_owned();
+    let rpc_address = |node: &TestNode| node.spec.setting("cluster.rpc_bind").expect("missing setting").to_owned();
     let own = format!("127.0.0.1:{}", port + 2);
-    let peers: Vec<String> = cluster.nodes.iter().map(known).chain([own.clone()]).collect();
+    let peers: Vec<String> = cluster.nodes.iter().map(rpc_address).chain([own.clone()]).collect();
     let data_dir = cluster.scratch_path(name);
     let log = cluster.scratch_path(&format!("{name}.log"));
     let mut all = vec![
@@ -129,9 +129,9 @@ async fn node_certificates_are_renewed_without_downtime() {
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("staying")).await;
     for node in &cluster.nodes {
         let renewed = authority.issue(&format!("renewed-{}", node.spec.name));
-        let place = |leaf: &str| dir.path().join(format!("{}.{leaf}", node.spec.name));
-        std::fs::rename(renewed.key, place("key")).expect("failed to replace key");
-        std::fs::rename(renewed.cert, place("crt")).expect("failed to replace certificate");
+        let path_with_extension = |leaf: &str| dir.path().join(format!("{}.{leaf}", node.spec.name));
+        std::fs::rename(renewed.key, path_with_extension("key")).expect("failed to replace key");
+        std::fs::rename(renewed.cert, path_with_extension("crt")).expect("failed to replace certificate");
     }
     for node in &cluster.nodes {
         wait_for_log_line(node, "reloaded TLS certificates").await;

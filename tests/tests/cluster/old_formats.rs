@@ -22,7 +22,7 @@ const LATEST_FORMAT: u32 = 1;
 /// Each archived event log has at least this many events.
 const MIN_EVENTS: usize = 270;
 
-fn unpack(format: u32, spec: &mut NodeSpec) {
+fn unpack_data_dir(format: u32, spec: &mut NodeSpec) {
     let archive = workspace_root().join(format!("tests/data/format-{format}.tar.gz"));
     std::fs::create_dir_all(&spec.data_dir).expect("failed to create directory");
     let file = File::open(archive).expect("failed to open archive");
@@ -31,11 +31,13 @@ fn unpack(format: u32, spec: &mut NodeSpec) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_earlier_data_format_opens_with_all_acknowledged_data() {
-    let kept = std::fs::read_dir(workspace_root().join("tests/data")).expect("failed to list directory").count();
-    assert_eq!(kept, LATEST_FORMAT as usize, "one directory of each format");
+    let archive_count =
+        std::fs::read_dir(workspace_root().join("tests/data")).expect("failed to list directory").count();
+    assert_eq!(archive_count, LATEST_FORMAT as usize, "one directory of each format");
     for format in 1..=LATEST_FORMAT {
-        let cluster =
-            PROFILE.start_customized(1, &["cluster.name=old", "cluster.shards=2"], |spec| unpack(format, spec)).await;
+        let cluster = PROFILE
+            .start_customized(1, &["cluster.name=old", "cluster.shards=2"], |spec| unpack_data_dir(format, spec))
+            .await;
         let node = &cluster.nodes[0];
         let limits = node.api().get("limits").await.expect("failed to get limits");
         assert_eq!(limits["max_connections"], 1234);
@@ -64,7 +66,7 @@ async fn every_earlier_data_format_opens_with_all_acknowledged_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_data_format_is_refused_untouched() {
     let newer = |spec: &mut NodeSpec| {
-        unpack(LATEST_FORMAT, spec);
+        unpack_data_dir(LATEST_FORMAT, spec);
         let meta = spec.data_dir.join("meta");
         let text = std::fs::read_to_string(&meta)
             .expect("failed to access meta file")

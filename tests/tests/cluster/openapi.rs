@@ -96,8 +96,8 @@ fn request_body_for(path: &str) -> Value {
     }
 }
 
-/// Each documented operation as (method, path, operation).
-fn operations(document: &Value) -> Vec<(String, String, Value)> {
+/// Returns each documented operation as `(method, path, operation)`.
+fn documented_operations(document: &Value) -> Vec<(String, String, Value)> {
     let mut all = Vec::new();
     for (path, item) in document["paths"].as_object().expect("document has no paths") {
         for (method, operation) in item.as_object().expect("invalid path item") {
@@ -116,14 +116,14 @@ async fn every_route_is_documented_and_responds_as_documented() {
     let _client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("documented").persistent()).await;
     let document = api.get("openapi.json").await.expect("failed to get OpenAPI document");
     assert!(document["openapi"].as_str().is_some_and(|version| version.starts_with("3.")), "{}", document["openapi"]);
-    let mut operations = operations(&document);
+    let mut operations = documented_operations(&document);
     // Create resources first and delete them last. A sub-resource is created after its parent and deleted before it,
     // and so is a campaign relative to products.
     operations.sort_by_key(|(method, path, _)| {
-        let makes = method == "put";
+        let creates = method == "put";
         let removes = method == "delete";
         let length = if removes { usize::MAX - path.len() } else { path.len() };
-        (!makes, removes, path.contains("campaigns") == makes, length)
+        (!creates, removes, path.contains("campaigns") == creates, length)
     });
     for (method, path) in REQUIRED_ROUTES {
         assert!(operations.iter().any(|(m, p, _)| m == method && p == path), "{method} {path} is not documented");
@@ -173,7 +173,7 @@ async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path
     if let (Some(kind), Some(kinds)) = (kind, documented["content"].as_object()) {
         let plain = kind.split(';').next().unwrap_or_default().trim();
         let known = kinds.keys().any(|known| known.split(';').next() == Some(plain));
-        assert!(known, "{method} {path} responds with {kind}, documented are {:?}", kinds.keys());
+        assert!(known, "{method} {path} responds with {kind}, but the document lists {:?}", kinds.keys());
     }
     if let Some(required) = required_fields(documented).filter(|_| status.is_success()) {
         let body: Value = response.json().await.expect("invalid JSON");
@@ -193,12 +193,12 @@ fn required_fields(response: &Value) -> Option<Vec<String>> {
 async fn every_operation_documents_its_errors_as_problem_json() {
     let cluster = PROFILE.start(1).await;
     let document = cluster.nodes[0].api().get("openapi.json").await.expect("failed to get OpenAPI document");
-    for (method, path, operation) in operations(&document) {
+    for (method, path, operation) in documented_operations(&document) {
         for (status, response) in operation["responses"].as_object().expect("operation has no responses") {
             let is_error = status.starts_with('4') || status.starts_with('5') || status == "default";
             if is_error && path.starts_with("/api/") {
                 let content = &response["content"]["application/problem+json"];
-                assert!(content.is_object(), "{method} {path}: {status} is no problem JSON: {response}");
+                assert!(content.is_object(), "{method} {path}: {status} is not problem JSON: {response}");
             }
         }
     }

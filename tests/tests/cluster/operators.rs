@@ -63,6 +63,7 @@ async fn tokens_grant_only_their_role_and_changes_are_audited_once() {
     }
 }
 
+/// Asserts that a command has succeeded, and returns its standard output.
 fn success_stdout(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()

@@ -191,22 +191,23 @@ async fn concurrent_retained_publishes_end_with_stored_value_for_all_subscribers
     }
 }
 
-/// Lets clients of node `cut` each retain a value, partitions that node, and lets them send a second value.
+/// Lets clients of the node `partitioned` each retain a value, cuts that node off, and lets them send a second value.
 ///
 /// Returns the topics, which are also the client ids, and the clients.
 async fn publish_during_partition(
     cluster: &TestCluster,
     net: &FaultyNetwork,
-    cut: usize,
+    partitioned: usize,
 ) -> (Vec<String>, Vec<RawClient>) {
     let topics: Vec<String> = (0..8).map(|number| format!("cut/{number}")).collect();
     let mut clients = Vec::new();
     for topic in &topics {
-        let mut client = RawClient::connect(cluster.nodes[cut].mqtt(), &ClientOptions::v5(topic).persistent()).await;
+        let mut client =
+            RawClient::connect(cluster.nodes[partitioned].mqtt(), &ClientOptions::v5(topic).persistent()).await;
         client.retain(topic, b"before").await;
         clients.push(client);
     }
-    net.set_all_links_of(cut, LinkCondition::CUT);
+    net.set_all_links_of(partitioned, LinkCondition::CUT);
     for (client, topic) in clients.iter_mut().zip(&topics) {
         let late = new_publish(topic.as_str(), "late", QoS::AtLeastOnce);
         let late = Publish { retain: true, packet_id: PacketId::new(777), ..late };
@@ -216,11 +217,11 @@ async fn publish_during_partition(
 }
 
 /// Waits until the formerly partitioned node has closed the old connections and has nothing left to send for them.
-async fn wait_until_settled(cluster: &TestCluster, cut: usize, old_clients: Vec<RawClient>) {
+async fn wait_until_settled(cluster: &TestCluster, partitioned: usize, old_clients: Vec<RawClient>) {
     for mut client in old_clients {
         client.wait_for_close(HANG_TIMEOUT).await;
     }
-    let node = cluster.nodes[cut].mqtt();
+    let node = cluster.nodes[partitioned].mqtt();
     let mut client = until("the node accepts clients again", HANG_TIMEOUT, || async {
         let (client, ack) =
             RawClient::try_connect(node, &ClientOptions::v5("marker")).await.map_err(|error| error.to_string())?;
@@ -244,19 +245,19 @@ async fn retain_newer_value(cluster: &TestCluster, node: usize, topic: &str) {
 async fn retained_write_after_failover_wins_over_briefly_partitioned_node() {
     let (cluster, net) = network::start(use_short_leases).await;
     let leader = cluster.leader().await;
-    let cut = cluster.others(leader)[0];
-    let rest = cluster.others(leader)[1];
+    let partitioned = cluster.others(leader)[0];
+    let healthy = cluster.others(leader)[1];
     for _ in 0..PROFILE.size(1, 3) {
-        let (topics, clients) = publish_during_partition(&cluster, &net, cut).await;
+        let (topics, clients) = publish_during_partition(&cluster, &net, partitioned).await;
         // Shorter than `cluster.route_lease`, after which the partitioned node's writes would count as stale anyway.
         let healing = async {
             sleep(Duration::from_millis(850)).await;
             net.heal();
         };
-        tokio::join!(join_all(topics.iter().map(|topic| retain_newer_value(&cluster, rest, topic))), healing);
-        wait_until_settled(&cluster, cut, clients).await;
+        tokio::join!(join_all(topics.iter().map(|topic| retain_newer_value(&cluster, healthy, topic))), healing);
+        wait_until_settled(&cluster, partitioned, clients).await;
         for topic in &topics {
-            assert_eq!(retained_payload(&cluster, rest, topic).await, b"since"[..]);
+            assert_eq!(retained_payload(&cluster, healthy, topic).await, b"since"[..]);
         }
     }
 }
@@ -271,31 +272,34 @@ async fn stale_writes_of_fenced_node_do_not_overwrite_newer_ones() {
     check_stale_writes_are_discarded(true).await;
 }
 
+/// Checks that retained messages and a limit change sent to a partitioned node take no effect after the partition
+/// heals.
+///
 /// With `fenced`, the partition lasts until the node has closed its connections.
 async fn check_stale_writes_are_discarded(fenced: bool) {
     let (cluster, net) = network::start(use_short_leases).await;
     let leader = cluster.leader().await;
-    let cut = cluster.others(leader)[0];
-    let rest = cluster.others(leader)[1];
-    let (topics, clients) = publish_during_partition(&cluster, &net, cut).await;
+    let partitioned = cluster.others(leader)[0];
+    let healthy = cluster.others(leader)[1];
+    let (topics, clients) = publish_during_partition(&cluster, &net, partitioned).await;
     let limits = json!({ "max_connections": 77 });
-    let refused = cluster.nodes[cut].api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await;
+    let refused = cluster.nodes[partitioned].api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await;
     assert!(refused.is_ok_and(|response| response.status() == 503), "a partitioned node cannot commit a change");
     for topic in &topics {
-        retain_newer_value(&cluster, rest, topic).await;
+        retain_newer_value(&cluster, healthy, topic).await;
     }
     if fenced {
         until("the node has closed its connections", 2 * HANG_TIMEOUT, || async {
-            let fences = cluster.nodes[cut].api().metric("rollcall_fences_total").await;
+            let fences = cluster.nodes[partitioned].api().metric("rollcall_fences_total").await;
             if fences > 0.0 { Ok(()) } else { Err("the node is not fenced yet".to_owned()) }
         })
         .await;
     }
     net.heal();
-    wait_until_settled(&cluster, cut, clients).await;
+    wait_until_settled(&cluster, partitioned, clients).await;
     for topic in &topics {
-        assert_eq!(retained_payload(&cluster, rest, topic).await, b"since"[..]);
+        assert_eq!(retained_payload(&cluster, healthy, topic).await, b"since"[..]);
     }
-    let current_limits = cluster.nodes[rest].api().get("limits").await.expect("failed to get limits");
-    assert!(current_limits["max_connections"].is_null(), "a change that was refused was made: {current_limits}");
+    let current_limits = cluster.nodes[healthy].api().get("limits").await.expect("failed to get limits");
+    assert!(current_limits["max_connections"].is_null(), "the refused change was applied: {current_limits}");
 }

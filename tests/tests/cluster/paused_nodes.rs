@@ -13,8 +13,9 @@ use tokio::task::JoinSet;
 
 use crate::PROFILE;
 
-const SUBSCRIBERS: usize = PROFILE.size(10, 40);
-/// On a busy machine a pause may outlast the default lease, after which the node would close its connections.
+const SUBSCRIBER_COUNT: usize = PROFILE.size(10, 40);
+/// Long leases for the functional profile: on a busy machine a pause may outlast the default lease, after which the
+/// node would close its connections.
 const LEASE_SETTINGS: &[&str] = PROFILE.size(&["cluster.lease=1m", "cluster.node_timeout=2m"], &[]);
 
 /// Pauses `victim`, subscribes on the other nodes, and returns the SUBACK latencies.
@@ -24,7 +25,7 @@ const LEASE_SETTINGS: &[&str] = PROFILE.size(&["cluster.lease=1m", "cluster.node
 async fn subscribe_while_paused(cluster: &mut TestCluster, victim: usize, limit: Duration, round: usize) -> Latencies {
     let others = cluster.others(victim);
     let mut pairs = Vec::new();
-    for index in 0..SUBSCRIBERS {
+    for index in 0..SUBSCRIBER_COUNT {
         let here = cluster.nodes[others[index % 2]].mqtt();
         let subscriber = RawClient::connect(here, &ClientOptions::v5(format!("still-{round}-{index}"))).await;
         let there = cluster.nodes[victim].mqtt();

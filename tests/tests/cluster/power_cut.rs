@@ -59,7 +59,7 @@ async fn assert_subscriptions_survive(cluster: &TestCluster, sessions: usize) {
     }
 }
 
-fn is_empty(dir: &Path) -> bool {
+fn is_dir_empty(dir: &Path) -> bool {
     std::fs::read_dir(dir).expect("failed to list data dir").next().is_none()
 }
 
@@ -138,9 +138,9 @@ async fn acknowledged_messages_survive_repeated_cluster_wide_power_cuts() {
         let mut received = drain_inbox(&cluster, (index + 1) % 3, index).await;
         // Order is guaranteed per QoS only, because QoS 2 messages pass through the publisher's own shard first.
         received.sort_by_key(|number| number % 2);
-        let (once, exactly): (Vec<u32>, Vec<u32>) =
+        let (at_least_once, exactly_once): (Vec<u32>, Vec<u32>) =
             (0..ROUNDS * MESSAGES).filter(|number| *number as usize % 3 == index).partition(|number| number % 2 == 0);
-        assert_eq!(received, [once, exactly].concat(), "kept-{index}");
+        assert_eq!(received, [at_least_once, exactly_once].concat(), "kept-{index}");
     }
 }
 
@@ -168,7 +168,7 @@ async fn power_cut_loses_subscription_if_disk_ignores_sync() {
     let lost = cut_power(&mut cluster);
     drop(clients);
     assert!(lost[0].writes > 0 && lost[0].dir_changes > 0, "{lost:?}");
-    assert!(is_empty(&cluster.nodes[0].spec.data_dir), "the data dir is empty again");
+    assert!(is_dir_empty(&cluster.nodes[0].spec.data_dir), "the data dir is empty again");
     cluster.nodes[0].spawn();
     cluster.wait_until_all_ready().await;
     let (_, ack) =

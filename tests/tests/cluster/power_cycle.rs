@@ -7,7 +7,7 @@ use rollcall_tests::events::{assert_alternating, event_summary, events_of_client
 
 use crate::PROFILE;
 
-const SESSIONS: usize = PROFILE.size(12, 30);
+const SESSION_COUNT: usize = PROFILE.size(12, 30);
 
 fn persistent_options(index: usize) -> ClientOptions {
     let version = if index.is_multiple_of(2) { Version::V5 } else { Version::V311 };
@@ -18,7 +18,7 @@ fn persistent_options(index: usize) -> ClientOptions {
 async fn killing_all_nodes_keeps_persistent_subscriptions_and_events() {
     let mut cluster = PROFILE.start(3).await;
     let mut clients = Vec::new();
-    for index in 0..SESSIONS {
+    for index in 0..SESSION_COUNT {
         let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &persistent_options(index)).await;
         let granted = client.subscribe(&format!("kept/{index}/+"), QoS::AtLeastOnce).await;
         assert_eq!(granted, ReasonCode::GrantedQoS1);
@@ -36,7 +36,7 @@ async fn killing_all_nodes_keeps_persistent_subscriptions_and_events() {
     assert_eq!(&events[..events_before.len()], &events_before[..], "earlier events are unchanged");
     let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
     let mut resumed = Vec::new();
-    for index in 0..SESSIONS {
+    for index in 0..SESSION_COUNT {
         // Resume on a different node than before.
         let node = cluster.nodes[(index + 1) % 3].mqtt();
         let (mut client, ack) =
@@ -48,7 +48,7 @@ async fn killing_all_nodes_keeps_persistent_subscriptions_and_events() {
     }
     let after = cluster.agreed_events().await;
     assert_alternating(&after);
-    for index in 0..SESSIONS {
+    for index in 0..SESSION_COUNT {
         let history: Vec<String> =
             events_of_client(&after, &format!("kept-{index}")).iter().map(event_summary).collect();
         assert_eq!(history[..2], ["client.connected", "client.subscribed"], "kept-{index}");

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::PROFILE;
 
 const CONNECTED_EVENT_TYPE: &str = "Microsoft.EventGrid.MQTTClientSessionConnected";
-const KEY: &str = "key-of-the-back-end";
+const SHARED_ACCESS_KEY: &str = "key-of-the-back-end";
 
 /// Calls an operation of the pull API the way Azure's libraries do, and returns the status and body.
 async fn call_operation(
@@ -27,15 +27,20 @@ async fn call_operation(
 ) -> (StatusCode, Value) {
     let base = cluster.nodes[node].api().base().to_owned();
     let url = format!("{base}/topics/any/eventsubscriptions/backend:{operation}");
-    let request = Client::new().post(url).header("authorization", format!("SharedAccessKey {KEY}"));
+    let request = Client::new().post(url).header("authorization", format!("SharedAccessKey {SHARED_ACCESS_KEY}"));
     let request = if let Some(body) = body { request.json(&body) } else { request };
     let response = request.timeout(4 * HANG_TIMEOUT).send().await.expect("HTTP request failed");
     (response.status(), response.json().await.expect("invalid JSON"))
 }
 
 /// Receives events, and returns the client id, delivery count and lock token of each.
-async fn receive(cluster: &TestCluster, node: usize, max_events: usize, seconds: u64) -> Vec<(String, u64, String)> {
-    let operation = format!("receive?api-version=2024-06-01&maxEvents={max_events}&maxWaitTime={seconds}");
+async fn receive_events(
+    cluster: &TestCluster,
+    node: usize,
+    max_events: usize,
+    max_wait_secs: u64,
+) -> Vec<(String, u64, String)> {
+    let operation = format!("receive?api-version=2024-06-01&maxEvents={max_events}&maxWaitTime={max_wait_secs}");
     let (status, reply) = call_operation(cluster, node, &operation, None).await;
     assert_eq!(status, StatusCode::OK, "{reply}");
     let text = |value: &Value| value.as_str().expect("expected a string").to_owned();
@@ -69,16 +74,16 @@ fn ids_and_delivery_counts(received: &[(String, u64, String)]) -> Vec<(&str, u64
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledgements_and_locks_survive_leader_failure() {
     let mut cluster = PROFILE.start(3).await;
-    let sink = json!({ "type": "pull", "secret": KEY, "types": [CONNECTED_EVENT_TYPE] });
+    let sink = json!({ "type": "pull", "secret": SHARED_ACCESS_KEY, "types": [CONNECTED_EVENT_TYPE] });
     assert_eq!(put(&cluster, "sinks/backend", sink).await, StatusCode::CREATED);
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
     for client_id in ["a", "b", "c", "d"] {
         connect_and_disconnect(&cluster, others[0], client_id).await;
     }
-    let received = receive(&cluster, leader, 3, 10).await;
+    let received = receive_events(&cluster, leader, 3, 10).await;
     assert_eq!(ids_and_delivery_counts(&received), [("a", 1), ("b", 1), ("c", 1)]);
-    let [a, b, c] = [0, 1, 2].map(|place| &received[place].2);
+    let [a, b, c] = [0, 1, 2].map(|index| &received[index].2);
     assert_eq!(settle_tokens(&cluster, leader, "acknowledge", &[a]).await, 1);
     assert_eq!(settle_tokens(&cluster, leader, "release", &[b]).await, 1);
     cluster.nodes[leader].kill();
@@ -90,7 +95,7 @@ async fn acknowledgements_and_locks_survive_leader_failure() {
     })
     .await;
     assert_eq!(renewed["succeededLockTokens"], json!([c]));
-    let rest = receive(&cluster, others[1], 10, 10).await;
+    let rest = receive_events(&cluster, others[1], 10, 10).await;
     assert_eq!(ids_and_delivery_counts(&rest), [("b", 2), ("d", 1)]);
     assert_eq!(
         settle_tokens(&cluster, others[0], "acknowledge", &[b, &rest[0].2, &rest[1].2]).await,
@@ -102,7 +107,7 @@ async fn acknowledgements_and_locks_survive_leader_failure() {
         1,
         "the first one has been acknowledged before"
     );
-    assert!(receive(&cluster, others[0], 10, 1).await.is_empty());
+    assert!(receive_events(&cluster, others[0], 10, 1).await.is_empty());
     assert_eq!(sink_counts(&cluster, others[0]).await, [0, 0, 0]);
 }
 
@@ -115,19 +120,19 @@ async fn sink_counts(cluster: &TestCluster, node: usize) -> [u64; 3] {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn event_is_redelivered_after_lock_expiry_until_dead_lettered() {
     let cluster = PROFILE.start_with(1, &["sinks.lock=4s", "sinks.attempts=2"]).await;
-    let sink = json!({ "type": "pull", "secret": KEY, "types": [CONNECTED_EVENT_TYPE] });
+    let sink = json!({ "type": "pull", "secret": SHARED_ACCESS_KEY, "types": [CONNECTED_EVENT_TYPE] });
     assert_eq!(put(&cluster, "sinks/backend", sink).await, StatusCode::CREATED);
     connect_and_disconnect(&cluster, 0, "device").await;
-    let first = receive(&cluster, 0, 1, 10).await;
-    assert!(receive(&cluster, 0, 1, 1).await.is_empty(), "the event is locked");
+    let first = receive_events(&cluster, 0, 1, 10).await;
+    assert!(receive_events(&cluster, 0, 1, 1).await.is_empty(), "the event is locked");
     let renewed_at = Instant::now();
     assert_eq!(settle_tokens(&cluster, 0, "renewLock", &[&first[0].2]).await, 1);
-    let second = receive(&cluster, 0, 1, 30).await;
+    let second = receive_events(&cluster, 0, 1, 30).await;
     assert!(renewed_at.elapsed() >= Duration::from_millis(3_950), "{:?}", renewed_at.elapsed());
     assert_eq!((ids_and_delivery_counts(&second), sink_counts(&cluster, 0).await), (vec![("device", 2)], [0, 1, 0]));
     assert_eq!(settle_tokens(&cluster, 0, "acknowledge", &[&first[0].2]).await, 0, "the lock has expired");
     until("the event is a dead letter", HANG_TIMEOUT, || async {
-        assert!(receive(&cluster, 0, 1, 1).await.is_empty(), "there is no third attempt");
+        assert!(receive_events(&cluster, 0, 1, 1).await.is_empty(), "there is no third attempt");
         let progress = sink_counts(&cluster, 0).await;
         if progress == [0, 0, 1] { Ok(()) } else { Err(format!("{progress:?}")) }
     })
@@ -136,13 +141,13 @@ async fn event_is_redelivered_after_lock_expiry_until_dead_lettered() {
     // An operator retries the dead letter, and the consumer rejects it.
     for _ in 0..2 {
         assert!(cluster.ctl(0, &["sinks", "retry", "backend"], "").await.status.success());
-        let again = receive(&cluster, 0, 1, 10).await;
+        let again = receive_events(&cluster, 0, 1, 10).await;
         assert_eq!(ids_and_delivery_counts(&again), [("device", 1)]);
         assert_eq!(settle_tokens(&cluster, 0, "reject", &[&again[0].2]).await, 1);
         assert_eq!(sink_counts(&cluster, 0).await, [0, 0, 1]);
     }
     assert!(cluster.ctl(0, &["sinks", "retry", "backend"], "").await.status.success());
-    let again = receive(&cluster, 0, 1, 10).await;
+    let again = receive_events(&cluster, 0, 1, 10).await;
     assert_eq!(settle_tokens(&cluster, 0, "acknowledge", &[&again[0].2]).await, 1);
     assert_eq!(sink_counts(&cluster, 0).await, [0, 0, 0]);
 }
@@ -152,16 +157,20 @@ async fn concurrent_consumers_each_get_distinct_events() {
     const CONSUMERS: usize = 12;
     const CLIENTS: usize = 40;
     let cluster = PROFILE.start(2).await;
-    let made = cluster
-        .ctl(0, &["sinks", "set", "backend", "--pull", "--only", CONNECTED_EVENT_TYPE], &format!("{KEY}\n"))
+    let created = cluster
+        .ctl(
+            0,
+            &["sinks", "set", "backend", "--pull", "--only", CONNECTED_EVENT_TYPE],
+            &format!("{SHARED_ACCESS_KEY}\n"),
+        )
         .await;
-    assert!(made.status.success(), "{made:?}");
+    assert!(created.status.success(), "{created:?}");
     let cluster = &cluster;
     let count = &AtomicUsize::new(0);
     let consumers = join_all((0..CONSUMERS).map(|consumer| async move {
         let mut all = Vec::new();
         while count.load(Ordering::Relaxed) < CLIENTS {
-            let received = receive(cluster, consumer % 2, 7, 1).await;
+            let received = receive_events(cluster, consumer % 2, 7, 1).await;
             let tokens: Vec<&String> = received.iter().map(|(_, _, token)| token).collect();
             assert_eq!(settle_tokens(cluster, (consumer + 1) % 2, "acknowledge", &tokens).await, tokens.len());
             count.fetch_add(received.len(), Ordering::Relaxed);
@@ -185,11 +194,13 @@ async fn wrong_key_and_bad_requests_get_azure_error_format() {
     let cluster = PROFILE.start_with(1, &["http.token=of-the-operator"]).await;
     let api = cluster.nodes[0].api();
     let operator = api.clone().with_token("of-the-operator");
-    for (name, kind) in [("backend", json!({ "type": "pull", "secret": KEY })), ("audit", json!({ "type": "file" }))] {
-        let made = operator.request(reqwest::Method::PUT, &format!("/api/v1/sinks/{name}"), Some(&kind)).await;
-        assert_eq!(made.expect("HTTP request failed").status(), StatusCode::CREATED);
+    for (name, kind) in
+        [("backend", json!({ "type": "pull", "secret": SHARED_ACCESS_KEY })), ("audit", json!({ "type": "file" }))]
+    {
+        let created = operator.request(reqwest::Method::PUT, &format!("/api/v1/sinks/{name}"), Some(&kind)).await;
+        assert_eq!(created.expect("HTTP request failed").status(), StatusCode::CREATED);
     }
-    let refused = async |subscription: &str, key: &str, body: &'static str| {
+    let error_status_and_code = async |subscription: &str, key: &str, body: &'static str| {
         let url = format!("{}/topics/any/eventsubscriptions/{subscription}", api.base());
         let request = Client::new().post(url).header("authorization", key).body(body).timeout(HANG_TIMEOUT);
         let response = request.send().await.expect("HTTP request failed");
@@ -198,12 +209,12 @@ async fn wrong_key_and_bad_requests_get_azure_error_format() {
         assert!(reply["error"]["message"].as_str().is_some_and(|message| !message.is_empty()), "{reply}");
         (status.as_u16(), reply["error"]["code"].as_str().expect("missing code").to_owned())
     };
-    let authorization = format!("SharedAccessKey {KEY}");
-    for key in ["SharedAccessKey wrong", "SharedAccessKey ", "Bearer of-the-operator", KEY] {
-        assert_eq!(refused("backend:receive", key, "").await, (401, "Unauthorized".into()), "{key}");
+    let authorization = format!("SharedAccessKey {SHARED_ACCESS_KEY}");
+    for key in ["SharedAccessKey wrong", "SharedAccessKey ", "Bearer of-the-operator", SHARED_ACCESS_KEY] {
+        assert_eq!(error_status_and_code("backend:receive", key, "").await, (401, "Unauthorized".into()), "{key}");
     }
     for subscription in ["nowhere:receive", "audit:receive"] {
-        assert_eq!(refused(subscription, &authorization, "").await.0, 401, "{subscription}");
+        assert_eq!(error_status_and_code(subscription, &authorization, "").await.0, 401, "{subscription}");
     }
     for (subscription, body, status) in [
         ("backend:receive?maxEvents=101", "", 400),
@@ -214,6 +225,6 @@ async fn wrong_key_and_bad_requests_get_azure_error_format() {
         ("backend:forget", "", 404),
         ("backend", "", 404),
     ] {
-        assert_eq!(refused(subscription, &authorization, body).await.0, status, "{subscription}");
+        assert_eq!(error_status_and_code(subscription, &authorization, body).await.0, status, "{subscription}");
     }
 }

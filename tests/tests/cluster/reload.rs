@@ -27,12 +27,13 @@ use crate::clients::QOS_0_PUBLISH;
 struct ReloadFixture {
     cluster: TestCluster,
     file: PathBuf,
+    /// The contents of the file: each key with its value in TOML syntax.
     values: BTreeMap<String, String>,
     api: ApiClient,
     /// The keys whose effect has been tested.
     tested_keys: BTreeSet<String>,
     /// A client that must stay connected through all reloads.
-    witness: RawClient,
+    long_lived_client: RawClient,
 }
 
 impl ReloadFixture {
@@ -46,10 +47,10 @@ impl ReloadFixture {
             })
             .await;
         let file = cluster.nodes[0].spec.file.clone().expect("node has a configuration file");
-        let witness = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("witness")).await;
+        let long_lived_client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("witness")).await;
         let api = cluster.nodes[0].api();
         let values = BTreeMap::from([("http.open".into(), "true".into())]);
-        Self { cluster, file, values, api, tested_keys: BTreeSet::new(), witness }
+        Self { cluster, file, values, api, tested_keys: BTreeSet::new(), long_lived_client }
     }
 
     fn write_file(&self) {
@@ -74,10 +75,11 @@ impl ReloadFixture {
     async fn assert_applied(&self, mut keys: Vec<&str>) {
         keys.sort_unstable();
         self.write_file();
-        let expected = json!({ "applied": keys.into_iter().flat_map(rollcall_config::key_names).collect::<BTreeSet<_>>(), "needs_restart": [], "only_seeds": [] });
+        let expected = json!({ "applied": keys.into_iter().flat_map(rollcall_config::current_and_former_names).collect::<BTreeSet<_>>(), "needs_restart": [], "only_seeds": [] });
         assert_eq!(self.reload().await, (StatusCode::OK, expected));
     }
 
+    /// Removes keys from the file, reloads, and asserts that all of them were applied.
     async fn unset(&mut self, keys: &[&str]) {
         self.values.retain(|key, _| !keys.contains(&&**key));
         self.assert_applied(keys.to_vec()).await;
@@ -88,7 +90,7 @@ impl ReloadFixture {
     }
 
     /// Connects a 5.0 client with a keep alive of 60 s, and returns its CONNACK.
-    async fn connack(&self, client_id: &str) -> ConnAck {
+    async fn fetch_connack(&self, client_id: &str) -> ConnAck {
         let connect = ClientOptions::v5(client_id).keep_alive(60);
         RawClient::try_connect(self.mqtt(), &connect).await.expect("no CONNACK received").1
     }
@@ -106,9 +108,10 @@ fn documented_reloadable_keys() -> BTreeSet<String> {
     rows.filter_map(|row| row.split('`').nth(1)).map(|key| key.replace("NAME", "tcp")).collect()
 }
 
+/// Checks the keys whose effect shows in the CONNACK.
 async fn check_connack_keys(fixture: &mut ReloadFixture) {
-    type Seen = fn(&ConnAck) -> bool;
-    let cases: [(&str, &str, Seen); 12] = [
+    type EffectCheck = fn(&ConnAck) -> bool;
+    let cases: [(&str, &str, EffectCheck); 12] = [
         ("listeners.tcp.max_qos", "1", |ack| ack.properties.maximum_qos == Some(QoS::AtLeastOnce)),
         ("listeners.tcp.retain", "false", |ack| ack.properties.retain_available == Some(false)),
         ("listeners.tcp.max_packet", "\"8KiB\"", |ack| ack.properties.maximum_packet_size == Some(8 << 10)),
@@ -126,16 +129,16 @@ async fn check_connack_keys(fixture: &mut ReloadFixture) {
     ];
     for (key, value, has_effect) in cases {
         let client_id = if key.ends_with("required") { "" } else { "a-client" };
-        let before = fixture.connack(client_id).await;
+        let before = fixture.fetch_connack(client_id).await;
         assert!(!has_effect(&before), "{key} has not changed yet, and {before:?}");
         fixture.set(&[(key, value)]).await;
-        let after = fixture.connack(client_id).await;
+        let after = fixture.fetch_connack(client_id).await;
         assert!(has_effect(&after), "{key} = {value}, and {after:?}");
         fixture.unset(&[key]).await;
     }
 }
 
-/// Changing the dialect also changes the keys for which it has other defaults.
+/// Checks `listeners.tcp.dialect`. Changing it also changes the keys for which the dialect has other defaults.
 async fn check_dialect_key(fixture: &mut ReloadFixture) {
     let key = "listeners.tcp.dialect";
     let others = [
@@ -153,12 +156,13 @@ async fn check_dialect_key(fixture: &mut ReloadFixture) {
     fixture.values.insert(key.to_owned(), "\"alibaba\"".to_owned());
     fixture.tested_keys.insert(key.to_owned());
     fixture.assert_applied(all()).await;
-    assert_eq!(fixture.connack("a-client").await.reason, ReasonCode::UnsupportedProtocolVersion);
+    assert_eq!(fixture.fetch_connack("a-client").await.reason, ReasonCode::UnsupportedProtocolVersion);
     fixture.values.remove(key);
     fixture.assert_applied(all()).await;
-    assert_eq!(fixture.connack("a-client").await.reason, ReasonCode::Success);
+    assert_eq!(fixture.fetch_connack("a-client").await.reason, ReasonCode::Success);
 }
 
+/// Checks the limits on a client's filters, packet size, timeouts and topic aliases, and on the number of connections.
 async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
     fixture.set(&[("listeners.tcp.max_filter_bytes", "\"1KiB\"")]).await;
     assert_eq!(
@@ -189,9 +193,9 @@ async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
     assert!(!silent.is_closed_within(Duration::from_secs(3)).await, "without the grace, the timeout is 1.5 s");
 
     fixture.set(&[("session.connect_timeout", "\"500ms\"")]).await;
-    let mut mute = RawClient::open_tcp(fixture.mqtt(), Version::V5).await.expect("failed to connect");
+    let mut without_connect = RawClient::open_tcp(fixture.mqtt(), Version::V5).await.expect("failed to connect");
     assert!(
-        mute.is_closed_within(PROFILE.deadline(Duration::from_secs(5))).await,
+        without_connect.is_closed_within(PROFILE.deadline(Duration::from_secs(5))).await,
         "without the change, the timeout is 10 s"
     );
     fixture.unset(&["session.connect_timeout"]).await;
@@ -202,10 +206,10 @@ async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
         RawClient::connect(fixture.mqtt(), options).await.disconnect().await;
     }
     // This will is published when its session ends, which is after the other two have ended.
-    fixture.witness.subscribe("expired", QoS::AtMostOnce).await;
+    fixture.long_lived_client.subscribe("expired", QoS::AtMostOnce).await;
     let marker = ClientOptions::v5("marker").persistent().will("expired", b"").will_delay(3_600);
     drop(RawClient::connect(fixture.mqtt(), &marker).await);
-    assert_eq!(fixture.witness.next_message(2 * HANG_TIMEOUT).await.topic, "expired");
+    assert_eq!(fixture.long_lived_client.next_message(2 * HANG_TIMEOUT).await.topic, "expired");
     for options in &stay {
         let (client, ack) = RawClient::try_connect(fixture.mqtt(), options).await.expect("no CONNACK received");
         assert!(!ack.session_present, "the session expiry is capped at one second");
@@ -220,9 +224,9 @@ async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
     client.publish("t", b"x", QoS::AtMostOnce).await;
     let message = client.next_message(HANG_TIMEOUT).await;
     assert!(message.properties.is_none_or(|properties| properties.topic_alias.is_none()));
-    fixture.witness.subscribe("t", QoS::AtMostOnce).await;
+    fixture.long_lived_client.subscribe("t", QoS::AtMostOnce).await;
 
-    // Leave only the witness connected.
+    // Leave only the long-lived client connected.
     client.disconnect().await;
     silent.disconnect().await;
     until("the clients are gone", HANG_TIMEOUT, || async {
@@ -256,13 +260,13 @@ async fn count_refusal_events(fixture: &mut ReloadFixture, at_least: usize) -> u
     .await
 }
 
-/// Checks the listener's authentication methods and `access.sessions_per_client`.
+/// Checks the listener's authentication methods and `access.max_sessions_per_client`.
 ///
 /// A known user needs no password on a listener that does not check passwords.
 async fn check_authentication_keys(fixture: &mut ReloadFixture) {
     let user = json!({ "password": "secret" });
-    let entered = fixture.cluster.nodes[0].api().request(Method::PUT, "/api/v1/users/eve", Some(&user)).await;
-    assert_eq!(entered.expect("HTTP request failed").status(), StatusCode::CREATED);
+    let response = fixture.cluster.nodes[0].api().request(Method::PUT, "/api/v1/users/eve", Some(&user)).await;
+    assert_eq!(response.expect("HTTP request failed").status(), StatusCode::CREATED);
     let named = ClientOptions::v5("named").username("eve");
     let connack_reason = async |fixture: &ReloadFixture| {
         RawClient::try_connect(fixture.mqtt(), &named).await.expect("no CONNACK received").1.reason
@@ -272,8 +276,8 @@ async fn check_authentication_keys(fixture: &mut ReloadFixture) {
     assert_eq!(connack_reason(fixture).await, ReasonCode::Success);
     fixture.unset(&["listeners.tcp.authentication"]).await;
 
-    let entered = fixture.cluster.nodes[0].api().request(Method::PUT, "/api/v1/clients/eve", Some(&json!({}))).await;
-    assert_eq!(entered.expect("HTTP request failed").status(), StatusCode::CREATED);
+    let response = fixture.cluster.nodes[0].api().request(Method::PUT, "/api/v1/clients/eve", Some(&json!({}))).await;
+    assert_eq!(response.expect("HTTP request failed").status(), StatusCode::CREATED);
     let eve = |client_id: &str| ClientOptions::v5(client_id).credentials("eve", "secret");
     let _first = RawClient::connect(fixture.mqtt(), &eve("first")).await;
     let second = async |fixture: &ReloadFixture| {
@@ -290,7 +294,7 @@ async fn check_rate_limit_keys(fixture: &mut ReloadFixture) {
         fixture.set(&[(key, "1")]).await;
         let mut codes = Vec::new();
         for _ in 0..10 {
-            codes.push(fixture.connack("client").await.reason);
+            codes.push(fixture.fetch_connack("client").await.reason);
         }
         assert_eq!(codes[0], ReasonCode::Success, "{key}");
         assert!(codes.contains(&ReasonCode::ConnectionRateExceeded), "{key}: {codes:?}");
@@ -372,23 +376,24 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
         .tested_keys
         .iter()
         .map(|key| key.replace(".ws.", ".tcp.").replace(".proxied.", ".tcp.").replace(".mutual.", ".tcp."))
-        .map(|key| rollcall_config::key_names(&key).remove(0));
+        .map(|key| rollcall_config::current_and_former_names(&key).remove(0));
     assert_eq!(
         seen.collect::<BTreeSet<_>>(),
         documented_reloadable_keys(),
         "the tested keys must be those that the reference marks as reloadable"
     );
-    fixture.witness.ping().await;
+    fixture.long_lived_client.ping().await;
     check_drain_keys(fixture).await;
 }
 
-/// Checks the HTTP tokens and `http.open`, on a node whose API is not bound to loopback only.
+/// Checks the HTTP tokens and `http.allow_unauthenticated` (set by its former name `http.open`), on a node whose API is
+/// not bound to loopback only.
 async fn check_http_token_keys(fixture: &mut ReloadFixture) {
     let node = &fixture.cluster.nodes[0];
-    let nobody = node.api();
+    let unauthenticated = node.api();
     let [admin, viewer, metrics] = ["a", "v", "m"].map(|token| node.api().with_token(token));
     fixture.set(&[("http.token", "\"a\""), ("http.viewer_token", "\"v\""), ("http.metrics_token", "\"m\"")]).await;
-    assert!(nobody.get("cluster").await.is_err_and(|error| error.to_string().contains("401")));
+    assert!(unauthenticated.get("cluster").await.is_err_and(|error| error.to_string().contains("401")));
     assert!(metrics.get("cluster").await.is_err_and(|error| error.to_string().contains("403")));
     assert!(viewer.get("cluster").await.is_ok());
     fixture.api = admin.clone();
@@ -405,13 +410,13 @@ async fn check_http_token_keys(fixture: &mut ReloadFixture) {
         problem["detail"].as_str().is_some_and(|detail| detail.contains("http.allow_unauthenticated = true")),
         "{problem}"
     );
-    assert!(nobody.get("cluster").await.is_err(), "nothing was changed");
+    assert!(unauthenticated.get("cluster").await.is_err(), "nothing was changed");
     fixture.values.insert("http.open".into(), "true".into());
     fixture.tested_keys.insert("http.open".into());
     fixture.write_file();
     fixture.cluster.nodes[0].send_sighup();
-    until("the token is gone", HANG_TIMEOUT, || async { nobody.get("cluster").await.map(drop) }).await;
-    fixture.api = nobody;
+    until("the token is gone", HANG_TIMEOUT, || async { unauthenticated.get("cluster").await.map(drop) }).await;
+    fixture.api = unauthenticated;
 }
 
 /// Checks the operator token and the sign-in keys. The fixture's API client must have the admin token.
@@ -452,7 +457,7 @@ async fn check_drain_keys(mut fixture: ReloadFixture) {
     assert!(fixture.cluster.nodes[0].wait_for_exit(HANG_TIMEOUT).await.success());
     let took = started.elapsed();
     assert!((Duration::from_millis(1_500)..PROFILE.deadline(Duration::from_secs(8))).contains(&took), "{took:?}");
-    let mut disconnect_count = usize::from(fixture.witness.wait_for_close(HANG_TIMEOUT).await.is_some());
+    let mut disconnect_count = usize::from(fixture.long_lived_client.wait_for_close(HANG_TIMEOUT).await.is_some());
     for client in &mut clients {
         disconnect_count += usize::from(client.wait_for_close(HANG_TIMEOUT).await.is_some());
     }
@@ -498,7 +503,11 @@ async fn invalid_reload_changes_nothing_and_restart_only_keys_are_reported() {
         let (status, problem) = fixture.reload().await;
         assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{problem}");
         assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains(expected_error)), "{problem}");
-        assert_eq!(fixture.connack("client").await.properties.maximum_qos, None, "nothing was changed by {invalid:?}");
+        assert_eq!(
+            fixture.fetch_connack("client").await.properties.maximum_qos,
+            None,
+            "nothing was changed by {invalid:?}"
+        );
     }
     // A reloadable value conflicts with the running value of a key that needs a restart.
     set(&mut fixture, &[max_qos, ("inbox.max_bytes", "\"16MiB\""), ("listeners.tcp.max_packet", "\"8MiB\"")]);
@@ -523,6 +532,6 @@ async fn invalid_reload_changes_nothing_and_restart_only_keys_are_reported() {
         restart.contains(&json!("inbox.max_messages")) && restart.contains(&json!("listeners.new.bind")),
         "{report}"
     );
-    assert_eq!(fixture.connack("client").await.properties.maximum_qos, Some(QoS::AtLeastOnce));
-    fixture.witness.ping().await;
+    assert_eq!(fixture.fetch_connack("client").await.properties.maximum_qos, Some(QoS::AtLeastOnce));
+    fixture.long_lived_client.ping().await;
 }

@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 
 use crate::PROFILE;
 
+/// How long to check that no further packet arrives.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
-fn retained(topic: &str, payload: &str) -> Publish {
+fn retained_message(topic: &str, payload: &str) -> Publish {
     Publish { retain: true, ..new_publish(topic, payload, QoS::AtLeastOnce) }
 }
 
@@ -48,7 +49,7 @@ async fn retained_messages_survive_restart_and_match_wildcards_until_deleted() {
     let mut cluster = PROFILE.start(3).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     publisher
-        .publish_all((0..TOPICS).map(|number| retained(&format!("kept/{number}/state"), &number.to_string())))
+        .publish_all((0..TOPICS).map(|number| retained_message(&format!("kept/{number}/state"), &number.to_string())))
         .await;
     publisher.retain("kept/0/state", b"").await;
     cluster.kill_all();
@@ -62,7 +63,7 @@ async fn retained_messages_survive_restart_and_match_wildcards_until_deleted() {
         for _ in 1..TOPICS {
             let message = subscriber.next_message(HANG_TIMEOUT).await;
             assert!(message.retain);
-            let payload = String::from_utf8(message.payload.to_vec()).expect("expected a number");
+            let payload = String::from_utf8(message.payload.to_vec()).expect("invalid UTF-8");
             assert_eq!(&*message.topic, format!("kept/{payload}/state"));
             found.push(payload.parse::<usize>().expect("expected a number"));
         }
@@ -77,7 +78,7 @@ async fn persistent_session_gets_more_retained_messages_than_inbox_holds() {
     const TOPICS: usize = 600;
     let cluster = PROFILE.start_with(3, &["inbox.max_messages=50"]).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
-    publisher.publish_all((0..TOPICS).map(|number| retained(&format!("many/{number}"), "kept"))).await;
+    publisher.publish_all((0..TOPICS).map(|number| retained_message(&format!("many/{number}"), "kept"))).await;
     let options = ClientOptions::v311("durable").persistent();
     let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &options).await;
     subscriber.subscribe("many/+", QoS::AtLeastOnce).await;
@@ -142,7 +143,7 @@ async fn api_lists_retained_messages_in_order_and_deletes_by_filter() {
     let cluster = PROFILE.start(3).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     let mut expected: Vec<String> = (0..TOPICS).map(|number| format!("room/{number}/state")).collect();
-    publisher.publish_all(expected.iter().map(|topic| retained(topic, topic))).await;
+    publisher.publish_all(expected.iter().map(|topic| retained_message(topic, topic))).await;
     publisher.retain("roof", b"\xff\x00").await;
     expected.sort_unstable();
     let api = cluster.nodes[1].api();

@@ -14,7 +14,8 @@ use crate::PROFILE;
 const TOPIC: &str = "while/we/restart";
 const MIN_MESSAGES: u32 = 50;
 
-/// Publishes consecutive numbers, retrying each on the next node until it is acknowledged. Returns how many were.
+/// Publishes consecutive numbers, retrying each on the next node until it is acknowledged. Returns how many were
+/// acknowledged.
 async fn publish_with_failover(nodes: Vec<SocketAddr>, is_done: Arc<AtomicBool>) -> u32 {
     let mut number: u32 = 0;
     let mut nodes = nodes.into_iter().cycle();
@@ -72,7 +73,7 @@ async fn offline_session_gets_all_messages_after_rolling_restart() {
             client.next_message(HANG_TIMEOUT).await.payload[..].try_into().expect("expected a number"),
         );
         // A message that was republished because its PUBACK was lost arrives twice.
-        assert!(number <= expected, "{expected} is missing: {number} came");
+        assert!(number <= expected, "{expected} is missing: {number} was received");
         expected = expected.max(number + 1);
     }
 }

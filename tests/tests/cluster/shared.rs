@@ -119,7 +119,7 @@ async fn messages_bypass_stalled_member() {
     });
     let jobs = receive_jobs_until_done(&mut working, 1).await;
     publishing.await.expect("publisher task failed");
-    assert!(jobs.len() >= MESSAGES - 2 * MAX_SENT_TO_STALLED, "{} of {MESSAGES} came", jobs.len());
+    assert!(jobs.len() >= MESSAGES - 2 * MAX_SENT_TO_STALLED, "{} of {MESSAGES} were received", jobs.len());
     drop((live, durable));
 }
 

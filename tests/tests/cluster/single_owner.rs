@@ -35,7 +35,7 @@ async fn reconnecting_client_id_has_one_connection_and_alternating_events() {
             connections
         });
     }
-    // They stay open until the sessions have been counted.
+    // The newest connections stay open until the sessions have been counted.
     let mut newest = Vec::new();
     for mut connections in tasks.join_all().await {
         let mut last = connections.pop().expect("there is a connection");

@@ -46,8 +46,8 @@ async fn connect_and_disconnect(cluster: &TestCluster, node: usize, client_id: &
 /// Waits until the webhook has accepted `count` events, and returns them.
 async fn wait_for_events(receiver: &WebhookReceiver, count: usize) -> Vec<Value> {
     until("all events arrive", 6 * HANG_TIMEOUT, || async {
-        let taken = receiver.accepted_events();
-        if taken.len() >= count { Ok(taken) } else { Err(format!("{} of {count}", taken.len())) }
+        let accepted = receiver.accepted_events();
+        if accepted.len() >= count { Ok(accepted) } else { Err(format!("{} of {count}", accepted.len())) }
     })
     .await
 }
@@ -89,9 +89,10 @@ async fn sink_secrets_are_encrypted_once_key_is_configured() {
     assert_eq!(put(&cluster, "sinks/after", sink("Bearer aft3r-hush")).await, StatusCode::CREATED);
     connect_and_disconnect(&cluster, 0, "device", 1).await;
     wait_for_events(&receiver, 4).await;
-    let details = receiver.calls().iter().map(|call| call.header("authorization").to_owned()).collect::<BTreeSet<_>>();
+    let authorization_headers =
+        receiver.calls().iter().map(|call| call.header("authorization").to_owned()).collect::<BTreeSet<_>>();
     assert_eq!(
-        details,
+        authorization_headers,
         ["Bearer aft3r-hush", "Bearer bef0re-hush"].map(str::to_owned).into(),
         "both secrets are still sent"
     );
@@ -242,7 +243,7 @@ async fn sink_misses_no_event_across_leader_failure() {
         let events = receiver.accepted_events();
         let missing = expected_seqs
             .iter()
-            .filter(|expected_seqs| !events.iter().any(|event| seq(event) == **expected_seqs))
+            .filter(|expected_seq| !events.iter().any(|event| seq(event) == **expected_seq))
             .count();
         if missing == 0 { Ok(events) } else { Err(format!("{missing} are missing")) }
     })
@@ -294,8 +295,8 @@ async fn topic_and_file_sinks_are_loaded_from_sinks_file() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_reach_webhook_after_it_recovers() {
     let cluster = PROFILE.start_with(2, &["sinks.retry=100ms"]).await;
-    let listens = Arc::new(AtomicBool::new(false));
-    let is_available = Arc::clone(&listens);
+    let is_up = Arc::new(AtomicBool::new(false));
+    let is_available = Arc::clone(&is_up);
     let receiver = WebhookReceiver::start_responding(move |_| match is_available.load(Ordering::Relaxed) {
         true => StatusCode::OK,
         false => StatusCode::SERVICE_UNAVAILABLE,
@@ -319,7 +320,7 @@ async fn messages_reach_webhook_after_it_recovers() {
     // QoS 0 messages are only queued while a node runs the sink.
     pump.publish("plant/3", b"3", QoS::AtMostOnce).await;
     pump.publish("elsewhere", b"no", QoS::AtLeastOnce).await;
-    listens.store(true, Ordering::Relaxed);
+    is_up.store(true, Ordering::Relaxed);
     let mut events = wait_for_events(&receiver, 3).await;
     events.sort_by_key(|event| event["subject"].to_string());
     let summarize = |event: &Value| (event["type"].clone(), event["subject"].clone(), event["by"].clone());
@@ -342,12 +343,12 @@ async fn webhook_respects_allowed_rate_and_verifies_tls_ca() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let authority = TestCa::new(dir.path(), "backend");
     let receiver = WebhookReceiver::start_with_rate(300).await;
-    let stranger = WebhookReceiver::start().await;
+    let untrusted_receiver = WebhookReceiver::start().await;
     let plain = |receiver: &WebhookReceiver| receiver.url.split('/').nth(2).and_then(|address| address.parse().ok());
     let server = authority.issue("server");
     let encrypted = tunnel::terminate_tls(plain(&receiver).expect("failed to parse address"), &server).await;
-    let unknown = tunnel::terminate_tls(plain(&stranger).expect("failed to parse address"), &server).await;
-    let ca = std::fs::read_to_string(authority.certificate_path("backend")).expect("failed to read CA certificate");
+    let unknown = tunnel::terminate_tls(plain(&untrusted_receiver).expect("failed to parse address"), &server).await;
+    let ca = std::fs::read_to_string(authority.ca_certificate_path("backend")).expect("failed to read CA certificate");
     let sink = |address, ca: Option<&str>| json!({ "type": "webhook", "url": format!("https://{address}/"), "ca": ca, "types": [CONNECTED_EVENT_TYPE] });
     assert_eq!(put(&cluster, "sinks/known", sink(encrypted, Some(&ca))).await, StatusCode::CREATED);
     assert_eq!(put(&cluster, "sinks/unknown", sink(unknown, None)).await, StatusCode::CREATED);
@@ -364,5 +365,5 @@ async fn webhook_respects_allowed_rate_and_verifies_tls_ca() {
         details["position"]["error"].as_str().map(str::to_owned).ok_or_else(|| details.to_string())
     })
     .await;
-    assert!(error.to_lowercase().contains("issuer") && stranger.calls().is_empty(), "{error}");
+    assert!(error.to_lowercase().contains("issuer") && untrusted_receiver.calls().is_empty(), "{error}");
 }

@@ -13,9 +13,9 @@ use crate::PROFILE;
 
 const WORKER_COUNT: usize = 4;
 const ROUNDS_PER_WORKER: usize = 10;
-/// More log entries than are kept behind a snapshot.
+/// How many log entries the test writes: more than a node keeps behind a snapshot.
 const LOG_ENTRY_COUNT: usize = 520;
-/// Long filters fill the log several times over with few subscriptions.
+/// The length of each filter. Long filters fill the log several times over with few subscriptions.
 const FILTER_BYTES: usize = 8 << 10;
 
 /// Connects, subscribes and disconnects clients on the two running nodes. Each worker leaves one persistent session.

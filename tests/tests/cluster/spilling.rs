@@ -7,15 +7,15 @@ use rollcall_tests::wait::until;
 
 use crate::PROFILE;
 
-const MESSAGES: u32 = 600;
-const SESSIONS: usize = 6;
+const MESSAGE_COUNT: u32 = 600;
+const SESSION_COUNT: usize = 6;
 const PAYLOAD_BYTES: usize = 8 << 10;
 
-fn offline_session(index: usize) -> ClientOptions {
+fn offline_session_options(index: usize) -> ClientOptions {
     ClientOptions::v5(format!("asleep-{index}")).persistent()
 }
 
-fn payload(number: u32) -> Bytes {
+fn numbered_payload(number: u32) -> Bytes {
     let mut bytes = vec![number as u8; PAYLOAD_BYTES];
     bytes[..4].copy_from_slice(&number.to_be_bytes());
     bytes.into()
@@ -25,14 +25,16 @@ fn payload(number: u32) -> Bytes {
 async fn spilled_messages_survive_loss_or_truncation_of_spill_files() {
     let settings = ["inbox.memory=1MiB", "inbox.max_messages=10000", "inbox.max_bytes=1GiB"];
     let mut cluster = PROFILE.start_with(3, &settings).await;
-    for index in 0..SESSIONS {
-        let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &offline_session(index)).await;
+    for index in 0..SESSION_COUNT {
+        let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &offline_session_options(index)).await;
         client.subscribe(&format!("to/{index}"), QoS::AtLeastOnce).await;
         client.disconnect().await;
     }
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
-    let message = |number| new_publish(format!("to/{}", number as usize % SESSIONS), payload(number), QoS::AtLeastOnce);
-    publisher.publish_all((0..MESSAGES).map(message)).await;
+    let message = |number| {
+        new_publish(format!("to/{}", number as usize % SESSION_COUNT), numbered_payload(number), QoS::AtLeastOnce)
+    };
+    publisher.publish_all((0..MESSAGE_COUNT).map(message)).await;
     for node in 0..3 {
         until(&format!("node-{node} has spilled messages"), HANG_TIMEOUT, || async {
             let spilled = cluster.nodes[node].api().metric("rollcall_inbox_spilled_total").await;
@@ -52,13 +54,17 @@ async fn spilled_messages_survive_loss_or_truncation_of_spill_files() {
         cluster.nodes[node].spawn();
         cluster.wait_until_all_ready().await;
     }
-    for index in 0..SESSIONS {
+    for index in 0..SESSION_COUNT {
         let node = cluster.nodes[1 + index % 2].mqtt();
         let (mut client, ack) =
-            RawClient::try_connect(node, &offline_session(index)).await.expect("no CONNACK received");
+            RawClient::try_connect(node, &offline_session_options(index)).await.expect("no CONNACK received");
         assert!(ack.session_present);
-        for number in (0..MESSAGES).filter(|number| *number as usize % SESSIONS == index) {
-            assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, payload(number), "{number} to {index}");
+        for number in (0..MESSAGE_COUNT).filter(|number| *number as usize % SESSION_COUNT == index) {
+            assert_eq!(
+                client.next_message(HANG_TIMEOUT).await.payload,
+                numbered_payload(number),
+                "{number} to {index}"
+            );
         }
         client.disconnect().await;
     }

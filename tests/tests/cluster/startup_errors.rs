@@ -61,7 +61,7 @@ async fn unknown_key_is_reported_with_nearest_valid_key() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let output = failed_start_output(serve_command(dir.path(), &["limits.max_conections=100"])).await;
     assert!(output.contains("limits.max_conections"), "names the wrong key: {output}");
-    assert!(output.contains("limits.max_connections"), "names the nearest right key: {output}");
+    assert!(output.contains("limits.max_connections"), "names the nearest valid key: {output}");
     assert!(read_all_files(dir.path()).is_empty(), "nothing was written");
 }
 
@@ -136,6 +136,7 @@ async fn create_used_data_dir() -> (TestCluster, NodeSpec) {
     (cluster, spec)
 }
 
+/// Asserts that the node refuses to start with these extra settings, and leaves its data directory unchanged.
 async fn assert_refused_untouched(spec: &NodeSpec, settings: &[&str], expected_error: &str) {
     let before = read_all_files(&spec.data_dir);
     let mut command = spec.command();

@@ -16,7 +16,7 @@ use crate::PROFILE;
 const ROUNDS: usize = PROFILE.size(72, 2_000);
 /// Limit for the p99 of a round on an idle cluster, with headroom for a busy machine.
 const IDLE_P99_DEADLINE: Duration = PROFILE.deadline(Duration::from_millis(250));
-/// Client pairs that run concurrently in the test under load.
+/// The number of client pairs that run concurrently in the test under load.
 const CONCURRENT_PAIRS: usize = 8;
 
 /// A subscriber and a publisher on two different nodes.
@@ -38,8 +38,8 @@ impl ClientPair {
     /// Subscribes, publishes right after the SUBACK, receives and unsubscribes.
     ///
     /// Returns the time from the SUBSCRIBE to the message.
-    async fn measure_round(&mut self, measure_round: usize) -> Duration {
-        let topic = format!("barrier/{}/{measure_round}", self.name);
+    async fn measure_round(&mut self, round: usize) -> Duration {
+        let topic = format!("barrier/{}/{round}", self.name);
         let started = Instant::now();
         assert_eq!(self.subscriber.subscribe(&topic, QoS::AtMostOnce).await, ReasonCode::Success);
         self.publisher.publish(&topic, topic.as_bytes(), QoS::AtMostOnce).await;

@@ -100,13 +100,13 @@ async fn post_like_curl(address: SocketAddr, version: &str, path: &str, credenti
     tokio::time::timeout(HANG_TIMEOUT, stream.read_to_string(&mut response))
         .await
         .expect("timed out reading response")
-        .expect("failed to read text");
+        .expect("failed to read response");
     response
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn http_publish_is_authorized_and_delivered_like_mqtt_publish() {
-    const USER0: &str = "dXNlcjA6c2VjcmV0MA==";
+    const USER0_BASIC_CREDENTIALS: &str = "dXNlcjA6c2VjcmV0MA==";
     let (cluster, addresses) = start_tencent_cluster().await;
     let deny = json!({ "effect": "deny", "actions": ["pub"], "resources": ["secret/#"], "username": "user0" });
     put(&cluster, "policies/secret", deny).await;
@@ -117,7 +117,7 @@ async fn http_publish_is_authorized_and_delivered_like_mqtt_publish() {
     let first = "/topics/home%2Froom?qos=1&client_id=curl-x&retained=true&ContentType=application/json\
                  &MessageExpiryInterval=3600&UserProp.1.Key=sampleKey&UserProp.1.Value=sampleValue";
     for version in ["1.0", "1.1"] {
-        let response = post_like_curl(addresses[0], version, first, USER0).await;
+        let response = post_like_curl(addresses[0], version, first, USER0_BASIC_CREDENTIALS).await;
         assert!(status(&response) == "200" && response.contains("x-message-id: "), "{response}");
         let message = device.next_message(HANG_TIMEOUT).await;
         let properties = message.properties.expect("missing properties");
@@ -127,17 +127,17 @@ async fn http_publish_is_authorized_and_delivered_like_mqtt_publish() {
     }
     device.subscribe("home/room", QoS::AtLeastOnce).await;
     assert!(device.next_message(HANG_TIMEOUT).await.retain, "the message was retained");
-    let alone = post_like_curl(addresses[2], "1.1", "/topics/any/p2p/curl-x", USER0).await;
+    let alone = post_like_curl(addresses[2], "1.1", "/topics/any/p2p/curl-x", USER0_BASIC_CREDENTIALS).await;
     assert_eq!((status(&alone), &*device.next_message(HANG_TIMEOUT).await.topic), ("200".to_owned(), "any/p2p/curl-x"));
 
     for (path, credentials, expected) in [
         ("/topics/home", "dXNlcjA6d3Jvbmc=", "401"),
         ("/topics/home", "none", "401"),
-        ("/topics/secret/plan", USER0, "403"),
-        ("/topics/$events/client_connected", USER0, "403"),
-        ("/topics/home?qos=3", USER0, "400"),
-        ("/topics/home%2F%23", USER0, "400"),
-        ("/other", USER0, "404"),
+        ("/topics/secret/plan", USER0_BASIC_CREDENTIALS, "403"),
+        ("/topics/$events/client_connected", USER0_BASIC_CREDENTIALS, "403"),
+        ("/topics/home?qos=3", USER0_BASIC_CREDENTIALS, "400"),
+        ("/topics/home%2F%23", USER0_BASIC_CREDENTIALS, "400"),
+        ("/other", USER0_BASIC_CREDENTIALS, "404"),
     ] {
         assert_eq!(status(&post_like_curl(addresses[1], "1.1", path, credentials).await), expected, "{path}");
     }

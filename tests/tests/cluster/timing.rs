@@ -1,5 +1,7 @@
-//! The tests of `cluster` and `browser` that have a load or a deadline, at full size and one at a time, and the measurements that
-//! have no functional form. They need an idle machine, and `page` needs the browser.
+//! The tests of `cluster` and `browser` that have a load or a deadline, at full size and one at a time, and the
+//! measurements that only exist here.
+//!
+//! They need an idle machine, and `page` needs the browser.
 
 mod access;
 mod backlog;

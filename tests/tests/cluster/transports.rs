@@ -26,10 +26,10 @@ use crate::PROFILE;
 type WebSocket = WebSocketStream<TcpStream>;
 
 /// A 3.1.1 CONNECT with the client id `ws`.
-const CONNECT: &[u8] = &[0x10, 14, 0, 4, b'M', b'Q', b'T', b'T', 4, 2, 0, 0, 0, 2, b'w', b's'];
-const CONNACK: &[u8] = &[0x20, 2, 0, 0];
-const PINGREQ: &[u8] = &[0xC0, 0];
-const PINGRESP: &[u8] = &[0xD0, 0];
+const CONNECT_BYTES: &[u8] = &[0x10, 14, 0, 4, b'M', b'Q', b'T', b'T', 4, 2, 0, 0, 0, 2, b'w', b's'];
+const CONNACK_BYTES: &[u8] = &[0x20, 2, 0, 0];
+const PINGREQ_BYTES: &[u8] = &[0xC0, 0];
+const PINGRESP_BYTES: &[u8] = &[0xD0, 0];
 
 /// Starts one node with an extra listener named `other`, and returns that listener's address.
 pub async fn start_with_listener(settings: &[&str]) -> (TestCluster, SocketAddr) {
@@ -63,8 +63,8 @@ async fn tls_1_2_and_1_3_clients_exchange_messages_with_plain_client() {
     plain.subscribe("from/tls", QoS::AtLeastOnce).await;
     let large = vec![b'x'; 200 << 10];
     for version in [&TLS12, &TLS13] {
-        let through = tunnel::tls(tls, authority.client_config(version, None)).await;
-        let mut client = RawClient::connect(through, &ClientOptions::v5("encrypted")).await;
+        let tunnel_address = tunnel::tls(tls, authority.client_config(version, None)).await;
+        let mut client = RawClient::connect(tunnel_address, &ClientOptions::v5("encrypted")).await;
         client.subscribe("from/plain", QoS::AtLeastOnce).await;
         client.publish("from/tls", &large, QoS::AtLeastOnce).await;
         assert_eq!(plain.next_message(HANG_TIMEOUT).await.payload, large);
@@ -79,7 +79,7 @@ async fn tls_1_2_and_1_3_clients_exchange_messages_with_plain_client() {
     }
     let stranger = TestCa::new(dir.path(), "stranger");
     let refused = tunnel::connect_tls(tls, stranger.client_config(&TLS13, None)).await;
-    assert!(refused.is_err(), "the client does not know who issued the certificate");
+    assert!(refused.is_err(), "the client does not trust the certificate's issuer");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -87,16 +87,16 @@ async fn client_auth_accepts_only_trusted_certificates() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let authority = TestCa::new(dir.path(), "ca");
     let stranger = TestCa::new(dir.path(), "stranger");
-    let ca = format!("listeners.other.tls.client_ca={}", authority.certificate_path("ca").display());
+    let ca = format!("listeners.other.tls.client_ca={}", authority.ca_certificate_path("ca").display());
     let good = authority.issue("device");
     let bad = stranger.issue("impostor");
-    for (auth, without) in [("required", false), ("optional", true)] {
+    for (auth, accepts_no_certificate) in [("required", false), ("optional", true)] {
         let auth = format!("listeners.other.tls.client_auth={auth}");
         let (_cluster, tls) = start_with_tls_listener(&authority.issue("node"), &[&auth, &ca]).await;
-        for (identity, is_accepted) in [(Some(&good), true), (None, without), (Some(&bad), false)] {
+        for (identity, is_accepted) in [(Some(&good), true), (None, accepts_no_certificate), (Some(&bad), false)] {
             for version in [&TLS12, &TLS13] {
-                let through = tunnel::tls(tls, authority.client_config(version, identity)).await;
-                let connected = RawClient::try_connect(through, &ClientOptions::v5("device")).await;
+                let tunnel_address = tunnel::tls(tls, authority.client_config(version, identity)).await;
+                let connected = RawClient::try_connect(tunnel_address, &ClientOptions::v5("device")).await;
                 assert_eq!(connected.is_ok(), is_accepted, "{auth} {identity:?} {version:?}");
             }
         }
@@ -110,8 +110,8 @@ async fn reloaded_certificate_is_served_without_dropping_connections() {
     let new = TestCa::new(dir.path(), "new");
     let identity = old.issue("node");
     let (_cluster, tls) = start_with_tls_listener(&identity, &["listeners.other.tls.reload=1s"]).await;
-    let through = tunnel::tls(tls, old.client_config(&TLS13, None)).await;
-    let mut staying = RawClient::connect(through, &ClientOptions::v5("staying")).await;
+    let tunnel_address = tunnel::tls(tls, old.client_config(&TLS13, None)).await;
+    let mut staying = RawClient::connect(tunnel_address, &ClientOptions::v5("staying")).await;
     // An invalid certificate file is ignored.
     std::fs::write(&identity.cert, "no certificate").expect("failed to write file");
     let renewed = new.issue("renewed");
@@ -130,7 +130,7 @@ async fn reloaded_client_ca_applies_to_new_connections() {
     let old = TestCa::new(dir.path(), "old");
     let new = TestCa::new(dir.path(), "new");
     let ca = dir.path().join("clients.pem");
-    std::fs::copy(old.certificate_path("old"), &ca).expect("failed to write file");
+    std::fs::copy(old.ca_certificate_path("old"), &ca).expect("failed to write file");
     let settings = [
         "listeners.other.tls.reload=1s".to_owned(),
         "listeners.other.tls.client_auth=required".to_owned(),
@@ -146,7 +146,7 @@ async fn reloaded_client_ca_applies_to_new_connections() {
     };
     let mut staying = try_connect("staying", of_old.clone()).await.expect("certificate of trusted CA was refused");
     assert!(try_connect("new", of_new.clone()).await.is_err());
-    replace_file(&new.certificate_path("new"), &ca);
+    replace_file(&new.ca_certificate_path("new"), &ca);
     until("the new CA is trusted", HANG_TIMEOUT, || {
         let trying = try_connect("new", of_new.clone());
         async { trying.await.map_err(|error| error.to_string()) }
@@ -161,11 +161,11 @@ async fn tls_and_wss_connections_end_with_close_notify() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let authority = TestCa::new(dir.path(), "ca");
     for kind in ["tls", "wss"] {
-        let kind_of = format!("listeners.other.type={kind}");
-        let (_cluster, address) = start_with_tls_listener(&authority.issue("node"), &[&kind_of]).await;
+        let type_setting = format!("listeners.other.type={kind}");
+        let (_cluster, address) = start_with_tls_listener(&authority.issue("node"), &[&type_setting]).await;
         let mut stream =
             tunnel::connect_tls(address, authority.client_config(&TLS13, None)).await.expect("handshake failed");
-        let packets = [CONNECT, &[0xE0, 0]].concat();
+        let packets = [CONNECT_BYTES, &[0xE0, 0]].concat();
         // Without a close_notify the end of the stream would be an error.
         let mut rest = Vec::new();
         if kind == "tls" {
@@ -186,6 +186,8 @@ fn replace_file(new: &Path, old: &Path) {
     std::fs::rename(new, old).expect("failed to replace file");
 }
 
+/// Opens a WebSocket connection that offers `subprotocol`, and asserts that the broker selects `mqtt`. Fails if the
+/// upgrade is refused.
 pub async fn connect_websocket(
     address: SocketAddr,
     path: &str,
@@ -228,14 +230,14 @@ async fn packets_may_span_and_share_websocket_frames() {
     // [MQTT-6.0.0-2], [MQTT-6.0.0-2/3.1.1]
     let (cluster, address) = start_with_listener(&["listeners.other.type=ws"]).await;
     let mut socket = connect_websocket(address, "/mqtt", Some("mqtt")).await.expect("connection was refused");
-    for byte in CONNECT {
+    for byte in CONNECT_BYTES {
         send_frame(&mut socket, &[*byte]).await;
     }
-    assert_eq!(read_frame_bytes(&mut socket, 4).await, CONNACK);
-    send_frame(&mut socket, &[PINGREQ, PINGREQ, &PINGREQ[..1]].concat()).await;
-    assert_eq!(read_frame_bytes(&mut socket, 4).await, [PINGRESP, PINGRESP].concat());
-    send_frame(&mut socket, &PINGREQ[1..]).await;
-    assert_eq!(read_frame_bytes(&mut socket, 2).await, PINGRESP);
+    assert_eq!(read_frame_bytes(&mut socket, 4).await, CONNACK_BYTES);
+    send_frame(&mut socket, &[PINGREQ_BYTES, PINGREQ_BYTES, &PINGREQ_BYTES[..1]].concat()).await;
+    assert_eq!(read_frame_bytes(&mut socket, 4).await, [PINGRESP_BYTES, PINGRESP_BYTES].concat());
+    send_frame(&mut socket, &PINGREQ_BYTES[1..]).await;
+    assert_eq!(read_frame_bytes(&mut socket, 2).await, PINGRESP_BYTES);
     socket.close(None).await.expect("failed to send close frame");
     wait_for_close(socket).await;
     assert_eq!(
@@ -250,7 +252,7 @@ async fn text_frame_closes_connection() {
     // [MQTT-6.0.0-1], [MQTT-6.0.0-1/3.1.1], [MQTT-6.0.0-4], [MQTT-6.0.0-4/3.1.1]
     let (cluster, address) = start_with_listener(&["listeners.other.type=ws", "listeners.other.path=/here"]).await;
     let mut socket = connect_websocket(address, "/here", Some("mqttv3.1, mqtt")).await.expect("connection was refused");
-    send_frame(&mut socket, CONNECT).await;
+    send_frame(&mut socket, CONNECT_BYTES).await;
     read_frame_bytes(&mut socket, 4).await;
     socket.send(Message::text("hello")).await.expect("failed to send text frame");
     wait_for_close(socket).await;
@@ -270,13 +272,13 @@ async fn text_frame_closes_connection() {
 async fn text_frame_between_binary_frames_closes_connection() {
     let (_cluster, address) = start_with_listener(&["listeners.other.type=ws"]).await;
     let mut socket = connect_websocket(address, "/mqtt", Some("mqtt")).await.expect("connection was refused");
-    send_frame(&mut socket, CONNECT).await;
+    send_frame(&mut socket, CONNECT_BYTES).await;
     read_frame_bytes(&mut socket, 4).await;
-    for frame in [Message::binary(PINGREQ), Message::text("hello"), Message::binary(PINGREQ)] {
+    for frame in [Message::binary(PINGREQ_BYTES), Message::text("hello"), Message::binary(PINGREQ_BYTES)] {
         socket.feed(frame).await.expect("failed to buffer frame");
     }
     socket.flush().await.expect("failed to flush frames");
-    assert_eq!(read_frame_bytes(&mut socket, 2).await, PINGRESP);
+    assert_eq!(read_frame_bytes(&mut socket, 2).await, PINGRESP_BYTES);
     let next = tokio::time::timeout(HANG_TIMEOUT, socket.next())
         .await
         .expect("timed out waiting for the broker to close the connection");
@@ -288,7 +290,7 @@ async fn frame_larger_than_max_packet_closes_connection() {
     let (_cluster, address) =
         start_with_listener(&["listeners.other.type=ws", "listeners.other.max_packet=4KiB"]).await;
     let mut socket = connect_websocket(address, "/mqtt", Some("mqtt")).await.expect("connection was refused");
-    send_frame(&mut socket, CONNECT).await;
+    send_frame(&mut socket, CONNECT_BYTES).await;
     read_frame_bytes(&mut socket, 4).await;
     // The send may fail, because the broker closes the connection before it has read everything.
     let _ = socket.send(Message::Binary(vec![0; 1 << 20].into())).await;
@@ -298,10 +300,10 @@ async fn frame_larger_than_max_packet_closes_connection() {
 /// Connects with a PROXY protocol header, and returns the `peername` of the client's event.
 async fn peername_via_proxy(cluster: &TestCluster, listener: SocketAddr, header: &[u8]) -> String {
     let mut stream = TcpStream::connect(listener).await.expect("failed to connect");
-    stream.write_all(&[header, CONNECT].concat()).await.expect("failed to send PROXY header and CONNECT");
+    stream.write_all(&[header, CONNECT_BYTES].concat()).await.expect("failed to send PROXY header and CONNECT");
     let mut response = [0; 4];
     stream.read_exact(&mut response).await.expect("no CONNACK received");
-    assert_eq!(response, CONNACK);
+    assert_eq!(response, CONNACK_BYTES);
     drop(stream);
     let event = wait_for_disconnected_event(cluster, "ws").await;
     string_field(&event, "peername").to_owned()
@@ -309,24 +311,24 @@ async fn peername_via_proxy(cluster: &TestCluster, listener: SocketAddr, header:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proxy_protocol_sets_client_address_in_events() {
-    const TRUSTED: &str = "listeners.other.trusted_proxies=127.0.0.0/8";
-    const NO_TIMEOUT: &str = "session.connect_timeout=10m";
+    const TRUST_LOOPBACK: &str = "listeners.other.trusted_proxies=127.0.0.0/8";
+    const NO_CONNECT_TIMEOUT: &str = "session.connect_timeout=10m";
     let v1 = b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 1883\r\n";
     let v2 = [b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c", &[192, 0, 2, 7, 192, 0, 2, 1, 0x12, 0x67, 7, 0x5B][..]].concat();
     for (header, version) in [(&v1[..], "v1"), (&v2, "v2"), (&v2, "any")] {
         let setting = format!("listeners.other.proxy_protocol={version}");
-        let (cluster, address) = start_with_listener(&[&setting, TRUSTED, NO_TIMEOUT]).await;
+        let (cluster, address) = start_with_listener(&[&setting, TRUST_LOOPBACK, NO_CONNECT_TIMEOUT]).await;
         assert_eq!(peername_via_proxy(&cluster, address, header).await, "192.0.2.7:4711", "{version}");
         let mut without = TcpStream::connect(address).await.expect("failed to connect");
-        without.write_all(CONNECT).await.expect("failed to send CONNECT");
+        without.write_all(CONNECT_BYTES).await.expect("failed to send CONNECT");
         assert!(is_closed_by_peer(&mut without).await, "a connection without a PROXY header is closed");
     }
     let setting = "listeners.other.proxy_protocol=any";
     let (_cluster, address) =
-        start_with_listener(&[setting, "listeners.other.trusted_proxies=192.0.2.0/24", NO_TIMEOUT]).await;
+        start_with_listener(&[setting, "listeners.other.trusted_proxies=192.0.2.0/24", NO_CONNECT_TIMEOUT]).await;
     let mut stranger = TcpStream::connect(address).await.expect("failed to connect");
     // The node may close the connection before everything is sent.
-    let _ = stranger.write_all(&[&v1[..], CONNECT].concat()).await;
+    let _ = stranger.write_all(&[&v1[..], CONNECT_BYTES].concat()).await;
     assert!(is_closed_by_peer(&mut stranger).await, "a PROXY header from an untrusted address is refused");
 }
 
@@ -376,8 +378,8 @@ async fn slow_tls_reader_blocks_nobody_and_gets_all_messages() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let authority = TestCa::new(dir.path(), "ca");
     let (cluster, tls) = start_with_tls_listener(&authority.issue("node"), &["inbox.max_bytes=64MiB"]).await;
-    let through = tunnel::tls(tls, authority.client_config(&TLS13, None)).await;
-    let mut slow = RawClient::connect(through, &ClientOptions::v5("slow")).await;
+    let tunnel_address = tunnel::tls(tls, authority.client_config(&TLS13, None)).await;
+    let mut slow = RawClient::connect(tunnel_address, &ClientOptions::v5("slow")).await;
     slow.subscribe("much", QoS::AtLeastOnce).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     // In total, far more than the buffers along the way can hold.

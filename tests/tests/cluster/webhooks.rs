@@ -45,7 +45,7 @@ fn distinct_numbers(accepted: &AcceptedNumbers) -> Vec<usize> {
 
 /// Starts a webhook that responds with `refusal` to every request that contains the message numbered `poison`.
 async fn start_rejecting_webhook(
-    rate: usize,
+    requests_per_minute: usize,
     refusal: StatusCode,
     poison: &Arc<AtomicUsize>,
 ) -> (WebhookReceiver, AcceptedNumbers) {
@@ -60,7 +60,7 @@ async fn start_rejecting_webhook(
         recorded.lock().unwrap_or_else(PoisonError::into_inner).extend(numbers);
         StatusCode::OK
     };
-    (WebhookReceiver::start_with(ValidationPolicy::AllowWithRate(rate as u32), respond).await, accepted)
+    (WebhookReceiver::start_with(ValidationPolicy::AllowWithRate(requests_per_minute as u32), respond).await, accepted)
 }
 
 fn message_number(event: &Value) -> usize {
@@ -76,10 +76,12 @@ async fn poison_message_loses_no_other_message_across_leader_failure() {
     let settings = ["sinks.retry=50ms", "sinks.attempts=3", "sinks.batch=25"];
     let mut cluster = PROFILE.start_with(3, &[&settings[..], &SHORT_LEASES].concat()).await;
     // Slow enough for the leader to be killed halfway through.
-    let rate = messages * 60 / (2 + messages / 400);
+    let requests_per_minute = messages * 60 / (2 + messages / 400);
     let refused = Arc::new(AtomicUsize::new(poison));
-    let (single, of_single) = start_rejecting_webhook(rate, StatusCode::INTERNAL_SERVER_ERROR, &refused).await;
-    let (batch, of_batch) = start_rejecting_webhook(rate / 25, StatusCode::PAYLOAD_TOO_LARGE, &refused).await;
+    let (single, of_single) =
+        start_rejecting_webhook(requests_per_minute, StatusCode::INTERNAL_SERVER_ERROR, &refused).await;
+    let (batch, of_batch) =
+        start_rejecting_webhook(requests_per_minute / 25, StatusCode::PAYLOAD_TOO_LARGE, &refused).await;
     for (name, mode, receiver) in [("single", "structured", &single), ("batch", "batch", &batch)] {
         let sink = json!({ "type": "webhook", "url": receiver.url, "mode": mode, "messages": ["plant/#"] });
         assert_eq!(put(&cluster, &format!("sinks/{name}"), sink).await, StatusCode::CREATED);
@@ -191,12 +193,12 @@ async fn azure_function_passes_validation_and_gets_event_grid_headers() {
             .extend(more.as_object().expect("expected a JSON object").clone());
         sink
     };
-    let entered = [
+    let sinks = [
         ("sinks/grid", sink(&grid, json!({ "mode": "eventgrid", "types": [CONNECTED_EVENT_TYPE] }))),
         ("sinks/cloud", sink(&cloud, json!({ "origin": AZURE_ORIGIN, "types": [CONNECTED_EVENT_TYPE] }))),
         ("sinks/messages", sink(&messages, json!({ "origin": AZURE_ORIGIN, "messages": ["plant/#"] }))),
     ];
-    for (path, sink) in entered {
+    for (path, sink) in sinks {
         assert_eq!(put(&cluster, path, sink).await, StatusCode::CREATED);
     }
     wait_for_sink_subscription(&cluster, "messages").await;
@@ -230,7 +232,7 @@ async fn webhook_is_called_only_after_validation_link_is_opened() {
     let grid = WebhookReceiver::start().await;
     let messages = WebhookReceiver::start_with(ValidationPolicy::NoHeaders, |_| StatusCode::OK).await;
     let api = cluster.nodes[0].api().with_token("hush");
-    let enter = async |path: &str, sink: Value| {
+    let create_sink = async |path: &str, sink: Value| {
         let response = api.request(reqwest::Method::PUT, &format!("/api/v1/{path}"), Some(&sink)).await;
         assert_eq!(response.expect("HTTP request failed").status(), StatusCode::CREATED);
     };
@@ -239,10 +241,10 @@ async fn webhook_is_called_only_after_validation_link_is_opened() {
     let mut sink = required(&grid);
     sink["mode"] = json!("eventgrid");
     sink["types"] = json!([CONNECTED_EVENT_TYPE]);
-    enter("sinks/grid", sink).await;
+    create_sink("sinks/grid", sink).await;
     let mut sink = required(&messages);
     sink["messages"] = json!(["plant/#"]);
-    enter("sinks/messages", sink).await;
+    create_sink("sinks/messages", sink).await;
     let links = until("both webhooks have got a validation request", HANG_TIMEOUT, || async {
         let request = grid.calls().first().map(|call| call.events()[0]["data"]["validationUrl"].clone());
         let header =

@@ -17,6 +17,8 @@ crate::cases![
     wrong_password_fails_auth_and_reauth,
 ];
 
+/// A CONNECT with an unsupported authentication method gets a failure CONNACK and is closed.
+///
 /// [MQTT-4.12.0-1], [MQTT-3.1.4-2], [MQTT-3.2.2-7], [MQTT-3.2.2-8]
 async fn unknown_auth_method_is_refused(broker: Broker) {
     for data in [None, Some(bytes::Bytes::from_static(b"data"))] {
@@ -29,6 +31,8 @@ async fn unknown_auth_method_is_refused(broker: Broker) {
     }
 }
 
+/// A client that names no authentication method gets no AUTH, and no method or data in its CONNACK.
+///
 /// [MQTT-4.12.0-6]
 async fn no_auth_is_sent_without_auth_method(broker: Broker) {
     let mut connect = broker.clean_v5("asks");
@@ -42,6 +46,8 @@ async fn no_auth_is_sent_without_auth_method(broker: Broker) {
     assert!(matches!(response, rollcall_tests::client::Received::TimedOut), "{response:?}");
 }
 
+/// An AUTH from a client whose CONNECT named no method is a protocol error.
+///
 /// [MQTT-4.12.0-7], [MQTT-4.13.1-1]
 async fn auth_without_method_in_connect_disconnects(broker: Broker) {
     let method = Some("SCRAM-SHA-256".into());
@@ -93,6 +99,8 @@ async fn send_scram_proof(broker: &Broker, name: &str, password: &str) -> (RawCl
     (client, last.expected_server_final)
 }
 
+/// Each AUTH and the CONNACK of a SCRAM exchange repeat the method, as does the end of a reauthentication.
+///
 /// [MQTT-4.12.0-2], [MQTT-4.12.0-5], [MQTT-3.15.2-1]
 async fn every_auth_step_names_the_method(broker: Broker) {
     let (mut client, expected) = send_scram_proof(&broker, "knows", SCRAM_PASSWORD).await;
@@ -116,6 +124,8 @@ async fn every_auth_step_names_the_method(broker: Broker) {
     client.ping().await;
 }
 
+/// A wrong SCRAM password closes the connection, both at CONNECT and in a reauthentication.
+///
 /// [MQTT-4.12.0-4], [MQTT-4.12.1-2]
 async fn wrong_password_fails_auth_and_reauth(broker: Broker) {
     let (mut client, _) = send_scram_proof(&broker, "guesses", "wrong").await;

@@ -82,11 +82,11 @@ impl SharedCluster {
             timeout(START_TIMEOUT, starting).await.expect("timed out starting nodes").expect("failed to start nodes");
         let api = ApiClient::new(cluster.nodes[0].http_address().port());
         let user = json!({ "password": SCRAM_PASSWORD, "scram": true });
-        let entered = api.request(Method::PUT, &format!("/api/v1/users/{SCRAM_USER}"), Some(&user)).await;
-        assert!(entered.expect("HTTP request failed").status().is_success());
-        let of_node =
+        let response = api.request(Method::PUT, &format!("/api/v1/users/{SCRAM_USER}"), Some(&user)).await;
+        assert!(response.expect("HTTP request failed").status().is_success());
+        let listener_addresses =
             |node: &NodeHandle| LISTENER_NAMES.map(|name| node.listener_address(name).expect("listener not found"));
-        let addresses = Arc::new(cluster.nodes.iter().map(of_node).collect());
+        let addresses = Arc::new(cluster.nodes.iter().map(listener_addresses).collect());
         Self { _cluster: cluster, _data_dir: data_dir, addresses }
     }
 
@@ -112,7 +112,8 @@ fn node_builder() -> Builder {
     builder
 }
 
-/// Uses ports outside the ephemeral range, which the clients of the other cluster cannot take.
+/// Binds all of a node's listeners to ports outside the ephemeral range, which the clients of the other cluster cannot
+/// take.
 fn with_reserved_ports(node: Builder) -> Builder {
     let listeners = LISTENER_NAMES.map(|name| format!("listeners.{name}.bind"));
     let keys = listeners.iter().map(String::as_str).chain(["http.bind", "cluster.rpc_bind"]);

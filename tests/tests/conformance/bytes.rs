@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::broker::Broker;
 
 /// Builds a packet of less than 16 KiB from its first byte and the parts of its body.
-pub fn packet(first: u8, parts: &[&[u8]]) -> Vec<u8> {
+pub fn packet_bytes(first: u8, parts: &[&[u8]]) -> Vec<u8> {
     let body = parts.concat();
     let mut bytes = vec![first];
     if body.len() < 128 {
@@ -33,7 +33,7 @@ pub fn length_prefixed(content: impl AsRef<[u8]>) -> Vec<u8> {
 pub fn connect_bytes(level: u8, flags: u8, fields: &[&[u8]]) -> Vec<u8> {
     let name: &[u8] = if level == 3 { b"MQIsdp" } else { b"MQTT" };
     let properties: &[u8] = if level == 5 { &[0] } else { &[] };
-    packet(0x10, &[&length_prefixed(name), &[level, flags, 0, 0], properties, &fields.concat()])
+    packet_bytes(0x10, &[&length_prefixed(name), &[level, flags, 0, 0], properties, &fields.concat()])
 }
 
 /// Encodes packets back to back with Rollcall's codec.

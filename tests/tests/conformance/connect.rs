@@ -5,7 +5,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{HANG_TIMEOUT, Received, new_publish};
 
 use crate::broker::{ALL_VERSIONS, Broker, ListenerPreset, STRICT_VERSIONS};
-use crate::bytes::{ByteConnection, connect_bytes, encode_packets, length_prefixed, packet};
+use crate::bytes::{ByteConnection, connect_bytes, encode_packets, length_prefixed, packet_bytes};
 
 crate::cases![
     packet_before_connect_disconnects,
@@ -17,16 +17,18 @@ crate::cases![
     takeover_closes_old_connection,
 ];
 
+/// A first packet other than CONNECT closes the connection without a response.
+///
 /// [MQTT-3.1.0-1], [MQTT-3.1.0-1/3.1.1], [MQTT-3.14.0-1]
 async fn packet_before_connect_disconnects(broker: Broker) {
     let topic = length_prefixed(broker.topic("early"));
     for bytes in [
-        packet(0x20, &[&[0, 0]]),
-        packet(0x30, &[&topic, b"x"]),
-        packet(0x40, &[&[0, 1]]),
-        packet(0x62, &[&[0, 1]]),
-        packet(0x82, &[&[0, 1], &topic, &[0]]),
-        packet(0xA2, &[&[0, 1], &topic]),
+        packet_bytes(0x20, &[&[0, 0]]),
+        packet_bytes(0x30, &[&topic, b"x"]),
+        packet_bytes(0x40, &[&[0, 1]]),
+        packet_bytes(0x62, &[&[0, 1]]),
+        packet_bytes(0x82, &[&[0, 1], &topic, &[0]]),
+        packet_bytes(0xA2, &[&[0, 1], &topic]),
         vec![0xC0, 0],
         vec![0xE0, 0],
         vec![0xF0, 0],
@@ -38,6 +40,8 @@ async fn packet_before_connect_disconnects(broker: Broker) {
     }
 }
 
+/// A second CONNECT on one connection is a protocol error.
+///
 /// [MQTT-3.1.0-2], [MQTT-3.1.0-2/3.1.1], [MQTT-4.8.0-1/3.1.1]
 async fn second_connect_disconnects(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -49,21 +53,25 @@ async fn second_connect_disconnects(broker: Broker) {
     }
 }
 
+/// A protocol name that is unknown or does not fit the protocol level is refused.
+///
 /// [MQTT-3.1.2-1], [MQTT-3.1.2-1/3.1.1]
 async fn unknown_protocol_name_is_refused(broker: Broker) {
     for (name, level) in [("", 4), ("MQTX", 5), ("mqtt", 5), ("MQTTT", 4), ("MQIsdp", 4), ("MQIsdp", 5), ("MQTT", 3)] {
         let body = [&[level, 2, 0, 0][..], &length_prefixed(broker.client_id("name"))].concat();
-        let connect = packet(0x10, &[&length_prefixed(name), &body]);
+        let connect = packet_bytes(0x10, &[&length_prefixed(name), &body]);
         let reason = broker.expect_refusal(Version::V311, &connect).await.map(|connack| connack.reason);
         assert!(matches!(reason, None | Some(ReasonCode::UnsupportedProtocolVersion)), "{name} {level}: {reason:?}");
     }
 }
 
+/// An unsupported protocol level gets a CONNACK with return code 1.
+///
 /// [MQTT-3.1.2-2], [MQTT-3.1.2-2/3.1.1]
 async fn unsupported_protocol_level_is_refused(broker: Broker) {
     for level in [0, 1, 2, 6, 7, 0x85, 0xFF] {
         let body = [&[level, 2, 0, 0][..], &length_prefixed(broker.client_id("level"))].concat();
-        let connect = packet(0x10, &[&length_prefixed("MQTT"), &body]);
+        let connect = packet_bytes(0x10, &[&length_prefixed("MQTT"), &body]);
         let mut client = ByteConnection::open(&broker).await;
         client.send(&connect).await;
         client.expect_bytes(&[0x20, 2, 0, 1]).await;
@@ -71,6 +79,8 @@ async fn unsupported_protocol_level_is_refused(broker: Broker) {
     }
 }
 
+/// Exactly one CONNACK is sent, before queued messages and responses to pipelined packets.
+///
 /// [MQTT-3.1.4-5], [MQTT-3.2.0-1], [MQTT-3.2.0-2], [MQTT-3.2.2-8], [MQTT-3.1.4-4/3.1.1], [MQTT-3.2.0-1/3.1.1]
 async fn connack_is_sent_once_and_first(broker: Broker) {
     for version in STRICT_VERSIONS {
@@ -102,6 +112,8 @@ async fn connack_is_sent_once_and_first(broker: Broker) {
     }
 }
 
+/// A PUBLISH that is pipelined behind a refused CONNECT is not delivered.
+///
 /// [MQTT-3.1.4-6], [MQTT-3.1.4-5/3.1.1]
 async fn packets_after_refused_connect_are_ignored(broker: Broker) {
     let topic = broker.topic("refused");
@@ -122,6 +134,8 @@ async fn packets_after_refused_connect_are_ignored(broker: Broker) {
     assert_eq!(subscriber.messages_before(b"end").await, []);
 }
 
+/// A new connection with the same client id closes the old one, for every pair of versions.
+///
 /// [MQTT-3.1.3-2], [MQTT-3.1.4-3], [MQTT-3.1.3-2/3.1.1], [MQTT-3.1.4-2/3.1.1]
 async fn takeover_closes_old_connection(broker: Broker) {
     for old in ALL_VERSIONS {

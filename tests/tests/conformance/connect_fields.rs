@@ -5,7 +5,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::HANG_TIMEOUT;
 
 use crate::broker::{Broker, STRICT_VERSIONS};
-use crate::bytes::{connect_bytes, length_prefixed, packet};
+use crate::bytes::{connect_bytes, length_prefixed, packet_bytes};
 
 crate::cases![
     reserved_connect_flag_is_refused,
@@ -34,6 +34,8 @@ fn will_fields(level: u8, topic: &[u8], payload: &[u8]) -> Vec<u8> {
     [properties, &length_prefixed(topic), &length_prefixed(payload)].concat()
 }
 
+/// A CONNECT whose reserved flag is set is malformed.
+///
 /// [MQTT-3.1.2-3], [MQTT-3.1.2-3/3.1.1]
 async fn reserved_connect_flag_is_refused(broker: Broker) {
     for level in PROTOCOL_LEVELS {
@@ -42,6 +44,8 @@ async fn reserved_connect_flag_is_refused(broker: Broker) {
     }
 }
 
+/// A will QoS or will RETAIN without a will, or a will QoS of 3, makes a CONNECT malformed.
+///
 /// [MQTT-3.1.2-11], [MQTT-3.1.2-12], [MQTT-3.1.2-13], [MQTT-3.1.2-11/3.1.1], [MQTT-3.1.2-13/3.1.1],
 /// [MQTT-3.1.2-14/3.1.1], [MQTT-3.1.2-15/3.1.1]
 async fn inconsistent_will_flags_are_refused(broker: Broker) {
@@ -59,6 +63,8 @@ async fn inconsistent_will_flags_are_refused(broker: Broker) {
     }
 }
 
+/// A CONNECT must have exactly the will, username and password that its flags announce.
+///
 /// [MQTT-3.1.2-9], [MQTT-3.1.2-16], [MQTT-3.1.2-17], [MQTT-3.1.2-18], [MQTT-3.1.2-19], [MQTT-3.1.2-9/3.1.1],
 /// [MQTT-3.1.2-11/3.1.1], [MQTT-3.1.2-18/3.1.1], [MQTT-3.1.2-19/3.1.1], [MQTT-3.1.2-20/3.1.1], [MQTT-3.1.2-21/3.1.1]
 async fn connect_fields_must_match_flags(broker: Broker) {
@@ -98,6 +104,8 @@ async fn assert_accepted(broker: &Broker, level: u8, bytes: &[u8]) {
     client.disconnect().await;
 }
 
+/// A password without a username is malformed in 3.1.1, and accepted in 5.0.
+///
 /// [MQTT-3.1.2-22/3.1.1]
 async fn v3_password_requires_username(broker: Broker) {
     let fields = [&length_prefixed(broker.client_id("password"))[..], &length_prefixed("password")];
@@ -105,6 +113,8 @@ async fn v3_password_requires_username(broker: Broker) {
     assert_accepted(&broker, 5, &connect_bytes(5, 0x42, &fields)).await;
 }
 
+/// The payload of a CONNECT is read as client id, will, username and password, in that order.
+///
 /// [MQTT-3.1.3-1], [MQTT-3.1.3-3], [MQTT-3.1.2-9], [MQTT-3.1.3-1/3.1.1], [MQTT-3.1.3-3/3.1.1], [MQTT-3.1.2-9/3.1.1]
 async fn connect_fields_are_read_in_order(broker: Broker) {
     for level in PROTOCOL_LEVELS {
@@ -130,6 +140,8 @@ async fn connect_fields_are_read_in_order(broker: Broker) {
     }
 }
 
+/// Invalid UTF-8 or U+0000 in the client id, will topic or username makes a CONNECT malformed.
+///
 /// [MQTT-3.1.3-4], [MQTT-3.1.3-11], [MQTT-3.1.3-12], [MQTT-1.5.4-1], [MQTT-1.5.4-2], [MQTT-3.1.3-4/3.1.1],
 /// [MQTT-3.1.3-10/3.1.1], [MQTT-3.1.3-11/3.1.1], [MQTT-1.5.3-1/3.1.1], [MQTT-1.5.3-2/3.1.1]
 async fn invalid_string_in_connect_is_refused(broker: Broker) {
@@ -144,15 +156,17 @@ async fn invalid_string_in_connect_is_refused(broker: Broker) {
     }
 }
 
+/// A CONNECT that is too short, too long or has header flags is malformed.
+///
 /// [MQTT-3.1.4-1], [MQTT-3.1.4-1/3.1.1], [MQTT-3.2.2-6/3.1.1]
 async fn truncated_or_padded_connect_is_refused(broker: Broker) {
     for version in STRICT_VERSIONS {
         let whole = connect_bytes(version.level(), 0x02, &[&length_prefixed(broker.client_id("whole"))]);
         let body = &whole[2..];
         for shorter in 7..body.len() {
-            assert_malformed(&broker, version.level(), &packet(0x10, &[&body[..shorter]])).await;
+            assert_malformed(&broker, version.level(), &packet_bytes(0x10, &[&body[..shorter]])).await;
         }
-        assert_malformed(&broker, version.level(), &packet(0x10, &[body, &[0]])).await;
-        assert_malformed(&broker, version.level(), &packet(0x11, &[body])).await;
+        assert_malformed(&broker, version.level(), &packet_bytes(0x10, &[body, &[0]])).await;
+        assert_malformed(&broker, version.level(), &packet_bytes(0x11, &[body])).await;
     }
 }

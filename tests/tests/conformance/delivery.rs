@@ -16,6 +16,8 @@ crate::cases![
 
 const QOS_LEVELS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
+/// One publisher's messages on one topic arrive in order, at each QoS and for each kind of session.
+///
 /// [MQTT-4.6.0-5], [MQTT-4.6.0-6], [MQTT-4.6.0-5/3.1.1], [MQTT-4.6.0-6/3.1.1]
 async fn publisher_order_is_preserved(broker: Broker) {
     const MESSAGES: u32 = 300;
@@ -52,6 +54,8 @@ async fn publisher_order_is_preserved(broker: Broker) {
     }
 }
 
+/// A message that matches several filters of a client arrives once, at the highest granted QoS.
+///
 /// [MQTT-3.3.4-2], [MQTT-3.3.5-1/3.1.1]
 async fn overlapping_filters_deliver_once_at_max_qos(broker: Broker) {
     let filters = ["over/lap", "over/+", "over/#", "+/lap"];
@@ -74,20 +78,22 @@ async fn overlapping_filters_deliver_once_at_max_qos(broker: Broker) {
     }
 }
 
-async fn subscribe(client: &mut RawClient, filter: &str, qos: QoS, subscription_id: Option<u32>) {
+async fn subscribe_with_id(client: &mut RawClient, filter: &str, qos: QoS, subscription_id: Option<u32>) {
     let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
     let properties = SubscribeProperties { subscription_id, ..SubscribeProperties::default() };
     client.subscribe_with(&[(filter, options)], properties).await;
 }
 
+/// A delivered message carries the identifier of every matching subscription that has one.
+///
 /// [MQTT-3.3.4-3], [MQTT-3.3.4-4]
 async fn message_has_all_subscription_ids(broker: Broker) {
     const MAX_SUBSCRIPTION_ID: u32 = 268_435_455;
     for connect in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
         let mut client = broker.connect(connect).await;
-        subscribe(&mut client, &broker.topic("a/b"), QoS::AtMostOnce, Some(1)).await;
-        subscribe(&mut client, &broker.topic("a/+"), QoS::ExactlyOnce, Some(MAX_SUBSCRIPTION_ID)).await;
-        subscribe(&mut client, &broker.topic("a/#"), QoS::AtLeastOnce, None).await;
+        subscribe_with_id(&mut client, &broker.topic("a/b"), QoS::AtMostOnce, Some(1)).await;
+        subscribe_with_id(&mut client, &broker.topic("a/+"), QoS::ExactlyOnce, Some(MAX_SUBSCRIPTION_ID)).await;
+        subscribe_with_id(&mut client, &broker.topic("a/#"), QoS::AtLeastOnce, None).await;
         let mut publisher = broker.connect(broker.clean_session(Version::V311, "publisher")).await;
         for qos in QOS_LEVELS {
             for (topic, expected) in
@@ -103,6 +109,8 @@ async fn message_has_all_subscription_ids(broker: Broker) {
     }
 }
 
+/// A subscription with No Local does not get the client's own messages.
+///
 /// [MQTT-3.8.3-3]
 async fn no_local_suppresses_own_messages(broker: Broker) {
     let topic = broker.topic("own");
@@ -119,6 +127,8 @@ async fn no_local_suppresses_own_messages(broker: Broker) {
     }
 }
 
+/// Without No Local, a subscriber gets the messages that it publishes itself.
+///
 /// [MQTT-4.5.0-1], [MQTT-4.5.0-1/3.1.1]
 async fn client_receives_own_messages(broker: Broker) {
     for version in ALL_VERSIONS {

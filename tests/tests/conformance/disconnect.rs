@@ -16,6 +16,8 @@ crate::cases![
     invalid_disconnect_code_still_closes,
 ];
 
+/// After its DISCONNECT for a malformed packet, the server closes without responding to later packets.
+///
 /// [MQTT-3.14.4-1], [MQTT-3.14.4-2], [MQTT-3.14.2-1], [MQTT-4.13.2-1]
 async fn server_sends_nothing_after_disconnect(broker: Broker) {
     // A malformed packet with valid ones before and after it.
@@ -26,7 +28,7 @@ async fn server_sends_nothing_after_disconnect(broker: Broker) {
         vec![0xC0, 0],
         vec![0xC1, 0],
         vec![0xC0, 0],
-        crate::bytes::packet(0x82, &[&[0, 1, 0], &topic, &[0]]),
+        crate::bytes::packet_bytes(0x82, &[&[0, 1, 0], &topic, &[0]]),
     ]
     .concat();
     client.send(&sent).await;
@@ -36,6 +38,8 @@ async fn server_sends_nothing_after_disconnect(broker: Broker) {
     assert_eq!(received[2][2], 0x81);
 }
 
+/// A DISCONNECT from the server never has a Session Expiry Interval.
+///
 /// [MQTT-3.14.2-1], [MQTT-3.14.2-2]
 async fn server_disconnect_has_no_session_expiry(broker: Broker) {
     let persistent = broker.persistent_session(Version::V5, "stays");
@@ -48,6 +52,8 @@ async fn server_disconnect_has_no_session_expiry(broker: Broker) {
     assert_eq!((disconnect.reason, disconnect.properties.session_expiry), (ReasonCode::MalformedPacket, None));
 }
 
+/// After a client's DISCONNECT, the server closes the connection without sending anything.
+///
 /// [MQTT-3.14.4-1], [MQTT-3.14.4-2]
 async fn client_disconnect_gets_no_response(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -61,6 +67,8 @@ async fn client_disconnect_gets_no_response(broker: Broker) {
     }
 }
 
+/// A PUBLISH that is pipelined behind a DISCONNECT is not delivered.
+///
 /// [MQTT-3.14.4-1]
 async fn packets_after_disconnect_are_ignored(broker: Broker) {
     let topic = broker.topic("follows");
@@ -78,6 +86,8 @@ async fn packets_after_disconnect_are_ignored(broker: Broker) {
     assert_eq!(subscriber.messages_before(b"end").await, []);
 }
 
+/// A DISCONNECT with an invalid reason code gets an error DISCONNECT, and one with a valid code just closes.
+///
 /// [MQTT-3.14.2-1], [MQTT-4.13.2-1]
 async fn invalid_disconnect_code_still_closes(broker: Broker) {
     for (bytes, expected) in [

@@ -43,6 +43,8 @@ fn remaining_expiry(message: &Publish) -> Option<u32> {
     message.properties.as_ref().and_then(|properties| properties.message_expiry)
 }
 
+/// A queued message is dropped once it expires, and otherwise arrives with its remaining expiry.
+///
 /// [MQTT-3.3.2-5], [MQTT-3.3.2-6]
 async fn queued_message_expiry_counts_down(broker: Broker) {
     let topic = broker.topic("expires");
@@ -77,6 +79,8 @@ async fn queued_message_expiry_counts_down(broker: Broker) {
     }
 }
 
+/// A retained message is dropped once it expires, and otherwise arrives with its remaining expiry.
+///
 /// [MQTT-3.3.2-5], [MQTT-3.3.2-6]
 async fn retained_message_expires(broker: Broker) {
     let [short, long, end] = ["short", "long", "z"].map(|rest| broker.topic(rest));
@@ -97,6 +101,8 @@ async fn retained_message_expires(broker: Broker) {
     assert!(remaining_expiry(message).is_some_and(|left| left < LONG_EXPIRY_SECS), "{message:?}");
 }
 
+/// A QoS 2 message that was already sent is resent after a reconnect, even past its expiry.
+///
 /// [MQTT-4.3.3-7]
 async fn in_flight_message_does_not_expire(broker: Broker) {
     let topic = broker.topic("sent");
@@ -120,6 +126,8 @@ async fn in_flight_message_does_not_expire(broker: Broker) {
     client.disconnect().await;
 }
 
+/// A client's QoS 2 exchange completes although the message has expired meanwhile.
+///
 /// [MQTT-4.3.3-13]
 async fn inbound_qos_2_completes_after_expiry(broker: Broker) {
     let topic = broker.topic("exchange");
@@ -150,6 +158,8 @@ async fn is_session_present(broker: &Broker, connect: Connect) -> bool {
     connack.session_present
 }
 
+/// A session is gone after its expiry interval, whether its connection was closed or broken.
+///
 /// [MQTT-3.1.2-23], [MQTT-4.1.0-2]
 async fn expired_session_is_discarded(broker: Broker) {
     let short = with_session_expiry(broker.persistent_session(Version::V5, "short"), SHORT_EXPIRY_SECS);
@@ -166,6 +176,8 @@ async fn expired_session_is_discarded(broker: Broker) {
     assert!(is_session_present(&broker, long).await);
 }
 
+/// A session outlasts its expiry interval while its client is connected.
+///
 /// [MQTT-4.1.0-1], [MQTT-4.1.0-2/3.1.1]
 async fn connected_session_does_not_expire(broker: Broker) {
     let topic = broker.topic("lasts");

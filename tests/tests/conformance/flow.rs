@@ -5,7 +5,7 @@ use rollcall_proto::packet::{Connect, Packet, Publish, QoS, Version};
 use rollcall_tests::client::{RawClient, ack, new_publish};
 
 use crate::broker::Broker;
-use crate::bytes::{ByteConnection, encode_packets, length_prefixed, packet};
+use crate::bytes::{ByteConnection, encode_packets, length_prefixed, packet_bytes};
 use crate::sessions::resume_session;
 
 crate::cases![
@@ -43,6 +43,8 @@ async fn acknowledge(client: &mut RawClient, message: &Publish) {
     client.send(&Packet::PubComp(ack(id))).await.expect("failed to send PUBCOMP");
 }
 
+/// The server never has more unacknowledged messages in flight than the client's Receive Maximum.
+///
 /// [MQTT-3.3.4-9], [MQTT-4.9.0-1], [MQTT-4.9.0-2]
 async fn in_flight_respects_receive_maximum(broker: Broker) {
     const MESSAGES: usize = 6;
@@ -56,14 +58,14 @@ async fn in_flight_respects_receive_maximum(broker: Broker) {
                 let qos = if number % 2 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
                 publisher.publish(&topic, number.to_string().as_bytes(), qos).await;
             }
-            let mut open = fill_window(&mut client, receive_maximum).await;
-            let mut received = open.len();
+            let mut in_flight = fill_window(&mut client, receive_maximum).await;
+            let mut received = in_flight.len();
             while received < MESSAGES {
-                acknowledge(&mut client, &open.remove(0)).await;
-                open.extend(fill_window(&mut client, 1).await);
+                acknowledge(&mut client, &in_flight.remove(0)).await;
+                in_flight.extend(fill_window(&mut client, 1).await);
                 received += 1;
             }
-            for message in open {
+            for message in in_flight {
                 acknowledge(&mut client, &message).await;
             }
             client.disconnect().await;
@@ -71,6 +73,8 @@ async fn in_flight_respects_receive_maximum(broker: Broker) {
     }
 }
 
+/// Responses and QoS 0 messages are still sent while the client's Receive Maximum is reached.
+///
 /// [MQTT-3.3.4-10], [MQTT-4.9.0-3]
 async fn full_window_does_not_block_other_packets(broker: Broker) {
     let flow = broker.topic("flow");
@@ -100,6 +104,8 @@ async fn full_window_does_not_block_other_packets(broker: Broker) {
     }
 }
 
+/// A QoS 2 message counts towards the Receive Maximum until its PUBCOMP.
+///
 /// [MQTT-3.3.4-9], [MQTT-4.9.0-2]
 async fn qos_2_uses_window_until_pubcomp(broker: Broker) {
     let topic = broker.topic("flow");
@@ -127,6 +133,8 @@ fn with_maximum_packet_size(connect: Connect, maximum_packet_size: u32) -> Conne
     connect
 }
 
+/// A message above the client's Maximum Packet Size is dropped for good and blocks no other.
+///
 /// [MQTT-3.1.2-24], [MQTT-3.1.2-25]
 async fn oversized_message_counts_as_delivered(broker: Broker) {
     let topic = broker.topic("large");
@@ -159,9 +167,11 @@ async fn oversized_message_counts_as_delivered(broker: Broker) {
     }
 }
 
+/// No response exceeds the client's Maximum Packet Size, however small that is.
+///
 /// [MQTT-3.1.2-24], [MQTT-3.2.2-19], [MQTT-3.2.2-20], [MQTT-3.4.2-2], [MQTT-3.4.2-3], [MQTT-3.5.2-2], [MQTT-3.5.2-3],
-/// [MQTT-3.7.2-2], [MQTT-3.7.2-3], [MQTT-3.9.2-1], [MQTT-3.9.2-2], [MQTT-3.11.2-1],
-/// [MQTT-3.11.2-2], [MQTT-3.14.2-3], [MQTT-3.14.2-4]
+/// [MQTT-3.7.2-2], [MQTT-3.7.2-3], [MQTT-3.9.2-1], [MQTT-3.9.2-2], [MQTT-3.11.2-1], [MQTT-3.11.2-2], [MQTT-3.14.2-3],
+/// [MQTT-3.14.2-4]
 async fn packets_respect_client_maximum_size(broker: Broker) {
     let good = length_prefixed(broker.topic("good"));
     let filters: Vec<u8> = (0..30).flat_map(|_| [&good[..], &[0]].concat()).collect();
@@ -172,11 +182,11 @@ async fn packets_respect_client_maximum_size(broker: Broker) {
         )
     };
     let sent = [
-        packet(0x82, &[&[0, 1, 0], &filters]),
-        packet(0xA2, &[&[0, 2, 0], &good, &good, &good, &length_prefixed("never")]),
-        packet(0x32, &[&length_prefixed("$events/forged"), &[0, 3, 0], b"x"]),
-        packet(0x34, &[&length_prefixed("$events/forged"), &[0, 4, 0], b"x"]),
-        packet(0x62, &[&[0, 99]]),
+        packet_bytes(0x82, &[&[0, 1, 0], &filters]),
+        packet_bytes(0xA2, &[&[0, 2, 0], &good, &good, &good, &length_prefixed("never")]),
+        packet_bytes(0x32, &[&length_prefixed("$events/forged"), &[0, 3, 0], b"x"]),
+        packet_bytes(0x34, &[&length_prefixed("$events/forged"), &[0, 4, 0], b"x"]),
+        packet_bytes(0x62, &[&[0, 99]]),
         vec![0xC0, 0],
     ]
     .concat();
@@ -191,7 +201,10 @@ async fn packets_respect_client_maximum_size(broker: Broker) {
             received.extend(client.read_until_closed().await);
         }
         let largest = received.iter().map(Vec::len).max().unwrap_or(0);
-        assert!(largest <= max_size as usize, "{largest} bytes for a client that takes {max_size}: {received:02X?}");
+        assert!(
+            largest <= max_size as usize,
+            "{largest} bytes exceed the client's maximum of {max_size}: {received:02X?}"
+        );
         // Once the limit is large enough for every response, all of them must arrive.
         assert!(max_size < 40 || received.len() == RESPONSE_COUNT + 1, "{max_size}: {received:02X?}");
     }

@@ -7,7 +7,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{HANG_TIMEOUT, Received, ack, new_publish};
 
 use crate::broker::{ALL_VERSIONS, Broker, ListenerPreset, STRICT_VERSIONS};
-use crate::bytes::{connect_bytes, encode_packets, length_prefixed, packet};
+use crate::bytes::{connect_bytes, encode_packets, length_prefixed, packet_bytes};
 
 crate::cases![
     alphanumeric_ids_up_to_23_are_accepted,
@@ -19,6 +19,8 @@ crate::cases![
     packet_id_is_reusable_after_ack,
 ];
 
+/// Client ids of 1 to 23 digits and letters are accepted, even by a strict listener.
+///
 /// [MQTT-3.1.3-5], [MQTT-3.1.3-5/3.1.1]
 async fn alphanumeric_ids_up_to_23_are_accepted(broker: Broker) {
     const ALPHANUMERIC: &str = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
@@ -34,6 +36,8 @@ async fn alphanumeric_ids_up_to_23_are_accepted(broker: Broker) {
     }
 }
 
+/// Each client with an empty id is assigned its own, which a 5.0 CONNACK reports.
+///
 /// [MQTT-3.1.3-6], [MQTT-3.1.3-7], [MQTT-3.2.2-16], [MQTT-3.1.3-6/3.1.1]
 async fn empty_client_id_gets_unique_id(broker: Broker) {
     let nameless = |version| Connect { client_id: "".into(), ..broker.clean_session(version, "") };
@@ -61,6 +65,8 @@ async fn empty_client_id_gets_unique_id(broker: Broker) {
     second.ping().await;
 }
 
+/// An empty client id is refused in 3.1 and for a persistent 3.1.1 session, but accepted in 5.0.
+///
 /// [MQTT-3.1.3-7/3.1.1], [MQTT-3.1.3-8/3.1.1], [MQTT-3.2.2-4/3.1.1], [MQTT-3.2.2-5/3.1.1]
 async fn v3_persistent_session_needs_client_id(broker: Broker) {
     for (version, flags) in [(Version::V31, 0), (Version::V31, 2), (Version::V311, 0)] {
@@ -73,6 +79,8 @@ async fn v3_persistent_session_needs_client_id(broker: Broker) {
     assert_eq!(broker.try_connect(persistent).await.1.reason, ReasonCode::Success);
 }
 
+/// A client id that the listener does not allow gets a failure CONNACK without Session Present.
+///
 /// [MQTT-3.1.3-8], [MQTT-3.1.4-2], [MQTT-3.2.2-6], [MQTT-3.2.2-7], [MQTT-3.2.2-8], [MQTT-4.13.2-1],
 /// [MQTT-3.1.3-9/3.1.1], [MQTT-3.2.2-4/3.1.1], [MQTT-3.2.2-5/3.1.1]
 async fn invalid_client_id_is_refused(broker: Broker) {
@@ -89,6 +97,8 @@ async fn invalid_client_id_is_refused(broker: Broker) {
     }
 }
 
+/// The server gives each unacknowledged message a different, non-zero packet id.
+///
 /// [MQTT-2.2.1-4], [MQTT-4.3.2-1], [MQTT-4.3.3-1], [MQTT-2.3.1-4/3.1.1], [MQTT-4.3.2-1/3.1.1], [MQTT-4.3.3-1/3.1.1]
 async fn in_flight_packet_ids_are_unique(broker: Broker) {
     const MESSAGES: usize = 20;
@@ -113,6 +123,8 @@ async fn in_flight_packet_ids_are_unique(broker: Broker) {
     }
 }
 
+/// A SUBSCRIBE with the packet id of an unfinished QoS 2 exchange is rejected.
+///
 /// [MQTT-2.2.1-3]
 async fn packet_id_in_use_is_rejected(broker: Broker) {
     let id = PacketId::new(5);
@@ -124,7 +136,7 @@ async fn packet_id_in_use_is_rejected(broker: Broker) {
     client.send(&exactly_once("in/use")).await.expect("failed to send PUBLISH");
     client.pubrec(id.expect("value is not zero")).await;
     // SUBSCRIBE with the identifier of a PUBLISH whose PUBREL is still outstanding.
-    let subscribe = packet(0x82, &[&[0, 5, 0], &length_prefixed(broker.topic("in/use")), &[0]]);
+    let subscribe = packet_bytes(0x82, &[&[0, 5, 0], &length_prefixed(broker.topic("in/use")), &[0]]);
     client.send_raw(&subscribe).await.expect("failed to send SUBSCRIBE");
     match client.receive(HANG_TIMEOUT).await {
         Received::Packet(Packet::Disconnect(response)) => assert_eq!(response.reason, ReasonCode::ProtocolError),
@@ -134,6 +146,8 @@ async fn packet_id_in_use_is_rejected(broker: Broker) {
     }
 }
 
+/// Each acknowledgement has the packet id of its request, which the client may then use again.
+///
 /// [MQTT-2.2.1-5], [MQTT-2.2.1-6], [MQTT-2.3.1-6/3.1.1], [MQTT-2.3.1-7/3.1.1]
 async fn packet_id_is_reusable_after_ack(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -156,10 +170,13 @@ async fn packet_id_is_reusable_after_ack(broker: Broker) {
                 }
             }
             let other = length_prefixed(broker.topic("other"));
-            client.send_raw(&packet(0x82, &[&bytes, none, &other, &[1]])).await.expect("failed to send SUBSCRIBE");
+            client
+                .send_raw(&packet_bytes(0x82, &[&bytes, none, &other, &[1]]))
+                .await
+                .expect("failed to send SUBSCRIBE");
             let suback = |packet: &Packet| if let Packet::SubAck(ack) = packet { Some(ack.packet_id) } else { None };
             assert_eq!(client.wait_for("SUBACK", HANG_TIMEOUT, suback).await, id);
-            client.send_raw(&packet(0xA2, &[&bytes, none, &other])).await.expect("failed to send UNSUBSCRIBE");
+            client.send_raw(&packet_bytes(0xA2, &[&bytes, none, &other])).await.expect("failed to send UNSUBSCRIBE");
             let unsuback =
                 |packet: &Packet| if let Packet::UnsubAck(ack) = packet { Some(ack.packet_id) } else { None };
             assert_eq!(client.wait_for("UNSUBACK", HANG_TIMEOUT, unsuback).await, id);

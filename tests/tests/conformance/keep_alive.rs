@@ -9,7 +9,7 @@ use rollcall_tests::client::{HANG_TIMEOUT, RawClient};
 use tokio::time::Instant;
 
 use crate::broker::{ALL_VERSIONS, Broker, ListenerPreset};
-use crate::wills::{will, with_will};
+use crate::wills::{new_will, with_will};
 
 crate::cases![
     silent_client_times_out,
@@ -19,9 +19,11 @@ crate::cases![
     pingreq_gets_pingresp,
 ];
 
-/// Long enough for a client on a busy machine to send its next packet in time.
+/// The clients' keep alive: long enough for a client on a busy machine to send its next packet in time.
 const KEEP_ALIVE_SECS: u16 = 3;
+/// One and a half keep alives, after which the broker closes a silent connection.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(4_500);
+/// The time between two packets of a client that must stay connected.
 const SEND_INTERVAL: Duration = Duration::from_millis(250);
 
 fn with_keep_alive(connect: Connect) -> Connect {
@@ -33,6 +35,8 @@ async fn connect_marker(broker: &Broker) -> RawClient {
     broker.connect(Connect { keep_alive: KEEP_ALIVE_SECS + 1, ..broker.clean_v5("marker") }).await
 }
 
+/// A client that is silent for one and a half keep alives is closed, and its will is published.
+///
 /// [MQTT-3.1.2-22], [MQTT-3.2.2-22], [MQTT-3.1.2-24/3.1.1]
 async fn silent_client_times_out(broker: Broker) {
     join_all(ALL_VERSIONS.map(async |version| {
@@ -41,7 +45,7 @@ async fn silent_client_times_out(broker: Broker) {
         subscriber.subscribe(&topic, QoS::AtMostOnce).await;
         let silent = with_will(
             with_keep_alive(broker.clean_session(version, &format!("silent{}", version.level()))),
-            will(topic.clone(), "x", QoS::AtMostOnce),
+            new_will(topic.clone(), "x", QoS::AtMostOnce),
         );
         let (mut client, connack) = broker.try_connect(silent).await;
         assert_eq!(connack.properties.server_keep_alive, None);
@@ -57,6 +61,8 @@ async fn silent_client_times_out(broker: Broker) {
     .await;
 }
 
+/// A PUBLISH keeps a connection alive, just as a PINGREQ does.
+///
 /// [MQTT-3.1.2-22], [MQTT-3.12.4-1], [MQTT-3.1.2-24/3.1.1], [MQTT-3.12.4-1/3.1.1]
 async fn any_packet_resets_keep_alive(broker: Broker) {
     let mut clients = Vec::new();
@@ -87,6 +93,8 @@ async fn assert_connected(client: &mut RawClient, name: &str) {
     client.wait_for("PINGRESP", HANG_TIMEOUT, |packet| matches!(packet, Packet::PingResp).then_some(())).await;
 }
 
+/// A silent client with a keep alive of 0 stays connected.
+///
 /// [MQTT-3.2.2-22]
 async fn zero_keep_alive_disables_timeout(broker: Broker) {
     let mut clients = Vec::new();
@@ -99,15 +107,19 @@ async fn zero_keep_alive_disables_timeout(broker: Broker) {
     }
 }
 
+/// The CONNACK has a Server Keep Alive only if the listener does not allow the requested one.
+///
 /// [MQTT-3.2.2-22]
 async fn server_overrides_disallowed_keep_alive(broker: Broker) {
-    let narrow = broker.with_listener(ListenerPreset::Restricted);
+    let restricted = broker.with_listener(ListenerPreset::Restricted);
     for (requested, expected) in [(0, Some(60)), (61, Some(60)), (60, None), (30, None)] {
-        let (_, connack) = narrow.try_connect(Connect { keep_alive: requested, ..broker.clean_v5("asks") }).await;
+        let (_, connack) = restricted.try_connect(Connect { keep_alive: requested, ..broker.clean_v5("asks") }).await;
         assert_eq!(connack.properties.server_keep_alive, expected, "requested {requested}");
     }
 }
 
+/// Every PINGREQ gets a PINGRESP, in all versions.
+///
 /// [MQTT-3.12.4-1], [MQTT-3.12.4-1/3.1.1]
 async fn pingreq_gets_pingresp(broker: Broker) {
     for version in ALL_VERSIONS {

@@ -7,7 +7,7 @@ use rollcall_tests::client::{HANG_TIMEOUT, new_publish};
 
 use crate::broker::{ALL_VERSIONS, Broker, ListenerPreset};
 use crate::bytes::encode_packets;
-use crate::wills::{will, with_will};
+use crate::wills::{new_will, with_will};
 
 crate::cases![
     connack_announces_listener_limits,
@@ -19,6 +19,8 @@ crate::cases![
     exceeding_receive_maximum_disconnects,
 ];
 
+/// The CONNACK announces a listener's maximum QoS, lack of retained messages and maximum packet size.
+///
 /// [MQTT-3.2.2-9]
 async fn connack_announces_listener_limits(broker: Broker) {
     let announced = broker.try_connect(broker.clean_v5("asks")).await.1.properties;
@@ -31,6 +33,8 @@ async fn connack_announces_listener_limits(broker: Broker) {
     assert_eq!(announced.maximum_packet_size, Some(1024));
 }
 
+/// A subscription above the listener's maximum QoS is granted that maximum.
+///
 /// [MQTT-3.2.2-10]
 async fn subscription_above_maximum_qos_is_downgraded(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -47,23 +51,29 @@ async fn subscription_above_maximum_qos_is_downgraded(broker: Broker) {
     }
 }
 
+/// A CONNECT is refused if the listener does not support its will's QoS or RETAIN flag.
+///
 /// [MQTT-3.2.2-12], [MQTT-3.2.2-13], [MQTT-3.2.2-7]
 async fn unsupported_will_is_refused(broker: Broker) {
-    let narrow = broker.with_listener(ListenerPreset::Restricted);
+    let restricted = broker.with_listener(ListenerPreset::Restricted);
     let topic = broker.topic("will");
     for (qos, retain, code) in [
         (QoS::ExactlyOnce, false, ReasonCode::QoSNotSupported),
         (QoS::AtLeastOnce, true, ReasonCode::RetainNotSupported),
     ] {
-        let will = Will { retain, ..will(topic.clone(), "x", qos) };
+        let will = Will { retain, ..new_will(topic.clone(), "x", qos) };
         for version in ALL_VERSIONS {
             let connect = with_will(broker.clean_session(version, "dies"), will.clone());
             let bytes = encode_packets(&[Packet::Connect(Box::new(connect))], version);
-            let reason = narrow.expect_refusal(version, &bytes).await.map(|connack| connack.reason);
+            let reason = restricted.expect_refusal(version, &bytes).await.map(|connack| connack.reason);
             assert_eq!(reason, (version == Version::V5).then_some(code), "{version:?}");
         }
     }
-    narrow.connect(with_will(broker.clean_v5("dies"), will(topic, "x", QoS::AtLeastOnce))).await.disconnect().await;
+    restricted
+        .connect(with_will(broker.clean_v5("dies"), new_will(topic, "x", QoS::AtLeastOnce)))
+        .await
+        .disconnect()
+        .await;
 }
 
 /// Sends a PUBLISH that must close the connection, and returns the reason code of the DISCONNECT if there was one.
@@ -73,6 +83,8 @@ async fn publish_until_closed(broker: &Broker, version: Version, message: Publis
     client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason)
 }
 
+/// A PUBLISH above the listener's maximum QoS closes the connection.
+///
 /// [MQTT-3.2.2-11]
 async fn publish_above_maximum_qos_disconnects(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -83,6 +95,8 @@ async fn publish_above_maximum_qos_disconnects(broker: Broker) {
     }
 }
 
+/// A retained PUBLISH closes the connection on a listener without retained messages.
+///
 /// [MQTT-3.2.2-14]
 async fn unsupported_retain_disconnects(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -92,6 +106,8 @@ async fn unsupported_retain_disconnects(broker: Broker) {
     }
 }
 
+/// A packet of exactly the listener's maximum size is accepted, and one more byte closes the connection.
+///
 /// [MQTT-3.2.2-15]
 async fn oversized_packet_disconnects(broker: Broker) {
     let small = broker.with_listener(ListenerPreset::SmallLimits);
@@ -112,6 +128,8 @@ async fn oversized_packet_disconnects(broker: Broker) {
     }
 }
 
+/// A client with more unfinished QoS 2 publishes than the server's Receive Maximum is disconnected.
+///
 /// [MQTT-3.3.4-7]
 async fn exceeding_receive_maximum_disconnects(broker: Broker) {
     let (mut client, connack) = broker.try_connect(broker.clean_v5("eager")).await;

@@ -46,7 +46,7 @@ use tokio::runtime::Builder;
 
 use broker::{ConformanceCase, SharedCluster};
 
-/// Cases that run concurrently without `--test-threads`. Most cases spend most of their time waiting.
+/// How many cases run concurrently without `--test-threads`. Most cases spend most of their time waiting.
 const DEFAULT_TEST_THREADS: usize = 16;
 
 /// A cluster under test. Its first case starts it, so that listing or filtering cases costs nothing.
@@ -86,7 +86,8 @@ fn main() -> ExitCode {
     conclusion.exit_code()
 }
 
-/// The nodes run in this process, and a panic in one of their tasks need not fail any case.
+/// Installs a hook that sets [`HAS_PANICKED`]. The nodes run in this process, and a panic in one of their tasks need
+/// not fail any case.
 fn record_panics() {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -16,14 +16,14 @@ crate::cases![
 
 const QOS_LEVELS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
-async fn subscribe(client: &mut RawClient, filter: &str, options: SubscribeOptions, subscription_id: u32) {
+async fn subscribe_with_id(client: &mut RawClient, filter: &str, options: SubscribeOptions, subscription_id: u32) {
     let properties = SubscribeProperties { subscription_id: Some(subscription_id), ..Default::default() };
     let suback = client.subscribe_with(&[(filter, options)], properties).await;
     assert_eq!(suback.reasons[0].byte(), options.qos as u8);
 }
 
-/// Returns options with No Local, Retain As Published, and retained messages only for a new subscription.
-fn non_default_options(qos: QoS) -> SubscribeOptions {
+/// Returns subscription options with No Local, Retain As Published, and retained messages only for a new subscription.
+fn non_default_subscribe_options(qos: QoS) -> SubscribeOptions {
     SubscribeOptions { qos, no_local: true, retain_as_published: true, retain_handling: RetainHandling::SendIfNew }
 }
 
@@ -31,12 +31,14 @@ fn subscription_ids(message: &Publish) -> Vec<u32> {
     message.properties.as_ref().map(|properties| properties.subscription_ids.clone()).unwrap_or_default()
 }
 
+/// No Local, Retain As Published and the subscription identifier still apply after a reconnect.
+///
 /// [MQTT-3.1.2-5], [MQTT-3.3.1-13], [MQTT-3.3.4-3], [MQTT-3.8.3-3]
 async fn resumed_session_keeps_subscription_options(broker: Broker) {
     let topic = broker.topic("kept");
     let persistent = broker.persistent_session(Version::V5, "stays");
     let mut client = broker.connect(persistent.clone()).await;
-    subscribe(&mut client, &topic, non_default_options(QoS::ExactlyOnce), 7).await;
+    subscribe_with_id(&mut client, &topic, non_default_subscribe_options(QoS::ExactlyOnce), 7).await;
     client.disconnect().await;
     let mut client = resume_session(&broker, &persistent).await;
     let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
@@ -49,14 +51,17 @@ async fn resumed_session_keeps_subscription_options(broker: Broker) {
     }
 }
 
+/// No Local, Retain As Published and the subscription identifier also apply to queued messages.
+///
 /// [MQTT-3.3.1-12], [MQTT-3.3.1-13], [MQTT-3.3.4-3], [MQTT-3.8.3-3]
 async fn queued_messages_follow_subscription_options(broker: Broker) {
     for (name, as_published) in [("as", true), ("not", false)] {
         let topic = broker.topic(name);
         let persistent = broker.persistent_session(Version::V5, name);
         let mut client = broker.connect(persistent.clone()).await;
-        let options = SubscribeOptions { retain_as_published: as_published, ..non_default_options(QoS::ExactlyOnce) };
-        subscribe(&mut client, &topic, options, 9).await;
+        let options =
+            SubscribeOptions { retain_as_published: as_published, ..non_default_subscribe_options(QoS::ExactlyOnce) };
+        subscribe_with_id(&mut client, &topic, options, 9).await;
         client.publish(&topic, b"own", QoS::AtLeastOnce).await;
         client.disconnect().await;
         let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
@@ -72,6 +77,8 @@ async fn queued_messages_follow_subscription_options(broker: Broker) {
     }
 }
 
+/// A retained message carries the identifier of the subscription that it is sent for.
+///
 /// [MQTT-3.3.4-3]
 async fn retained_message_has_subscription_id(broker: Broker) {
     let topic = broker.topic("retained");
@@ -80,20 +87,23 @@ async fn retained_message_has_subscription_id(broker: Broker) {
     for connect in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
         let mut client = broker.connect(connect).await;
         for (filter, subscription_id) in [(&topic, 3), (&broker.topic("+"), 4)] {
-            subscribe(&mut client, filter, non_default_options(QoS::AtLeastOnce), subscription_id).await;
+            subscribe_with_id(&mut client, filter, non_default_subscribe_options(QoS::AtLeastOnce), subscription_id)
+                .await;
             let message = client.next_message(HANG_TIMEOUT).await;
             assert_eq!((subscription_ids(&message), message.retain), (vec![subscription_id], true));
         }
     }
 }
 
+/// A client's own message still arrives through an overlapping subscription without No Local.
+///
 /// [MQTT-3.3.4-2], [MQTT-3.3.4-4], [MQTT-3.8.3-3]
 async fn no_local_applies_per_subscription(broker: Broker) {
     for connect in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
         let mut client = broker.connect(connect).await;
-        subscribe(&mut client, &broker.topic("a/b"), non_default_options(QoS::ExactlyOnce), 1).await;
+        subscribe_with_id(&mut client, &broker.topic("a/b"), non_default_subscribe_options(QoS::ExactlyOnce), 1).await;
         let any = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
-        subscribe(&mut client, &broker.topic("a/+"), any, 2).await;
+        subscribe_with_id(&mut client, &broker.topic("a/+"), any, 2).await;
         let mut other = broker.connect(broker.clean_v5("other")).await;
         other.publish(&broker.topic("a/b"), b"of another", QoS::ExactlyOnce).await;
         let message = client.next_message(HANG_TIMEOUT).await;

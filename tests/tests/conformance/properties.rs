@@ -10,7 +10,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{HANG_TIMEOUT, RawClient, new_publish};
 
 use crate::broker::Broker;
-use crate::bytes::{length_prefixed, packet};
+use crate::bytes::{length_prefixed, packet_bytes};
 
 crate::cases![
     publish_properties_are_forwarded,
@@ -39,6 +39,8 @@ fn all_properties() -> PublishProperties {
     }
 }
 
+/// Subscribers get the properties of a PUBLISH unchanged, live and retained.
+///
 /// [MQTT-3.3.2-4], [MQTT-3.3.2-15], [MQTT-3.3.2-16], [MQTT-3.3.2-17], [MQTT-3.3.2-18], [MQTT-3.3.2-20]
 async fn publish_properties_are_forwarded(broker: Broker) {
     let topic = broker.topic("all");
@@ -68,6 +70,8 @@ async fn publish_properties_are_forwarded(broker: Broker) {
     assert_eq!(late.next_message(HANG_TIMEOUT).await.properties, Some(Box::new(unformatted)));
 }
 
+/// A 3.x subscriber gets a 5.0 message without its properties.
+///
 /// [MQTT-7.0.0-2/3.1.1]
 async fn v3_subscriber_gets_no_properties(broker: Broker) {
     let topic = broker.topic("spared");
@@ -87,6 +91,8 @@ fn aliased_message(topic: impl Into<ByteString>, alias: u16, payload: &str, qos:
     with_properties(new_publish(topic, payload, qos), properties)
 }
 
+/// A publisher's topic alias stands for its latest topic, and is not forwarded to subscribers.
+///
 /// [MQTT-3.3.2-12]
 async fn topic_alias_resolves_to_topic(broker: Broker) {
     let mut subscriber = broker.connect(broker.clean_v5("subscriber")).await;
@@ -108,10 +114,12 @@ async fn topic_alias_resolves_to_topic(broker: Broker) {
 }
 
 /// Waits for the connection to close, and returns the reason code of the DISCONNECT if there was one.
-async fn disconnect_reason(client: &mut RawClient) -> Option<ReasonCode> {
+async fn wait_for_disconnect_reason(client: &mut RawClient) -> Option<ReasonCode> {
     client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason)
 }
 
+/// A topic alias of an earlier connection is unknown, even in a resumed session.
+///
 /// [MQTT-3.3.2-7]
 async fn topic_aliases_end_with_connection(broker: Broker) {
     let persistent = broker.persistent_session(Version::V5, "publisher");
@@ -121,23 +129,27 @@ async fn topic_aliases_end_with_connection(broker: Broker) {
     let mut again = broker.connect(persistent).await;
     again.publish_with(aliased_message("", 1, "used", QoS::AtMostOnce)).await;
     assert!(matches!(
-        disconnect_reason(&mut again).await,
+        wait_for_disconnect_reason(&mut again).await,
         Some(ReasonCode::ProtocolError | ReasonCode::TopicAliasInvalid)
     ));
 }
 
+/// A topic alias of 0 or above the server's maximum closes the connection.
+///
 /// [MQTT-3.3.2-8], [MQTT-3.3.2-9], [MQTT-3.2.2-17]
 async fn topic_alias_out_of_range_disconnects(broker: Broker) {
     let (mut client, connack) = broker.try_connect(broker.clean_v5("client")).await;
     let alias_maximum = connack.properties.topic_alias_maximum.expect("missing topic alias maximum");
     client.publish_with(aliased_message(broker.topic("alias"), alias_maximum + 1, "x", QoS::AtMostOnce)).await;
-    assert_eq!(disconnect_reason(&mut client).await, Some(ReasonCode::TopicAliasInvalid));
-    let bytes = packet(0x30, &[&length_prefixed(broker.topic("alias")), &[3, 0x23, 0, 0], b"x"]);
+    assert_eq!(wait_for_disconnect_reason(&mut client).await, Some(ReasonCode::TopicAliasInvalid));
+    let bytes = packet_bytes(0x30, &[&length_prefixed(broker.topic("alias")), &[3, 0x23, 0, 0], b"x"]);
     let mut client = broker.connect(broker.clean_v5("client")).await;
     client.send_raw(&bytes).await.expect("failed to send PUBLISH");
-    assert_eq!(disconnect_reason(&mut client).await, Some(ReasonCode::TopicAliasInvalid));
+    assert_eq!(wait_for_disconnect_reason(&mut client).await, Some(ReasonCode::TopicAliasInvalid));
 }
 
+/// The server uses topic aliases only up to the client's Topic Alias Maximum.
+///
 /// [MQTT-3.1.2-26], [MQTT-3.1.2-27], [MQTT-3.3.2-11]
 async fn outbound_aliases_respect_client_maximum(broker: Broker) {
     let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
@@ -149,7 +161,7 @@ async fn outbound_aliases_respect_client_maximum(broker: Broker) {
         let mut client = broker.connect(connect).await;
         client.subscribe(&broker.topic("#"), qos).await;
         let mut known = BTreeMap::new();
-        let mut left_out = 0;
+        let mut omitted_topic_count = 0;
         for round in 0..4 {
             for topic in [broker.topic("alias"), broker.topic("other"), broker.topic(&format!("{round}"))] {
                 publisher.publish_with(aliased_message(topic.clone(), 1, "x", qos)).await;
@@ -159,7 +171,7 @@ async fn outbound_aliases_respect_client_maximum(broker: Broker) {
                 if let Some(alias) = alias.filter(|_| !message.topic.is_empty()) {
                     known.insert(alias, message.topic.clone());
                 }
-                left_out += usize::from(message.topic.is_empty());
+                omitted_topic_count += usize::from(message.topic.is_empty());
                 let actual_topic = if message.topic.is_empty() {
                     &known[&alias.expect("missing topic alias")]
                 } else {
@@ -169,20 +181,24 @@ async fn outbound_aliases_respect_client_maximum(broker: Broker) {
             }
         }
         // The topic is omitted from the second and later messages on "alias" and on "other".
-        assert_eq!(left_out, 3 * usize::from(allowed.unwrap_or(0).min(2)), "{allowed:?} {qos:?}");
+        assert_eq!(omitted_topic_count, 3 * usize::from(allowed.unwrap_or(0).min(2)), "{allowed:?} {qos:?}");
     }
 }
 
+/// A client's PUBLISH with a subscription identifier closes the connection.
+///
 /// [MQTT-3.3.4-6]
 async fn subscription_id_in_publish_disconnects(broker: Broker) {
     let properties = PublishProperties { subscription_ids: vec![1], ..PublishProperties::default() };
     let message = with_properties(new_publish(broker.topic("id"), "x", QoS::AtMostOnce), properties);
     let mut client = broker.connect(broker.clean_v5("client")).await;
     client.send(&Packet::Publish(message)).await.expect("failed to send PUBLISH");
-    let reason = disconnect_reason(&mut client).await;
+    let reason = wait_for_disconnect_reason(&mut client).await;
     assert!(matches!(reason, Some(ReasonCode::ProtocolError | ReasonCode::MalformedPacket)), "{reason:?}");
 }
 
+/// A client that requests no response or problem information gets none in its CONNACK and acknowledgements.
+///
 /// [MQTT-3.1.2-28], [MQTT-3.1.2-29]
 async fn unrequested_information_is_omitted(broker: Broker) {
     for requested in [None, Some(false)] {

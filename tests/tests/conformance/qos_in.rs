@@ -49,6 +49,8 @@ async fn received_payloads(subscriber: &mut RawClient, publisher: &mut RawClient
     received.into_iter().map(|message| String::from_utf8_lossy(&message.payload).into_owned()).collect()
 }
 
+/// QoS 1 gets a PUBACK, and QoS 2 a PUBREC and PUBCOMP, with the packet id of the PUBLISH.
+///
 /// [MQTT-2.2.1-5], [MQTT-3.3.4-1], [MQTT-3.4.2-1], [MQTT-3.5.2-1], [MQTT-3.7.2-1], [MQTT-4.3.2-4], [MQTT-4.3.3-8],
 /// [MQTT-4.3.3-11], [MQTT-2.3.1-6/3.1.1], [MQTT-3.3.4-1/3.1.1], [MQTT-4.3.2-2/3.1.1], [MQTT-4.3.3-2/3.1.1]
 async fn publish_is_acknowledged_per_qos(broker: Broker) {
@@ -67,6 +69,8 @@ async fn publish_is_acknowledged_per_qos(broker: Broker) {
     }
 }
 
+/// After a PUBACK, a PUBLISH with the same packet id is a new message, even with DUP.
+///
 /// [MQTT-4.3.2-5], [MQTT-4.3.2-2/3.1.1]
 async fn packet_id_is_new_after_puback(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -86,6 +90,8 @@ async fn packet_id_is_new_after_puback(broker: Broker) {
     }
 }
 
+/// A QoS 2 PUBLISH that is repeated before its PUBREL gets another PUBREC, but is delivered once.
+///
 /// [MQTT-4.3.3-10], [MQTT-4.3.3-2/3.1.1]
 async fn duplicate_qos_2_is_delivered_once(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -102,6 +108,8 @@ async fn duplicate_qos_2_is_delivered_once(broker: Broker) {
     }
 }
 
+/// After a PUBCOMP, a PUBLISH with the same packet id is a new message, even with DUP.
+///
 /// [MQTT-4.3.3-12], [MQTT-4.3.3-2/3.1.1]
 async fn packet_id_is_new_after_pubcomp(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -118,6 +126,8 @@ async fn packet_id_is_new_after_pubcomp(broker: Broker) {
     }
 }
 
+/// After a PUBREC with a failure code, a PUBLISH with the same packet id is a new message.
+///
 /// [MQTT-4.3.3-9]
 async fn packet_id_is_new_after_failed_pubrec(broker: Broker) {
     let (mut subscriber, publishers) = connect_clients(&broker, Version::V5).await;
@@ -132,6 +142,8 @@ async fn packet_id_is_new_after_failed_pubrec(broker: Broker) {
     }
 }
 
+/// PUBACKs and PUBRECs are sent in the order in which their PUBLISH packets arrived.
+///
 /// [MQTT-4.6.0-2/3.1.1], [MQTT-4.6.0-3/3.1.1]
 async fn acks_follow_publish_order(broker: Broker) {
     const MESSAGES: u16 = 50;
@@ -163,6 +175,8 @@ async fn acks_follow_publish_order(broker: Broker) {
     }
 }
 
+/// A PUBREL for an unknown packet id gets a PUBCOMP, in 5.0 with Packet Identifier not found.
+///
 /// [MQTT-3.7.2-1], [MQTT-4.3.3-11]
 async fn unknown_pubrel_gets_pubcomp(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -176,6 +190,8 @@ async fn unknown_pubrel_gets_pubcomp(broker: Broker) {
     }
 }
 
+/// An unauthorized PUBLISH is not delivered: 5.0 gets a failure code, and 3.x is disconnected.
+///
 /// [MQTT-3.4.2-1], [MQTT-3.5.2-1], [MQTT-3.3.5-2/3.1.1]
 async fn unauthorized_publish_is_refused(broker: Broker) {
     for version in ALL_VERSIONS {

@@ -31,6 +31,8 @@ async fn connect_clients(broker: &Broker, version: Version) -> ([RawClient; 2], 
     (subscribers.try_into().expect("there are two subscribers"), publisher)
 }
 
+/// The first delivery of a message has no DUP flag, and a packet id only above QoS 0.
+///
 /// [MQTT-3.3.1-2], [MQTT-4.3.1-1], [MQTT-4.3.2-2], [MQTT-4.3.3-2], [MQTT-3.3.1-2/3.1.1], [MQTT-4.3.1-1/3.1.1],
 /// [MQTT-4.3.2-1/3.1.1], [MQTT-4.3.3-1/3.1.1]
 async fn first_delivery_has_no_dup(broker: Broker) {
@@ -49,6 +51,8 @@ async fn first_delivery_has_no_dup(broker: Broker) {
     }
 }
 
+/// A publisher's DUP flag does not reach subscribers.
+///
 /// [MQTT-3.3.1-3], [MQTT-3.3.1-3/3.1.1]
 async fn inbound_dup_is_not_propagated(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -68,7 +72,10 @@ async fn inbound_dup_is_not_propagated(broker: Broker) {
     }
 }
 
-/// [MQTT-2.2.1-5], [MQTT-3.6.2-1], [MQTT-3.6.2-2], [MQTT-3.6.2-3], [MQTT-4.3.3-4], [MQTT-2.3.1-6/3.1.1], [MQTT-4.3.3-1/3.1.1]
+/// Each PUBREC, even a repeated one, gets a PUBREL with its packet id.
+///
+/// [MQTT-2.2.1-5], [MQTT-3.6.2-1], [MQTT-3.6.2-2], [MQTT-3.6.2-3], [MQTT-4.3.3-4], [MQTT-2.3.1-6/3.1.1],
+/// [MQTT-4.3.3-1/3.1.1]
 async fn pubrec_gets_pubrel(broker: Broker) {
     for version in ALL_VERSIONS {
         let (subscribers, mut publisher) = connect_clients(&broker, version).await;
@@ -86,6 +93,8 @@ async fn pubrec_gets_pubrel(broker: Broker) {
     }
 }
 
+/// PUBRELs are sent in the order in which their PUBRECs arrived.
+///
 /// [MQTT-4.6.0-4/3.1.1]
 async fn pubrels_follow_pubrec_order(broker: Broker) {
     const MESSAGES: usize = 10;
@@ -114,6 +123,8 @@ async fn pubrels_follow_pubrec_order(broker: Broker) {
     }
 }
 
+/// After a PUBREC or PUBACK with a failure code, the server sends nothing more for that message.
+///
 /// [MQTT-4.3.3-4], [MQTT-4.4.0-2]
 async fn failed_pubrec_ends_delivery(broker: Broker) {
     let (subscribers, mut publisher) = connect_clients(&broker, Version::V5).await;
@@ -138,6 +149,8 @@ async fn failed_pubrec_ends_delivery(broker: Broker) {
     }
 }
 
+/// Unacknowledged messages are not resent while the connection stays open.
+///
 /// [MQTT-4.4.0-1]
 async fn no_resend_on_live_connection(broker: Broker) {
     for version in ALL_VERSIONS {

@@ -15,6 +15,8 @@ crate::cases![
     inbound_qos_2_resumes_after_reconnect,
 ];
 
+/// A resumed session gets its unacknowledged messages again, in order, with DUP and the same packet ids.
+///
 /// [MQTT-3.3.1-1], [MQTT-4.3.2-3], [MQTT-4.3.3-3], [MQTT-4.4.0-1], [MQTT-3.3.1-1/3.1.1], [MQTT-4.3.2-1/3.1.1],
 /// [MQTT-4.3.3-1/3.1.1], [MQTT-4.4.0-1/3.1.1], [MQTT-4.6.0-1/3.1.1]
 async fn unacked_messages_are_resent_in_order(broker: Broker) {
@@ -46,6 +48,8 @@ async fn unacked_messages_are_resent_in_order(broker: Broker) {
     }
 }
 
+/// A resumed session does not get messages again that it has acknowledged.
+///
 /// [MQTT-4.4.0-1], [MQTT-4.4.0-1/3.1.1]
 async fn acked_messages_are_not_resent(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -66,6 +70,8 @@ async fn acked_messages_are_not_resent(broker: Broker) {
     }
 }
 
+/// Once a PUBREL was sent, a resumed session gets that again instead of the PUBLISH.
+///
 /// [MQTT-4.3.3-5], [MQTT-4.3.3-6], [MQTT-4.4.0-1], [MQTT-4.3.3-1/3.1.1], [MQTT-4.4.0-1/3.1.1]
 async fn publish_is_not_resent_after_pubrel(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -98,6 +104,8 @@ async fn publish_is_not_resent_after_pubrel(broker: Broker) {
     }
 }
 
+/// A resumed session does not get messages again that it acknowledged with a failure code.
+///
 /// [MQTT-4.4.0-2]
 async fn rejected_messages_are_not_resent(broker: Broker) {
     let topic = broker.topic("refused");
@@ -120,6 +128,8 @@ async fn rejected_messages_are_not_resent(broker: Broker) {
     assert_eq!(resume_session(&broker, &persistent).await.messages_before(b"end").await, []);
 }
 
+/// A client's QoS 2 exchange continues across reconnects, and its message is delivered once.
+///
 /// [MQTT-4.3.3-10], [MQTT-4.3.3-11], [MQTT-4.4.0-1], [MQTT-4.1.0-1/3.1.1], [MQTT-4.3.3-2/3.1.1]
 async fn inbound_qos_2_resumes_after_reconnect(broker: Broker) {
     for version in STRICT_VERSIONS {

@@ -33,7 +33,7 @@ fn with_retain_handling(retain_handling: RetainHandling) -> SubscribeOptions {
 }
 
 /// Returns the retained messages that a new subscription to `filter` gets.
-async fn retained(broker: &Broker, version: Version, filter: &str) -> Vec<Publish> {
+async fn fetch_retained(broker: &Broker, version: Version, filter: &str) -> Vec<Publish> {
     let end = broker.topic("last/of/the/retained");
     let mut publisher = broker.connect(broker.clean_v5("ends")).await;
     publish_retained(&mut publisher, &end, "end", QoS::AtLeastOnce).await;
@@ -45,6 +45,8 @@ async fn retained(broker: &Broker, version: Version, filter: &str) -> Vec<Publis
     found
 }
 
+/// A new subscriber gets the last retained message with RETAIN set, at its original QoS.
+///
 /// [MQTT-3.3.1-5], [MQTT-3.3.1-9], [MQTT-3.3.1-5/3.1.1], [MQTT-3.3.1-6/3.1.1], [MQTT-3.3.1-8/3.1.1]
 async fn retained_message_keeps_its_qos(broker: Broker) {
     for from in ALL_VERSIONS {
@@ -54,7 +56,7 @@ async fn retained_message_keeps_its_qos(broker: Broker) {
             publish_retained(&mut publisher, &topic, "first", qos).await;
             publish_retained(&mut publisher, &topic, "kept", qos).await;
             for to in ALL_VERSIONS {
-                let found = retained(&broker, to, &topic).await;
+                let found = fetch_retained(&broker, to, &topic).await;
                 let found: Vec<_> = found.iter().map(|m| (&m.payload[..], m.qos, m.retain, m.dup)).collect();
                 assert_eq!(found, [(&b"kept"[..], qos, true, false)], "{from:?} to {to:?}");
             }
@@ -62,6 +64,8 @@ async fn retained_message_keeps_its_qos(broker: Broker) {
     }
 }
 
+/// A retained message replaces the previous one on its topic, whatever the QoS of either.
+///
 /// [MQTT-3.3.1-5], [MQTT-3.3.1-7/3.1.1]
 async fn retained_message_replaces_previous(broker: Broker) {
     let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
@@ -70,13 +74,15 @@ async fn retained_message_replaces_previous(broker: Broker) {
             let topic = broker.topic(&format!("{before:?}/{after:?}"));
             publish_retained(&mut publisher, &topic, "before", before).await;
             publish_retained(&mut publisher, &topic, "after", after).await;
-            let found = retained(&broker, Version::V311, &topic).await;
+            let found = fetch_retained(&broker, Version::V311, &topic).await;
             let found: Vec<_> = found.iter().map(|message| (&message.payload[..], message.qos)).collect();
             assert_eq!(found, [(&b"after"[..], after)], "{before:?}, then {after:?}");
         }
     }
 }
 
+/// A retained PUBLISH with an empty payload is delivered live and deletes the stored message.
+///
 /// [MQTT-3.3.1-6], [MQTT-3.3.1-7], [MQTT-3.3.1-10/3.1.1], [MQTT-3.3.1-11/3.1.1]
 async fn empty_payload_deletes_retained(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -90,12 +96,14 @@ async fn empty_payload_deletes_retained(broker: Broker) {
                 .await;
             let message = subscriber.next_message(HANG_TIMEOUT).await;
             assert_eq!((&message.payload[..], message.retain), (kept.as_bytes(), false));
-            let found = retained(&broker, version, &topic).await.len();
+            let found = fetch_retained(&broker, version, &topic).await.len();
             assert_eq!(found, usize::from(!kept.is_empty()), "{version:?} {kept:?}");
         }
     }
 }
 
+/// A PUBLISH without RETAIN neither stores, replaces nor deletes a retained message.
+///
 /// [MQTT-3.3.1-8], [MQTT-3.3.1-12/3.1.1]
 async fn plain_publish_leaves_retained_unchanged(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -110,12 +118,14 @@ async fn plain_publish_leaves_retained_unchanged(broker: Broker) {
             }
         }
         let found: Vec<_> =
-            retained(&broker, version, &topic).await.into_iter().map(|message| message.payload).collect();
+            fetch_retained(&broker, version, &topic).await.into_iter().map(|message| message.payload).collect();
         assert_eq!(found, ["kept"], "{version:?}");
-        assert_eq!(retained(&broker, version, &fresh).await, [], "{version:?}");
+        assert_eq!(fetch_retained(&broker, version, &fresh).await, [], "{version:?}");
     }
 }
 
+/// A retained message remains after its publisher's session has ended.
+///
 /// [MQTT-3.1.2-7/3.1.1]
 async fn retained_outlives_publisher_session(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -125,10 +135,12 @@ async fn retained_outlives_publisher_session(broker: Broker) {
             publish_retained(&mut publisher, &topic, "kept", QoS::AtLeastOnce).await;
             publisher.disconnect().await;
         }
-        assert_eq!(retained(&broker, version, &topic).await.len(), 1, "{version:?}");
+        assert_eq!(fetch_retained(&broker, version, &topic).await.len(), 1, "{version:?}");
     }
 }
 
+/// Retain Handling sends retained messages always, only for a new subscription, or never.
+///
 /// [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11], [MQTT-3.8.4-4]
 async fn retain_handling_controls_delivery(broker: Broker) {
     let topic = broker.topic("kept");
@@ -157,6 +169,8 @@ async fn retain_handling_controls_delivery(broker: Broker) {
     assert_eq!(client.messages_before(b"end").await.len(), 1, "the subscription is new again");
 }
 
+/// A live message keeps its RETAIN flag only for subscriptions with Retain As Published.
+///
 /// [MQTT-3.3.1-12], [MQTT-3.3.1-13], [MQTT-3.3.1-9/3.1.1]
 async fn retain_flag_needs_retain_as_published(broker: Broker) {
     let topic = broker.topic("live");
@@ -188,6 +202,8 @@ async fn retain_flag_needs_retain_as_published(broker: Broker) {
     }
 }
 
+/// Subscribing to the same filter again sends its retained message again.
+///
 /// [MQTT-3.8.4-4], [MQTT-3.8.4-3/3.1.1]
 async fn resubscribe_resends_retained(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -203,6 +219,8 @@ async fn resubscribe_resends_retained(broker: Broker) {
     }
 }
 
+/// A new wildcard subscription gets each matching retained message once.
+///
 /// [MQTT-3.3.1-9], [MQTT-3.3.1-6/3.1.1]
 async fn wildcards_match_each_retained_once(broker: Broker) {
     let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
@@ -217,13 +235,15 @@ async fn wildcards_match_each_retained_once(broker: Broker) {
         ("+", &["a", "b"]),
         ("c/#", &[]),
     ] {
-        let found = retained(&broker, Version::V311, &broker.topic(filter)).await;
+        let found = fetch_retained(&broker, Version::V311, &broker.topic(filter)).await;
         let mut found: Vec<_> = found.into_iter().map(|message| message.payload).collect();
         found.sort();
         assert_eq!(found, expected, "{filter}");
     }
 }
 
+/// A persistent session gets all retained messages even if its connection breaks right after the SUBACK.
+///
 /// [MQTT-3.3.1-9], [MQTT-3.3.1-6/3.1.1]
 async fn retained_delivery_survives_reconnect(broker: Broker) {
     const TOPICS: usize = 300;

@@ -33,6 +33,8 @@ pub async fn resume_session(broker: &Broker, connect: &Connect) -> RawClient {
     client
 }
 
+/// A persistent session keeps its subscription across closed and broken connections.
+///
 /// [MQTT-3.1.2-5], [MQTT-3.1.2-23], [MQTT-3.1.3-2], [MQTT-3.2.2-3], [MQTT-3.1.2-4/3.1.1], [MQTT-3.1.3-2/3.1.1],
 /// [MQTT-3.2.2-2/3.1.1], [MQTT-4.1.0-1/3.1.1]
 async fn session_survives_reconnect(broker: Broker) {
@@ -55,6 +57,8 @@ async fn session_survives_reconnect(broker: Broker) {
     }
 }
 
+/// Clean Start discards the subscriptions and queued messages of an existing session.
+///
 /// [MQTT-3.1.2-4], [MQTT-3.1.4-4], [MQTT-3.2.2-2], [MQTT-3.1.2-6/3.1.1], [MQTT-3.1.4-3/3.1.1], [MQTT-3.2.2-1/3.1.1]
 async fn clean_start_discards_session(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -75,6 +79,8 @@ async fn clean_start_discards_session(broker: Broker) {
     }
 }
 
+/// Session Present is false for a new persistent session, and true when it is resumed.
+///
 /// [MQTT-3.1.2-6], [MQTT-3.2.2-3], [MQTT-3.1.2-4/3.1.1], [MQTT-3.2.2-3/3.1.1]
 async fn new_session_is_not_present(broker: Broker) {
     for version in STRICT_VERSIONS {
@@ -86,6 +92,8 @@ async fn new_session_is_not_present(broker: Broker) {
     }
 }
 
+/// An offline session gets its QoS 1 and 2 messages when it is resumed.
+///
 /// [MQTT-4.5.0-1], [MQTT-3.1.2-5/3.1.1], [MQTT-4.5.0-1/3.1.1]
 async fn offline_session_queues_messages(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -102,6 +110,8 @@ async fn offline_session_queues_messages(broker: Broker) {
     }
 }
 
+/// A session with an expiry of 0, or a clean 3.1.1 session, ends with its connection.
+///
 /// [MQTT-3.1.2-23], [MQTT-4.1.0-2], [MQTT-3.1.2-6/3.1.1]
 async fn session_without_expiry_ends_on_disconnect(broker: Broker) {
     for (version, session_expiry) in [(Version::V5, None), (Version::V5, Some(0)), (Version::V311, None)] {
@@ -115,6 +125,8 @@ async fn session_without_expiry_ends_on_disconnect(broker: Broker) {
     }
 }
 
+/// A DISCONNECT can change the session expiry, unless that was 0 in the CONNECT.
+///
 /// [MQTT-3.1.2-23], [MQTT-4.1.0-2]
 async fn disconnect_can_change_session_expiry(broker: Broker) {
     let disconnect = |session_expiry| {
@@ -137,6 +149,8 @@ async fn disconnect_can_change_session_expiry(broker: Broker) {
     assert_eq!(reason, Some(ReasonCode::ProtocolError));
 }
 
+/// A message reaches every session with a matching filter, and no other.
+///
 /// [MQTT-4.5.0-1], [MQTT-4.5.0-1/3.1.1]
 async fn every_matching_session_gets_message(broker: Broker) {
     let mut live = Vec::new();

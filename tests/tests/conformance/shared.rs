@@ -6,7 +6,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{HANG_TIMEOUT, RawClient, ack, new_publish};
 
 use crate::broker::{ALL_VERSIONS, Broker};
-use crate::bytes::{length_prefixed, packet};
+use crate::bytes::{length_prefixed, packet_bytes};
 use crate::malformed::{MALFORMED_PACKET, assert_disconnects, no_properties};
 use crate::sessions::resume_session;
 
@@ -34,11 +34,13 @@ async fn assert_no_message(broker: &Broker, client: &mut RawClient) {
     assert_eq!(client.messages_before(b"end").await, []);
 }
 
+/// A `$share` filter without a valid group name and topic filter is malformed.
+///
 /// [MQTT-4.8.2-1], [MQTT-4.8.2-2]
 async fn invalid_shared_filter_disconnects(broker: Broker) {
     let invalid = ["$share/", "$share/g", "$share/g/", "$share//t", "$share/g+/t", "$share/#/t", "$share/+/t"];
     for (version, invalid) in ALL_VERSIONS.into_iter().cycle().zip(invalid) {
-        let subscribe = packet(0x82, &[&[0, 1], no_properties(version), &length_prefixed(invalid), &[0]]);
+        let subscribe = packet_bytes(0x82, &[&[0, 1], no_properties(version), &length_prefixed(invalid), &[0]]);
         assert_disconnects(&broker, version, &subscribe, MALFORMED_PACKET).await;
     }
     for version in ALL_VERSIONS {
@@ -50,15 +52,19 @@ async fn invalid_shared_filter_disconnects(broker: Broker) {
     }
 }
 
+/// No Local on a shared subscription is a protocol error.
+///
 /// [MQTT-3.8.3-4]
 async fn no_local_on_shared_filter_disconnects(broker: Broker) {
     let shared = length_prefixed(format!("$share/group/{}", broker.topic("local")));
     for options in [0x04, 0x05, 0x06] {
-        let bytes = packet(0x82, &[&[0, 1, 0], &shared, &[options]]);
+        let bytes = packet_bytes(0x82, &[&[0, 1, 0], &shared, &[options]]);
         assert_disconnects(&broker, Version::V5, &bytes, &[ReasonCode::ProtocolError]).await;
     }
 }
 
+/// Each message reaches exactly one member of a shared subscription, at that member's granted QoS.
+///
 /// [MQTT-4.8.2-3]
 async fn shared_message_goes_to_one_member(broker: Broker) {
     const MESSAGES: usize = 30;
@@ -86,6 +92,8 @@ async fn shared_message_goes_to_one_member(broker: Broker) {
     assert_eq!(received, (0..MESSAGES).collect::<Vec<_>>());
 }
 
+/// An unfinished QoS 2 delivery of a shared subscription continues when the same member reconnects.
+///
 /// [MQTT-4.8.2-4]
 async fn shared_qos_2_resumes_with_same_member(broker: Broker) {
     let topic = broker.topic("begun");
@@ -105,6 +113,8 @@ async fn shared_qos_2_resumes_with_same_member(broker: Broker) {
     member.pubrel(id).await;
 }
 
+/// An unfinished QoS 2 delivery does not go to another member when the first one's session ends.
+///
 /// [MQTT-4.8.2-5]
 async fn shared_qos_2_is_not_redistributed(broker: Broker) {
     let topic = broker.topic("ends");
@@ -127,6 +137,8 @@ async fn shared_qos_2_is_not_redistributed(broker: Broker) {
     }
 }
 
+/// A message that one member acknowledges with a failure code does not go to another member.
+///
 /// [MQTT-4.8.2-6]
 async fn rejected_shared_message_is_dropped(broker: Broker) {
     let topic = broker.topic("refused");
@@ -154,6 +166,7 @@ async fn rejected_shared_message_is_dropped(broker: Broker) {
     }
 }
 
+/// A new shared subscription gets no retained messages.
 async fn shared_subscription_gets_no_retained(broker: Broker) {
     let topic = broker.topic("retained");
     let mut publisher = broker.connect(broker.clean_v5("publisher")).await;

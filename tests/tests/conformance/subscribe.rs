@@ -6,7 +6,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::HANG_TIMEOUT;
 
 use crate::broker::{ALL_VERSIONS, Broker};
-use crate::bytes::{ByteConnection, connect_bytes, length_prefixed, packet};
+use crate::bytes::{ByteConnection, connect_bytes, length_prefixed, packet_bytes};
 
 crate::cases![
     suback_has_codes_in_filter_order,
@@ -23,6 +23,8 @@ fn with_qos(qos: QoS) -> SubscribeOptions {
     SubscribeOptions { qos, ..SubscribeOptions::default() }
 }
 
+/// A SUBACK has one reason code for each filter, in the order of the SUBSCRIBE.
+///
 /// [MQTT-3.8.4-1], [MQTT-3.8.4-2], [MQTT-3.8.4-6], [MQTT-3.8.4-7], [MQTT-3.9.3-1], [MQTT-3.9.3-2], [MQTT-2.2.1-6],
 /// [MQTT-3.8.4-1/3.1.1], [MQTT-3.8.4-2/3.1.1], [MQTT-3.8.4-5/3.1.1], [MQTT-3.9.3-1/3.1.1]
 async fn suback_has_codes_in_filter_order(broker: Broker) {
@@ -43,6 +45,8 @@ async fn suback_has_codes_in_filter_order(broker: Broker) {
     }
 }
 
+/// A refused filter gets the code 0x80 before 5.0, and a specific reason code in 5.0.
+///
 /// [MQTT-3.9.3-2], [MQTT-3.9.3-1], [MQTT-3.9.3-2/3.1.1], [MQTT-3.9.3-1/3.1.1]
 async fn suback_codes_match_protocol_version(broker: Broker) {
     let good = length_prefixed(broker.topic("good"));
@@ -52,14 +56,16 @@ async fn suback_codes_match_protocol_version(broker: Broker) {
         client.send(&connect_bytes(level, 2, &[&length_prefixed(broker.client_id("bytes"))])).await;
         client.read_packet().await;
         let filters = [&good[..], &[0], &invalid, &[0], &good, &[1], &invalid, &[2], &good, &[2]].concat();
-        client.send(&packet(0x82, &[&[0, 9], none, &filters])).await;
-        let expected = packet(0x90, &[&[0, 9], none, &[0, failed, 1, failed, 2]]);
+        client.send(&packet_bytes(0x82, &[&[0, 9], none, &filters])).await;
+        let expected = packet_bytes(0x90, &[&[0, 9], none, &[0, failed, 1, failed, 2]]);
         client.expect_bytes(&expected).await;
         client.send(&[0xE0, 0]).await;
         client.expect_close().await;
     }
 }
 
+/// Each filter of one SUBSCRIBE becomes a subscription with its own QoS.
+///
 /// [MQTT-3.8.4-5], [MQTT-3.8.4-4/3.1.1]
 async fn each_filter_is_a_subscription(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -78,6 +84,8 @@ async fn each_filter_is_a_subscription(broker: Broker) {
     }
 }
 
+/// Subscribing to the same filter again replaces the subscription's QoS and identifier.
+///
 /// [MQTT-3.8.4-3], [MQTT-3.8.4-3/3.1.1]
 async fn resubscribe_replaces_subscription(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -114,6 +122,8 @@ async fn resubscribe_replaces_subscription(broker: Broker) {
     }
 }
 
+/// No message is lost or duplicated while a subscription is replaced repeatedly.
+///
 /// [MQTT-3.8.4-4], [MQTT-3.8.4-3/3.1.1]
 async fn resubscribe_loses_no_message(broker: Broker) {
     const MESSAGES: u32 = 200;
@@ -141,6 +151,8 @@ async fn resubscribe_loses_no_message(broker: Broker) {
     publishing.await.expect("publisher task failed");
 }
 
+/// A message is delivered at the lower of its published QoS and the granted QoS.
+///
 /// [MQTT-3.8.4-8], [MQTT-3.8.4-6/3.1.1]
 async fn delivery_uses_lower_qos(broker: Broker) {
     for version in ALL_VERSIONS {

@@ -5,7 +5,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::HANG_TIMEOUT;
 
 use crate::broker::{ALL_VERSIONS, Broker};
-use crate::bytes::{length_prefixed, packet};
+use crate::bytes::{length_prefixed, packet_bytes};
 use crate::malformed::{MALFORMED_PACKET, assert_disconnects, no_properties};
 
 crate::cases![
@@ -16,6 +16,8 @@ crate::cases![
     topics_may_have_65535_bytes,
 ];
 
+/// Filters with and without wildcards match exactly the expected topics, including empty levels.
+///
 /// [MQTT-3.3.2-3], [MQTT-3.3.2-3/3.1.1]
 async fn filters_match_expected_topics(broker: Broker) {
     const TOPICS: [&str; 9] = ["a", "a/", "a/b", "a/b/c", "a//c", "/a", "b", "b/a", "a/b/c/d"];
@@ -51,13 +53,15 @@ async fn filters_match_expected_topics(broker: Broker) {
     }
 }
 
-/// [MQTT-4.7.1-1], [MQTT-4.7.1-2], [MQTT-4.7.3-1], [MQTT-4.13.1-1], [MQTT-4.7.1-2/3.1.1], [MQTT-4.7.1-3/3.1.1], [MQTT-4.7.3-1/3.1.1],
-/// [MQTT-4.8.0-1/3.1.1]
+/// An empty filter or a misplaced wildcard makes a SUBSCRIBE or UNSUBSCRIBE malformed.
+///
+/// [MQTT-4.7.1-1], [MQTT-4.7.1-2], [MQTT-4.7.3-1], [MQTT-4.13.1-1], [MQTT-4.7.1-2/3.1.1], [MQTT-4.7.1-3/3.1.1],
+/// [MQTT-4.7.3-1/3.1.1], [MQTT-4.8.0-1/3.1.1]
 async fn invalid_filter_disconnects(broker: Broker) {
     let invalid = ["", "a#", "a/#/b", "#/", "##", "a/b#", "+#", "a+", "+a/b", "a/++/b", "a/+b"];
     for (version, invalid) in ALL_VERSIONS.into_iter().cycle().zip(invalid) {
-        let subscribe = packet(0x82, &[&[0, 1], no_properties(version), &length_prefixed(invalid), &[0]]);
-        let unsubscribe = packet(0xA2, &[&[0, 1], no_properties(version), &length_prefixed(invalid)]);
+        let subscribe = packet_bytes(0x82, &[&[0, 1], no_properties(version), &length_prefixed(invalid), &[0]]);
+        let unsubscribe = packet_bytes(0xA2, &[&[0, 1], no_properties(version), &length_prefixed(invalid)]);
         for bytes in [subscribe, unsubscribe] {
             assert_disconnects(&broker, version, &bytes, MALFORMED_PACKET).await;
         }
@@ -69,6 +73,8 @@ async fn invalid_filter_disconnects(broker: Broker) {
     }
 }
 
+/// A filter that starts with a wildcard does not match topics that start with `$`.
+///
 /// [MQTT-4.7.2-1], [MQTT-4.7.2-1/3.1.1]
 async fn leading_wildcard_skips_dollar_topics(broker: Broker) {
     // The case's own name is in the second level, because other cases share the first.
@@ -95,6 +101,8 @@ async fn leading_wildcard_skips_dollar_topics(broker: Broker) {
     }
 }
 
+/// Topics that differ only in Unicode form, case, spaces or slashes do not match each other.
+///
 /// [MQTT-4.7.3-4], [MQTT-4.7.3-4/3.1.1]
 async fn matching_does_not_normalize(broker: Broker) {
     // Composed and decomposed forms, letter case, spaces, a noncharacter, and slashes.
@@ -118,6 +126,8 @@ async fn matching_does_not_normalize(broker: Broker) {
     }
 }
 
+/// A topic and a filter of the maximum length work like any other.
+///
 /// [MQTT-4.7.3-3], [MQTT-4.7.3-3/3.1.1]
 async fn topics_may_have_65535_bytes(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -129,7 +139,7 @@ async fn topics_may_have_65535_bytes(broker: Broker) {
         let message = client.next_message(HANG_TIMEOUT).await;
         assert_eq!((&*message.topic, &message.payload[..]), (&*max_length_topic, &b"long"[..]));
         // A longer topic cannot be encoded. Instead, send the maximum length with too few bytes after it.
-        let cut = packet(0x30, &[&length_prefixed(&max_length_topic)[..1_000]]);
+        let cut = packet_bytes(0x30, &[&length_prefixed(&max_length_topic)[..1_000]]);
         assert_disconnects(&broker, version, &cut, &[ReasonCode::MalformedPacket]).await;
     }
 }

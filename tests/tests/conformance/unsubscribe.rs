@@ -14,6 +14,8 @@ crate::cases![
     in_flight_delivery_survives_unsubscribe,
 ];
 
+/// An UNSUBSCRIBE removes only the subscription with an identical filter.
+///
 /// [MQTT-3.10.4-1], [MQTT-3.10.4-1/3.1.1]
 async fn unsubscribe_deletes_only_exact_filter(broker: Broker) {
     let [topic, plus, hash] = ["a/b", "a/+", "a/#"].map(|rest| broker.topic(rest));
@@ -45,6 +47,8 @@ async fn unsubscribe_deletes_only_exact_filter(broker: Broker) {
     }
 }
 
+/// A message that is published after the UNSUBACK does not arrive.
+///
 /// [MQTT-3.10.4-2], [MQTT-3.10.4-2/3.1.1]
 async fn nothing_is_delivered_after_unsuback(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -71,6 +75,8 @@ async fn nothing_is_delivered_after_unsuback(broker: Broker) {
     }
 }
 
+/// An UNSUBSCRIBE for an unknown filter gets an UNSUBACK, in 5.0 with No subscription existed.
+///
 /// [MQTT-3.10.4-4], [MQTT-3.10.4-5], [MQTT-3.11.3-2], [MQTT-3.10.4-4/3.1.1], [MQTT-3.10.4-5/3.1.1]
 async fn unknown_filter_gets_unsuback(broker: Broker) {
     for version in ALL_VERSIONS {
@@ -81,6 +87,8 @@ async fn unknown_filter_gets_unsuback(broker: Broker) {
     }
 }
 
+/// One UNSUBSCRIBE removes all of its filters, and in 5.0 gets a reason code for each.
+///
 /// [MQTT-3.10.4-6], [MQTT-3.11.3-1], [MQTT-3.11.3-2], [MQTT-3.10.4-6/3.1.1]
 async fn each_filter_is_unsubscribed(broker: Broker) {
     let [a, b, never, kept] = ["a", "b", "never", "kept"].map(|rest| broker.topic(rest));
@@ -103,6 +111,8 @@ async fn each_filter_is_unsubscribed(broker: Broker) {
     }
 }
 
+/// A QoS 2 delivery that has started completes after the client unsubscribes.
+///
 /// [MQTT-3.10.4-3], [MQTT-3.10.4-3/3.1.1]
 async fn in_flight_delivery_survives_unsubscribe(broker: Broker) {
     for version in ALL_VERSIONS {

@@ -25,7 +25,7 @@ crate::cases![
     will_properties_are_forwarded,
 ];
 
-pub fn will(topic: impl Into<ByteString>, payload: &'static str, qos: QoS) -> Will {
+pub fn new_will(topic: impl Into<ByteString>, payload: &'static str, qos: QoS) -> Will {
     let payload = Bytes::from_static(payload.as_bytes());
     Will { topic: topic.into(), payload, qos, retain: false, properties: WillProperties::default() }
 }
@@ -49,11 +49,13 @@ async fn subscribe_to_wills(broker: &Broker) -> RawClient {
 
 /// Drops one more client with a will as a marker, and returns the wills that arrive before it.
 async fn wills_before_marker(broker: &Broker, subscriber: &mut RawClient) -> Vec<Publish> {
-    let last = with_will(broker.clean_v5("last"), will(broker.topic("will/last"), "last", QoS::AtLeastOnce));
+    let last = with_will(broker.clean_v5("last"), new_will(broker.topic("will/last"), "last", QoS::AtLeastOnce));
     drop(broker.connect(last).await);
     subscriber.messages_before(b"last").await
 }
 
+/// A broken connection's will is published with its topic, QoS and payload.
+///
 /// [MQTT-3.1.2-7], [MQTT-3.1.2-8], [MQTT-3.1.2-9], [MQTT-3.1.2-12], [MQTT-3.1.2-8/3.1.1], [MQTT-3.1.2-9/3.1.1],
 /// [MQTT-3.1.2-14/3.1.1]
 async fn will_is_published_on_connection_loss(broker: Broker) {
@@ -61,8 +63,9 @@ async fn will_is_published_on_connection_loss(broker: Broker) {
     for version in ALL_VERSIONS {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let topic = broker.topic(&format!("will/{}/{qos:?}", version.name()));
-            let client =
-                broker.connect(with_will(broker.clean_session(version, "dies"), will(topic.clone(), "x", qos))).await;
+            let client = broker
+                .connect(with_will(broker.clean_session(version, "dies"), new_will(topic.clone(), "x", qos)))
+                .await;
             drop(client);
             let message = subscriber.next_message(HANG_TIMEOUT).await;
             assert_eq!((message.topic, message.qos, &message.payload[..]), (topic, qos, &b"x"[..]), "{version:?}");
@@ -70,13 +73,15 @@ async fn will_is_published_on_connection_loss(broker: Broker) {
     }
 }
 
+/// A will is retained only if its RETAIN flag is set.
+///
 /// [MQTT-3.1.2-14], [MQTT-3.1.2-15], [MQTT-3.1.2-16/3.1.1], [MQTT-3.1.2-17/3.1.1]
 async fn will_retain_flag_is_honored(broker: Broker) {
     let mut subscriber = subscribe_to_wills(&broker).await;
     for version in ALL_VERSIONS {
         let topics = [false, true].map(|retain| broker.topic(&format!("will/{}/{retain}", version.name())));
         for (topic, retain) in topics.iter().zip([false, true]) {
-            let will = Will { retain, ..will(topic.clone(), "left", QoS::AtLeastOnce) };
+            let will = Will { retain, ..new_will(topic.clone(), "left", QoS::AtLeastOnce) };
             drop(broker.connect(with_will(broker.clean_session(version, "dies"), will)).await);
             assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.retain, retain, "{version:?}");
         }
@@ -90,25 +95,31 @@ async fn will_retain_flag_is_honored(broker: Broker) {
     }
 }
 
+/// A normal DISCONNECT discards the will.
+///
 /// [MQTT-3.1.2-10], [MQTT-3.14.4-3], [MQTT-3.1.2-10/3.1.1], [MQTT-3.14.4-3/3.1.1]
 async fn disconnect_discards_will(broker: Broker) {
     let mut subscriber = subscribe_to_wills(&broker).await;
     for version in ALL_VERSIONS {
         for connect in [broker.clean_session(version, "calm"), broker.persistent_session(version, "stays")] {
-            let will = will(broker.topic("will/calm"), "no", QoS::AtLeastOnce);
+            let will = new_will(broker.topic("will/calm"), "no", QoS::AtLeastOnce);
             broker.connect(with_will(connect, will)).await.disconnect().await;
         }
     }
     assert_eq!(wills_before_marker(&broker, &mut subscriber).await, []);
 }
 
+/// A published will is removed from its session, so later connections do not publish it again.
+///
 /// [MQTT-3.1.2-10], [MQTT-3.1.2-10/3.1.1], [MQTT-3.1.2-12/3.1.1]
 async fn will_is_published_once(broker: Broker) {
     let mut subscriber = subscribe_to_wills(&broker).await;
     for version in STRICT_VERSIONS {
         let persistent = broker.persistent_session(version, &format!("stays{}", version.level()));
         drop(
-            broker.connect(with_will(persistent.clone(), will(broker.topic("will/once"), "x", QoS::AtLeastOnce))).await,
+            broker
+                .connect(with_will(persistent.clone(), new_will(broker.topic("will/once"), "x", QoS::AtLeastOnce)))
+                .await,
         );
         assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload, "x");
         // The session continues without a will.
@@ -119,6 +130,8 @@ async fn will_is_published_once(broker: Broker) {
     }
 }
 
+/// A broken connection without a will publishes nothing.
+///
 /// [MQTT-3.1.2-12/3.1.1]
 async fn no_will_publishes_nothing(broker: Broker) {
     let mut everything = broker.connect(broker.clean_v5("everything")).await;
@@ -131,20 +144,24 @@ async fn no_will_publishes_nothing(broker: Broker) {
     assert_eq!(wills_before_marker(&broker, &mut everything).await, []);
 }
 
+/// A DISCONNECT with the reason Disconnect with Will Message publishes the will.
+///
 /// [MQTT-3.1.2-8]
 async fn disconnect_with_will_publishes_will(broker: Broker) {
     let mut subscriber = subscribe_to_wills(&broker).await;
-    let connect = with_will(broker.clean_v5("asks"), will(broker.topic("will/asked"), "x", QoS::AtLeastOnce));
+    let connect = with_will(broker.clean_v5("asks"), new_will(broker.topic("will/asked"), "x", QoS::AtLeastOnce));
     broker.connect(connect).await.disconnect_with(ReasonCode::DisconnectWithWill).await;
     assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.topic, broker.topic("will/asked"));
 }
 
+/// The will is published when the server closes a connection for an invalid packet.
+///
 /// [MQTT-3.1.2-8], [MQTT-3.1.2-8/3.1.1]
 async fn protocol_error_publishes_will(broker: Broker) {
     let mut subscriber = subscribe_to_wills(&broker).await;
     for version in ALL_VERSIONS {
         let topic = broker.topic(&format!("will/{}", version.name()));
-        let clumsy = with_will(broker.clean_session(version, "clumsy"), will(topic.clone(), "x", QoS::AtLeastOnce));
+        let clumsy = with_will(broker.clean_session(version, "clumsy"), new_will(topic.clone(), "x", QoS::AtLeastOnce));
         let mut client = broker.connect(clumsy).await;
         client.send_raw(&[0x00, 0x00]).await.expect("failed to send bytes");
         client.wait_for_close(HANG_TIMEOUT).await;
@@ -152,10 +169,12 @@ async fn protocol_error_publishes_will(broker: Broker) {
     }
 }
 
+/// Resuming the session within the Will Delay Interval cancels the will.
+///
 /// [MQTT-3.1.3-9], [MQTT-3.1.2-8]
 async fn reconnect_cancels_delayed_will(broker: Broker) {
     let mut subscriber = subscribe_to_wills(&broker).await;
-    let delayed = |name| with_delay(4, will(broker.topic("will/delayed"), name, QoS::AtLeastOnce));
+    let delayed = |name| with_delay(4, new_will(broker.topic("will/delayed"), name, QoS::AtLeastOnce));
     let persistent = broker.persistent_session(Version::V5, "back");
     drop(broker.connect(with_will(persistent.clone(), delayed("no"))).await);
     let mut back = broker.connect(persistent).await;
@@ -165,15 +184,17 @@ async fn reconnect_cancels_delayed_will(broker: Broker) {
     assert_eq!(subscriber.messages_before(b"yes").await, []);
 }
 
+/// A delayed will is published after its delay or when its session ends, whichever is first.
+///
 /// [MQTT-3.1.2-8]
 async fn will_waits_for_delay_or_session_end(broker: Broker) {
     // One second of log time, whose clock runs at most one per cent fast.
     const MIN_DELAY: Duration = Duration::from_millis(990);
     let mut subscriber = subscribe_to_wills(&broker).await;
-    let short = with_delay(3_600, will(broker.topic("will/short"), "x", QoS::AtLeastOnce));
+    let short = with_delay(3_600, new_will(broker.topic("will/short"), "x", QoS::AtLeastOnce));
     drop(broker.connect(with_will(broker.clean_v5("short"), short)).await);
     assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.topic, broker.topic("will/short"), "no session to wait for");
-    let long = with_delay(1, will(broker.topic("will/long"), "x", QoS::AtLeastOnce));
+    let long = with_delay(1, new_will(broker.topic("will/long"), "x", QoS::AtLeastOnce));
     let client = broker.connect(with_will(broker.persistent_session(Version::V5, "long"), long)).await;
     let died = Instant::now();
     drop(client);
@@ -181,6 +202,8 @@ async fn will_waits_for_delay_or_session_end(broker: Broker) {
     assert!(died.elapsed() >= MIN_DELAY, "published after {:?}", died.elapsed());
 }
 
+/// Subscribers get a will's properties unchanged, with the user properties in order.
+///
 /// [MQTT-3.1.3-10]
 async fn will_properties_are_forwarded(broker: Broker) {
     let mut subscriber = subscribe_to_wills(&broker).await;
@@ -193,7 +216,7 @@ async fn will_properties_are_forwarded(broker: Broker) {
         user: user.clone(),
         ..WillProperties::default()
     };
-    let will = Will { properties, ..will(broker.topic("will/properties"), "x", QoS::AtMostOnce) };
+    let will = Will { properties, ..new_will(broker.topic("will/properties"), "x", QoS::AtMostOnce) };
     drop(broker.connect(with_will(broker.clean_v5("dies"), will)).await);
     let properties = *subscriber.next_message(HANG_TIMEOUT).await.properties.expect("missing properties");
     assert_eq!(properties.user, user);

@@ -14,9 +14,9 @@ use rollcall_tests::forwarding::{kill_node_of_sink, set_sink, wait_for_sink};
 use rollcall_tests::ports;
 use serde_json::{Value, json};
 
-use crate::{ctl_sinks, merge_json, publish, test_delivery};
+use crate::{ctl_sinks, merge_json, publish, request_test_delivery};
 
-/// A message that loops would arrive again within this time.
+/// How long to check that no further message arrives. One that loops would arrive again within this time.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
 fn bridge_sink(to: SocketAddr, topics: &[&str]) -> Value {
@@ -34,8 +34,8 @@ async fn assert_delivered_once_at_each_broker(brokers: &[SocketAddr], level: &st
     let filter = format!("{level}/#");
     let mut clients = join_all(brokers.iter().map(|broker| connect_subscriber(*broker, &filter))).await;
     // Retained messages also cross a bridge that connects later. Once they are everywhere, all bridges are up.
-    for (place, client) in clients.iter_mut().enumerate() {
-        client.retain(&format!("{level}/{place}"), b"ready").await;
+    for (index, client) in clients.iter_mut().enumerate() {
+        client.retain(&format!("{level}/{index}"), b"ready").await;
     }
     for client in &mut clients {
         let mut ready = BTreeSet::new();
@@ -44,13 +44,13 @@ async fn assert_delivered_once_at_each_broker(brokers: &[SocketAddr], level: &st
         }
     }
     let mut expected = Vec::new();
-    for (place, client) in clients.iter_mut().enumerate() {
+    for (index, client) in clients.iter_mut().enumerate() {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
-            expected.push((format!("{level}/{place}"), qos));
-            client.publish_with(new_publish(format!("{level}/{place}"), "same", qos)).await;
+            expected.push((format!("{level}/{index}"), qos));
+            client.publish_with(new_publish(format!("{level}/{index}"), "same", qos)).await;
         }
     }
-    for (place, client) in clients.iter_mut().enumerate() {
+    for (index, client) in clients.iter_mut().enumerate() {
         let mut received = Vec::new();
         let mut repeated = 0;
         while received.len() <= expected.len()
@@ -61,13 +61,13 @@ async fn assert_delivered_once_at_each_broker(brokers: &[SocketAddr], level: &st
             // message.
             if message.payload == "ready" {
                 repeated += 1;
-                assert!(repeated <= brokers.len(), "a retained message loops at broker {place}");
+                assert!(repeated <= brokers.len(), "a retained message loops at broker {index}");
             } else {
                 received.push((message.topic.to_string(), message.qos));
             }
         }
         received.sort();
-        assert_eq!(received, expected, "at broker {place}");
+        assert_eq!(received, expected, "at broker {index}");
     }
 }
 
@@ -110,7 +110,7 @@ async fn configured_bridge_uses_mqtt_3_with_client_certificate_and_keeps_retain(
     let server = authority.issue("server");
     let client = authority.issue("client");
     let [ca, cert, key, own_cert, own_key] =
-        [authority.certificate_path("ca"), server.cert, server.key, client.cert, client.key]
+        [authority.ca_certificate_path("ca"), server.cert, server.key, client.cert, client.key]
             .map(|path| path.display().to_string());
     let listener = format!(
         "user root\nlistener {port} 127.0.0.1\ncafile {ca}\ncertfile {cert}\nkeyfile {key}\nrequire_certificate true"
@@ -137,7 +137,7 @@ async fn configured_bridge_uses_mqtt_3_with_client_certificate_and_keeps_retain(
         let message = connect_subscriber(broker, topic).await.next_message(HANG_TIMEOUT).await;
         assert_eq!((message.retain, &*message.payload), (true, payload.as_bytes()));
     }
-    test_delivery(&cluster, "site").await.expect("the test delivery failed");
+    request_test_delivery(&cluster, "site").await.expect("the test delivery failed");
     assert_delivered_once_at_each_broker(&[cluster.nodes[0].mqtt(), mosquitto.node(0)], "same").await;
 }
 
@@ -179,7 +179,7 @@ async fn qos_2_is_delivered_once_both_ways_while_both_ends_are_killed() {
     }))
     .await;
 
-    // Its session is stored, so it also sees what crosses the bridge before it has reconnected.
+    // The watcher's session is persistent, so it also gets what crosses the bridge before it has reconnected.
     let watcher_options = ClientOptions::v5("watcher").persistent();
     let mut watcher = RawClient::connect(ends[1].0, &watcher_options).await;
     watcher.subscribe("up", QoS::AtLeastOnce).await;

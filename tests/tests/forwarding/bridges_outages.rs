@@ -46,6 +46,7 @@ async fn wait_for_retained(broker: SocketAddr, filter: &str, expected: &[(&str, 
     .await;
 }
 
+/// Makes the proxy refuse connections, and waits until the bridge `far` reports an error.
 async fn cut_bridge(cluster: &TestCluster, proxy: &FaultProxy) {
     proxy.set(ProxyMode::Refuse);
     wait_for_sink(cluster, "far", |sink| sink["position"]["error"].is_string()).await;

@@ -18,16 +18,17 @@ use rollcall_tests::receiver::WebhookReceiver;
 use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
-use crate::kafka_faults::{KAFKA_TOPIC, start_mock};
+use crate::kafka_faults::{KAFKA_TOPIC, start_mock_kafka};
 use crate::{env_or, merge_json, read_or_empty};
 
 const MESSAGES_PER_PHASE: u64 = 25;
 const MAX_MESSAGE_BYTES: usize = 2_048;
 const MALFORMED_MARKER: &str = "malformed";
-/// Longer than `sinks.timeout`.
+/// How long each fault lasts: longer than `sinks.timeout`.
 const FAULT_DURATION: Duration = Duration::from_millis(1_500);
 const SINK_SETTINGS: [&str; 3] = ["sinks.timeout=1s", "sinks.retry=200ms", "sinks.attempts=40"];
 
+/// The state of a sink's destination during one phase of a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FaultPhase {
     Healthy,
@@ -51,12 +52,14 @@ fn parse_tags(text: &str) -> BTreeSet<u64> {
     text.split("tag_").skip(1).filter_map(|rest| rest.split('_').next()?.parse().ok()).collect()
 }
 
-/// Publishes through all phases, and checks that each message ends up delivered or as a dead letter.
+/// Publishes while the destination goes through each [`FaultPhase`], and checks that each message ends up delivered or
+/// as a dead letter.
 ///
-/// `enter` puts the destination into a phase, and `delivered` returns everything that it has received, as one string.
+/// `enter_phase` puts the destination into a phase, and `delivered` returns everything that it has received, as one
+/// string.
 async fn run_fault_phases(
     sink: Value,
-    mut enter: impl AsyncFnMut(&TestCluster, FaultPhase),
+    mut enter_phase: impl AsyncFnMut(&TestCluster, FaultPhase),
     delivered: impl AsyncFn(&TestCluster) -> String,
 ) {
     let seed = env_or("SEED", 1);
@@ -69,7 +72,7 @@ async fn run_fault_phases(
     let mut count = 0;
     let mut good = BTreeSet::new();
     for phase in faults.into_iter().flat_map(|fault| [FaultPhase::Healthy, fault]).chain([FaultPhase::Healthy]) {
-        enter(&cluster, phase).await;
+        enter_phase(&cluster, phase).await;
         for left in (0..MESSAGES_PER_PHASE).rev() {
             count += 1;
             // A phase ends with a valid message, because only a success shows that an earlier message was at fault.
@@ -126,21 +129,21 @@ async fn webhook_sink_loses_no_message_under_faults() {
     let proxy = FaultProxy::start(target).await;
     let sink = json!({ "type": "webhook", "url": format!("http://{}/", proxy.address), "mode": "raw" });
     // To its client, a webhook that restarts is one that closes its connections.
-    let enter = async |_: &TestCluster, phase: FaultPhase| {
+    let enter_phase = async |_: &TestCluster, phase: FaultPhase| {
         proxy.set(if phase == FaultPhase::Restart { ProxyMode::Refuse } else { phase.proxy_mode() })
     };
     let delivered = async |_: &TestCluster| {
         let accepted = receiver.calls().into_iter().filter(|call| call.status.is_success());
         accepted.map(|call| call.body.escape_ascii().to_string()).collect()
     };
-    run_fault_phases(with_message_filter(sink), enter, delivered).await;
+    run_fault_phases(with_message_filter(sink), enter_phase, delivered).await;
 }
 
 #[tokio::test]
 async fn file_sink_loses_no_message_under_faults() {
     let path = |cluster: &TestCluster, name: &str| cluster.nodes[0].spec.data_dir.join("sinks").join(name);
     // A directory in the place of the file makes every write fail.
-    let enter = async |cluster: &TestCluster, phase| {
+    let enter_phase = async |cluster: &TestCluster, phase| {
         let file = path(cluster, "mixed.ndjson");
         if phase == FaultPhase::Healthy {
             let _ = std::fs::remove_dir(&file);
@@ -158,7 +161,7 @@ async fn file_sink_loses_no_message_under_faults() {
             .map(|file| read_or_empty(file.path()))
             .collect()
     };
-    run_fault_phases(with_message_filter(json!({ "type": "file", "mode": "json" })), enter, delivered).await;
+    run_fault_phases(with_message_filter(json!({ "type": "file", "mode": "json" })), enter_phase, delivered).await;
 }
 
 #[tokio::test]
@@ -170,7 +173,7 @@ async fn postgres_sink_loses_no_message_under_faults() {
     let url = format!("postgres://mqtt@{}/postgres", proxy.address);
     let sink = json!({ "type": "postgres", "url": url, "secret": TestPostgres::PASSWORD, "table": "t" });
     let mut is_stopped = false;
-    let enter = async |_: &TestCluster, phase: FaultPhase| {
+    let enter_phase = async |_: &TestCluster, phase: FaultPhase| {
         proxy.set(phase.proxy_mode());
         match (std::mem::replace(&mut is_stopped, phase == FaultPhase::Restart), phase) {
             (_, FaultPhase::Restart) => postgres.lock().await.stop().await,
@@ -178,18 +181,19 @@ async fn postgres_sink_loses_no_message_under_faults() {
             (false, _) => {}
         }
     };
-    run_fault_phases(with_message_filter(sink), enter, async |_| {
+    run_fault_phases(with_message_filter(sink), enter_phase, async |_| {
         postgres.lock().await.sql("SELECT payload FROM t").await.concat()
     })
     .await;
 }
 
-/// This broker accepts records of any size. Malformed messages have no value for the topic.
+/// Runs the fault phases against a mock Kafka broker, which accepts records of any size. Malformed messages lack the
+/// topic level that names their Kafka topic.
 #[tokio::test]
 async fn kafka_sink_loses_no_message_under_faults() {
-    let (mock, kafka) = start_mock();
+    let (mock, kafka) = start_mock_kafka();
     let sink = json!({ "type": "kafka", "url": kafka.url(), "topic": "${Topic.2}", "mode": "raw" });
-    let enter = async |_: &TestCluster, phase: FaultPhase| {
+    let enter_phase = async |_: &TestCluster, phase: FaultPhase| {
         mock.clear_request_errors(RDKafkaApiKey::Produce);
         let delay = if phase == FaultPhase::Stall { FAULT_DURATION } else { Duration::ZERO };
         mock.broker_round_trip_time(1, delay).expect("failed to set round-trip time");
@@ -203,10 +207,12 @@ async fn kafka_sink_loses_no_message_under_faults() {
             mock.request_errors(RDKafkaApiKey::Produce, &errors.repeat(20));
         }
     };
-    run_fault_phases(with_message_filter(sink), enter, async |_| kafka.read(KAFKA_TOPIC, &[]).await.concat()).await;
+    run_fault_phases(with_message_filter(sink), enter_phase, async |_| kafka.read(KAFKA_TOPIC, &[]).await.concat())
+        .await;
 }
 
-/// The other broker is Rollcall. It closes the connection for an oversized message of MQTT 3.1.1.
+/// Runs the fault phases against a bridge to another Rollcall node, which closes the connection for an oversized
+/// message of MQTT 3.1.1.
 async fn run_bridge_faults(version: &str, topics: &[&str]) {
     let remote = TestCluster::start_with(1, &[&format!("listeners.tcp.max_packet={MAX_MESSAGE_BYTES}B")]).await;
     let address = remote.nodes[0].mqtt();
@@ -218,7 +224,7 @@ async fn run_bridge_faults(version: &str, topics: &[&str]) {
     let proxy = FaultProxy::start(address).await;
     let sink =
         json!({ "type": "bridge", "url": format!("mqtt://{}", proxy.address), "version": version, "topics": topics });
-    let enter = async |_: &TestCluster, phase: FaultPhase| {
+    let enter_phase = async |_: &TestCluster, phase: FaultPhase| {
         proxy.set(phase.proxy_mode());
         let mut remote = remote.lock().await;
         if phase == FaultPhase::Restart {
@@ -237,7 +243,7 @@ async fn run_bridge_faults(version: &str, topics: &[&str]) {
         }
         received.clone()
     };
-    run_fault_phases(sink, enter, delivered).await;
+    run_fault_phases(sink, enter_phase, delivered).await;
 }
 
 #[tokio::test]

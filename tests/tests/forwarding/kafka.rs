@@ -14,7 +14,7 @@ use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 
-use crate::{ctl_sinks, env_or, merge_json, publish, read_or_empty, test_delivery};
+use crate::{ctl_sinks, env_or, merge_json, publish, read_or_empty, request_test_delivery};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_kills_lose_no_message_and_keep_order_per_key() {
@@ -27,12 +27,12 @@ async fn node_kills_lose_no_message_and_keep_order_per_key() {
     )
     .await;
     let kills = env_or("KILLS", 1) as u32;
-    let every = Duration::from_secs(env_or("KILL_SECONDS", 3));
-    let load = NumberedLoad { messages: env_or("MESSAGES", 10_000), duration: every * (kills + 1) };
+    let kill_interval = Duration::from_secs(env_or("KILL_SECONDS", 3));
+    let load = NumberedLoad { messages: env_or("MESSAGES", 10_000), duration: kill_interval * (kills + 1) };
     let started = Instant::now();
     let publishing = load.publish(&cluster);
     for kill in 1..=kills {
-        sleep_until(started + every * kill).await;
+        sleep_until(started + kill_interval * kill).await;
         kill_node_of_sink(&mut cluster, "kafka").await;
     }
     publishing.await.expect("publisher task failed");
@@ -70,7 +70,7 @@ async fn records_have_expected_format_headers_and_partition_with_each_compressio
     publish(&cluster, &[("plant", b"has no second level"), ("plant/hall 1", b"[1.10]")]).await;
 
     let payload = |record: &Value| {
-        serde_json::from_str::<Value>(record["payload"].as_str().expect("invalid UTF-8")).expect("invalid JSON")
+        serde_json::from_str::<Value>(record["payload"].as_str().expect("expected a string")).expect("invalid JSON")
     };
     kafka.write(&topics[0], "pump:of another producer\n", &[]).await;
     let both = kafka.wait_for_records(&topics[0], 2).await;
@@ -139,14 +139,14 @@ async fn sink_authenticates_with_each_sasl_mechanism_and_retries_wrong_password(
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let authority = TestCa::new(dir.path(), "ca");
     let issued = authority.issue("kafka");
-    let mut guard = command("python3", &[]);
-    guard.arg(clients_dir().join("kafka_sign_in.py")).arg(&kafka.address).args([&issued.cert, &issued.key]);
-    let mut guard = RunningProgram::start(guard);
-    let address = guard.next_line(HANG_TIMEOUT).await;
+    let mut auth_proxy = command("python3", &[]);
+    auth_proxy.arg(clients_dir().join("kafka_sign_in.py")).arg(&kafka.address).args([&issued.cert, &issued.key]);
+    let mut auth_proxy = RunningProgram::start(auth_proxy);
+    let address = auth_proxy.next_line(HANG_TIMEOUT).await;
     // An independent client confirms that the authenticating proxy implements the protocol.
     let mut kcat = command(
         "kcat",
-        &["-L", "-b", &address, &format!("-Xssl.ca.location={}", authority.certificate_path("ca").display())],
+        &["-L", "-b", &address, &format!("-Xssl.ca.location={}", authority.ca_certificate_path("ca").display())],
     );
     kcat.args([
         "-Xsecurity.protocol=sasl_ssl",
@@ -160,7 +160,7 @@ async fn sink_authenticates_with_each_sasl_mechanism_and_retries_wrong_password(
     let sink = json!({ "type": "kafka", "url": format!("kafkas://{address}"), "topic": topic, "messages": ["a"] });
     let sink = merge_json(
         &sink,
-        json!({ "ca": read_or_empty(authority.certificate_path("ca")), "username": "ann", "secret": "right" }),
+        json!({ "ca": read_or_empty(authority.ca_certificate_path("ca")), "username": "ann", "secret": "right" }),
     );
     for change in [
         json!({ "sasl": "plain" }),
@@ -171,7 +171,7 @@ async fn sink_authenticates_with_each_sasl_mechanism_and_retries_wrong_password(
         json!({ "sasl": "oauthbearer", "secret": "x", "token_url": provider.url, "scope": "kafka" }),
     ] {
         set_sink(&cluster, "secure", merge_json(&sink, change.clone())).await;
-        test_delivery(&cluster, "secure").await.unwrap_or_else(|error| panic!("{change}: {error}"));
+        request_test_delivery(&cluster, "secure").await.unwrap_or_else(|error| panic!("{change}: {error}"));
     }
     let request = &provider.calls()[0];
     assert_eq!(

@@ -21,8 +21,8 @@ use crate::publish;
 pub const KAFKA_TOPIC: &str = "t";
 
 /// Starts one mock broker with [`KAFKA_TOPIC`], which has one partition.
-pub fn start_mock() -> (MockCluster<'static, DefaultProducerContext>, TestKafka) {
-    let mock = MockCluster::new(1).expect("failed to control mock broker");
+pub fn start_mock_kafka() -> (MockCluster<'static, DefaultProducerContext>, TestKafka) {
+    let mock = MockCluster::new(1).expect("failed to start mock broker");
     mock.create_topic(KAFKA_TOPIC, 1, 1).expect("failed to create topic");
     let kafka = TestKafka::mock(mock.bootstrap_servers());
     (mock, kafka)
@@ -44,7 +44,7 @@ async fn connect_subscriber(cluster: &TestCluster) -> RawClient {
 
 #[tokio::test]
 async fn responses_slower_than_timeout_cause_no_duplicates() {
-    let (mock, kafka) = start_mock();
+    let (mock, kafka) = start_mock_kafka();
     let cluster = TestCluster::start_with(1, &["sinks.timeout=200ms"]).await;
     set_sink(&cluster, "slow", kafka_sink(&kafka)).await;
     publish(&cluster, &[("m", b"1")]).await;
@@ -59,7 +59,7 @@ async fn responses_slower_than_timeout_cause_no_duplicates() {
 
 #[tokio::test]
 async fn producer_falls_back_without_idempotence_and_keeps_repeated_properties() {
-    let (mock, kafka) = start_mock();
+    let (mock, kafka) = start_mock_kafka();
     let cluster = TestCluster::start(1).await;
     mock.request_errors(
         RDKafkaApiKey::InitProducerId,
@@ -78,7 +78,7 @@ async fn producer_falls_back_without_idempotence_and_keeps_repeated_properties()
 
 #[tokio::test]
 async fn source_reads_transactions_and_empty_headers_and_commits_group_offsets() {
-    let (_mock, kafka) = start_mock();
+    let (_mock, kafka) = start_mock_kafka();
     let cluster = TestCluster::start(1).await;
     let mut device = connect_subscriber(&cluster).await;
     kafka.write(KAFKA_TOPIC, "k:flagged\n", &["-H", "flag"]).await;
@@ -107,8 +107,8 @@ async fn source_reads_transactions_and_empty_headers_and_commits_group_offsets()
 
 #[tokio::test]
 async fn source_does_not_replay_old_records_of_truncated_partition() {
-    let (_whole_mock, whole) = start_mock();
-    let (_truncated_mock, truncated) = start_mock();
+    let (_whole_mock, whole) = start_mock_kafka();
+    let (_truncated_mock, truncated) = start_mock_kafka();
     truncated.write(KAFKA_TOPIC, "k:open\n", &[]).await;
     whole.write(KAFKA_TOPIC, "k:open\nk:close\nk:lock\n", &[]).await;
     let cluster = TestCluster::start(1).await;

@@ -29,12 +29,16 @@ fn read_or_empty(file: impl AsRef<Path>) -> String {
     std::fs::read_to_string(file).unwrap_or_default()
 }
 
-/// Merges two JSON objects. Fields of `more` replace those of `base`.
-fn merge_json(base: &Value, more: Value) -> Value {
-    [base, &more].into_iter().flat_map(|fields| fields.as_object().expect("expected a JSON object").clone()).collect()
+/// Merges two JSON objects. Fields of `overrides` replace those of `base`.
+fn merge_json(base: &Value, overrides: Value) -> Value {
+    [base, &overrides]
+        .into_iter()
+        .flat_map(|fields| fields.as_object().expect("expected a JSON object").clone())
+        .collect()
 }
 
-async fn test_delivery(cluster: &TestCluster, name: &str) -> Result<(), rollcall_tests::http::ApiError> {
+/// Makes the sink `name` deliver a test message to its destination, and returns the API's error if that fails.
+async fn request_test_delivery(cluster: &TestCluster, name: &str) -> Result<(), rollcall_tests::http::ApiError> {
     sink_request(cluster, Method::POST, &format!("{name}/test"), json!({})).await
 }
 

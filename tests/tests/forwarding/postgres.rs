@@ -9,7 +9,7 @@ use rollcall_tests::forwarding::{
 use rollcall_tests::wait::until;
 use serde_json::json;
 
-use crate::{ctl_sinks, env_or, merge_json, publish, read_or_empty, test_delivery};
+use crate::{ctl_sinks, env_or, merge_json, publish, read_or_empty, request_test_delivery};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_are_written_once_in_order_with_publish_time_after_an_outage() {
@@ -60,7 +60,7 @@ async fn templates_fill_columns_over_tls_and_invalid_row_is_dead_lettered() {
         (json!({ "columns": columns }), "has no column Room"),
     ] {
         set_sink(&cluster, "events", merge_json(&server, change)).await;
-        let refusal = test_delivery(&cluster, "events").await.expect_err(expected_error).to_string();
+        let refusal = request_test_delivery(&cluster, "events").await.expect_err(expected_error).to_string();
         assert!(refusal.contains(expected_error), "{refusal}");
     }
     let plain = format!("{}?sslmode=disable", postgres.url());

@@ -23,15 +23,15 @@ async fn wait_for_rows(postgres: &TestPostgres, query: &str, expected: &[&str]) 
     .await;
 }
 
-/// Causes one message, one will and the events of a connection, all with `word` as client id, and waits for their rows.
-async fn write_tagged_rows(cluster: &TestCluster, postgres: &TestPostgres, word: &str) {
-    let mut connect = ClientOptions::v5(word).will("m", word.as_bytes()).to_packet();
+/// Causes one message, one will and the events of a connection, all with `tag` as client id, and waits for their rows.
+async fn write_tagged_rows(cluster: &TestCluster, postgres: &TestPostgres, tag: &str) {
+    let mut connect = ClientOptions::v5(tag).will("m", tag.as_bytes()).to_packet();
     connect.will.as_mut().expect("missing will").qos = QoS::AtLeastOnce;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), connect).await;
-    client.publish("m", word.as_bytes(), QoS::AtLeastOnce).await;
+    client.publish("m", tag.as_bytes(), QoS::AtLeastOnce).await;
     drop(client);
     for table in ["messages", "events"] {
-        wait_for_rows(postgres, &format!("SELECT count(*) FROM {table} WHERE client_id = '{word}'"), &["2"]).await;
+        wait_for_rows(postgres, &format!("SELECT count(*) FROM {table} WHERE client_id = '{tag}'"), &["2"]).await;
     }
 }
 

@@ -6,7 +6,7 @@ use std::process::Command;
 use rollcall_tests::binary::workspace_root;
 use serde_json::Value;
 
-/// For each crate, packages that must not be among its dependencies, direct or not. A trailing `*` matches any rest.
+/// For each crate, packages that must not be among its dependencies, direct or not. A trailing `*` matches any suffix.
 const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("rollcall-proto", &["rollcall-*", "tokio", "tonic"]),
     ("rollcall-state", &["rollcall-storage", "rollcall-platform", "openraft", "rand", "tokio", "tonic"]),
@@ -15,7 +15,7 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("rollcall-cluster", &["rollcall-config", "rollcall-telemetry"]),
     ("rollcall-core", &["rollcall-sinks", "rollcall-alibaba", "rollcall-tencent", "rollcall-web"]),
     ("rollcall-core", &["axum*", "rdkafka", "tokio-postgres", "utoipa*"]),
-    // Editing the page must not recompile them.
+    // Editing the web page must not recompile the command line.
     ("rollcall-cli", &["rollcall-web"]),
     // Chaos must not inherit a mistake of the code that it checks.
     ("rollcall-chaos", &["rollcall-proto", "rollcall-storage", "rollcall-util", "rollcall-platform"]),

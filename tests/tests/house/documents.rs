@@ -145,6 +145,7 @@ fn shell_text_is_split_into_commands() {
     assert_eq!(parse_commands(text), expected);
 }
 
+/// Returns an error message if `path` does not exist in the workspace.
 fn missing_path_error(path: impl AsRef<Path>) -> Option<String> {
     // `cargo xtask` makes a venv only in the suite that needs it.
     let checked: std::path::PathBuf = path.as_ref().iter().take_while(|part| *part != ".venv").collect();
@@ -153,29 +154,29 @@ fn missing_path_error(path: impl AsRef<Path>) -> Option<String> {
 
 /// Returns why a command could not be run, or `None` if it is valid.
 fn command_error(command: &[String]) -> Option<String> {
-    let after = |flag: &str| command.iter().skip_while(|word| *word != flag).nth(1);
-    let behind = || command.iter().skip_while(|word| *word != "--").skip(1).cloned();
-    let ours = |words: &mut dyn Iterator<Item = String>| {
+    let value_of = |flag: &str| command.iter().skip_while(|word| *word != flag).nth(1);
+    let trailing_arguments = || command.iter().skip_while(|word| *word != "--").skip(1).cloned();
+    let rollcall_error = |words: &mut dyn Iterator<Item = String>| {
         rollcall_cli::usage_error(&std::iter::once("rollcall".to_owned()).chain(words).collect::<Vec<_>>())
     };
-    let chaos = |part: Option<String>| missing_path_error(format!("chaos/src/{}.rs", part.unwrap_or_default()));
+    let chaos_error = |part: Option<String>| missing_path_error(format!("chaos/src/{}.rs", part.unwrap_or_default()));
     let program = command[0].as_str();
     match (program, command.get(1).map(String::as_str)) {
-        ("rollcall" | "target/release/rollcall", _) => ours(&mut command.iter().skip(1).cloned()),
+        ("rollcall" | "target/release/rollcall", _) => rollcall_error(&mut command.iter().skip(1).cloned()),
         // A function in helm/recovery.sh: the number of a node comes before the command.
-        ("on_volume", _) => ours(&mut command.iter().skip(2).cloned()),
-        ("target/release/rollcall-chaos" | "target/debug/rollcall-chaos", _) => chaos(command.get(1).cloned()),
-        ("cargo", Some("run")) => match (after("-p").map(String::as_str), after("--bin")) {
-            (Some("rollcall-chaos"), _) => chaos(behind().next()),
+        ("on_volume", _) => rollcall_error(&mut command.iter().skip(2).cloned()),
+        ("target/release/rollcall-chaos" | "target/debug/rollcall-chaos", _) => chaos_error(command.get(1).cloned()),
+        ("cargo", Some("run")) => match (value_of("-p").map(String::as_str), value_of("--bin")) {
+            (Some("rollcall-chaos"), _) => chaos_error(trailing_arguments().next()),
             (Some("rollcall-tests"), Some(bin)) => {
                 let file = missing_path_error(format!("tests/src/bin/{bin}.rs"));
                 file.and_then(|_| missing_path_error(format!("tests/src/bin/{bin}/main.rs")))
             }
-            (None, None) => ours(&mut behind()),
+            (None, None) => rollcall_error(&mut trailing_arguments()),
             other => Some(format!("{other:?}")),
         },
         ("cargo", Some("bench")) => {
-            after("--bench").and_then(|bench| missing_path_error(format!("cluster/benches/{bench}.rs")))
+            value_of("--bench").and_then(|bench| missing_path_error(format!("cluster/benches/{bench}.rs")))
         }
         ("cargo", _) => None,
         ("python3", Some(script)) => missing_path_error(script),
@@ -186,18 +187,18 @@ fn command_error(command: &[String]) -> Option<String> {
             (!is_route(&route) && !route.starts_with("/topics/")).then(|| format!("{route} is not served"))
         }
         _ if program.contains('/') => missing_path_error(program),
-        _ => (!KNOWN_PROGRAMS.contains(&program)).then(|| "nobody knows this program".to_owned()),
+        _ => (!KNOWN_PROGRAMS.contains(&program)).then(|| "unknown program".to_owned()),
     }
 }
 
 fn is_route(path: &str) -> bool {
-    let fits = |known: &String| {
+    let matches_path = |known: &String| {
         let known: Vec<&str> = known.split('/').collect();
         let path: Vec<&str> = path.split('/').collect();
         known.len() == path.len()
             && known.iter().zip(&path).all(|(known, part)| known.starts_with('{') || known == part)
     };
-    rollcall_server::api_paths().iter().any(fits)
+    rollcall_server::api_paths().iter().any(matches_path)
 }
 
 /// Returns the `rollcall` commands in inline code, such as `rollcall ctl nodes`, except those abbreviated with `…`.
@@ -260,8 +261,8 @@ fn every_documented_configuration_is_accepted() {
                 "toml" => {
                     let file = dir.path().join("rollcall.toml");
                     std::fs::write(&file, text).expect("failed to write file");
-                    let taken = EffectiveConfig::load(&ConfigSources { file: Some(file), ..ConfigSources::default() });
-                    assert!(taken.is_ok(), "{}: {}", document.display(), taken.expect_err("loading failed"));
+                    let loaded = EffectiveConfig::load(&ConfigSources { file: Some(file), ..ConfigSources::default() });
+                    assert!(loaded.is_ok(), "{}: {}", document.display(), loaded.expect_err("loading failed"));
                     seen += 1;
                 }
                 "json" => drop(serde_json::from_str::<serde_json::Value>(text).expect("invalid JSON")),
@@ -288,16 +289,16 @@ fn every_link_in_documents_resolves() {
             if link.contains("://") || link.contains(' ') {
                 continue;
             }
-            let (file, place) = link.split_once('#').unwrap_or((link, ""));
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = if file.is_empty() {
                 document.clone()
             } else {
                 document.parent().expect("document has a parent directory").join(file)
             };
             assert!(workspace_root().join(&target).exists(), "{}: {link} is a broken link", document.display());
-            let headings = if place.is_empty() { String::new() } else { read_source(&target) };
-            let is_present = headings.lines().any(|line| line.starts_with('#') && heading_anchor(line) == place);
-            assert!(place.is_empty() || is_present, "{}: {link} has no such heading", document.display());
+            let headings = if anchor.is_empty() { String::new() } else { read_source(&target) };
+            let is_present = headings.lines().any(|line| line.starts_with('#') && heading_anchor(line) == anchor);
+            assert!(anchor.is_empty() || is_present, "{}: {link} has no such heading", document.display());
             seen += 1;
         }
     }

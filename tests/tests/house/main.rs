@@ -47,8 +47,8 @@ const IMPURE_NAMES: &[&str] = &[
 
 /// Returns the code of a file without comments and without the test module at its end.
 fn production_code(text: &str) -> String {
-    let tested = text.split("#[cfg(test)]").next().unwrap_or_default();
-    tested.lines().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>().join("\n")
+    let before_tests = text.split("#[cfg(test)]").next().unwrap_or_default();
+    before_tests.lines().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>().join("\n")
 }
 
 fn identifiers(code: &str) -> impl Iterator<Item = &str> {
@@ -64,7 +64,7 @@ fn impure_names_in(code: &str) -> Vec<&'static str> {
     IMPURE_NAMES.iter().filter(|bad| parts.contains(bad) || imported.contains(bad)).copied().collect()
 }
 
-fn is_test(path: &Path) -> bool {
+fn is_test_path(path: &Path) -> bool {
     let names = ["tests", "tests.rs", "benches", "fuzz", "simulation", "simulation.rs"];
     path.iter().any(|part| names.iter().any(|name| part == *name))
 }
@@ -73,9 +73,10 @@ fn is_test(path: &Path) -> bool {
 fn pure_modules_use_no_runtime_storage_clock_or_randomness() {
     let all = rust_files();
     for pure in PURE_PATHS {
-        let ours: Vec<&PathBuf> = all.iter().filter(|path| path.starts_with(pure) && !is_test(path)).collect();
-        assert!(!ours.is_empty(), "{pure} has moved: update PURE_PATHS");
-        for path in ours {
+        let pure_files: Vec<&PathBuf> =
+            all.iter().filter(|path| path.starts_with(pure) && !is_test_path(path)).collect();
+        assert!(!pure_files.is_empty(), "{pure} has moved: update PURE_PATHS");
+        for path in pure_files {
             let found = impure_names_in(&production_code(&read_source(path)));
             assert!(found.is_empty(), "{} names {found:?}", path.display());
         }
@@ -98,20 +99,20 @@ fn impure_code_is_detected() {
 
 #[test]
 fn only_one_file_uses_sled() {
-    let without_comment = |line: &str| line.split("//").next().unwrap_or_default().contains("sled::");
-    let names_it = |path: &PathBuf| !is_test(path) && read_source(path).lines().any(without_comment);
-    let found: Vec<PathBuf> = rust_files().into_iter().filter(names_it).collect();
+    let line_uses_sled = |line: &str| line.split("//").next().unwrap_or_default().contains("sled::");
+    let file_uses_sled = |path: &PathBuf| !is_test_path(path) && read_source(path).lines().any(line_uses_sled);
+    let found: Vec<PathBuf> = rust_files().into_iter().filter(file_uses_sled).collect();
     assert_eq!(found, [PathBuf::from("storage/src/spill.rs")]);
 }
 
 #[test]
 fn no_unbounded_channels_todos_or_ignored_tests() {
     // Assembled at run time so that this file does not match itself.
-    let later = ["TODO", "FIXME"].map(|word| format!("{word}:"));
+    let todo_markers = ["TODO", "FIXME"].map(|word| format!("{word}:"));
     let ignored = ["#[", "ignore"].concat();
     for path in rust_files() {
         let text = read_source(&path);
-        if !is_test(&path) {
+        if !is_test_path(&path) {
             let code = production_code(&text);
             assert!(
                 !identifiers(&code).any(|name| name.contains("unbounded")),
@@ -119,8 +120,8 @@ fn no_unbounded_channels_todos_or_ignored_tests() {
                 path.display()
             );
         }
-        for left in later.iter().chain([&ignored]) {
-            assert!(!text.contains(left.as_str()), "{}: {left}", path.display());
+        for marker in todo_markers.iter().chain([&ignored]) {
+            assert!(!text.contains(marker.as_str()), "{}: {marker}", path.display());
         }
     }
 }

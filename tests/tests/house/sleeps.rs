@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use rollcall_tests::binary::{read_source, rust_files};
 
-/// The sleeps that remain, by file. Each is an input of its test, such as the length of an outage, or a window of observation.
-/// None stands for "the broker should be done by now".
+/// The number of sleeps allowed in each file. Each is an input of its test, such as the length of an outage, or a
+/// window of observation. None stands for "the broker should be done by now".
 const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     // The window in which a second notification would arrive.
     ("alerts/notifications.rs", 1),

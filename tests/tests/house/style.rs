@@ -94,7 +94,7 @@ fn packed_let_pattern(tokens: &[&str]) -> Option<String> {
 }
 
 /// Returns a description of each violation in one file.
-fn violations(source: &str) -> Vec<String> {
+fn style_violations(source: &str) -> Vec<String> {
     let tokens = tokenize(source);
     let mut found = Vec::new();
     for start in 0..tokens.len() {
@@ -112,7 +112,7 @@ fn violations(source: &str) -> Vec<String> {
 fn no_signature_has_string_error_and_no_let_packs_bindings() {
     let mut errors = Vec::new();
     for path in rust_files() {
-        let found = violations(&read_source(&path));
+        let found = style_violations(&read_source(&path));
         errors.extend(found.iter().map(|violation| format!("{}: {violation}", path.display())));
     }
     assert!(errors.is_empty(), "{}", errors.join("\n"));
@@ -125,7 +125,7 @@ fn violations_are_detected_only_in_code() {
         "fn f<F>(f: F) where F: Future<Output = Result<fn() -> u8, String>>;",
         "let quote = '\"'; let (a, mut b) = (f(1, 2), \"text\");",
     ] {
-        assert_eq!(violations(source).len(), 1, "{source}");
+        assert_eq!(style_violations(source).len(), 1, "{source}");
     }
     for source in [
         "fn f() -> Result<String, Error> {}",
@@ -135,6 +135,6 @@ fn violations_are_detected_only_in_code() {
         "let (a, b) = (x + y).split(1, 2);",
         "let (Some(a), Some(b)) = (x, y) else { return };",
     ] {
-        assert_eq!(violations(source), [""; 0], "{source}");
+        assert_eq!(style_violations(source), [""; 0], "{source}");
     }
 }

@@ -14,7 +14,7 @@ use rollcall_tests::bench::BenchBroker;
 use rollcall_tests::client::{ClientOptions, RawClient};
 
 use crate::PROFILE;
-use crate::access_hashes::mosquitto_passwd;
+use crate::access_hashes::write_mosquitto_password_file;
 
 const ACL_FILE: &str = "\
 # For clients without a username.
@@ -116,16 +116,16 @@ async fn observe_permissions(broker: SocketAddr) -> BTreeSet<String> {
 async fn acl_file_grants_same_permissions_as_in_mosquitto() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let [users, acl] = ["passwd", "acl"].map(|name| dir.path().join(name));
-    mosquitto_passwd(&users, &["admin", "alice", "bob", "a*"]).await;
+    write_mosquitto_password_file(&users, &["admin", "alice", "bob", "a*"]).await;
     fs::write(&acl, ACL_FILE).expect("failed to write file");
     for path in [dir.path(), &users, &acl] {
         fs::set_permissions(path, Permissions::from_mode(0o755)).expect("failed to make file readable for Mosquitto");
     }
-    let users_at = users.display();
-    let acl_at = acl.display();
+    let users_path = users.display();
+    let acl_path = acl.display();
     let mosquitto = BenchBroker::mosquitto(&[
-        &format!("password_file {users_at}"),
-        &format!("acl_file {acl_at}"),
+        &format!("password_file {users_path}"),
+        &format!("acl_file {acl_path}"),
         "set_tcp_nodelay true",
         // Without a limit, some versions close the connection after a publish that they refuse.
         "max_queued_messages 1000",
@@ -134,11 +134,11 @@ async fn acl_file_grants_same_permissions_as_in_mosquitto() {
     let expected = observe_permissions(mosquitto.node(0)).await;
     assert!(expected.contains("alice reads queued plant/x") && !expected.contains("alice reads live plant/secret"));
     for path in [&users, &acl] {
-        fs::write(path, with_windows_encoding(&fs::read_to_string(path).expect("failed to read text")))
+        fs::write(path, with_windows_encoding(&fs::read_to_string(path).expect("failed to read file")))
             .expect("failed to write file");
     }
     let settings =
-        [&format!("access.users_file={users_at}"), &format!("access.acl_file={acl_at}"), "access.forbidden=drop"];
+        [&format!("access.users_file={users_path}"), &format!("access.acl_file={acl_path}"), "access.forbidden=drop"];
     let cluster = PROFILE.start_with(1, &settings).await;
     assert_eq!(observe_permissions(cluster.nodes[0].mqtt()).await, expected);
 

@@ -23,7 +23,7 @@ const EMQX_USERS_CSV: &str = "user_id,password_hash,salt,is_superuser\n\
                     root,354419ffb41f54259c90c15b4f8201301a2c6ed9343133b3ec39ce52a4574a96,0123456789ab,true\n";
 
 /// Writes a password file with `mosquitto_passwd`, alternating between `$7$` and `$6$` hashes.
-pub async fn mosquitto_passwd(file: &Path, names: &[&str]) {
+pub async fn write_mosquitto_password_file(file: &Path, names: &[&str]) {
     std::fs::write(file, "").expect("failed to write file");
     for (name, hash) in names.iter().zip(["sha512-pbkdf2", "sha512"].into_iter().cycle()) {
         run_successfully(command("mosquitto_passwd", &["-H", hash, "-b", &file.display().to_string(), name, PASSWORD]))
@@ -35,8 +35,8 @@ pub async fn mosquitto_passwd(file: &Path, names: &[&str]) {
 async fn foreign_hashes_stay_valid_and_are_rehashed_without_disconnecting() {
     let cluster = PROFILE.start_with(1, &["access.anonymous=false", "access.rehash=true"]).await;
     let file = cluster.scratch_path("passwd");
-    mosquitto_passwd(&file, &["seven", "six"]).await;
-    let enter = async || {
+    write_mosquitto_password_file(&file, &["seven", "six"]).await;
+    let import_users = async || {
         for (name, hash) in FOREIGN_HASHES {
             assert!(put(&cluster, &format!("users/{name}"), json!({ "password_hash": hash })).await.is_success());
         }
@@ -49,7 +49,7 @@ async fn foreign_hashes_stay_valid_and_are_rehashed_without_disconnecting() {
                 .success()
         );
     };
-    enter().await;
+    import_users().await;
     let too_costly = json!({ "password_hash": BCRYPT_HASH.replace("$04$", "$31$") });
     assert_eq!(put(&cluster, "users/dear", too_costly).await, StatusCode::UNPROCESSABLE_ENTITY);
     let is_replaced = async |name: &str| {
@@ -66,7 +66,7 @@ async fn foreign_hashes_stay_valid_and_are_rehashed_without_disconnecting() {
         clients.push((name, RawClient::connect(cluster.nodes[0].mqtt(), &user_options(name)).await));
         until("the hash is replaced", HANG_TIMEOUT, || is_replaced(name)).await;
     }
-    enter().await;
+    import_users().await;
     put(&cluster, "policies/silence", json!({ "effect": "deny", "actions": ["pub"] })).await;
     put(&cluster, "users/pbkdf2", json!({ "password_hash": FOREIGN_HASHES[1].1, "superuser": true })).await;
     put(&cluster, "users/bcrypt", json!({ "password": "another" })).await;

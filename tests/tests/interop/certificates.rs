@@ -17,7 +17,7 @@ use lifecycle::{
     check_certificate_lifecycle, read_pem, register_ca, start_with_certificate_registry, try_connect_device,
 };
 
-/// The serial number as OpenSSL prints it, in lowercase.
+/// Returns the serial number of the certificate in a PEM file as OpenSSL prints it, in lowercase.
 fn serial_number(file: &Path) -> String {
     let output = Command::new("openssl")
         .args(["x509", "-noout", "-serial", "-in"])
@@ -135,7 +135,7 @@ async fn ocsp_responder_named_in_certificate_is_queried() {
     drop(responder);
     let _responder = OpensslOcspProcess::start(dir.path(), port, &revoked.cert, true).await;
     assert!(try_connect_device(addresses[1], &client(&revoked), "revoked").await.is_err());
-    let event = until("subscribers get the deletion", HANG_TIMEOUT, || async {
+    let event = until("the rejection event is in the log", HANG_TIMEOUT, || async {
         let events = cluster.nodes[0].api().events_after(0).await;
         let found = events.iter().rfind(|event| event["event"] == "certificate.rejected").cloned();
         found.ok_or_else(|| format!("{events:?}"))

@@ -15,7 +15,7 @@ use crate::PROFILE;
 
 const DISK_SIZE_MIB: u32 = 128;
 const PAYLOAD: &[u8] = &[b'z'; 100_000];
-/// More than any of the disks holds.
+/// The limit on messages published to fill the disks: more than any of them holds.
 const MAX_MESSAGES: usize = 2_000;
 const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -34,7 +34,8 @@ async fn assert_other_clients_are_served(cluster: &TestCluster, round: usize) {
     client.disconnect().await;
 }
 
-/// A QoS 0 publisher cannot be refused, so a retained message that cannot be stored still reaches live subscribers.
+/// Asserts that a retained QoS 0 message still reaches live subscribers when it cannot be stored, since its publisher
+/// cannot be refused.
 async fn assert_qos_0_is_still_delivered(cluster: &TestCluster) {
     let mut listener = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("listener")).await;
     listener.subscribe("shown", QoS::AtMostOnce).await;

@@ -76,7 +76,7 @@ async fn events_show_connect_takeover_and_kick() {
     assert_stops_on_sigterm(&mut dev).await;
 }
 
-/// SIGTERM drains and stops the whole cluster.
+/// Sends SIGTERM to `rollcall dev`, and asserts that it exits successfully.
 async fn assert_stops_on_sigterm(dev: &mut RunningProgram) {
     let pid = dev.child.id().and_then(|id| Pid::from_raw(id as i32)).expect("process has exited");
     kill_process(pid, Signal::TERM).expect("failed to send SIGTERM");

@@ -14,15 +14,15 @@ use serde_json::Value;
 
 use crate::{files_ending_with, read_json, released_path};
 
-/// The stored roster names these ports.
+/// The nodes' RPC ports, which are fixed because the stored roster names them.
 const RPC_PORTS: [u16; 3] = [21_200, 21_201, 21_202];
-/// The stored webhook calls this port.
+/// The port that the stored webhook sink calls.
 const WEBHOOK_PORT: u16 = 21_999;
 
 /// Fields of sinks that change with every attempt to deliver.
 const VOLATILE_FIELDS: [&str; 5] = ["position", "lag_seconds", "waiting", "dead_letters", "last_error"];
 
-/// Whether `new` has every field of `old` with the same value, and every item of its lists.
+/// Returns whether `new` has every field of `old` with the same value, and every item of its lists.
 fn is_superset(new: &Value, old: &Value) -> bool {
     match (new, old) {
         (Value::Object(_), Value::Object(fields)) => {
@@ -109,7 +109,7 @@ async fn every_released_data_directory_opens_with_all_contents() {
         for (path, old) in lists.as_object().expect("expected an object of lists by path") {
             // A page's `seq` is the end of the event log, which grows when the sinks reconnect.
             let mut old = old.clone();
-            old.as_object_mut().expect("failed to get page").remove("seq");
+            old.as_object_mut().expect("expected a JSON object").remove("seq");
             until(&format!("{path} is as before"), HANG_TIMEOUT, || async {
                 let new = api.get(path).await?;
                 if is_superset(&new, &old) { Ok(()) } else { Err(format!("{new}\ninstead of\n{old}")) }

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::{files_ending_with, read_json, read_text, released_path};
 
-/// Deeper than any schema that does not refer to itself.
+/// The recursion limit when walking a schema. Only one that refers to itself is deeper.
 const MAX_SCHEMA_DEPTH: usize = 24;
 
 #[track_caller]
@@ -24,11 +24,11 @@ async fn run_rollcall(arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("invalid UTF-8")
 }
 
-fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+fn object_entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flatten()
 }
 
-fn items(value: &Value) -> impl Iterator<Item = &Value> {
+fn array_items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
@@ -38,12 +38,12 @@ fn collect_fields(document: &Value, schema: &Value, path: &str, depth: usize, fo
         return;
     }
     let referenced = schema["$ref"].as_str().and_then(|target| document.pointer(target.trim_start_matches('#')));
-    let variants = ["oneOf", "anyOf", "allOf"].into_iter().flat_map(|key| items(&schema[key]));
+    let variants = ["oneOf", "anyOf", "allOf"].into_iter().flat_map(|key| array_items(&schema[key]));
     for part in variants.chain(referenced).chain([&schema["items"], &schema["additionalProperties"]]) {
         collect_fields(document, part, path, depth + 1, found);
     }
-    found.extend(items(&schema["enum"]).map(|value| format!("{path} = {value}")));
-    for (name, field) in entries(&schema["properties"]) {
+    found.extend(array_items(&schema["enum"]).map(|value| format!("{path} = {value}")));
+    for (name, field) in object_entries(&schema["properties"]) {
         let path = format!("{path}.{name}");
         collect_fields(document, field, &path, depth + 1, found);
         found.insert(path);
@@ -56,15 +56,18 @@ fn schema_fields(document: &Value) -> BTreeSet<String> {
     found
 }
 
-fn http_interface(document: &Value) -> BTreeSet<String> {
+/// Returns one line for each route, parameter, field and enum value of an OpenAPI document.
+fn http_interface_entries(document: &Value) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    for (path, methods) in entries(&document["paths"]) {
-        for (method, operation) in entries(methods) {
+    for (path, methods) in object_entries(&document["paths"]) {
+        for (method, operation) in object_entries(methods) {
             let route = format!("{method} {path}");
-            found.extend(items(&operation["parameters"]).map(|parameter| format!("{route} ? {}", parameter["name"])));
-            let responses = entries(&operation["responses"]).map(|(status, body)| (status.as_str(), body));
+            found.extend(
+                array_items(&operation["parameters"]).map(|parameter| format!("{route} ? {}", parameter["name"])),
+            );
+            let responses = object_entries(&operation["responses"]).map(|(status, body)| (status.as_str(), body));
             for (part, body) in responses.chain([("request", &operation["requestBody"])]) {
-                for (media_type, content) in entries(&body["content"]) {
+                for (media_type, content) in object_entries(&body["content"]) {
                     let path = format!("{route} {part} {media_type} ");
                     collect_fields(document, &content["schema"], &path, 0, &mut found);
                 }
@@ -80,10 +83,11 @@ async fn every_released_route_parameter_and_field_exists() {
     let old = read_json(&released_path("openapi.json"));
     let cluster = TestCluster::start(1).await;
     let new = cluster.nodes[0].api().get("openapi.json").await.expect("failed to get OpenAPI document");
-    assert_none_removed(&with_corrections(http_interface(&old)), &http_interface(&new));
+    assert_none_removed(&with_corrections(http_interface_entries(&old)), &http_interface_entries(&new));
 }
 
-/// The released document gave `health.state` the values of a firmware upgrade, which the route never returned.
+/// Corrects a mistake in the released document: it gave `health.state` the values of a firmware upgrade, which the
+/// route never returned.
 fn with_corrections(mut released: BTreeSet<String>) -> BTreeSet<String> {
     let entry = |value| format!("get /api/v1/cluster 200 application/json .health.state = \"{value}\"");
     for invalid in ["told", "upgrading", "succeeded", "failed"] {
@@ -119,7 +123,7 @@ fn every_released_metric_keeps_its_type_unit_and_labels() {
     assert_none_removed(&metrics(read_text(&released_path("metrics.md.txt"))), &metrics(new));
 }
 
-/// The subcommands and flags in a help text.
+/// Returns the subcommands and flags in a help text, each prefixed with `command`.
 fn parse_help(command: &str, help: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut section = "";

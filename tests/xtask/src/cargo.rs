@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::error::Result;
 use crate::process::{JobLog, nice_command};
 
-/// Every crate except this one, which is already running.
+/// The cargo arguments that select every crate except this one, which is already running.
 const PACKAGES: [&str; 4] = ["--locked", "--workspace", "--exclude", "xtask"];
 const TOOLS_FEATURE: &str = "--features=rollcall-tests/tools";
 

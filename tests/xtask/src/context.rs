@@ -97,7 +97,7 @@ impl StepContext<'_> {
     pub fn integration_test(&self, user: RunAs, name: &str, filters: &[&str]) -> Result<Command> {
         let executable = self.executable(name, ExecutableKind::IntegrationTest, BuildProfile::Dev)?;
         if !self.has_tests(executable, filters)? {
-            return Err(self.no_tests(filters));
+            return Err(self.no_tests_error(filters));
         }
         Ok(self.test_command(user, executable, filters))
     }
@@ -111,7 +111,7 @@ impl StepContext<'_> {
                 return Ok(self.test_command(RunAs::Current, executable, &[filter]));
             }
         }
-        Err(self.no_tests(&[filter]))
+        Err(self.no_tests_error(&[filter]))
     }
 
     fn test_command(&self, user: RunAs, executable: &Executable, filters: &[&str]) -> Command {
@@ -130,7 +130,7 @@ impl StepContext<'_> {
         Ok(self.log.capture(&mut list)?.lines().any(|line| line.ends_with(": test")))
     }
 
-    fn no_tests(&self, filters: &[&str]) -> Error {
+    fn no_tests_error(&self, filters: &[&str]) -> Error {
         let filters = filters.iter().map(|filter| (*filter).to_owned());
         Error::NoTests(filters.chain(self.options.step_arguments.iter().cloned()).collect())
     }

@@ -43,27 +43,28 @@ pub fn install_all(root: &Path, log: &JobLog, requirements: &BTreeSet<Requiremen
         Requirement::Debian(packages) => *packages,
         Requirement::Pip(_) | Requirement::Npm(_) | Requirement::Conda { .. } => &[],
     });
-    if let Err(error) = debian(root, log, &debian_packages.copied().collect::<Vec<_>>()) {
-        log.line(&format!("error: {error}"));
+    if let Err(error) = install_debian_packages(root, log, &debian_packages.copied().collect::<Vec<_>>()) {
+        log.write_line(&format!("error: {error}"));
     }
 
     let mut failed = BTreeSet::new();
     for &requirement in requirements {
         let result = match requirement {
-            Requirement::Debian(packages) => debian(root, log, packages),
-            Requirement::Pip(directory) => pip(&root.join(directory), log),
-            Requirement::Npm(directory) => npm(&root.join(directory), log),
-            Requirement::Conda { prefix, packages } => conda(root, log, &root.join(prefix), packages),
+            Requirement::Debian(packages) => install_debian_packages(root, log, packages),
+            Requirement::Pip(directory) => install_pip_requirements(&root.join(directory), log),
+            Requirement::Npm(directory) => install_npm_packages(&root.join(directory), log),
+            Requirement::Conda { prefix, packages } => install_conda_packages(root, log, &root.join(prefix), packages),
         };
         if let Err(error) = result {
-            log.line(&format!("error: {error}"));
+            log.write_line(&format!("error: {error}"));
             failed.insert(requirement);
         }
     }
     failed
 }
 
-pub fn debian(root: &Path, log: &JobLog, packages: &[&str]) -> Result {
+/// Installs those of `packages` that are missing, and stops the services that they start.
+pub fn install_debian_packages(root: &Path, log: &JobLog, packages: &[&str]) -> Result {
     if packages.is_empty() {
         return Ok(());
     }
@@ -87,13 +88,13 @@ pub fn debian(root: &Path, log: &JobLog, packages: &[&str]) -> Result {
     for service in SERVICES.iter().filter(|service| missing.contains(*service)) {
         // This fails in containers, where the service was never started.
         if let Err(error) = log.run(root_command("service", root).args([service, "stop"])) {
-            log.line(&format!("ignored: {error}"));
+            log.write_line(&format!("ignored: {error}"));
         }
     }
     Ok(())
 }
 
-fn pip(directory: &Path, log: &JobLog) -> Result {
+fn install_pip_requirements(directory: &Path, log: &JobLog) -> Result {
     let requirements = directory.join("requirements.txt");
     let venv = directory.join(".venv");
     install_once(&venv, &fs::read(&requirements).with_path(&requirements)?, || {
@@ -106,7 +107,7 @@ fn pip(directory: &Path, log: &JobLog) -> Result {
     })
 }
 
-pub fn npm(directory: &Path, log: &JobLog) -> Result {
+pub fn install_npm_packages(directory: &Path, log: &JobLog) -> Result {
     let lock_file = directory.join("package-lock.json");
     install_once(&directory.join("node_modules"), &fs::read(&lock_file).with_path(&lock_file)?, || {
         require_program("npm", "install Node.js 20 or later")?;
@@ -114,7 +115,7 @@ pub fn npm(directory: &Path, log: &JobLog) -> Result {
     })
 }
 
-fn conda(root: &Path, log: &JobLog, prefix: &Path, packages: &[&str]) -> Result {
+fn install_conda_packages(root: &Path, log: &JobLog, prefix: &Path, packages: &[&str]) -> Result {
     install_once(prefix, packages.join(" ").as_bytes(), || {
         require_program("micromamba", "see https://mamba.readthedocs.io")?;
         let mut micromamba = command("micromamba", root);

@@ -63,10 +63,10 @@ pub fn require_program(program: &'static str, hint: &'static str) -> Result {
     }
 }
 
-/// Runs commands, and receives their output.
+/// The log of one job: an installation, a build stage or a step. It runs the job's commands and receives their output.
 #[derive(Debug)]
 pub struct JobLog {
-    /// `None` is the terminal.
+    /// The log file, or `None` if the output goes to the terminal.
     file: Option<File>,
     timeout: Option<Duration>,
 }
@@ -84,7 +84,7 @@ impl JobLog {
         Ok(Self { file: Some(File::create(path).with_path(path)?), timeout })
     }
 
-    pub fn line(&self, text: &str) {
+    pub fn write_line(&self, text: &str) {
         if let Some(mut file) = self.file.as_ref() {
             // The result of a step does not depend on this line, and a full disk fails the step's own commands.
             let _ = writeln!(file, "{text}");
@@ -108,7 +108,7 @@ impl JobLog {
 
     /// Runs the command and returns its standard output. The timeout does not apply.
     pub fn capture(&self, command: &mut Command) -> Result<String> {
-        self.line(&format!("$ {}", describe(command)));
+        self.write_line(&format!("$ {}", describe(command)));
         let output = self.stdio().and_then(|stderr| command.stderr(stderr).output());
         let output = output.map_err(|source| spawn_error(command, source))?;
         check_status(command, output.status)?;
@@ -117,7 +117,7 @@ impl JobLog {
 
     /// Starts the command without waiting for it.
     pub fn spawn(&self, command: &mut Command) -> Result<KillOnDrop> {
-        self.line(&format!("$ {}", describe(command)));
+        self.write_line(&format!("$ {}", describe(command)));
         let mut spawn = || command.stdout(self.stdio()?).stderr(self.stdio()?).spawn();
         spawn().map(KillOnDrop).map_err(|source| spawn_error(command, source))
     }

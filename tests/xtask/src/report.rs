@@ -26,7 +26,7 @@ impl JobOutcome {
 #[derive(Debug)]
 struct JobRow {
     job: String,
-    /// Since the start of the run.
+    /// When the job started, relative to the start of the run.
     start: Duration,
     duration: Duration,
     outcome: JobOutcome,
@@ -45,12 +45,12 @@ impl<'a> JobReport<'a> {
         Self { workspace, started: Instant::now(), rows: Vec::new() }
     }
 
-    pub fn started(&self, job: &str) {
-        self.progress(&format!("{job} started"));
+    pub fn print_started(&self, job: &str) {
+        self.print_progress(&format!("{job} started"));
     }
 
     /// Records a result. Prints the job's log if it failed or `print_log` is set.
-    pub fn finished(&mut self, job: &str, duration: Duration, result: &Result, print_log: bool) {
+    pub fn record_finished(&mut self, job: &str, duration: Duration, result: &Result, print_log: bool) {
         if result.is_err() || print_log {
             let path = self.workspace.log_path(job);
             println!("----- {} -----", path.display());
@@ -66,7 +66,7 @@ impl<'a> JobReport<'a> {
         self.record(job, duration, if result.is_ok() { JobOutcome::Passed } else { JobOutcome::Failed });
     }
 
-    pub fn blocked(&mut self, job: &str) {
+    pub fn record_blocked(&mut self, job: &str) {
         self.record(job, Duration::ZERO, JobOutcome::Blocked);
     }
 
@@ -90,12 +90,12 @@ impl<'a> JobReport<'a> {
     }
 
     fn record(&mut self, job: &str, duration: Duration, outcome: JobOutcome) {
-        self.progress(&format!("{job} {} after {}", outcome.label(), format_minutes(duration)));
+        self.print_progress(&format!("{job} {} after {}", outcome.label(), format_minutes(duration)));
         let start = self.started.elapsed().saturating_sub(duration);
         self.rows.push(JobRow { job: job.to_owned(), start, duration, outcome });
     }
 
-    fn progress(&self, text: &str) {
+    fn print_progress(&self, text: &str) {
         println!("[{:>5}] {text}", format_minutes(self.started.elapsed()));
     }
 }

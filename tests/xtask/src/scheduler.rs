@@ -22,11 +22,12 @@ use crate::suites::SelectedStep;
 use crate::workspace::Workspace;
 
 const INSTALL_JOB: &str = "install";
-/// A light step takes one slot, a heavy step two.
+/// The scheduler's capacity per CPU core. A light step takes one slot, a heavy step two.
 const SLOTS_PER_CORE: usize = 2;
-/// Below the steps, which have timeouts, and above the background steps, which nothing waits for.
+/// The niceness of builds. Their priority is below that of the steps, which have timeouts, and above that of the
+/// background steps, which nothing waits for.
 const BUILD_NICENESS: u8 = 10;
-/// Catches a command that hangs. Long forms have no limit.
+/// How long one command of a short form may run before it counts as hung. Long forms have no limit.
 const SHORT_FORM_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// A message from a worker thread to the scheduler.
@@ -65,7 +66,7 @@ pub fn run(workspace: &Workspace, options: &XtaskOptions, steps: &[SelectedStep]
 
     thread::scope(|scope| {
         let (sender, events) = mpsc::channel();
-        scheduler.report.started(INSTALL_JOB);
+        scheduler.report.print_started(INSTALL_JOB);
         scheduler.spawn_installer(scope, sender.clone(), requirements);
         scheduler.spawn_builder(scope, sender.clone(), &stages);
         while !scheduler.is_done() {
@@ -86,7 +87,7 @@ struct Scheduler<'a> {
     report: JobReport<'a>,
     pending: Vec<&'a SelectedStep>,
     running: Vec<&'a SelectedStep>,
-    /// `None` while the installation is running.
+    /// The requirements that could not be installed, or `None` while the installation is running.
     failed_requirements: Option<BTreeSet<Requirement>>,
     unbuilt: BTreeSet<BuildTarget>,
     failed_targets: BTreeSet<BuildTarget>,
@@ -137,10 +138,10 @@ impl<'a> Scheduler<'a> {
 
     fn handle(&mut self, event: SchedulerEvent<'a>) {
         match event {
-            SchedulerEvent::BuildStarted(stage) => self.report.started(stage.name),
+            SchedulerEvent::BuildStarted(stage) => self.report.print_started(stage.name),
             SchedulerEvent::Installed { failed, duration, result } => {
                 self.failed_requirements = Some(failed);
-                self.report.finished(INSTALL_JOB, duration, &result, false);
+                self.report.record_finished(INSTALL_JOB, duration, &result, false);
             }
             SchedulerEvent::Built { stage, duration, result } => {
                 self.unbuilt.retain(|target| !stage.targets.contains(target));
@@ -148,11 +149,11 @@ impl<'a> Scheduler<'a> {
                     self.failed_targets.extend(&stage.targets);
                 }
                 let result = result.map(|executables| self.executables.extend(executables));
-                self.report.finished(stage.name, duration, &result, false);
+                self.report.record_finished(stage.name, duration, &result, false);
             }
             SchedulerEvent::Finished { selected, duration, result } => {
                 self.running.retain(|running| running.name != selected.name);
-                self.report.finished(&selected.name, duration, &result, self.print_logs);
+                self.report.record_finished(&selected.name, duration, &result, self.print_logs);
             }
         }
     }
@@ -164,7 +165,7 @@ impl<'a> Scheduler<'a> {
             let is_blocked = step.requirements.iter().any(|requirement| failed_requirements.contains(requirement))
                 || step.targets.iter().any(|target| self.failed_targets.contains(target));
             if is_blocked {
-                self.report.blocked(&selected.name);
+                self.report.record_blocked(&selected.name);
             } else if self.can_start(selected) {
                 self.start_step(scope, events.clone(), selected);
             } else {
@@ -194,7 +195,7 @@ impl<'a> Scheduler<'a> {
         events: Sender<SchedulerEvent<'a>>,
         selected: &'a SelectedStep,
     ) {
-        self.report.started(&selected.name);
+        self.report.print_started(&selected.name);
         self.running.push(selected);
         let Self { workspace, options, cargo, .. } = *self;
         let executables = self.executables.clone();

@@ -43,7 +43,8 @@ pub enum CpuLoad {
 
 type StepAction = Box<dyn Fn(&StepContext<'_>) -> Result + Sync>;
 
-/// A check. It must not use fixed ports outside of its own network namespace, because short steps run concurrently.
+/// One check of a suite, with what must be installed and built first. It must not use fixed ports outside of its own
+/// network namespace, because short steps run concurrently.
 pub struct Step {
     pub name: &'static str,
     pub load: CpuLoad,

@@ -30,8 +30,8 @@ pub struct Suite {
     steps: fn(SuiteForm) -> Vec<Step>,
 }
 
-/// Steps that are ready start in this order. Chaos comes early because two of its steps need all cores, and the other
-/// suites are still compiling then.
+/// All suites, in the order in which their steps start once they are ready. Chaos comes early because two of its steps
+/// need all cores, and the other suites are still compiling then.
 pub const SUITES: &[Suite] = &[
     lint::SUITE,
     docs::SUITE,
@@ -91,14 +91,14 @@ mod tests {
 
     use super::*;
 
-    fn names(line: &str) -> Result<Vec<String>, UsageError> {
+    fn selected_names(line: &str) -> Result<Vec<String>, UsageError> {
         let options = XtaskOptions::parse(line.split_whitespace().map(str::to_owned))?;
         Ok(select(&options)?.into_iter().map(|step| step.name).collect())
     }
 
     #[test]
     fn ci_has_a_step_of_every_suite_except_benchmarks() {
-        let steps = names("ci").unwrap();
+        let steps = selected_names("ci").unwrap();
         for suite in SUITES {
             let is_selected = steps.iter().any(|step| step.starts_with(&format!("{}/", suite.name)));
             assert_eq!(is_selected, suite.name != "benchmarks", "{}", suite.name);
@@ -107,22 +107,22 @@ mod tests {
 
     #[test]
     fn long_form_has_every_short_step_and_names_are_unique() {
-        let long = names("ci benchmarks --long").unwrap();
+        let long = selected_names("ci benchmarks --long").unwrap();
         assert_eq!(long.iter().collect::<BTreeSet<_>>().len(), long.len());
-        for step in names("ci benchmarks").unwrap() {
+        for step in selected_names("ci benchmarks").unwrap() {
             assert!(long.contains(&step), "{step}");
         }
     }
 
     #[test]
     fn selector_without_a_match_is_an_error() {
-        assert_eq!(names("helm chaos/typo"), Err(UsageError::UnknownSelector("chaos/typo".into())));
+        assert_eq!(selected_names("helm chaos/typo"), Err(UsageError::UnknownSelector("chaos/typo".into())));
     }
 
     #[test]
     fn arguments_need_a_single_step() {
-        assert_eq!(names("chaos/run -- --seed 7").unwrap(), ["chaos/run"]);
-        assert!(matches!(names("chaos -- --seed 7"), Err(UsageError::AmbiguousArguments(_))));
+        assert_eq!(selected_names("chaos/run -- --seed 7").unwrap(), ["chaos/run"]);
+        assert!(matches!(selected_names("chaos -- --seed 7"), Err(UsageError::AmbiguousArguments(_))));
     }
 
     #[test]

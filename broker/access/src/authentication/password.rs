@@ -28,7 +28,7 @@ use crate::{Refusal, hash};
 /// The capacity of the cache of verified passwords, which saves hashing on later logins.
 const MAX_CACHED_PASSWORDS: usize = 1 << 20;
 
-/// A hash that no password matches. Verifying against it makes a failed login take the usual time.
+/// The hash of a random password. It is verified for unknown users, so that their failed logins take the usual time.
 static DUMMY_HASH: LazyLock<String> = LazyLock::new(|| {
     let account = Account::with_password(&rand::random::<u128>().to_string(), false);
     account.map(|account| account.password_hash).unwrap_or_default()
@@ -49,7 +49,8 @@ pub struct Account {
     /// The fingerprint of an imported hash that was replaced during a login. It proves that the password itself is
     /// unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    replaced: Option<String>,
+    #[serde(rename = "replaced")]
+    replaced_hash_fingerprint: Option<String>,
 }
 
 impl Account {
@@ -64,7 +65,7 @@ impl Account {
             password_hash,
             scram: scram.then(|| ScramVerifier::with_password(password)),
             superuser: false,
-            replaced: None,
+            replaced_hash_fingerprint: None,
         })
     }
 
@@ -74,7 +75,12 @@ impl Account {
     /// See [`hash::check`].
     pub fn with_hash(password_hash: &str) -> Result<Self, HashError> {
         hash::check(password_hash)?;
-        Ok(Account { password_hash: password_hash.to_owned(), scram: None, superuser: false, replaced: None })
+        Ok(Account {
+            password_hash: password_hash.to_owned(),
+            scram: None,
+            superuser: false,
+            replaced_hash_fingerprint: None,
+        })
     }
 
     pub fn password_hash(&self) -> &str {
@@ -83,7 +89,7 @@ impl Account {
 
     /// Returns whether the account uses features that nodes below the feature level `MIGRATION` cannot read.
     pub fn needs_migration_level(&self) -> bool {
-        self.superuser || self.replaced.is_some() || !hash::is_argon2id(&self.password_hash)
+        self.superuser || self.replaced_hash_fingerprint.is_some() || !hash::is_argon2id(&self.password_hash)
     }
 
     /// Returns whether a serialized account from the registry belongs to a superuser.
@@ -93,7 +99,9 @@ impl Account {
 
     /// Returns whether this account's hash was created by rehashing the password of `earlier` during a login.
     pub fn has_replaced(&self, earlier: &Account) -> bool {
-        self.replaced.as_ref().is_some_and(|replaced| *replaced == fingerprint(earlier.password_hash.as_bytes()))
+        self.replaced_hash_fingerprint
+            .as_ref()
+            .is_some_and(|replaced| *replaced == fingerprint(earlier.password_hash.as_bytes()))
     }
 
     /// Returns whether this account is known to have the same password as `earlier`.
@@ -104,10 +112,15 @@ impl Account {
 
     /// Replaces the hash with an argon2id hash of `password`. This is slow.
     fn into_rehashed(self, password: &[u8]) -> Result<Self, Error> {
-        // The fingerprint does not help to guess the password, but only because the old salt is discarded and was
-        // strong.
-        let replaced = hash::has_strong_salt(&self.password_hash).then(|| fingerprint(self.password_hash.as_bytes()));
-        Ok(Account { password_hash: Argon2::default().hash_password(password)?.to_string(), replaced, ..self })
+        // The fingerprint is only stored if the old salt, which is discarded, cannot be guessed. Otherwise it would
+        // help to brute-force the password.
+        let replaced_hash_fingerprint =
+            hash::has_strong_salt(&self.password_hash).then(|| fingerprint(self.password_hash.as_bytes()));
+        Ok(Account {
+            password_hash: Argon2::default().hash_password(password)?.to_string(),
+            replaced_hash_fingerprint,
+            ..self
+        })
     }
 
     pub fn has_scram(&self) -> bool {
@@ -161,7 +174,7 @@ impl PasswordVerifier {
     /// Verifies `password` against a serialized account. This is slow unless the pair is cached.
     ///
     /// # Errors
-    /// Returns [`Refusal::NotAuthenticated`] for a wrong password, [`Refusal::Unchecked`] if `source` has failed too
+    /// Returns [`Refusal::NotAuthenticated`] for a wrong password, [`Refusal::TooManyFailedLogins`] if `source` has failed too
     /// often, and [`Refusal::Busy`] if too many logins are waiting.
     pub async fn check(&self, account: &[u8], password: &[u8], source: IpAddr) -> Result<(), Refusal> {
         if self.is_cached(account, password) {
@@ -212,14 +225,14 @@ impl PasswordVerifier {
 
     async fn verify_hash(&self, password_hash: String, password: Vec<u8>, source: IpAddr) -> Result<(), Refusal> {
         if !self.allows_attempt(source) {
-            return Err(Refusal::Unchecked);
+            return Err(Refusal::TooManyFailedLogins);
         }
         let _waiting = WaitingGuard::try_new(&self.waiting, self.max_waiting).ok_or(Refusal::Busy)?;
         // The semaphore is never closed.
         let Ok(_permit) = self.hash_permits.acquire().await else { return Err(Refusal::Busy) };
         // Check again: other logins from the same address may have failed while this one waited.
         if !self.allows_attempt(source) {
-            return Err(Refusal::Unchecked);
+            return Err(Refusal::TooManyFailedLogins);
         }
         let hashed = spawn_blocking(move || {
             let is_valid = hash::verify(&password_hash, &password);
@@ -277,7 +290,7 @@ mod tests {
         }
         assert_eq!(
             passwords.check(&account, b"right", failing_source).await,
-            Err(Refusal::Unchecked),
+            Err(Refusal::TooManyFailedLogins),
             "even a valid password is not checked"
         );
         assert_eq!(passwords.check(&account, b"right", trusted_source).await, Ok(()));

@@ -37,7 +37,7 @@ impl PasswordRehasher {
         PasswordRehasher { passwords, queue: OnceLock::new() }
     }
 
-    fn start(&self, cluster: &Cluster) -> mpsc::Sender<RehashJob> {
+    fn start_task(&self, cluster: &Cluster) -> mpsc::Sender<RehashJob> {
         let (queue, mut jobs) = mpsc::channel(MAX_QUEUED_LOGINS);
         let passwords = self.passwords.clone();
         cluster.supervisor().spawn("rehash", async move {
@@ -50,9 +50,9 @@ impl PasswordRehasher {
 
     /// Queues a rehash if the account in `stored` has an imported hash. `password` must already be verified.
     pub fn on_login(&self, cluster: &Cluster, username: &str, stored: &Bytes, password: &[u8]) {
-        let foreign = parse_value::<Account>(stored).filter(|account| !hash::is_argon2id(account.password_hash()));
-        if let Some(account) = foreign
-            && let Ok(permit) = self.queue.get_or_init(|| self.start(cluster)).try_reserve()
+        let imported = parse_value::<Account>(stored).filter(|account| !hash::is_argon2id(account.password_hash()));
+        if let Some(account) = imported
+            && let Ok(permit) = self.queue.get_or_init(|| self.start_task(cluster)).try_reserve()
         {
             let cluster = cluster.clone();
             let username = username.to_owned();
@@ -71,7 +71,7 @@ async fn replace_hash(
         return;
     }
     let Some(rehashed) = passwords.rehash(account, password).await else { return };
-    match cluster.compare_and_swap(USERS_SECTION, &username, Some(stored), Some(rehashed.into())).await {
+    match cluster.compare_and_swap_registry_entry(USERS_SECTION, &username, Some(stored), Some(rehashed.into())).await {
         Ok(_) => tracing::info!(username, "rehashed password with argon2id"),
         Err(error) => {
             tracing::debug!(username, %error, "failed to store rehashed password; retrying at the next login")

@@ -88,7 +88,7 @@ type HttpLoginResult = Result<Option<Proof>, Refusal>;
 enum RequestFormat {
     Native { url: SecretUrl, token: Option<config::SecretString> },
     Emqx(RequestTemplate),
-    GoAuth { user: RequestTemplate, superuser: Option<RequestTemplate>, response: GoAuthResponseMode },
+    GoAuth { user: RequestTemplate, superuser: Option<RequestTemplate>, response_mode: GoAuthResponseMode },
 }
 
 impl RequestFormat {
@@ -126,7 +126,7 @@ impl RequestFormat {
                 Ok(RequestFormat::GoAuth {
                     user: RequestTemplate::new(settings)?,
                     superuser: superuser.transpose()?,
-                    response: config.response_mode,
+                    response_mode: config.response_mode,
                 })
             }
         }
@@ -174,8 +174,8 @@ impl HttpAuthenticator {
         let decision = match &self.format {
             RequestFormat::Native { url, token } => self.request_native(url, token.as_ref(), &login).await,
             RequestFormat::Emqx(template) => self.request_emqx(template, &login).await,
-            RequestFormat::GoAuth { user, superuser, response } => {
-                self.request_go_auth(user, superuser.as_ref(), *response, &login).await
+            RequestFormat::GoAuth { user, superuser, response_mode } => {
+                self.request_go_auth(user, superuser.as_ref(), *response_mode, &login).await
             }
         };
         if matches!(decision, Err(Refusal::Busy)) {
@@ -236,17 +236,19 @@ impl HttpAuthenticator {
         &self,
         user: &RequestTemplate,
         superuser: Option<&RequestTemplate>,
-        response: GoAuthResponseMode,
+        response_mode: GoAuthResponseMode,
         login: &HttpLoginRequest,
     ) -> HttpLoginResult {
-        let read = |reply| compat::parse_go_auth_response(&reply, response);
+        let parse_response = |reply| compat::parse_go_auth_response(&reply, response_mode);
         // mosquitto-go-auth never sends a request without a username and a password, so its servers do not expect one.
         let has_both = login.username.is_some() && login.password.is_some();
-        if !has_both || !self.server.request(URL_CONFIG_KEY, login.to_http_request(user)?, read).await? {
+        if !has_both || !self.server.request(URL_CONFIG_KEY, login.to_http_request(user)?, parse_response).await? {
             return Err(Refusal::NotAuthenticated);
         }
-        let is_superuser = match superuser.filter(|_| user.uses("username")) {
-            Some(template) => self.server.request(template.config_key, login.to_http_request(template)?, read).await?,
+        let is_superuser = match superuser.filter(|_| user.uses_placeholder("username")) {
+            Some(template) => {
+                self.server.request(template.config_key, login.to_http_request(template)?, parse_response).await?
+            }
             None => false,
         };
         login.accept_proof(user, compat::build_proof(Map::new()).map(|proof| Proof { is_superuser, ..proof }))
@@ -275,10 +277,10 @@ impl HttpLoginRequest {
             tracing::warn!(%error, "refusing client: invalid fields in the access.http response");
             Refusal::NotAuthenticated
         })?;
-        if proof.expires_at.is_some_and(|expires_at_ms| expires_at_ms <= wall_ms()) {
+        if proof.expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= wall_ms()) {
             return Err(Refusal::Expired);
         }
-        Ok(Some(Proof { username: self.username.clone().filter(|_| template.uses("username")), ..proof }))
+        Ok(Some(Proof { username: self.username.clone().filter(|_| template.uses_placeholder("username")), ..proof }))
     }
 }
 
@@ -297,7 +299,7 @@ fn to_login_result(response: HttpLoginResponse) -> HttpLoginResult {
                 username: response.username,
                 attributes,
                 policies: response.policies.into(),
-                expires_at: response.expires_at,
+                expires_at_ms: response.expires_at,
                 ..Proof::of_bearer()
             }))
         }
@@ -336,7 +338,7 @@ mod tests {
                     _ => ("500 Broken", ""),
                 };
                 let head = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len());
-                stream.write_all((head + body).as_bytes()).expect("failed to get or send a response");
+                stream.write_all((head + body).as_bytes()).expect("failed to write response");
             }
         });
         (url, request_count)
@@ -366,13 +368,11 @@ mod tests {
             let proof = remote
                 .authenticate(login_request("good"))
                 .await
-                .expect("failed to get or send a response")
+                .expect("login should succeed")
                 .expect("client should be authenticated");
             assert_eq!(proof.attributes["Claim.site"], "a");
             assert_eq!(remote.authenticate(login_request("bad")).await.err(), Some(Refusal::NotAuthenticated));
-            assert!(
-                remote.authenticate(login_request("other")).await.expect("failed to get or send a response").is_none()
-            );
+            assert!(remote.authenticate(login_request("other")).await.expect("login should be ignored").is_none());
         }
         assert_eq!(request_count.load(Ordering::SeqCst), 3);
         for _ in 0..10 {

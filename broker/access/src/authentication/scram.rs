@@ -17,9 +17,11 @@ use subtle::ConstantTimeEq as _;
 use super::password::Account;
 use crate::Refusal;
 
+/// The MQTT 5 authentication method that selects SCRAM.
 pub const METHOD_NAME: &str = "SCRAM-SHA-256";
 
-/// The minimum that RFC 7677 allows, because small devices have to compute the same number of iterations.
+/// The iteration count of new verifiers. It is the minimum that RFC 7677 allows, because small devices have to compute
+/// as many.
 const PBKDF2_ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("4096 is not zero");
 /// The length of a salt or a nonce.
 const RANDOM_BYTES: usize = 18;

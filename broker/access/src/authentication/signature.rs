@@ -32,7 +32,7 @@ impl SasVerifier {
     }
 
     /// Returns the signature in a CONNECT's password, if the password is one.
-    pub fn find<'a>(&self, password: Option<&'a [u8]>) -> Option<&'a str> {
+    pub fn extract_signature<'a>(&self, password: Option<&'a [u8]>) -> Option<&'a str> {
         std::str::from_utf8(password?).ok()?.strip_prefix(SAS_PREFIX)
     }
 
@@ -64,7 +64,7 @@ impl SasVerifier {
         if expires_at <= wall_ms() {
             return Err(Refusal::Expired);
         }
-        Ok(Proof { username: Some(client_id.to_owned()), expires_at: Some(expires_at), ..Proof::of_bearer() })
+        Ok(Proof { username: Some(client_id.to_owned()), expires_at_ms: Some(expires_at), ..Proof::of_bearer() })
     }
 }
 
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     /// Signs a token the way a device does.
-    fn token(key: &str, device: &str, expiry: u64) -> String {
+    fn sign_token(key: &str, device: &str, expiry: u64) -> String {
         let device_key = hmac::sign(&hmac::Key::new(HMAC_SHA256, key.as_bytes()), device.as_bytes());
         let resource = format!("hub.example%2Fdevices%2F{device}");
         let signed =
@@ -82,8 +82,8 @@ mod tests {
         format!("{SAS_PREFIX}sr={resource}&sig={signed}&se={expiry}")
     }
 
-    /// The group key, the registration id and the derived key are those of Azure's documentation. `azure-iot-device`
-    /// 2.14.0 has made the signatures with that derived key, for its hub and for its provisioning service.
+    /// Checks signatures that `azure-iot-device` 2.14.0 generated for a hub and for a provisioning service. The group
+    /// key, the registration id and the derived key are from Azure's documentation.
     #[test]
     fn azure_enrollment_group_signatures_are_accepted() {
         const GROUP_KEY: &str =
@@ -99,10 +99,13 @@ mod tests {
             assert!(signatures.verify(&signature, DEVICE_ID).is_ok(), "{path}");
         }
         // Device keys that were derived from the text of the group key remain valid.
-        let earlier = token(GROUP_KEY, DEVICE_ID, 4_000_000_000);
+        let earlier = sign_token(GROUP_KEY, DEVICE_ID, 4_000_000_000);
         assert!(
             signatures
-                .verify(signatures.find(Some(earlier.as_bytes())).expect("password should be a signature"), DEVICE_ID)
+                .verify(
+                    signatures.extract_signature(Some(earlier.as_bytes())).expect("password should be a signature"),
+                    DEVICE_ID
+                )
                 .is_ok()
         );
     }
@@ -112,20 +115,33 @@ mod tests {
         let config = config::SasSection { key: Some("new".into()), secondary_key: Some("old".into()) };
         let signatures = SasVerifier::new(&config).expect("a key is configured");
         let verify = |token: &str, client: &str| {
-            signatures.verify(signatures.find(Some(token.as_bytes())).expect("password should be a signature"), client)
+            signatures.verify(
+                signatures.extract_signature(Some(token.as_bytes())).expect("password should be a signature"),
+                client,
+            )
         };
         const FUTURE_EXPIRY_SECS: u64 = 4_000_000_000;
         for key in ["new", "old"] {
-            let proof = verify(&token(key, "pump", FUTURE_EXPIRY_SECS), "pump").expect("input should be valid");
-            assert_eq!((proof.username.as_deref(), proof.expires_at), (Some("pump"), Some(FUTURE_EXPIRY_SECS * 1000)));
+            let proof = verify(&sign_token(key, "pump", FUTURE_EXPIRY_SECS), "pump").expect("input should be valid");
+            assert_eq!(
+                (proof.username.as_deref(), proof.expires_at_ms),
+                (Some("pump"), Some(FUTURE_EXPIRY_SECS * 1000))
+            );
         }
-        assert_eq!(verify(&token("new", "pump", FUTURE_EXPIRY_SECS), "valve").err(), Some(Refusal::NotAuthenticated));
-        assert_eq!(verify(&token("other", "pump", FUTURE_EXPIRY_SECS), "pump").err(), Some(Refusal::NotAuthenticated));
-        assert_eq!(verify(&token("new", "pump", 1_000_000_000), "pump").err(), Some(Refusal::Expired));
-        let longer = token("new", "pump", 1_000_000_000).replace("se=1000000000", "se=4000000000");
+        assert_eq!(
+            verify(&sign_token("new", "pump", FUTURE_EXPIRY_SECS), "valve").err(),
+            Some(Refusal::NotAuthenticated)
+        );
+        assert_eq!(
+            verify(&sign_token("other", "pump", FUTURE_EXPIRY_SECS), "pump").err(),
+            Some(Refusal::NotAuthenticated)
+        );
+        assert_eq!(verify(&sign_token("new", "pump", 1_000_000_000), "pump").err(), Some(Refusal::Expired));
+        let longer = sign_token("new", "pump", 1_000_000_000).replace("se=1000000000", "se=4000000000");
         assert_eq!(verify(&longer, "pump").err(), Some(Refusal::NotAuthenticated), "the expiry is signed");
         assert!(
-            signatures.find(Some(b"password")).is_none() && SasVerifier::new(&config::SasSection::default()).is_none()
+            signatures.extract_signature(Some(b"password")).is_none()
+                && SasVerifier::new(&config::SasSection::default()).is_none()
         );
     }
 }

@@ -111,7 +111,7 @@ impl JwtVerifier {
     }
 
     /// Returns the token in a CONNECT's username or password, if there is one.
-    pub fn find<'a>(&self, username: Option<&'a str>, password: Option<&'a [u8]>) -> Option<&'a str> {
+    pub fn extract_token<'a>(&self, username: Option<&'a str>, password: Option<&'a [u8]>) -> Option<&'a str> {
         let candidate = match self.config.from {
             JwtLocation::Username => username,
             JwtLocation::Password => password.and_then(|password| std::str::from_utf8(password).ok()),
@@ -120,7 +120,7 @@ impl JwtVerifier {
     }
 
     /// Returns whether the username is a token, and therefore a secret.
-    pub fn is_in_username(&self, username: Option<&str>) -> bool {
+    pub fn is_token_in_username(&self, username: Option<&str>) -> bool {
         self.config.from == JwtLocation::Username && username.is_some_and(is_token)
     }
 
@@ -135,8 +135,8 @@ impl JwtVerifier {
             tracing::debug!(client_id, "refusing JWT that was issued for another client id");
             return Err(Refusal::NotAuthenticated);
         }
-        let leeway = self.config.leeway.as_secs() * 1000;
-        let expires_at = claims.get("exp").and_then(Value::as_f64).map(|seconds| (seconds * 1000.0) as u64 + leeway);
+        let leeway_ms = self.config.leeway.as_secs() * 1000;
+        let expires_at = claims.get("exp").and_then(Value::as_f64).map(|seconds| (seconds * 1000.0) as u64 + leeway_ms);
         // The library compares whole seconds, so a client that was just disconnected for expiry could otherwise
         // reconnect with the same token.
         if expires_at.is_some_and(|expires_at_ms| expires_at_ms <= wall_ms()) {
@@ -150,7 +150,7 @@ impl JwtVerifier {
             username: text(&self.config.username_claim).map(str::to_owned),
             attributes: claim_attributes(&claims),
             policies: policies.into(),
-            expires_at,
+            expires_at_ms: expires_at,
             ..Proof::of_bearer()
         })
     }
@@ -277,7 +277,7 @@ mod tests {
 
     use super::*;
 
-    fn config() -> config::JwtSection {
+    fn test_config() -> config::JwtSection {
         let username_claim = Some("sub".to_owned());
         let refresh_interval = Duration::from_secs(300);
         let leeway = Duration::from_secs(60);
@@ -297,7 +297,7 @@ mod tests {
         }
     }
 
-    fn tokens(config: config::JwtSection) -> Arc<JwtVerifier> {
+    fn new_verifier(config: config::JwtSection) -> Arc<JwtVerifier> {
         JwtVerifier::new(&config).expect("failed to load keys").expect("a key is configured")
     }
 
@@ -311,8 +311,8 @@ mod tests {
             "sub": "eve", "exp": 4_000_000_000_u64, "tenant": 7, "groups": ["a"],
             "policies": [{ "effect": "allow", "actions": ["pub"], "resources": ["${Claim.tenant}/#"] }],
         });
-        let proof = tokens(config()).verify(&sign_token(&claims), "c").expect("input should be valid");
-        assert_eq!((proof.username.as_deref(), proof.expires_at), (Some("eve"), Some(4_000_000_060_000)));
+        let proof = new_verifier(test_config()).verify(&sign_token(&claims), "c").expect("input should be valid");
+        assert_eq!((proof.username.as_deref(), proof.expires_at_ms), (Some("eve"), Some(4_000_000_060_000)));
         assert_eq!((&*proof.attributes["Claim.tenant"], proof.policies.len()), ("7", 1));
         assert!(!proof.attributes.contains_key("Claim.groups"));
     }
@@ -323,28 +323,28 @@ mod tests {
             issuer: Some("us".into()),
             audience: Some("broker".into()),
             client_id_claim: Some("client".into()),
-            ..config()
+            ..test_config()
         };
         let good = json!({ "iss": "us", "aud": "broker", "client": "c" });
-        assert!(tokens(strict.clone()).verify(&sign_token(&good), "c").is_ok());
+        assert!(new_verifier(strict.clone()).verify(&sign_token(&good), "c").is_ok());
         for (name, value) in
             [("iss", json!("them")), ("aud", json!("web")), ("client", json!("d")), ("nbf", json!(4e9))]
         {
             let mut claims = good.clone();
             claims[name] = value;
             assert_eq!(
-                tokens(strict.clone()).verify(&sign_token(&claims), "c").err(),
+                new_verifier(strict.clone()).verify(&sign_token(&claims), "c").err(),
                 Some(Refusal::NotAuthenticated),
                 "{name}"
             );
         }
-        assert!(tokens(strict).verify(&sign_token(&json!({})), "c").is_err(), "required claims must be present");
+        assert!(new_verifier(strict).verify(&sign_token(&json!({})), "c").is_err(), "required claims must be present");
         let old = sign_token(&json!({ "exp": 1_000_000_000 }));
-        assert_eq!(tokens(config()).verify(&old, "c").err(), Some(Refusal::Expired));
+        assert_eq!(new_verifier(test_config()).verify(&old, "c").err(), Some(Refusal::Expired));
         let forged = format!("{}x", sign_token(&json!({})));
-        assert_eq!(tokens(config()).verify(&forged, "c").err(), Some(Refusal::NotAuthenticated));
+        assert_eq!(new_verifier(test_config()).verify(&forged, "c").err(), Some(Refusal::NotAuthenticated));
         let unreadable = sign_token(&json!({ "policies": [{ "effect": "deny" }] }));
-        assert_eq!(tokens(config()).verify(&unreadable, "c").err(), Some(Refusal::NotAuthenticated));
+        assert_eq!(new_verifier(test_config()).verify(&unreadable, "c").err(), Some(Refusal::NotAuthenticated));
     }
 
     #[test]
@@ -352,8 +352,8 @@ mod tests {
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("failed to create key");
         let file = tempfile::NamedTempFile::new().expect("failed to create temp file");
         std::fs::write(file.path(), key.public_key_pem()).expect("failed to write file");
-        let public = config::JwtSection { secret: None, public_key: Some(file.path().into()), ..config() };
-        let tokens = tokens(public);
+        let public = config::JwtSection { secret: None, public_key: Some(file.path().into()), ..test_config() };
+        let tokens = new_verifier(public);
         let header = Header::new(Algorithm::ES256);
         let signer = EncodingKey::from_ec_der(key.serialized_der());
         let good = encode(&header, &json!({ "sub": "eve" }), &signer).expect("failed to encode token");
@@ -371,10 +371,10 @@ mod tests {
             (json!({ "nbf": now + 30 }), None),
             (json!({ "nbf": now + 90 }), Some(Refusal::NotAuthenticated)),
         ] {
-            assert_eq!(tokens(config()).verify(&sign_token(&claims), "c").err(), refusal, "{claims}");
+            assert_eq!(new_verifier(test_config()).verify(&sign_token(&claims), "c").err(), refusal, "{claims}");
         }
-        let exact = config::JwtSection { leeway: Duration::ZERO, ..config() };
-        assert_eq!(tokens(exact).verify(&sign_token(&json!({ "exp": now })), "c").err(), Some(Refusal::Expired));
+        let exact = config::JwtSection { leeway: Duration::ZERO, ..test_config() };
+        assert_eq!(new_verifier(exact).verify(&sign_token(&json!({ "exp": now })), "c").err(), Some(Refusal::Expired));
     }
 
     #[test]
@@ -383,22 +383,23 @@ mod tests {
         let write = |keys: Value| {
             std::fs::write(file.path(), json!({ "keys": keys }).to_string()).expect("failed to write file")
         };
-        let of_set =
-            config::JwtSection { secret: None, jwks: Some(file.path().display().to_string().into()), ..config() };
-        // "secret" in base64url. The others are as of RFC 9964, RFC 8037 and a provider that signs by secp256k1.
+        let jwks_config =
+            config::JwtSection { secret: None, jwks: Some(file.path().display().to_string().into()), ..test_config() };
+        // `known` is "secret" in base64url. The unsupported keys are from RFC 9964, RFC 8037 and a provider that signs
+        // with secp256k1.
         let known = json!({ "kty": "oct", "kid": "old", "k": "c2VjcmV0" });
         let newest = json!({ "kty": "AKP", "kid": "new", "alg": "ML-DSA-65", "pub": "AAAA" });
         let agreement = json!({ "kty": "OKP", "crv": "X25519", "x": "AAAA" });
         write(json!([newest, known, agreement]));
-        let tokens = tokens(of_set.clone());
+        let tokens = new_verifier(jwks_config.clone());
         assert!(tokens.verify(&sign_token(&json!({ "sub": "eve" })), "c").is_ok());
         assert_eq!(tokens.keys.load().skipped, ["kid=new kty=AKP alg=ML-DSA-65", "kty=OKP crv=X25519"]);
-        let read = || tokens.replace_keys(load_keys(&of_set).expect("one key should be usable"));
-        assert!(!read(), "the skipped keys were already logged");
+        let reload_logs_warning = || tokens.replace_keys(load_keys(&jwks_config).expect("one key should be usable"));
+        assert!(!reload_logs_warning(), "the skipped keys were already logged");
         write(json!([known, { "kty": "EC", "crv": "secp256k1", "x": "AAAA", "y": "AAAA" }]));
-        assert!(read() && !read());
+        assert!(reload_logs_warning() && !reload_logs_warning());
         write(json!([newest]));
-        let none = load_keys(&of_set).err().expect("key set should be unusable").to_string();
+        let none = load_keys(&jwks_config).err().expect("key set should be unusable").to_string();
         assert!(none.ends_with("only kid=new kty=AKP alg=ML-DSA-65"), "{none}");
     }
 }

@@ -85,6 +85,8 @@ impl OcspClient {
     }
 }
 
+/// Queries the responder at `url`. Returns whether the certificate is revoked, and how long the result may be cached.
+/// This blocks.
 fn request_status(agent: &Agent, url: &str, sn: &str, issuer: &[u8]) -> Result<(bool, Duration), OcspError> {
     let issuer = parse(issuer).map_err(|_| OcspError::NoIssuer)?;
     let cert_id = build_cert_id(sn, &issuer)?;
@@ -117,7 +119,7 @@ fn parse_response(
 ) -> Result<(bool, Duration), OcspError> {
     let ocsp_response = OcspResponse::from_der(ocsp_response)?.response_bytes.ok_or(OcspError::NoStatus)?;
     let ocsp_response = BasicOcspResponse::from_der(ocsp_response.response.as_bytes())?;
-    if !is_signed(&ocsp_response, issuer)? {
+    if !is_signed_by_issuer_or_delegate(&ocsp_response, issuer)? {
         return Err(OcspError::Unsigned);
     }
     let is_requested = |serial: &SerialNumber| *serial == cert_id.serial_number;
@@ -136,7 +138,10 @@ fn parse_response(
 }
 
 /// Returns whether the response is signed by the CA, or by a certificate that the CA issued for OCSP signing.
-fn is_signed(ocsp_response: &BasicOcspResponse, issuer: &X509Certificate<'_>) -> Result<bool, OcspError> {
+fn is_signed_by_issuer_or_delegate(
+    ocsp_response: &BasicOcspResponse,
+    issuer: &X509Certificate<'_>,
+) -> Result<bool, OcspError> {
     let signed = ocsp_response.tbs_response_data.to_der()?;
     let algorithm = ocsp_response.signature_algorithm.to_der()?;
     let signature = ocsp_response.signature.to_der()?;

@@ -29,6 +29,7 @@ enum InvalidAuthority {
 
 /// An active certificate authority from the registry.
 pub struct TrustedAuthority {
+    /// The authority's certificate, as DER.
     pub certificate: Vec<u8>,
     pub automatic_activation: bool,
     /// The serial numbers on the authority's revocation list.
@@ -84,6 +85,7 @@ impl TrustStore {
 }
 
 impl TrustedAuthority {
+    /// Parses an authority and its revocation list, and adds its certificate to `roots`.
     fn new(authority: &CaCertificateEntry, roots: &mut RootCertStore) -> Result<Self, InvalidAuthority> {
         let der = from_pem(&authority.certificate)?;
         let parsed = parse(&der)?;

@@ -160,12 +160,13 @@ impl AccessDirectory {
             fingerprint: peer_certificate.fingerprint.clone(),
             ca_sn: peer_certificate.ca_sn.clone(),
             common_name: peer_certificate.common_name.clone(),
-            expires_at: peer_certificate.expires_at,
+            expires_at: peer_certificate.expires_at_ms,
             client_id: None,
             status,
             source: RegistrationSource::Jitp,
         };
-        let status = match cluster.register(registration_command(&peer_certificate, &device, peername)).await {
+        let status = match cluster.set_registry_entry(registration_command(&peer_certificate, &device, peername)).await
+        {
             Ok(_) => status,
             // It was registered in the meantime, by another node or by an operator.
             Err(OperationError::Rejected(_)) => self
@@ -214,7 +215,7 @@ impl AccessDirectory {
     /// Returns [`Refusal::Expired`], or [`Refusal::NotAuthenticated`] if the certificate is revoked, inactive or bound
     /// to another client id.
     pub fn revalidate_certificate(&self, peer_certificate: &PeerCertificate, client_id: &str) -> Result<(), Refusal> {
-        if peer_certificate.expires_at <= wall_ms() {
+        if peer_certificate.expires_at_ms <= wall_ms() {
             return Err(Refusal::Expired);
         }
         if !peer_certificate.is_registered {

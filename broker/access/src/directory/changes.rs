@@ -12,14 +12,12 @@ use crate::principal::RuleSubject;
 pub struct AccessChanges {
     pub(super) affects_all: bool,
     pub(super) users: HashSet<Arc<str>>,
-    /// Client ids.
-    pub(super) clients: HashSet<Arc<str>>,
+    pub(super) client_ids: HashSet<Arc<str>>,
     /// Lowercase names of registered clients.
-    pub(super) registered: HashSet<Arc<str>>,
+    pub(super) registered_clients: HashSet<Arc<str>>,
     /// Serial numbers of device certificates.
     pub(super) certificates: HashSet<Arc<str>>,
-    /// Usernames of devices.
-    pub(super) devices: HashSet<String>,
+    pub(super) device_usernames: HashSet<String>,
 }
 
 impl AccessChanges {
@@ -30,19 +28,20 @@ impl AccessChanges {
 
     /// Returns whether any clients must be looked up by username.
     pub fn affects_any_user(&self) -> bool {
-        !self.users.is_empty() || !self.registered.is_empty()
+        !self.users.is_empty() || !self.registered_clients.is_empty()
     }
 
     pub fn affects_user(&self, username: &str) -> bool {
-        self.users.contains(username) || !self.registered.is_empty() && self.registered.contains(&*client_key(username))
+        self.users.contains(username)
+            || !self.registered_clients.is_empty() && self.registered_clients.contains(&*client_key(username))
     }
 
-    pub fn clients(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.clients.iter()
+    pub fn affected_client_ids(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.client_ids.iter()
     }
 
-    pub fn devices(&self) -> impl Iterator<Item = &String> {
-        self.devices.iter()
+    pub fn affected_device_usernames(&self) -> impl Iterator<Item = &String> {
+        self.device_usernames.iter()
     }
 
     pub fn affects_certificate(&self, sn: &str) -> bool {
@@ -50,22 +49,22 @@ impl AccessChanges {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        let names = [&self.users, &self.clients, &self.registered, &self.certificates];
-        !self.affects_all && self.devices.is_empty() && names.iter().all(|names| names.is_empty())
+        let names = [&self.users, &self.client_ids, &self.registered_clients, &self.certificates];
+        !self.affects_all && self.device_usernames.is_empty() && names.iter().all(|names| names.is_empty())
     }
 
     /// Adds the gateways that act for any of the affected users and devices.
     pub(super) fn add_gateways(&mut self, registry: &dyn DeviceRegistry) {
-        let usernames = self.users.iter().map(|name| &**name).chain(self.devices.iter().map(String::as_str));
+        let usernames = self.users.iter().map(|name| &**name).chain(self.device_usernames.iter().map(String::as_str));
         let gateways: Vec<String> = usernames.flat_map(|username| registry.gateways_of(username)).collect();
-        self.devices.extend(gateways);
+        self.device_usernames.extend(gateways);
     }
 
     /// Adds the subject of a rule that was added, changed or removed. `None` means that the rule may affect any client.
     pub(super) fn add_subject(&mut self, subject: Option<RuleSubject<'_>>) {
         match subject {
             Some(RuleSubject::User(name)) => drop(self.users.insert(name.into())),
-            Some(RuleSubject::Client(name)) => drop(self.clients.insert(name.into())),
+            Some(RuleSubject::Client(name)) => drop(self.client_ids.insert(name.into())),
             None => self.affects_all = true,
         }
     }

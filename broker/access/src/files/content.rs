@@ -47,6 +47,8 @@ struct AclFile {
 }
 
 impl FileContent {
+    /// Parses a file's text. It is read as TOML if it begins with a `users` or `policies` table, and otherwise in
+    /// Mosquitto's format.
     pub fn parse(kind: AccessFileKind, text: &str, modified_at_ms: u64) -> Result<Self, FileContentError> {
         if text.trim().is_empty() {
             return Err(FileContentError::Empty);

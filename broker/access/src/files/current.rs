@@ -29,7 +29,8 @@ pub struct ActiveFiles {
     /// The entries of this node's configured files, or `None` for a file that has not been readable since the node
     /// started.
     ///
-    /// They are only used while the registry has no copy: at the first start, and next to nodes of older versions.
+    /// They are only used while the registry has no copy: at the first start, and while some node runs an older
+    /// version.
     local: Mutex<BTreeMap<AccessFileId, Option<Bytes>>>,
     /// Built on demand, and reset to `None` after a change.
     users: Mutex<Option<FileUsers>>,
@@ -45,18 +46,20 @@ impl ActiveFiles {
         self.local.lock().contains_key(id)
     }
 
+    /// Discards the cached users, so that the next lookup reads them again.
     pub fn invalidate(&self) {
         *self.users.lock() = None;
     }
 
     /// Returns whether a configured file is available neither locally nor in the registry. No client can be admitted in
     /// that state.
-    pub fn is_incomplete(&self, cluster: &Cluster) -> bool {
+    pub fn has_unavailable_file(&self, cluster: &Cluster) -> bool {
         let unread = |(id, entries): (&AccessFileId, &Option<Bytes>)| entries.is_none().then(|| id.to_string());
         let keys: Vec<_> = self.local.lock().iter().filter_map(unread).collect();
         keys.iter().any(|key| cluster.roster().registry_entry(FILES_SECTION, key).is_none())
     }
 
+    /// Returns a user's serialized account from the listener's own users file, or from the shared one if it has none.
     pub fn account(&self, cluster: &Cluster, listener: &str, username: &str) -> Option<Bytes> {
         let mut users = self.users.lock();
         let users = users.get_or_insert_with(|| self.read_users(cluster));
@@ -64,7 +67,7 @@ impl ActiveFiles {
     }
 
     fn read_users(&self, cluster: &Cluster) -> FileUsers {
-        let files = self.files(&cluster.roster(), AccessFileKind::Users);
+        let files = self.active_files(&cluster.roster(), AccessFileKind::Users);
         let mut users = FileUsers::default();
         for (id, entries) in files {
             let listed = entries
@@ -79,14 +82,15 @@ impl ActiveFiles {
         users
     }
 
+    /// Returns the named policies of all ACL files that are in effect.
     pub fn policies(&self, roster: &Roster) -> Vec<(String, Policy)> {
-        let files = self.files(roster, AccessFileKind::Acl);
+        let files = self.active_files(roster, AccessFileKind::Acl);
         let replaced_on: Vec<_> = files.iter().filter_map(|(id, _)| id.listener.clone()).collect();
         let mut policies = Vec::new();
         for (id, entries) in files {
             let listed = entries
                 .and_then(|entries| parse_entry::<Vec<(String, Policy)>>(FILES_SECTION, &id.to_string(), &entries));
-            let file = Arc::new(PolicyFile { id, replaced_on: replaced_on.clone() });
+            let file = Arc::new(PolicyFile { id, listeners_with_own_file: replaced_on.clone() });
             let with_file = |(name, policy)| (name, Policy { file: Some(file.clone()), ..policy });
             policies.extend(listed.into_iter().flatten().map(with_file));
         }
@@ -94,7 +98,7 @@ impl ActiveFiles {
     }
 
     /// Returns the files of one kind that are in effect, with their entries.
-    fn files(&self, roster: &Roster, kind: AccessFileKind) -> Vec<(AccessFileId, Option<Bytes>)> {
+    fn active_files(&self, roster: &Roster, kind: AccessFileKind) -> Vec<(AccessFileId, Option<Bytes>)> {
         let local = self.local.lock();
         let ids: BTreeSet<_> = local.keys().cloned().chain(stored_files(roster)).filter(|id| id.kind == kind).collect();
         let with_entries = |id: AccessFileId| {

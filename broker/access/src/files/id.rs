@@ -31,6 +31,7 @@ pub struct AccessFileId {
 }
 
 impl AccessFileId {
+    /// Parses a configuration key such as `access.users_file` or `listeners.tcp.acl_file`.
     pub fn parse(key: &str) -> Option<Self> {
         let (section, key_suffix) = key.rsplit_once('.')?;
         let kind =
@@ -40,7 +41,7 @@ impl AccessFileId {
     }
 
     /// Returns all files that `config` names, with their paths.
-    pub fn configured(config: &Config) -> Vec<(AccessFileId, PathBuf)> {
+    pub fn all_configured(config: &Config) -> Vec<(AccessFileId, PathBuf)> {
         let shared = (None, &config.access.users_file, &config.access.acl_file);
         let per_listener =
             config.listeners.iter().map(|(name, listener)| (Some(name), &listener.users_file, &listener.acl_file));
@@ -68,14 +69,14 @@ impl fmt::Display for AccessFileId {
 pub struct PolicyFile {
     pub id: AccessFileId,
     /// The listeners that have an ACL file of their own.
-    pub(super) replaced_on: Vec<String>,
+    pub(super) listeners_with_own_file: Vec<String>,
 }
 
 impl PolicyFile {
     pub fn applies_to(&self, listener: &str) -> bool {
         match &self.id.listener {
             Some(name) => name == listener,
-            None => !self.replaced_on.iter().any(|name| name == listener),
+            None => !self.listeners_with_own_file.iter().any(|name| name == listener),
         }
     }
 }

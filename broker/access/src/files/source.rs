@@ -49,6 +49,7 @@ pub struct FilePoller {
     path: PathBuf,
     /// The stamp at the last poll.
     stamp: FileStamp,
+    /// Whether the file has been read since its stamp last changed.
     is_read: bool,
     /// Detects open writers. A partly written file can look complete, so it is not read while one exists.
     writers: WriteWatcher,
@@ -57,14 +58,14 @@ pub struct FilePoller {
 impl FilePoller {
     pub fn new(kind: AccessFileKind, path: PathBuf) -> Self {
         let mut poller = FilePoller { kind, path, stamp: None, is_read: false, writers: WriteWatcher::default() };
-        poller.has_changed();
+        poller.refresh_stamp();
         poller
     }
 
     /// Returns the parsed file once after each change, as soon as it is unchanged between two polls. Otherwise returns
     /// `None`.
     pub fn poll(&mut self) -> Option<Result<FileContent, PollError>> {
-        if self.has_changed() || self.is_read {
+        if self.refresh_stamp() || self.is_read {
             return None;
         }
         let read = if self.writers.is_being_written() {
@@ -74,16 +75,17 @@ impl FilePoller {
             self.read()
         };
         // Discard the result if the file changed while it was being read.
-        (!self.has_changed()).then(|| read.map_err(|kind| PollError { path: self.path.clone(), kind }))
+        (!self.refresh_stamp()).then(|| read.map_err(|kind| PollError { path: self.path.clone(), kind }))
     }
 
-    fn has_changed(&mut self) -> bool {
+    /// Reads the file's stamp, and returns whether it has changed. If so, the file is marked as unread.
+    fn refresh_stamp(&mut self) -> bool {
         let stamp = |file: Metadata| (file.ino(), file.size(), file.ctime(), file.ctime_nsec());
-        let now = fs::metadata(&self.path).ok().map(stamp);
-        if now == self.stamp {
+        let current_stamp = fs::metadata(&self.path).ok().map(stamp);
+        if current_stamp == self.stamp {
             return false;
         }
-        self.stamp = now;
+        self.stamp = current_stamp;
         self.is_read = false;
         self.writers.watch(&self.path);
         true

@@ -27,14 +27,18 @@ const MAX_REMOVED_LOGINS: usize = 10_000;
 pub struct FileHistory {
     /// Incremented with each change. It is 0 while the registry has no content.
     pub generation: u64,
+    /// The version of the active content, which is a hash of its text.
     pub version: u64,
     /// The name of the node that supplied the active content.
     node: String,
-    modified: u64,
+    #[serde(rename = "modified")]
+    modified_at_ms: u64,
     /// Earlier versions, newest first.
-    earlier: Vec<u64>,
+    #[serde(rename = "earlier")]
+    earlier_versions: Vec<u64>,
     /// Hashes of the logins (username and password hash) that were removed, newest first.
-    removed: Vec<u64>,
+    #[serde(rename = "removed")]
+    removed_logins: Vec<u64>,
 }
 
 /// One node's report about its local copy of a file.
@@ -43,7 +47,8 @@ pub struct FileReport {
     /// The version of the last valid content.
     pub version: Option<u64>,
     /// The generation that was active when the node got this version.
-    pub since: u64,
+    #[serde(rename = "since")]
+    pub since_generation: u64,
     /// Why the local file is currently unusable.
     pub error: Option<String>,
 }
@@ -54,41 +59,44 @@ pub fn entries_of(value: &Bytes) -> Bytes {
 }
 
 impl FileHistory {
+    /// Parses the history from a value in [`FILES_SECTION`]. A missing or invalid one is empty.
     pub fn from_entry(value: Option<&Bytes>) -> Self {
         let line = value.and_then(|value| value.split(|byte| *byte == b'\n').next());
         line.and_then(|line| serde_json::from_slice(line).ok()).unwrap_or_default()
     }
 
-    /// Returns whether `file` appears to be newer than the active content. This heuristic is for nodes that never had
-    /// the active content, and so cannot know.
+    /// Returns whether `file` appears to be newer than the active content. This heuristic is for nodes whose local file
+    /// never matched the active content.
     pub fn is_older_than(&self, file: &FileContent) -> bool {
-        file.modified_at_ms >= self.modified
-            && !self.earlier.contains(&file.version)
-            && !self.removed.iter().any(|login| file.login_hashes.contains(login))
+        file.modified_at_ms >= self.modified_at_ms
+            && !self.earlier_versions.contains(&file.version)
+            && !self.removed_logins.iter().any(|login| file.login_hashes.contains(login))
     }
 
     /// Builds the registry value that replaces `before`, whose history is `self`, with `file`.
     pub fn next_entry(&self, kind: AccessFileKind, before: Option<&Bytes>, file: &FileContent, node: &str) -> Bytes {
         let previous_logins = before.map(|value| login_hashes(kind, &entries_of(value))).unwrap_or_default();
-        let removed = previous_logins.iter().chain(&self.removed).filter(|login| !file.login_hashes.contains(login));
+        let removed =
+            previous_logins.iter().chain(&self.removed_logins).filter(|login| !file.login_hashes.contains(login));
         let next = FileHistory {
             generation: self.generation + 1,
             version: file.version,
             node: node.to_owned(),
-            modified: file.modified_at_ms,
-            earlier: before
+            modified_at_ms: file.modified_at_ms,
+            earlier_versions: before
                 .map(|_| &self.version)
                 .into_iter()
-                .chain(&self.earlier)
+                .chain(&self.earlier_versions)
                 .copied()
                 .take(MAX_EARLIER_VERSIONS)
                 .collect(),
-            removed: removed.copied().take(MAX_REMOVED_LOGINS).collect(),
+            removed_logins: removed.copied().take(MAX_REMOVED_LOGINS).collect(),
         };
         [&serde_json::to_vec(&next).unwrap_or_default()[..], b"\n", &file.entries].concat().into()
     }
 }
 
+/// Returns the name of a node's entry in [`REPORTS_SECTION`].
 pub fn report_name(id: &AccessFileId, node: &str) -> String {
     format!("{id}/{node}")
 }
@@ -107,7 +115,10 @@ pub fn known_files(roster: &Roster) -> BTreeSet<AccessFileId> {
 }
 
 /// Returns each node's name with its report. A node that does not have the file configured has no report.
-pub fn reports<'a>(roster: &'a Roster, id: &AccessFileId) -> impl Iterator<Item = (&'a str, Option<FileReport>)> {
+pub fn reports_by_node<'a>(
+    roster: &'a Roster,
+    id: &AccessFileId,
+) -> impl Iterator<Item = (&'a str, Option<FileReport>)> {
     roster.nodes().map(move |node| {
         (node.name.as_str(), roster.registry_entry(REPORTS_SECTION, &report_name(id, &node.name)).and_then(parse_value))
     })
@@ -120,7 +131,7 @@ pub fn file_warnings(roster: &Roster) -> Vec<String> {
         let key = id.to_string();
         let FileHistory { generation, version, node: origin, .. } =
             FileHistory::from_entry(roster.registry_entry(FILES_SECTION, &key));
-        warnings.extend(reports(roster, &id).filter_map(|(node, report)| match report {
+        warnings.extend(reports_by_node(roster, &id).filter_map(|(node, report)| match report {
             Some(FileReport { error: Some(error), .. }) => {
                 let outcome = if generation == 0 { "this node refuses all clients" } else { "changes nothing" };
                 Some(format!("{key} of {node} cannot be used, and {outcome}: {error}"))

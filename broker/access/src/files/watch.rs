@@ -15,7 +15,9 @@ use tokio::time::sleep;
 use super::content::FileContent;
 use super::id::AccessFileId;
 use super::source::{FilePoller, PollError};
-use super::stored::{FILES_SECTION, FileHistory, FileReport, REPORTS_SECTION, known_files, report_name, reports};
+use super::stored::{
+    FILES_SECTION, FileHistory, FileReport, REPORTS_SECTION, known_files, report_name, reports_by_node,
+};
 use crate::AccessDirectory;
 use crate::registry::parse_value;
 
@@ -41,10 +43,11 @@ pub struct AccessFileWatcher {
     /// The last valid content of the local file.
     file: Option<FileContent>,
     error: Option<String>,
-    /// The last generation that the local file matched. While it is active, any local change is known to be newer.
-    followed_generation: Option<u64>,
-    /// Whether `file` has been the active content. If it becomes active again later, that does not prove that this node
-    /// has kept up.
+    /// The last generation whose content equalled the local file. While that generation is active, any change of the
+    /// local file is known to be newer.
+    matched_generation: Option<u64>,
+    /// Whether the current `file` has matched the active content at some time. Only the first match sets
+    /// `matched_generation`: if another node later restores the same content, this node's copy may still be stale.
     was_active: bool,
     /// The registry entry at the last poll, from which `history` was parsed.
     stored: Option<Bytes>,
@@ -63,7 +66,7 @@ impl AccessFileWatcher {
     ) -> Result<Vec<Self>, AccessFileError> {
         let has_run = || std::fs::read_dir(&config.node.data_dir).is_ok_and(|mut files| files.next().is_some());
         let mut watchers = Vec::new();
-        for (id, path) in AccessFileId::configured(config) {
+        for (id, path) in AccessFileId::all_configured(config) {
             directory.files.set_local(&id, None);
             let mut poller = FilePoller::new(id.kind, path);
             let read = match poller.poll() {
@@ -79,7 +82,7 @@ impl AccessFileWatcher {
                 poller: Some(poller),
                 file: None,
                 error: None,
-                followed_generation: None,
+                matched_generation: None,
                 was_active: false,
                 stored: None,
                 history: FileHistory::default(),
@@ -139,7 +142,8 @@ impl AccessFileWatcher {
         self.refresh_from_registry(cluster);
         let Some(file) = self.file.as_ref().filter(|file| self.may_replace(cluster, file)) else { return Ok(()) };
         let value = self.history.next_entry(self.id.kind, self.stored.as_ref(), file, &cluster.config().node_name);
-        let exchanged = cluster.compare_and_swap(FILES_SECTION, &self.key, self.stored.clone(), Some(value)).await;
+        let exchanged =
+            cluster.compare_and_swap_registry_entry(FILES_SECTION, &self.key, self.stored.clone(), Some(value)).await;
         self.refresh_from_registry(cluster);
         exchanged.map(|_| tracing::info!(key = self.key, "activated this node's access file on all nodes"))
     }
@@ -153,7 +157,7 @@ impl AccessFileWatcher {
             self.stored = stored;
         }
         if !self.was_active && self.file.as_ref().is_some_and(|file| file.version == self.history.version) {
-            self.followed_generation = Some(self.history.generation);
+            self.matched_generation = Some(self.history.generation);
             self.was_active = true;
         }
     }
@@ -162,15 +166,16 @@ impl AccessFileWatcher {
     fn may_replace(&self, cluster: &Cluster, file: &FileContent) -> bool {
         let FileHistory { generation, version, .. } = self.history;
         let all_nodes_have_file = || {
-            let has_changed = |report: FileReport| report.version == Some(file.version) && report.since == generation;
-            reports(&cluster.roster(), &self.id).filter_map(|(_, report)| report).all(has_changed)
+            let has_changed =
+                |report: FileReport| report.version == Some(file.version) && report.since_generation == generation;
+            reports_by_node(&cluster.roster(), &self.id).filter_map(|(_, report)| report).all(has_changed)
         };
-        let is_later = || {
-            self.followed_generation == Some(generation) || self.history.is_older_than(file) || all_nodes_have_file()
-        };
+        let is_later =
+            || self.matched_generation == Some(generation) || self.history.is_older_than(file) || all_nodes_have_file();
         generation == 0 || file.version != version && !self.was_active && is_later()
     }
 
+    /// Stores this node's [`FileReport`] in the registry, if it has changed.
     async fn publish_report(&self, cluster: &Cluster) -> Result<(), OperationError> {
         let name = report_name(&self.id, &cluster.config().node_name);
         let before = cluster.roster().registry_entry(REPORTS_SECTION, &name).cloned();
@@ -178,11 +183,11 @@ impl AccessFileWatcher {
         let version =
             self.file.as_ref().map(|file| file.version).or(previous.as_ref().and_then(|previous| previous.version));
         let same = previous.as_ref().filter(|previous| previous.version == version);
-        let since = same.map_or(self.history.generation, |previous| previous.since);
-        let report = FileReport { version, since, error: self.error.clone() };
+        let since_generation = same.map_or(self.history.generation, |previous| previous.since_generation);
+        let report = FileReport { version, since_generation, error: self.error.clone() };
         if previous.as_ref() != Some(&report) {
             let after = serde_json::to_vec(&report).ok().map(Bytes::from);
-            cluster.compare_and_swap(REPORTS_SECTION, &name, before, after).await?;
+            cluster.compare_and_swap_registry_entry(REPORTS_SECTION, &name, before, after).await?;
         }
         Ok(())
     }
@@ -193,7 +198,7 @@ impl AccessFileWatcher {
 /// # Errors
 /// Returns the error of the first file that is unusable.
 pub fn check_files(config: &Config) -> Result<(), AccessFileError> {
-    for (id, path) in AccessFileId::configured(config) {
+    for (id, path) in AccessFileId::all_configured(config) {
         if let Some(Err(reason)) = FilePoller::new(id.kind, path).poll() {
             return Err(AccessFileError { key: id.to_string(), reason: reason.into() });
         }
@@ -211,22 +216,23 @@ pub async fn withdraw_unconfigured(directory: Arc<AccessDirectory>, cluster: Clu
     for id in files {
         retry_until_ok(POLL_INTERVAL, || async {
             connected().await;
-            withdraw(&cluster, &id).await
+            withdraw_report(&cluster, &id).await
         })
         .await;
     }
 }
 
-async fn withdraw(cluster: &Cluster, id: &AccessFileId) -> Result<(), OperationError> {
+/// Removes this node's report about a file, and also the file's content if no other node reports it.
+async fn withdraw_report(cluster: &Cluster, id: &AccessFileId) -> Result<(), OperationError> {
     let name = report_name(id, &cluster.config().node_name);
     let report = cluster.roster().registry_entry(REPORTS_SECTION, &name).cloned();
     if report.is_some() {
-        cluster.compare_and_swap(REPORTS_SECTION, &name, report, None).await?;
+        cluster.compare_and_swap_registry_entry(REPORTS_SECTION, &name, report, None).await?;
     }
     let key = id.to_string();
     let stored = cluster.roster().registry_entry(FILES_SECTION, &key).cloned();
-    if stored.is_some() && reports(&cluster.roster(), id).all(|(_, report)| report.is_none()) {
-        cluster.compare_and_swap(FILES_SECTION, &key, stored, None).await?;
+    if stored.is_some() && reports_by_node(&cluster.roster(), id).all(|(_, report)| report.is_none()) {
+        cluster.compare_and_swap_registry_entry(FILES_SECTION, &key, stored, None).await?;
         tracing::info!(key, "deactivated access file that no node has configured any more");
     }
     Ok(())

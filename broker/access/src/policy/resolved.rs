@@ -71,8 +71,9 @@ impl Policy {
         RuleSubject::from_patterns(&self.username, &self.client_id, self.literal)
     }
 
-    /// Returns the username to match against. An unproven username only counts for deny policies.
-    fn effective_username<'a>(&self, principal: Principal<'a>) -> Option<&'a str> {
+    /// Returns the principal's username if this policy may match on it. An unproven username only counts for deny
+    /// policies.
+    fn matchable_username<'a>(&self, principal: Principal<'a>) -> Option<&'a str> {
         principal.username.filter(|_| principal.is_proven || self.effect == PolicyEffect::Deny)
     }
 
@@ -83,7 +84,7 @@ impl Policy {
                 .as_ref()
                 .is_none_or(|pattern| text.is_some_and(|text| matches_name_pattern(pattern, self.literal, text)))
         };
-        matches(&self.username, self.effective_username(principal))
+        matches(&self.username, self.matchable_username(principal))
             && matches(&self.client_id, Some(principal.client_id))
             && self.anonymous.is_none_or(|anonymous| anonymous != (principal.is_proven && principal.username.is_some()))
             && self.ip.as_ref().is_none_or(|ip| ip.contains(principal.address))
@@ -95,16 +96,16 @@ impl Policy {
     pub fn resolve_for(&self, principal: Principal<'_>) -> ResolvedPolicy {
         let matches_all_topics = self.resources.is_empty();
         let value = |name: &str| match name {
-            USERNAME_VARIABLE => self.effective_username(principal),
+            USERNAME_VARIABLE => self.matchable_username(principal),
             CLIENT_ID_VARIABLE => Some(principal.client_id),
             other => principal.attributes.iter().find_map(|attributes| attributes.get(other)).map(String::as_str),
         };
         // A value that is empty or contains topic separators or wildcards counts as missing.
-        let plain = |name: &str| value(name).filter(|text| !text.is_empty() && !text.contains(['/', '+', '#']));
+        let usable_value = |name: &str| value(name).filter(|text| !text.is_empty() && !text.contains(['/', '+', '#']));
         let mut resources = Vec::with_capacity(self.resources.len());
         let mut unresolved_resource = None;
         for resource in &self.resources {
-            match expand_variables(resource, plain)
+            match expand_variables(resource, usable_value)
                 .filter(|expanded| expanded.starts_with('$') == is_reserved(resource))
             {
                 Some(expanded) => resources.push(expanded),

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{ClientAttributes, NO_ATTRIBUTES};
 
-fn rules(policies: &[(&str, &str)]) -> CompiledRules {
+fn compile_policies(policies: &[(&str, &str)]) -> CompiledRules {
     let policies = policies.iter().map(|(name, text)| {
         let policy: Policy = serde_json::from_str(text).expect("failed to parse policy");
         policy.check().expect("invalid policy");
@@ -12,7 +12,7 @@ fn rules(policies: &[(&str, &str)]) -> CompiledRules {
     CompiledRules::new(policies.collect(), Vec::new(), Vec::new())
 }
 
-fn principal<'a>(client_id: &'a str, username: Option<&'a str>) -> Principal<'a> {
+fn proven_principal<'a>(client_id: &'a str, username: Option<&'a str>) -> Principal<'a> {
     let address = [10, 1, 2, 3].into();
     let attributes = [&NO_ATTRIBUTES; 3];
     Principal {
@@ -30,18 +30,18 @@ fn principal<'a>(client_id: &'a str, username: Option<&'a str>) -> Principal<'a>
 
 #[test]
 fn first_matching_policy_decides_by_priority_then_name() {
-    let rules = rules(&[
+    let rules = compile_policies(&[
         ("z", r#"{"priority":1,"effect":"deny","actions":["pub"],"resources":["a/#"]}"#),
         ("b", r#"{"priority":2,"effect":"deny","actions":["pub","sub"]}"#),
         ("a", r#"{"priority":2,"effect":"allow","actions":["pub"],"resources":["+/${ClientId}"],"qos":[0,1]}"#),
         ("named", r#"{"effect":"allow","actions":["pub"],"username":"root"}"#),
     ]);
-    let permissions = rules.admit(principal("c", Some("eve")), true, 0).expect("client should be admitted");
+    let permissions = rules.admit(proven_principal("c", Some("eve")), true, 0).expect("client should be admitted");
     assert!(permissions.may_publish("x/c", QoS::AtLeastOnce, false));
     for (topic, qos) in [("a/c", QoS::AtMostOnce), ("x/d", QoS::AtMostOnce), ("x/c", QoS::ExactlyOnce)] {
         assert!(!permissions.may_publish(topic, qos, false), "{topic} {qos:?}");
     }
-    assert!(rules.admit(principal("c", Some("root")), true, 0).expect("client should be admitted").may_publish(
+    assert!(rules.admit(proven_principal("c", Some("root")), true, 0).expect("client should be admitted").may_publish(
         "a/c",
         QoS::AtMostOnce,
         true
@@ -52,10 +52,10 @@ fn first_matching_policy_decides_by_priority_then_name() {
 fn decision_names_the_deciding_rule() {
     let policies = [("own", r#"{"effect":"allow","actions":["pub","sub"],"resources":["home/${ClientId}/#"]}"#)];
     let block = serde_json::from_str(r#"{"client_id":"bad"}"#).expect("invalid block rule");
-    let rules = CompiledRules { blocks: vec![("noisy".to_owned(), block)], ..rules(&policies) };
+    let rules = CompiledRules { block_rules: vec![("noisy".to_owned(), block)], ..compile_policies(&policies) };
     let decide = |client_id, allows_by_default, request| {
         let RuleDecision { is_allowed, deciding_rule, .. } =
-            rules.decide(principal(client_id, None), allows_by_default, 0, request);
+            rules.decide(proven_principal(client_id, None), allows_by_default, 0, request);
         (is_allowed, deciding_rule.unwrap_or_default())
     };
     let publish = |topic| AccessRequest::Publish { topic, qos: QoS::AtMostOnce, retain: false };
@@ -78,22 +78,25 @@ fn decision_names_the_deciding_rule() {
 
 #[test]
 fn default_applies_if_no_policy_matches() {
-    let rules =
-        rules(&[("a", r#"{"effect":"allow","actions":["connect","sub"],"ip":"10.1.0.0/16","resources":["t/#"]}"#)]);
-    let permissions = rules.admit(principal("c", None), false, 0).expect("client should be admitted by its network");
+    let rules = compile_policies(&[(
+        "a",
+        r#"{"effect":"allow","actions":["connect","sub"],"ip":"10.1.0.0/16","resources":["t/#"]}"#,
+    )]);
+    let permissions =
+        rules.admit(proven_principal("c", None), false, 0).expect("client should be admitted by its network");
     assert!(
         permissions.may_subscribe("t/+", QoS::AtMostOnce) && permissions.may_subscribe("$share/g/t", QoS::AtMostOnce)
     );
     assert!(!permissions.may_subscribe("#", QoS::AtMostOnce) && !permissions.may_publish("t", QoS::AtMostOnce, false));
-    let elsewhere = Principal { address: [10, 2, 0, 1].into(), ..principal("c", None) };
+    let elsewhere = Principal { address: [10, 2, 0, 1].into(), ..proven_principal("c", None) };
     assert_eq!(rules.admit(elsewhere, false, 0).err(), Some(Refusal::NotAuthorized));
     assert!(rules.admit(elsewhere, true, 0).is_ok_and(|permissions| permissions.is_unrestricted()));
 }
 
 #[test]
 fn filter_overlapping_a_denied_resource_is_denied() {
-    let rules = rules(&[("a", r#"{"effect":"deny","actions":["sub"],"resources":["secret/#"]}"#)]);
-    let permissions = rules.admit(principal("c", None), true, 0).expect("client should be admitted");
+    let rules = compile_policies(&[("a", r#"{"effect":"deny","actions":["sub"],"resources":["secret/#"]}"#)]);
+    let permissions = rules.admit(proven_principal("c", None), true, 0).expect("client should be admitted");
     for filter in ["#", "+/x", "secret", "$share/g/secret/a"] {
         assert!(!permissions.may_subscribe(filter, QoS::AtMostOnce), "{filter}");
     }
@@ -102,17 +105,17 @@ fn filter_overlapping_a_denied_resource_is_denied() {
 
 #[test]
 fn unproven_username_matches_only_deny_policies() {
-    let rules = rules(&[
+    let rules = compile_policies(&[
         ("a", r#"{"effect":"allow","actions":["pub"],"username":"root"}"#),
         ("b", r#"{"effect":"allow","actions":["pub"],"resources":["of/${Username}"]}"#),
         ("c", r#"{"effect":"deny","actions":["sub"],"username":"root"}"#),
         ("d", r#"{"effect":"allow","actions":["connect"]}"#),
     ]);
-    let proven = rules.admit(principal("c", Some("root")), false, 0).expect("client should be admitted");
-    let claimed = Principal { is_proven: false, ..principal("c", Some("root")) };
+    let proven = rules.admit(proven_principal("c", Some("root")), false, 0).expect("client should be admitted");
+    let claimed = Principal { is_proven: false, ..proven_principal("c", Some("root")) };
     let claimed = rules.admit(claimed, true, 0).expect("client should be admitted");
     assert!(proven.may_publish("x", QoS::AtMostOnce, false) && !claimed.may_subscribe("x", QoS::AtMostOnce));
-    let unknown = Principal { is_proven: false, ..principal("c", Some("root")) };
+    let unknown = Principal { is_proven: false, ..proven_principal("c", Some("root")) };
     let unknown = rules.admit(unknown, false, 0).expect("client should be admitted");
     assert!(
         !unknown.may_publish("x", QoS::AtMostOnce, false) && !unknown.may_publish("of/root", QoS::AtMostOnce, false)
@@ -121,7 +124,7 @@ fn unproven_username_matches_only_deny_policies() {
 
 #[test]
 fn certificate_and_token_supply_variables_and_token_policies_come_last() {
-    let rules = rules(&[
+    let rules = compile_policies(&[
         ("a", r#"{"effect":"allow","actions":["pub"],"resources":["site/${Certificate.Subject.O}/${Claim.line}"]}"#),
         ("b", r#"{"effect":"deny","actions":["pub"],"resources":["site/#"]}"#),
     ]);
@@ -132,12 +135,12 @@ fn certificate_and_token_supply_variables_and_token_policies_come_last() {
     let known = Principal {
         attributes: [&subject, &claims, &NO_ATTRIBUTES],
         policies: &token_policies,
-        ..principal("c", None)
+        ..proven_principal("c", None)
     };
     let permissions = rules.admit(known, false, 0).expect("token policy should admit the client");
     let may = |topic| permissions.may_publish(topic, QoS::AtMostOnce, false);
     assert_eq!(["site/plant/7", "site/plant/8", "else"].map(may), [true, false, true]);
-    let unknown = Principal { policies: &token_policies, ..principal("c", None) };
+    let unknown = Principal { policies: &token_policies, ..proven_principal("c", None) };
     assert!(!rules.admit(unknown, false, 0).expect("client should be admitted").may_publish(
         "site/plant/7",
         QoS::AtMostOnce,
@@ -147,7 +150,7 @@ fn certificate_and_token_supply_variables_and_token_policies_come_last() {
 
 #[test]
 fn deny_policy_with_unresolved_variable_denies_all_values() {
-    let rules = rules(&[
+    let rules = compile_policies(&[
         ("a", r#"{"effect":"deny","actions":["pub","sub"],"resources":["secret/${ClientId}","${Claim.site}/keys"]}"#),
         (
             "b",
@@ -155,7 +158,7 @@ fn deny_policy_with_unresolved_variable_denies_all_values() {
         ),
     ]);
     for (client_id, topic) in [("a/b", "secret/a/b"), ("a#", "secret/a"), ("+", "secret/x"), ("plain", "plant/keys")] {
-        let permissions = rules.admit(principal(client_id, None), true, 0).expect("client should be admitted");
+        let permissions = rules.admit(proven_principal(client_id, None), true, 0).expect("client should be admitted");
         assert!(!permissions.may_publish(topic, QoS::AtMostOnce, false), "{client_id} and {topic}");
         assert!(!permissions.may_subscribe("secret/#", QoS::AtMostOnce), "{client_id}");
         assert!(permissions.may_publish("x/y", QoS::AtMostOnce, false), "{client_id}");
@@ -164,23 +167,23 @@ fn deny_policy_with_unresolved_variable_denies_all_values() {
 
 #[test]
 fn dollar_in_client_id_grants_no_reserved_topics() {
-    let rules = rules(&[
+    let rules = compile_policies(&[
         ("a", r#"{"effect":"allow","actions":["connect"]}"#),
         ("b", r#"{"effect":"allow","actions":["pub"],"resources":["home/${ClientId}/#","${ClientId}/x"]}"#),
     ]);
-    let permissions = rules.admit(principal("$SYS", None), false, 0).expect("client should be admitted");
+    let permissions = rules.admit(proven_principal("$SYS", None), false, 0).expect("client should be admitted");
     let may = |topic| permissions.may_publish(topic, QoS::AtMostOnce, false);
     assert_eq!(["home/$SYS/x", "$SYS/x"].map(may), [true, false]);
 }
 
 #[test]
 fn wildcards_in_client_id_grant_nothing() {
-    let rules = rules(&[
+    let rules = compile_policies(&[
         ("a", r#"{"effect":"allow","actions":["connect"]}"#),
         ("b", r#"{"effect":"allow","actions":["sub"],"resources":["home/${ClientId}/#"]}"#),
     ]);
     for (client_id, filter) in [("+", "home/+/#"), ("#", "home/x"), ("a/b", "home/a/b/c")] {
-        let permissions = rules.admit(principal(client_id, None), false, 0).expect("client should be admitted");
+        let permissions = rules.admit(proven_principal(client_id, None), false, 0).expect("client should be admitted");
         assert!(!permissions.may_subscribe(filter, QoS::AtMostOnce), "{client_id}");
     }
 }

@@ -140,11 +140,11 @@ impl AuditJournal {
             if self.is_open.load(Ordering::Relaxed) {
                 file.flush()?;
             }
-            let [newer, older] = file.read_both()?;
+            let [newer, older] = file.read_current_and_rotated()?;
             let lines = newer.rsplit(|byte| *byte == b'\n').chain(older.rsplit(|byte| *byte == b'\n'));
             // Skip lines that do not parse: a power failure can truncate the last one.
-            let changes = lines.filter_map(|line| serde_json::from_slice::<AuditEntry>(line).ok());
-            found.extend(changes.filter(is_wanted).take(max_entries));
+            let entries = lines.filter_map(|line| serde_json::from_slice::<AuditEntry>(line).ok());
+            found.extend(entries.filter(is_wanted).take(max_entries));
         }
         found.sort_by_key(|entry| Reverse(entry.time));
         found.truncate(max_entries);
@@ -174,7 +174,7 @@ impl JournalFile {
     }
 
     /// Returns the contents of the current file and of the rotated one. A missing file is empty.
-    fn read_both(&self) -> io::Result<[Vec<u8>; 2]> {
+    fn read_current_and_rotated(&self) -> io::Result<[Vec<u8>; 2]> {
         let _io_guard = self.io_lock.lock();
         let read = |path: &Path| match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
     use rollcall_config::{ConfigSources, EffectiveConfig};
 
-    fn entry(time: u64, user: &str) -> AuditEntry {
+    fn sample_entry(time: u64, user: &str) -> AuditEntry {
         let path = "/api/v1/users/Eve".into();
         let description = "save the user Eve".into();
         let node = "node-0".into();
@@ -231,11 +231,11 @@ mod tests {
                 .node,
         );
         journal.open();
-        journal.append(&AuditEntry { role: Some(Role::Admin), ..entry(1, "ann") });
+        journal.append(&AuditEntry { role: Some(Role::Admin), ..sample_entry(1, "ann") });
         let long = "x".repeat(100_000);
         for (role, status) in [(Role::Viewer, 204), (Role::Operator, 204), (Role::Admin, 404)] {
             (0..50).for_each(|_| {
-                journal.append(&AuditEntry { role: Some(role), status: Some(status), ..entry(2, &long) })
+                journal.append(&AuditEntry { role: Some(role), status: Some(status), ..sample_entry(2, &long) })
             });
         }
         assert_eq!(journal.read_newest(5, None, "ann").expect("failed to read journal").len(), 1);
@@ -256,9 +256,9 @@ mod tests {
         let journal = open();
         let long = "x".repeat(2_000);
         for time in 0..3_000 {
-            journal.append(&entry(time, &long));
+            journal.append(&sample_entry(time, &long));
         }
-        journal.append(&entry(3_000, "ann"));
+        journal.append(&sample_entry(3_000, "ann"));
         let journal = open();
         let found = journal.read_newest(2, None, "").expect("failed to read journal");
         assert_eq!(found.iter().map(|entry| entry.time).collect::<Vec<_>>(), [3_000, 2_999]);

@@ -14,7 +14,8 @@ use super::role::Role;
 
 /// The signer (JWT `kid`) of sessions from OIDC sign-in. The signer of a token's session is the name of its role.
 const OIDC_SIGNER: &str = "provider";
-/// Followed by an API key's name, this is both the user name of its holder and the signer of their login tokens.
+/// The prefix of an API key's principal. The prefix plus the key's name is both the user name in the audit trail and
+/// the signer (JWT `kid`) of the key's login tokens.
 pub const API_KEY_PREFIX: &str = "API key ";
 const SESSION_ID_LEN: usize = 32;
 /// How far the clock of the node that signed a cookie may be ahead.
@@ -70,8 +71,7 @@ impl AdminCredentials {
         })
     }
 
-    /// Returns whether callers must authenticate. If not, everybody is an admin, which the configuration only allows
-    /// where it is intended.
+    /// Returns whether callers must authenticate: a token or OIDC is configured. Otherwise every caller is an admin.
     pub fn is_auth_required(&self) -> bool {
         self.session_key.is_some() || self.tokens.iter().any(|(_, token)| token.is_some())
     }
@@ -191,14 +191,14 @@ mod tests {
     use super::*;
     use rollcall_config::{ConfigSources, EffectiveConfig};
 
-    fn credentials(set: &[&str]) -> AdminCredentials {
+    fn credentials_with(set: &[&str]) -> AdminCredentials {
         let set = set.iter().map(ToString::to_string).collect();
         let effective =
             EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("invalid configuration");
         AdminCredentials::new(&effective.config.http).expect("failed to load credentials")
     }
 
-    const OIDC: [&str; 4] = [
+    const OIDC_SETTINGS: [&str; 4] = [
         "http.oidc.issuer=https://login.example.org",
         "http.oidc.client_id=rollcall",
         "http.oidc.admins=ops",
@@ -207,14 +207,15 @@ mod tests {
 
     #[test]
     fn cookie_is_valid_only_on_nodes_with_the_same_key() {
-        let issuing_node = credentials(&OIDC);
-        let other_node = credentials(&OIDC);
+        let issuing_node = credentials_with(&OIDC_SETTINGS);
+        let other_node = credentials_with(&OIDC_SETTINGS);
         let (session, cookie) = issuing_node
             .issue_oidc_session("ann".into(), Role::Admin, vec!["ops".into()])
             .expect("failed to issue session");
         assert_eq!(other_node.verify_cookie(&cookie), Some(session));
-        let other =
-            credentials(&[&OIDC[..3], &["http.oidc.session_key=another-key-with-32-characters-or-more"]].concat());
+        let other = credentials_with(
+            &[&OIDC_SETTINGS[..3], &["http.oidc.session_key=another-key-with-32-characters-or-more"]].concat(),
+        );
         assert_eq!(other.verify_cookie(&cookie), None);
         assert_eq!(issuing_node.verify_cookie(&format!("{cookie}x")), None);
         assert_eq!(issuing_node.verify_cookie("nonsense"), None);
@@ -222,7 +223,7 @@ mod tests {
 
     #[test]
     fn token_holder_cannot_forge_another_user_or_role() {
-        let both = credentials(&["http.token=adm1n", "http.viewer_token=v1ewer"]);
+        let both = credentials_with(&["http.token=adm1n", "http.viewer_token=v1ewer"]);
         let (session, cookie) = both.issue_token_session(Role::Viewer).expect("failed to issue session");
         assert_eq!(
             (session.user.as_str(), both.verify_cookie(&cookie).expect("cookie must be valid").role),
@@ -232,17 +233,19 @@ mod tests {
             let forged = both.issue_session("viewer", user.into(), role, Vec::new()).expect("failed to sign session").1;
             assert_eq!(both.verify_cookie(&forged), None, "{user} as {role}");
         }
-        let changed = credentials(&["http.token=adm1n", "http.viewer_token=another"]);
+        let changed = credentials_with(&["http.token=adm1n", "http.viewer_token=another"]);
         assert_eq!(changed.verify_cookie(&cookie), None, "changing the token must end the session");
     }
 
     #[test]
     fn oidc_role_follows_the_current_group_mapping() {
         let groups = vec!["ops".to_owned(), "staff".to_owned()];
-        let (_, cookie) =
-            credentials(&OIDC).issue_oidc_session("ann".into(), Role::Admin, groups).expect("failed to issue session");
-        let role_with =
-            |change: &[&str]| credentials(&[&OIDC, change].concat()).verify_cookie(&cookie).map(|session| session.role);
+        let (_, cookie) = credentials_with(&OIDC_SETTINGS)
+            .issue_oidc_session("ann".into(), Role::Admin, groups)
+            .expect("failed to issue session");
+        let role_with = |change: &[&str]| {
+            credentials_with(&[&OIDC_SETTINGS, change].concat()).verify_cookie(&cookie).map(|session| session.role)
+        };
         assert_eq!(role_with(&[]), Some(Role::Admin));
         assert_eq!(role_with(&["http.oidc.admins=root", "http.oidc.viewers=staff"]), Some(Role::Viewer));
         assert_eq!(role_with(&["http.oidc.admins=root"]), None);
@@ -250,7 +253,7 @@ mod tests {
 
     #[test]
     fn session_expires_after_its_ttl() {
-        let mut credentials = credentials(&["http.token=adm1n"]);
+        let mut credentials = credentials_with(&["http.token=adm1n"]);
         credentials.session_ttl = Duration::ZERO;
         let (session, cookie) = credentials.issue_token_session(Role::Admin).expect("failed to issue session");
         while wall_ms() / 1000 <= session.ends {

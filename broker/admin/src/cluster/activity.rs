@@ -20,7 +20,7 @@ use crate::warnings::wall_ms_ago;
 #[into_params(parameter_in = Query)]
 pub struct ActivityQuery {
     /// Only samples after this time, in milliseconds since the Unix epoch. By default all recent samples
-    /// (`http.history`).
+    /// (`http.history_retention`).
     #[serde(default)]
     after: u64,
     /// Only the newest this many samples of each node.
@@ -34,7 +34,7 @@ pub struct ActivityQuery {
 
 impl ActivityQuery {
     /// Returns the start time and the sample interval, in milliseconds. An interval of 0 selects all recent samples.
-    fn resolve_range(&self, recent: Duration) -> Result<(u64, u64), Problem> {
+    fn resolve_range(&self, history_retention: Duration) -> Result<(u64, u64), Problem> {
         let duration = |name: &str, text: &Option<String>| match text {
             Some(text) => parse_duration(text).map(Some).ok_or_else(|| {
                 Problem::bad_request(format!("{name}={text}: a whole number and a unit, such as 15m, 6h or 30d"))
@@ -44,8 +44,9 @@ impl ActivityQuery {
         let span = duration("span", &self.span)?;
         let step = duration("step", &self.step)?;
         let after = span.map_or(0, wall_ms_ago).max(self.after);
-        let step =
-            step.map_or(0, |step| step.as_millis() as u64).max(span.map_or(0, |span| finest_step_ms(span, recent)));
+        let step = step
+            .map_or(0, |step| step.as_millis() as u64)
+            .max(span.map_or(0, |span| finest_step_ms(span, history_retention)));
         Ok((after, step))
     }
 }
@@ -126,7 +127,7 @@ pub async fn list_activity(
     State(state): State<AdminState>,
     ApiQuery(query): ApiQuery<ActivityQuery>,
 ) -> Result<Json<ActivityList>, Problem> {
-    let (after, step) = query.resolve_range(state.history)?;
+    let (after, step) = query.resolve_range(state.history_retention)?;
     let nodes = state.cluster()?.activity(after, step).await;
     let last = query.last.unwrap_or(usize::MAX);
     let items = nodes.into_iter().map(|node| ActivityView::new(node, step, last)).collect();

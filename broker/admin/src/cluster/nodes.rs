@@ -202,7 +202,7 @@ pub fn node_id_by_name(roster: &Roster, name: &str) -> Result<NodeId, Problem> {
         .ok_or_else(|| Problem::not_found(format!("there is no node {name}; there are {}", joined_node_names(roster))))
 }
 
-/// Returns a node's name, or its id in hexadecimal if it has never been up and its name is not known yet.
+/// Returns a node's name, or its id in hexadecimal if the roster has no record of it.
 pub fn node_name(roster: &Roster, id: NodeId) -> String {
     roster.node(id).map_or_else(|| id.to_string(), |node| node.name.clone())
 }

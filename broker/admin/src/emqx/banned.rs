@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::errors::error_response;
 use super::listing::{EmqxPage, EmqxQuery, parse_time_ms, scan_roster};
-use crate::audit::AuditDetail;
+use crate::audit::AuditOverride;
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::problem::Problem;
 use crate::registry::access::store_block_rule;
@@ -178,7 +178,7 @@ pub async fn create_ban(State(state): State<AdminState>, ApiJson(new): ApiJson<N
         return Err(Problem::invalid(format!("another block rule has the name {:?}: rename it", ban.name)));
     }
     let reason = new.reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-    let detail = AuditDetail::Description(format!("block the {}{reason}", ban.name));
+    let detail = AuditOverride::Description(format!("block the {}{reason}", ban.name));
     let stored = store_block_rule(&state, &ban.name, &ban.to_block_rule()?).await;
     Ok((Extension(detail), stored.map(|_| Json(ban.into_json()))).into_response())
 }

@@ -48,6 +48,8 @@ fn select_clients<'a>(roster: &'a Roster, query: &'a EmqxQuery) -> impl Iterator
     found.filter(|(_, session)| query.matches("node", |node| node == node_name_of_session(roster, session)))
 }
 
+/// Returns the name of the node that a session is connected to. Offline sessions are reported under the first running
+/// node, because EMQX's format needs one.
 fn node_name_of_session(roster: &Roster, session: &RosterSession) -> String {
     node_name(roster, session.owner.map_or_else(|| offline_session_node(roster), |owner| owner.node))
 }
@@ -97,7 +99,7 @@ async fn add_counters(state: &AdminState, client: &mut Value) -> Option<()> {
         && let Some(inbox) = replica.shard().inbox(&client_id)
     {
         client["mqueue_len"] = inbox.len().into();
-        client["mqueue_dropped"] = inbox.dropped().into();
+        client["mqueue_dropped"] = inbox.dropped_count().into();
     }
     let path = format!("/api/v1/sessions/{}/connection", percent::encode(&client_id));
     let uri = path.parse().ok()?;
@@ -111,6 +113,7 @@ async fn add_counters(state: &AdminState, client: &mut Value) -> Option<()> {
     Some(())
 }
 
+/// Returns the requested page of the sessions that match all query parameters, without their counters.
 fn client_page(roster: &Roster, query: &EmqxQuery) -> Result<EmqxPage, Problem> {
     let time = |name| query.parse_with(name, |text| parse_time_ms(text, 1));
     let from = time("gte_connected_at")?.max(time("gte_created_at")?).unwrap_or(0);

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::errors::error_response;
-use crate::audit::AuditDetail;
+use crate::audit::AuditOverride;
 use crate::auth::role::Role;
 use crate::extract::ApiJson;
 use crate::state::AdminState;
@@ -34,7 +34,7 @@ pub async fn login(State(state): State<AdminState>, ApiJson(login): ApiJson<Emqx
     }
     match credentials.issue_api_key_session(&login.username, &login.password) {
         Some((session, token)) => {
-            (Extension(AuditDetail::Principal(session.user, session.role)), token_response(&token, session.role))
+            (Extension(AuditOverride::Principal(session.user, session.role)), token_response(&token, session.role))
                 .into_response()
         }
         None => error_response(

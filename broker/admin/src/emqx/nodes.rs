@@ -20,9 +20,9 @@ fn node_json(member: &NodeSummary) -> Value {
         "connections": member.sessions.total,
         "live_connections": member.sessions.online,
     });
-    if let Some(figures) = &member.stats {
-        node["uptime"] = figures.uptime_ms.into();
-        node["memory_used"] = format!("{:.2}M", figures.resident_bytes as f64 / f64::from(1 << 20)).into();
+    if let Some(stats) = &member.stats {
+        node["uptime"] = stats.uptime_ms.into();
+        node["memory_used"] = format!("{:.2}M", stats.resident_bytes as f64 / f64::from(1 << 20)).into();
     }
     node
 }

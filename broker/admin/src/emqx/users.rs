@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::errors::error_response;
 use super::listing::{EmqxPage, EmqxQuery, scan_roster};
-use crate::audit::AuditDetail;
+use crate::audit::AuditOverride;
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::problem::Problem;
 use crate::registry;
@@ -37,6 +37,7 @@ pub struct UpdateUserRequest {
     is_superuser: Option<bool>,
 }
 
+/// Fails with 404 unless the authenticator id in the path is [`BUILT_IN_AUTHENTICATOR`].
 fn check_authenticator(authenticator: &str) -> Result<(), Problem> {
     let unknown = || Problem::not_found(format!("the only authenticator with users is {BUILT_IN_AUTHENTICATOR}"));
     (authenticator == BUILT_IN_AUTHENTICATOR).then_some(()).ok_or_else(unknown)
@@ -92,7 +93,7 @@ pub async fn create_user(
         return Ok(error_response(StatusCode::CONFLICT, "ALREADY_EXISTS", "there is a user with this name already"));
     }
     let stored = store_account(&state, &user_id, account, is_superuser).await.map(|user| (StatusCode::CREATED, user));
-    Ok((Extension(AuditDetail::Description(format!("save the user {user_id}"))), stored).into_response())
+    Ok((Extension(AuditOverride::Description(format!("save the user {user_id}"))), stored).into_response())
 }
 
 pub async fn get_user(

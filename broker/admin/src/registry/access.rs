@@ -268,9 +268,9 @@ async fn store_new_user(state: &AdminState, name: &str, user: &NewUser) -> Resul
     store_user(state, name, account).await
 }
 
-/// Fails with 409 unless the cluster has reached this feature level.
+/// Fails with 409 unless the cluster has reached this feature level, which all nodes need to read the entry.
 async fn require_level(state: &AdminState, level: u32) -> Result<(), Problem> {
-    let is_reached = state.cluster()?.wait_for_level(level).await;
+    let is_reached = state.cluster()?.wait_for_feature_level(level).await;
     let reason = "not every node's version can read such an entry: upgrade them all (GET /api/v1/cluster, `level`)";
     if is_reached { Ok(()) } else { Err(Problem::conflict(reason)) }
 }

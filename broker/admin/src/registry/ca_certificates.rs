@@ -77,7 +77,7 @@ fn authority_view(sn: &str, value: &Bytes) -> Result<AuthorityView, Problem> {
 )]
 pub async fn registration_code(State(state): State<AdminState>) -> Result<Json<RegistrationCode>, Problem> {
     let cluster = state.cluster()?;
-    let register = SetRegistryEntry {
+    let command = SetRegistryEntry {
         section: REGISTRATION_SECTION.into(),
         name: REGISTRATION_CODE_ENTRY.into(),
         value: Some(format!("{:032x}", rand::random::<u128>()).into()),
@@ -85,7 +85,7 @@ pub async fn registration_code(State(state): State<AdminState>) -> Result<Json<R
         ..SetRegistryEntry::default()
     };
     // The write only succeeds if there is no code yet, so a conflict means that the existing one applies.
-    let created = cluster.register(register).await;
+    let created = cluster.set_registry_entry(command).await;
     match (stored_registration_code(&state)?, created) {
         (Some(code), Ok(_) | Err(OperationError::Rejected(_))) => Ok(Json(RegistrationCode { code })),
         (None, Ok(_)) => Err(Problem::unavailable("the code has not reached this node yet: try again")),
@@ -117,14 +117,14 @@ pub async fn add_authority(
         Problem::invalid("get the registration code first: POST /api/v1/ca-certificates/registration-code")
     })?;
     let (sn, authority) = validate_authority(&new, &code).map_err(Problem::invalid)?;
-    let register = SetRegistryEntry {
+    let command = SetRegistryEntry {
         section: CA_CERTIFICATES_SECTION.into(),
         name: sn.clone(),
         value: encode_entry(&authority)?,
         expected: Some(ExpectedValue { value: None }),
         ..SetRegistryEntry::default()
     };
-    state.cluster()?.register(register).await?;
+    state.cluster()?.set_registry_entry(command).await?;
     Ok((StatusCode::CREATED, Json(AuthorityView { sn, authority })))
 }
 
@@ -173,7 +173,7 @@ fn validate_authority(new: &NewAuthority, code: &str) -> Result<(String, CaCerti
         automatic_activation: new.automatic_activation,
         crl: None,
     };
-    Ok((certificate::serial(&parsed), authority))
+    Ok((certificate::serial_number_hex(&parsed), authority))
 }
 
 /// Lists all certificate authorities by serial number.
@@ -288,13 +288,13 @@ async fn update_authority(
 ) -> Result<StatusCode, Problem> {
     let before = find_entry(state, CA_CERTIFICATES_SECTION, sn)?;
     let authority = edit(decode_entry(sn, &before)?)?;
-    let register = SetRegistryEntry {
+    let command = SetRegistryEntry {
         section: CA_CERTIFICATES_SECTION.into(),
         name: sn.to_owned(),
         value: encode_entry(&authority)?,
         expected: Some(ExpectedValue { value: Some(before) }),
         ..SetRegistryEntry::default()
     };
-    state.cluster()?.register(register).await?;
+    state.cluster()?.set_registry_entry(command).await?;
     Ok(StatusCode::NO_CONTENT)
 }

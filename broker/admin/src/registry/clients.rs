@@ -164,7 +164,7 @@ async fn write_with_event(
         updated_at_ms: entry.updated_at,
         deleted,
     };
-    let register = SetRegistryEntry {
+    let command = SetRegistryEntry {
         section: CLIENTS_SECTION.into(),
         name: key,
         value: if deleted { None } else { encode_entry(entry)? },
@@ -172,6 +172,6 @@ async fn write_with_event(
         client: Some(change),
         ..SetRegistryEntry::default()
     };
-    state.cluster()?.register(register).await?;
+    state.cluster()?.set_registry_entry(command).await?;
     Ok(())
 }

@@ -77,7 +77,7 @@ pub async fn add_device_certificate(
         }
     };
     let (presented, device) = validate_certificate(new, &authority).map_err(Problem::invalid)?;
-    cluster.register(registration_command(&presented, &device, "")).await?;
+    cluster.set_registry_entry(registration_command(&presented, &device, "")).await?;
     Ok((StatusCode::CREATED, Json(DeviceCertificateView { sn: presented.sn, device })))
 }
 
@@ -108,7 +108,7 @@ fn validate_certificate(
         fingerprint: presented.fingerprint.clone(),
         ca_sn: new.ca_sn,
         common_name: presented.common_name.clone(),
-        expires_at: presented.expires_at,
+        expires_at: presented.expires_at_ms,
         client_id: new.client_id,
         status: new.status.unwrap_or(CertificateStatus::Active),
         source: RegistrationSource::Api,
@@ -179,7 +179,7 @@ pub async fn change_device_certificate(
         CertificateAction::Deactivate => CertificateStatus::Inactive,
         CertificateAction::Revoke => CertificateStatus::Revoked,
     };
-    set_status(&state, &sn, Some(status)).await
+    set_status_or_remove(&state, &sn, Some(status)).await
 }
 
 /// Removes a device certificate and disconnects its device within a second.
@@ -197,11 +197,15 @@ pub async fn remove_device_certificate(
     State(state): State<AdminState>,
     ApiPath(sn): ApiPath<String>,
 ) -> Result<StatusCode, Problem> {
-    set_status(&state, &sn, None).await
+    set_status_or_remove(&state, &sn, None).await
 }
 
 /// Sets a certificate's status, or removes it if `status` is `None`, together with the lifecycle event for the change.
-async fn set_status(state: &AdminState, sn: &str, status: Option<CertificateStatus>) -> Result<StatusCode, Problem> {
+async fn set_status_or_remove(
+    state: &AdminState,
+    sn: &str,
+    status: Option<CertificateStatus>,
+) -> Result<StatusCode, Problem> {
     let before = find_entry(state, DEVICE_CERTIFICATES_SECTION, sn)?;
     let device: DeviceCertificateEntry = decode_entry(sn, &before)?;
     if device.status == CertificateStatus::Revoked && status.is_some_and(|status| status != CertificateStatus::Revoked)
@@ -224,7 +228,7 @@ async fn set_status(state: &AdminState, sn: &str, status: Option<CertificateStat
         Some(status) => encode_entry(&DeviceCertificateEntry { status, ..device })?,
         None => None,
     };
-    let register = SetRegistryEntry {
+    let command = SetRegistryEntry {
         section: DEVICE_CERTIFICATES_SECTION.into(),
         name: sn.to_owned(),
         value,
@@ -232,6 +236,6 @@ async fn set_status(state: &AdminState, sn: &str, status: Option<CertificateStat
         certificate: Some(changed),
         ..SetRegistryEntry::default()
     };
-    state.cluster()?.register(register).await?;
+    state.cluster()?.set_registry_entry(command).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -80,7 +80,7 @@ const VIEWER_VISIBLE_ATTRIBUTES: [&str; 5] = ["specversion", "id", "type", "sour
 
 /// Builds the view of a sink without its secrets, and without message content unless `role` may read it.
 fn sink_view(
-    seal: &SecretCipher,
+    cipher: &SecretCipher,
     roster: &Roster,
     last_seq: u64,
     name: &str,
@@ -92,7 +92,7 @@ fn sink_view(
     if !role.may_read_messages() {
         progress.redact(sink.r#type);
     }
-    Ok(SinkView { name: name.to_owned(), sink: seal.redact(sink), paused: paused.then_some(true), progress })
+    Ok(SinkView { name: name.to_owned(), sink: cipher.redact(sink), paused: paused.then_some(true), progress })
 }
 
 /// Lists all sinks by name.
@@ -112,7 +112,7 @@ pub async fn list_sinks(
     let last_seq = cluster.events().last();
     let roster = cluster.roster().clone();
     list_entries(&state, SINKS_SECTION, &query, |name, value| {
-        sink_view(state.seal()?, &roster, last_seq.0, name, value, role)
+        sink_view(state.secret_cipher()?, &roster, last_seq.0, name, value, role)
     })
 }
 
@@ -132,7 +132,8 @@ pub async fn get_sink(
     let cluster = state.cluster()?;
     let last_seq = cluster.events().last();
     let roster = cluster.roster().clone();
-    sink_view(state.seal()?, &roster, last_seq.0, &name, &find_entry(&state, SINKS_SECTION, &name)?, role).map(Json)
+    sink_view(state.secret_cipher()?, &roster, last_seq.0, &name, &find_entry(&state, SINKS_SECTION, &name)?, role)
+        .map(Json)
 }
 
 /// Creates or updates a sink.
@@ -219,9 +220,9 @@ pub async fn list_dead_letters(
                 to_raw_value(&visible.collect::<BTreeMap<_, _>>()).ok()
             }
             StoredContent::Message(message) => to_raw_value(&message.to_structured()).ok(),
-            StoredContent::Event(_) | StoredContent::Inbox(_) => {
-                letter_entry.event().and_then(|event| to_raw_value(&EventJson::new(&event, state.event_node)).ok())
-            }
+            StoredContent::Event(_) | StoredContent::Inbox(_) => letter_entry
+                .event()
+                .and_then(|event| to_raw_value(&EventJson::new(&event, state.event_node_format)).ok()),
         };
         items.push(DeadLetter {
             seq: journal::parse_name_number(&seq).unwrap_or_default(),
@@ -330,7 +331,7 @@ pub async fn validate_webhook(
     let permission = decode_entry::<WebhookPermission>(&name, &before)?.grant(&query.code, rate).ok_or_else(invalid)?;
     state
         .cluster()?
-        .compare_and_swap(WEBHOOK_PERMISSIONS_SECTION, &name, Some(before), encode_entry(&permission)?)
+        .compare_and_swap_registry_entry(WEBHOOK_PERMISSIONS_SECTION, &name, Some(before), encode_entry(&permission)?)
         .await?;
     Ok("The webhook is called from now on.\n")
 }

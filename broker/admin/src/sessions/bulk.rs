@@ -6,7 +6,7 @@ use rollcall_access::{BLOCK_RULES_SECTION, BlockRule};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::audit::AuditDetail;
+use crate::audit::AuditOverride;
 use crate::extract::ApiJson;
 use crate::paging;
 use crate::problem::Problem;
@@ -60,7 +60,7 @@ pub struct BulkActionResponse {
 pub async fn apply_bulk_action(
     State(state): State<AdminState>,
     ApiJson(request): ApiJson<BulkActionRequest>,
-) -> Result<(Extension<AuditDetail>, Json<BulkActionResponse>), Problem> {
+) -> Result<(Extension<AuditOverride>, Json<BulkActionResponse>), Problem> {
     let BulkActionRequest { action, clientids } = request;
     if !(1..=paging::MAX_PAGE_SIZE).contains(&clientids.len()) {
         return Err(Problem::invalid(format!("clientids: send 1 to {} of them", paging::MAX_PAGE_SIZE)));
@@ -80,7 +80,7 @@ pub async fn apply_bulk_action(
         ClientAction::Block => "block",
     };
     let audit_detail =
-        AuditDetail::Description(format!("{verb} {} clients: {}", clientids.len(), clientids.join(", ")));
+        AuditOverride::Description(format!("{verb} {} clients: {}", clientids.len(), clientids.join(", ")));
     Ok((Extension(audit_detail), Json(BulkActionResponse { clients })))
 }
 

@@ -68,7 +68,7 @@ impl From<&PeerCertificate> for PeerCertificateView {
             ca_sn: certificate.ca_sn.clone(),
             common_name: certificate.common_name.clone(),
             fingerprint: certificate.fingerprint.clone(),
-            expires_at: certificate.expires_at,
+            expires_at: certificate.expires_at_ms,
         }
     }
 }

@@ -36,8 +36,8 @@ use stored_message::{ImportItemOutcome, ImportedMessage};
 const IMPORTS_SECTION: &str = "imports";
 /// The largest request body. A session must fit into one request, with all its messages as Base64.
 pub const MAX_BODY_BYTES: usize = 256 << 20;
-/// Sessions are limited because each counts as a connection while it is imported. Other items are all stored
-/// concurrently, so that they share log entries.
+/// How many items of a request with sessions are imported concurrently. Each session counts as a connection while it is
+/// imported. In other requests all items are stored concurrently, so that they share log entries.
 const MAX_CONCURRENT_SESSION_IMPORTS: usize = 64;
 
 /// A batch of data from another broker.
@@ -191,7 +191,7 @@ async fn insert_if_absent(
     if present.is_some() {
         return Ok(if present == value { ImportItemOutcome::AlreadyPresent } else { ImportItemOutcome::Conflict });
     }
-    match cluster.compare_and_swap(section, &name, None, value).await {
+    match cluster.compare_and_swap_registry_entry(section, &name, None, value).await {
         Ok(_) => Ok(ImportItemOutcome::Added),
         // The entry was created concurrently.
         Err(OperationError::Rejected(_)) => Ok(ImportItemOutcome::Conflict),

@@ -164,6 +164,7 @@ impl OidcProvider {
         host.split(['/', ':']).next().unwrap_or(host)
     }
 
+    /// Derives the secrets of the sign-in attempt that `ticket` identifies. All nodes derive the same ones.
     pub fn derive_attempt(&self, ticket: &str) -> SignInAttempt {
         SignInAttempt::new(self.config.session_key.as_deref().unwrap_or_default(), ticket)
     }
@@ -206,7 +207,7 @@ impl OidcProvider {
         let mut claims = self.verify_id_token(&provider.issuer, &keys, &tokens.id_token, &attempt.nonce)?;
         // In the code flow, the claims of the scopes need not be in the ID token [OpenID Connect Core 1.0 §5.4].
         let lacks_claim =
-            claim_values(&claims, self.role_claim()).is_empty() && !has_overage(&claims, self.role_claim());
+            claim_values(&claims, self.role_claim()).is_empty() && !has_group_overage(&claims, self.role_claim());
         if let (Some(url), Some(token), true) = (&provider.userinfo_endpoint, &tokens.access_token, lacks_claim) {
             let user_info = fetch_user_info(&agent, url, token)?;
             merge_user_info(&mut claims, user_info)?;
@@ -344,7 +345,9 @@ impl OidcProvider {
             Some(role) => {
                 Ok(OidcUser { name, subject, role, groups: found.iter().filter(has_role).cloned().collect() })
             }
-            None if has_overage(claims, claim) => Err(OidcError::GroupOverage { user: name, claim: claim.to_owned() }),
+            None if has_group_overage(claims, claim) => {
+                Err(OidcError::GroupOverage { user: name, claim: claim.to_owned() })
+            }
             None => {
                 let found = if found.is_empty() { "no value".to_owned() } else { found.join(", ") };
                 Err(OidcError::NoRole { user: name, claim: claim.to_owned(), found: found.chars().take(300).collect() })
@@ -380,7 +383,7 @@ fn merge_user_info(claims: &mut Map<String, Value>, mut user_info: Map<String, V
 }
 
 /// Returns whether the token refers to another source for the claim, as Entra ID does for more than 200 groups.
-fn has_overage(claims: &Map<String, Value>, claim: &str) -> bool {
+fn has_group_overage(claims: &Map<String, Value>, claim: &str) -> bool {
     let is_elsewhere = claims.get("_claim_names").is_some_and(|names| names.get(claim).is_some());
     is_elsewhere || claim == "groups" && claims.contains_key("hasgroups") && !claims.contains_key(claim)
 }
@@ -422,7 +425,7 @@ mod tests {
 
     use super::*;
 
-    fn provider(claim: &str) -> OidcProvider {
+    fn provider_with_role_claim(claim: &str) -> OidcProvider {
         let config = config::OidcSection {
             issuer: Some("https://login.example.org/".into()),
             client_id: Some("rollcall".into()),
@@ -438,8 +441,8 @@ mod tests {
         OidcProvider::new(&config, "https://mqtt.example.org").expect("OIDC must be configured")
     }
 
-    fn role(claim: &str, claims: Value) -> Option<Role> {
-        provider(claim)
+    fn role_from_claims(claim: &str, claims: Value) -> Option<Role> {
+        provider_with_role_claim(claim)
             .user_from_claims(claims.as_object().expect("claims must be an object"))
             .ok()
             .map(|user| user.role)
@@ -447,44 +450,47 @@ mod tests {
 
     #[test]
     fn role_is_the_highest_one_granted_by_the_claim() {
-        assert_eq!(role("groups", json!({ "sub": "1", "groups": ["staff", "ops"] })), Some(Role::Admin));
-        assert_eq!(role("groups", json!({ "sub": "1", "groups": "shift" })), Some(Role::Operator));
+        assert_eq!(role_from_claims("groups", json!({ "sub": "1", "groups": ["staff", "ops"] })), Some(Role::Admin));
+        assert_eq!(role_from_claims("groups", json!({ "sub": "1", "groups": "shift" })), Some(Role::Operator));
         assert_eq!(
-            role("realm_access.roles", json!({ "sub": "1", "realm_access": { "roles": ["staff"] } })),
+            role_from_claims("realm_access.roles", json!({ "sub": "1", "realm_access": { "roles": ["staff"] } })),
             Some(Role::Viewer)
         );
         assert_eq!(
-            role("https://a.b/roles", json!({ "sub": "1", "https://a.b/roles": ["staff"] })),
+            role_from_claims("https://a.b/roles", json!({ "sub": "1", "https://a.b/roles": ["staff"] })),
             Some(Role::Viewer)
         );
-        assert_eq!(role("groups", json!({ "sub": "1", "groups": ["others"] })), None);
-        assert_eq!(role("groups", json!({ "sub": "1" })), None);
+        assert_eq!(role_from_claims("groups", json!({ "sub": "1", "groups": ["others"] })), None);
+        assert_eq!(role_from_claims("groups", json!({ "sub": "1" })), None);
     }
 
-    fn object(value: Value) -> Map<String, Value> {
+    fn claims_from_json(value: Value) -> Map<String, Value> {
         serde_json::from_value(value).expect("claims must be an object")
     }
 
     #[test]
     fn user_info_is_merged_only_for_the_same_subject_and_email() {
-        let mut claims = object(json!({ "sub": "1", "email": "ann@example.org" }));
-        assert!(merge_user_info(&mut claims, object(json!({ "sub": "2", "groups": ["ops"] }))).is_err());
+        let mut claims = claims_from_json(json!({ "sub": "1", "email": "ann@example.org" }));
+        assert!(merge_user_info(&mut claims, claims_from_json(json!({ "sub": "2", "groups": ["ops"] }))).is_err());
         let user_info = json!({ "sub": "1", "groups": ["ops"], "email": "eve@example.org", "email_verified": true });
-        merge_user_info(&mut claims, object(user_info)).expect("subjects must match");
-        assert_eq!(claims, object(json!({ "sub": "1", "email": "ann@example.org", "groups": ["ops"] })));
+        merge_user_info(&mut claims, claims_from_json(user_info)).expect("subjects must match");
+        assert_eq!(claims, claims_from_json(json!({ "sub": "1", "email": "ann@example.org", "groups": ["ops"] })));
     }
 
     #[test]
     fn group_overage_error_suggests_app_roles() {
-        let claims = object(json!({ "sub": "1", "_claim_names": { "groups": "src1" } }));
-        let error = provider("groups").user_from_claims(&claims).expect_err("user must have no role").to_string();
+        let claims = claims_from_json(json!({ "sub": "1", "_claim_names": { "groups": "src1" } }));
+        let error = provider_with_role_claim("groups")
+            .user_from_claims(&claims)
+            .expect_err("user must have no role")
+            .to_string();
         assert!(error.contains("group overage") && error.contains("app roles"), "{error}");
     }
 
     #[test]
     fn user_name_cannot_impersonate_a_token() {
         let claims = json!({ "sub": "7", "preferred_username": "http.token", "name": "Ann", "groups": ["ops"] });
-        let user = provider("groups")
+        let user = provider_with_role_claim("groups")
             .user_from_claims(claims.as_object().expect("claims must be an object"))
             .expect("user must have a role");
         assert_eq!((user.name.as_str(), user.subject.as_str()), ("Ann", "7"));
@@ -493,15 +499,15 @@ mod tests {
     #[test]
     fn email_claim_counts_only_if_verified() {
         let claims = |verified: Value| json!({ "sub": "1", "email": "ann@example.org", "email_verified": verified });
-        assert_eq!(role("email", claims(json!(true))), Some(Role::Admin));
-        assert_eq!(role("email", claims(json!(false))), None);
-        assert_eq!(role("email", json!({ "sub": "1", "email": "ann@example.org" })), None);
+        assert_eq!(role_from_claims("email", claims(json!(true))), Some(Role::Admin));
+        assert_eq!(role_from_claims("email", claims(json!(false))), None);
+        assert_eq!(role_from_claims("email", json!({ "sub": "1", "email": "ann@example.org" })), None);
     }
 
     #[test]
     fn all_nodes_derive_the_same_attempt_from_a_ticket() {
-        let first_node = provider("groups").derive_attempt("1.a");
-        let second_node = provider("groups").derive_attempt("1.a");
+        let first_node = provider_with_role_claim("groups").derive_attempt("1.a");
+        let second_node = provider_with_role_claim("groups").derive_attempt("1.a");
         assert_eq!(
             (&first_node.state, &first_node.nonce, &first_node.verifier),
             (&second_node.state, &second_node.nonce, &second_node.verifier)
@@ -511,6 +517,6 @@ mod tests {
                 && first_node.nonce != first_node.verifier
                 && first_node.verifier.len() == 43
         );
-        assert_ne!(first_node.state, provider("groups").derive_attempt("1.b").state);
+        assert_ne!(first_node.state, provider_with_role_claim("groups").derive_attempt("1.b").state);
     }
 }

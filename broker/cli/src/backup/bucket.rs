@@ -66,6 +66,7 @@ impl Bucket {
         Ok(Self { agent, bucket, credentials })
     }
 
+    /// Returns the credentials, after fetching them again if [`CREDENTIALS_REFRESH_INTERVAL`] has passed.
     fn credentials(&self) -> Credentials {
         let (credentials, fetched_at) = &mut *self.credentials.borrow_mut();
         // If the refresh fails, the old credentials may still be valid.
@@ -151,6 +152,7 @@ pub struct Upload {
 }
 
 impl Upload {
+    /// Starts a multipart upload of the object `key`.
     pub fn begin(bucket: &str, key: &str) -> io::Result<Self> {
         let bucket = Bucket::open(bucket)?;
         let response =
@@ -218,6 +220,7 @@ fn body_text(response: Response<Body>) -> io::Result<String> {
     response.into_body().read_to_string().map_err(io::Error::other)
 }
 
+/// Turns a response with a status other than 2xx into an error.
 fn check_status(response: Response<Body>) -> io::Result<Response<Body>> {
     let status = response.status();
     if status.is_success() { Ok(response) } else { Err(status_error(status.as_u16(), &body_text(response)?)) }

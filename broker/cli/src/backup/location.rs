@@ -51,6 +51,7 @@ impl BackupLocation {
         Ok(BackupLocation::ObjectStorage { bucket: bucket.into(), key: key.into() })
     }
 
+    /// Returns whether this names a directory of backups rather than a single backup.
     pub fn is_dir(&self) -> bool {
         match self {
             BackupLocation::Stdio => false,
@@ -79,8 +80,8 @@ impl BackupLocation {
         if !self.is_dir() {
             return Ok(self.clone());
         }
-        let none = || io::Error::new(io::ErrorKind::NotFound, "it contains no backup (rollcall-….backup)");
-        self.list_backups()?.pop().ok_or_else(none)
+        let no_backup_error = || io::Error::new(io::ErrorKind::NotFound, "it contains no backup (rollcall-….backup)");
+        self.list_backups()?.pop().ok_or_else(no_backup_error)
     }
 
     /// Lists the backups in this directory, oldest first.
@@ -149,9 +150,10 @@ fn list_file_names(dir: &Path) -> io::Result<Vec<String>> {
     Ok(names.collect::<io::Result<Vec<_>>>()?.into_iter().flatten().collect())
 }
 
+/// Returns whether a partial file was last modified more than [`ABANDONED_AFTER`] ago.
 fn is_abandoned(file: &Path) -> bool {
-    let changed = file.metadata().and_then(|metadata| metadata.modified());
-    changed.is_ok_and(|time| time.elapsed().is_ok_and(|since| since > ABANDONED_AFTER))
+    let modified_at = file.metadata().and_then(|metadata| metadata.modified());
+    modified_at.is_ok_and(|time| time.elapsed().is_ok_and(|since| since > ABANDONED_AFTER))
 }
 
 impl fmt::Display for BackupLocation {
@@ -201,11 +203,11 @@ mod tests {
         let location = BackupLocation::Disk(dir.path().into());
         // The latest backup has the oldest name, as if the clock had been wrong.
         location.prune(&location.join(&name(days[0])), 3).unwrap();
-        let mut left = list_file_names(dir.path()).unwrap();
-        left.sort();
+        let mut remaining = list_file_names(dir.path()).unwrap();
+        remaining.sort();
         let [first, _, third, fourth] = days.map(name);
         let running = "rollcall-20260105T000000Z.backup.part".to_owned();
-        assert_eq!(left, ["notes".into(), first, third, fourth.clone(), running, "rollcall-mine.backup".into()]);
+        assert_eq!(remaining, ["notes".into(), first, third, fourth.clone(), running, "rollcall-mine.backup".into()]);
         assert_eq!(location.resolve_newest().unwrap(), location.join(&fourth));
     }
 }

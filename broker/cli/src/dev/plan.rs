@@ -150,6 +150,7 @@ fn offset_bind_port(assignment: &str, index: u16) -> String {
     }
 }
 
+/// Converts a `key=value` assignment to the name and value of the environment variable that sets the same key.
 fn to_env_var(assignment: &str) -> Option<(String, String)> {
     let (key, value) = assignment.split_once('=')?;
     Some((format!("ROLLCALL__{}", key.trim().replace('.', "__").to_uppercase()), value.to_owned()))
@@ -201,7 +202,7 @@ fn shell_quote(word: &str) -> String {
 mod tests {
     use super::*;
 
-    fn options(set: &[&str]) -> DevOptions {
+    fn dev_options_with(set: &[&str]) -> DevOptions {
         DevOptions {
             nodes: 3,
             mqtt_port: 1883,
@@ -215,7 +216,8 @@ mod tests {
 
     #[test]
     fn each_node_has_its_own_name_ports_and_directory() {
-        let plans = plan_cluster(&options(&["limits.max_connections=100", "listeners.tcp.max_qos=1"])).ok().unwrap();
+        let plans =
+            plan_cluster(&dev_options_with(&["limits.max_connections=100", "listeners.tcp.max_qos=1"])).ok().unwrap();
         assert_eq!(plans.len(), 3);
         assert_eq!(plans[2].name, "node-2");
         assert_eq!(plans[2].mqtt, ["127.0.0.1:1885".parse().unwrap()]);
@@ -233,7 +235,7 @@ mod tests {
 
     #[test]
     fn extra_listener_gets_its_own_port_on_each_node() {
-        let plans = plan_cluster(&options(&["listeners.plant.bind=127.0.0.1:2883"])).ok().unwrap();
+        let plans = plan_cluster(&dev_options_with(&["listeners.plant.bind=127.0.0.1:2883"])).ok().unwrap();
         assert_eq!(plans[2].mqtt, ["127.0.0.1:2885".parse().unwrap(), "127.0.0.1:1885".parse().unwrap()]);
     }
 
@@ -241,13 +243,13 @@ mod tests {
     fn listener_from_environment_gets_its_own_port_on_each_node() {
         let env = [("ROLLCALL__LISTENERS__PLANT__BIND".to_owned(), "127.0.0.1:2883".to_owned())].into();
         let inherited = ConfigSources { env, ..ConfigSources::default() };
-        let plan = plan_node(&options(&[]), Path::new("rollcall"), &inherited, 2).ok().unwrap();
+        let plan = plan_node(&dev_options_with(&[]), Path::new("rollcall"), &inherited, 2).ok().unwrap();
         assert_eq!(plan.mqtt, ["127.0.0.1:2885".parse().unwrap(), "127.0.0.1:1885".parse().unwrap()]);
     }
 
     #[test]
     fn a_secret_is_neither_in_the_arguments_nor_in_the_printed_line() {
-        let plans = plan_cluster(&options(&["http.token=s3cret"])).ok().unwrap();
+        let plans = plan_cluster(&dev_options_with(&["http.token=s3cret"])).ok().unwrap();
         assert!(!plans[0].set.iter().any(|assignment| assignment.contains("s3cret")));
         assert_eq!(plans[0].secrets, [("ROLLCALL__HTTP__TOKEN".to_owned(), "s3cret".to_owned())]);
         let line = plans[0].command_line();
@@ -256,27 +258,28 @@ mod tests {
 
     #[test]
     fn secret_under_its_former_name_is_not_in_the_arguments() {
-        let plans = plan_cluster(&options(&["access.sas.second_key=s3cret"])).ok().unwrap();
+        let plans = plan_cluster(&dev_options_with(&["access.sas.second_key=s3cret"])).ok().unwrap();
         assert!(!plans[0].command_line().contains("s3cret"));
         assert_eq!(plans[0].secrets, [("ROLLCALL__ACCESS__SAS__SECOND_KEY".to_owned(), "s3cret".to_owned())]);
     }
 
     #[test]
     fn reserved_keys_unknown_keys_and_port_overflow_are_rejected() {
-        let error = plan_cluster(&options(&["node.name=x"])).err().unwrap().to_string();
+        let error = plan_cluster(&dev_options_with(&["node.name=x"])).err().unwrap().to_string();
         assert!(error.contains("node.name"), "{error}");
-        let error = plan_cluster(&options(&["cluster.lesae=7s"])).err().unwrap().to_string();
+        let error = plan_cluster(&dev_options_with(&["cluster.lesae=7s"])).err().unwrap().to_string();
         assert!(error.contains("cluster.lease"), "{error}");
-        let far = DevOptions { mqtt_port: 65_534, ..options(&[]) };
-        assert!(plan_cluster(&far).err().unwrap().to_string().contains("--mqtt-port 65534"));
+        let near_max_port = DevOptions { mqtt_port: 65_534, ..dev_options_with(&[]) };
+        assert!(plan_cluster(&near_max_port).err().unwrap().to_string().contains("--mqtt-port 65534"));
     }
 
     #[test]
     fn bind_error_names_address_and_flag() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let bind = format!("http.bind={}", taken.local_addr().unwrap());
-        let plans =
-            plan_cluster(&DevOptions { nodes: 1, mqtt_port: 0, rpc_port: 0, ..options(&[&bind]) }).ok().unwrap();
+        let plans = plan_cluster(&DevOptions { nodes: 1, mqtt_port: 0, rpc_port: 0, ..dev_options_with(&[&bind]) })
+            .ok()
+            .unwrap();
         let error = check_ports(&plans).unwrap_err().to_string();
         assert!(error.contains(&taken.local_addr().unwrap().to_string()), "{error}");
         assert!(error.contains("--http-port"), "{error}");

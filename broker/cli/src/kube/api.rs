@@ -16,6 +16,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A Kubernetes resource type, identified by its path in the API.
 #[derive(Clone, Copy)]
 pub struct ResourceKind {
+    /// The path of the API group with its version, such as `apis/apps/v1`.
     group: &'static str,
     plural: &'static str,
 }

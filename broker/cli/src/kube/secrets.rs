@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 use super::api::{KubeClient, SECRETS};
 use super::error::KubeError;
 
-/// Validity of an issued certificate. It matches the CA's, because certificates are only replaced when the release
-/// changes.
+/// Validity of an issued certificate: about as long as the CA's, because certificates are only replaced when the Helm
+/// release changes.
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(3_650 * SECONDS_PER_DAY);
 /// A certificate that expires within this time is replaced.
 const RENEWAL_WINDOW: Duration = Duration::from_secs(365 * SECONDS_PER_DAY);
@@ -64,27 +64,28 @@ impl CertificateSecret {
             }
         };
         let authority = CertificateAuthority::new(
-            &self.parse("ca.crt", &cert)?,
+            &self.parse_certificate("ca.crt", &cert)?,
             parse_private_key(&self.error_label("ca.key"), &key)?,
         )?;
-        let existing = stored.value("tls.crt")?.map(|cert| self.parse("tls.crt", &cert)).transpose()?;
+        let existing = stored.value("tls.crt")?.map(|cert| self.parse_certificate("tls.crt", &cert)).transpose()?;
         if !existing.is_some_and(|existing| self.is_current(&existing, &authority)) {
             let purposes = vec![KeyPurpose::Server, KeyPurpose::Client];
             let subject = CertificateSubject { name: self.secret.clone(), hosts: self.hosts.clone(), purposes };
-            let issued = authority.issue(&subject, CERTIFICATE_VALIDITY)?;
+            let issued = authority.issue_with_new_key(&subject, CERTIFICATE_VALIDITY)?;
             new_values.extend([("tls.crt", issued.cert), ("tls.key", issued.key)]);
         }
         stored.upsert(api, &new_values)
     }
 
-    /// Returns whether `existing` names the same hosts and outlasts the renewal window, or at least the CA.
+    /// Returns whether `existing` can be kept: it names the same hosts, and is valid beyond the renewal window or as
+    /// long as the CA.
     fn is_current(&self, existing: &CertificateFile, authority: &CertificateAuthority) -> bool {
         let hosts = |hosts: &[String]| hosts.iter().cloned().collect::<BTreeSet<_>>();
         let min_expiry = (SystemTime::now() + RENEWAL_WINDOW).min(authority.capped_expiry(CERTIFICATE_VALIDITY));
         hosts(&existing.subject.hosts) == hosts(&self.hosts) && existing.not_after >= min_expiry
     }
 
-    fn parse(&self, key: &str, text: &str) -> Result<CertificateFile, certs::CertsError> {
+    fn parse_certificate(&self, key: &str, text: &str) -> Result<CertificateFile, certs::CertsError> {
         let error_label = self.error_label(key);
         CertificateFile::parse(&error_label, &PemFile::new(&error_label, text))
     }
@@ -125,8 +126,8 @@ impl<'a> StoredSecret<'a> {
     fn value(&self, key: &str) -> Result<Option<String>, KubeError> {
         let Some(text) = self.object["data"][key].as_str().filter(|text| !text.is_empty()) else { return Ok(None) };
         let decoded = STANDARD.decode(text).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-        let damaged = || KubeError::InvalidSecretValue { secret: self.name.to_owned(), key: key.to_owned() };
-        decoded.map(Some).ok_or_else(damaged)
+        let invalid_value = || KubeError::InvalidSecretValue { secret: self.name.to_owned(), key: key.to_owned() };
+        decoded.map(Some).ok_or_else(invalid_value)
     }
 
     /// Creates or patches the Secret, so that it has `new_values` and the [`KEEP_ANNOTATIONS`].

@@ -83,6 +83,7 @@ fn product_view(name: &str, value: &Bytes) -> Result<ProductView, Problem> {
     Ok(ProductView { product_key: name.to_owned(), registration, has_secret: product_secret.is_some() })
 }
 
+/// Checks the length and the characters of a product secret or device secret, if one is given.
 fn check_secret(secret: Option<&String>) -> Result<(), Problem> {
     let is_valid = |secret: &String| {
         (1..=MAX_SECRET_LEN).contains(&secret.len()) && secret.bytes().all(|byte| byte.is_ascii_graphic())
@@ -150,7 +151,14 @@ pub(super) async fn set_product(
         Some(existing) if product.product_secret.is_none() => {
             product.product_secret = decode_entry::<ProductEntry>(&product_key, existing)?.product_secret;
             // Fails if the product was changed concurrently, which could otherwise restore a replaced secret.
-            cluster.compare_and_swap(PRODUCTS_SECTION, &product_key, before.clone(), encode_entry(&product)?).await?
+            cluster
+                .compare_and_swap_registry_entry(
+                    PRODUCTS_SECTION,
+                    &product_key,
+                    before.clone(),
+                    encode_entry(&product)?,
+                )
+                .await?
         }
         Some(_) | None => write_entry(&state, PRODUCTS_SECTION, &product_key, encode_entry(&product)?).await?,
     };

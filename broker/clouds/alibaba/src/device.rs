@@ -43,6 +43,7 @@ fn is_valid_name(text: &str, extra_chars: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || extra_chars.contains(c))
 }
 
+/// Returns whether `text` is a valid product key.
 pub fn is_product_key(text: &str) -> bool {
     is_valid_name(text, "-_")
 }
@@ -85,11 +86,12 @@ impl fmt::Display for DeviceId {
     }
 }
 
-/// No devices.
+/// Which devices may register dynamically, that is, obtain their own secret with the secret of their product.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = Registration)]
 pub enum RegistrationMode {
+    /// No devices.
     Off,
     /// Devices that an operator has created, and that have never connected.
     #[default]

@@ -37,20 +37,21 @@ impl Dialect for AlibabaDialect {
     /// Returns the downstream topics of a device with `_ss=1` in its client id.
     fn initial_subscriptions(&self, device: &dyn DeviceIdentity, request: &ConnectRequest) -> Option<Vec<String>> {
         let device = ConnectedDevice::downcast(device)?;
-        let parameters = ClientIdParameters(request.parameters.as_deref()?);
+        let parameters = ClientIdParameters(request.client_id_parameters.as_deref()?);
         parameters.requests_auto_subscribe().then(|| device.id().downstream_filters().into())
     }
 
     fn on_device_connected(&self, device: &dyn DeviceIdentity) {
         if let Some(device) = ConnectedDevice::downcast(device) {
-            self.devices.activate_new([device.identity()]);
+            self.devices.activate_new_devices([device.identity()]);
         }
     }
 
     fn on_publish(&self, mut client: ClientHandle<'_>, message: &Arc<Message>) -> PublishAction {
         let device = client.device();
         let Some(device) = device.as_deref().and_then(ConnectedDevice::downcast) else { return PublishAction::Route };
-        if self.platform.take_response(device.id(), message) || self.send_reply(&mut client, device, message) {
+        if self.platform.forward_if_rrpc_response(device.id(), message) || self.send_reply(&mut client, device, message)
+        {
             return PublishAction::Consume;
         }
         if device.is_foreign(AccessRequest::to_publish(message)) {

@@ -67,12 +67,12 @@ impl StatusFormat for DeviceStatusFormat {
     }
 
     fn payload(&self, event: &LifecycleEvent) -> Bytes {
-        render(event)
+        render_status_payload(event)
     }
 }
 
 /// Renders the payload, which is empty if the event is not about a device.
-fn render(event: &LifecycleEvent) -> Bytes {
+fn render_status_payload(event: &LifecycleEvent) -> Bytes {
     let Some((device, is_online, last_seen_ms)) = device_presence(event) else { return Bytes::new() };
     let peer = event.peername.parse::<SocketAddr>();
     let reason = match &event.body {
@@ -115,7 +115,7 @@ mod tests {
 
     use super::*;
 
-    fn event(body: lifecycle_event::Body) -> LifecycleEvent {
+    fn sample_event(body: lifecycle_event::Body) -> LifecycleEvent {
         LifecycleEvent {
             seq: 7,
             time_ms: 1_535_700_748_205,
@@ -131,9 +131,9 @@ mod tests {
         let last_seen_ms = Some(1_535_700_748_195);
         let reason = Reason::Takeovered.into();
         let disconnected = DisconnectedEvent { device: true, last_seen_ms, reason, ..DisconnectedEvent::default() };
-        let disconnected = event(lifecycle_event::Body::Disconnected(disconnected));
+        let disconnected = sample_event(lifecycle_event::Body::Disconnected(disconnected));
         assert_eq!(DeviceStatusFormat.topic(&disconnected).as_deref(), Some("/as/mqtt/status/a1B2/dev01"));
-        let payload: Value = serde_json::from_slice(&render(&disconnected)).expect("invalid JSON");
+        let payload: Value = serde_json::from_slice(&render_status_payload(&disconnected)).expect("invalid JSON");
         assert_eq!(
             (&payload["status"], &payload["utcTime"], &payload["utcLastTime"], &payload["clientIp"]),
             (
@@ -157,6 +157,9 @@ mod tests {
 
     #[test]
     fn ordinary_client_with_a_device_username_has_no_status() {
-        assert_eq!(DeviceStatusFormat.topic(&event(lifecycle_event::Body::Connected(ConnectedEvent::default()))), None);
+        assert_eq!(
+            DeviceStatusFormat.topic(&sample_event(lifecycle_event::Body::Connected(ConnectedEvent::default()))),
+            None
+        );
     }
 }

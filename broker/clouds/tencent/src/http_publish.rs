@@ -48,7 +48,7 @@ struct HttpPublisher {
     certificate: Option<Arc<PeerCertificate>>,
     /// The publish rate limit of this connection.
     quota: Mutex<Option<RateQuota>>,
-    /// Counts towards the limit of unauthenticated connections per address, until the first request is admitted.
+    /// Counts towards the limit of unauthenticated connections per address, until the first request has authenticated.
     handshake_permit: Mutex<Option<HandshakePermit>>,
 }
 
@@ -102,13 +102,14 @@ pub async fn serve(connection: NewConnection<Box<dyn LayeredStream>>) {
         quota,
         handshake_permit: Mutex::new(Some(handshake_permit)),
     });
-    let routes = Router::new().route("/topics/{*topic}", post(publish)).layer(body_limit).with_state(publisher);
+    let routes =
+        Router::new().route("/topics/{*topic}", post(handle_publish_request)).layer(body_limit).with_state(publisher);
     if let Err(error) = serve_connection(transport, HttpConnection::new(peername, routes)).await {
         tracing::debug!(%peername, %error, "HTTP connection failed");
     }
 }
 
-async fn publish(
+async fn handle_publish_request(
     State(publisher): State<Arc<HttpPublisher>>,
     Path(topic): Path<String>,
     Query(query): Query<Vec<(String, String)>>,
@@ -201,7 +202,7 @@ impl HttpPublisher {
             AdmissionError::InvalidClientId => invalid_parameter("client_id", "the listener does not accept it"),
             AdmissionError::Refused(refusal) => {
                 tracing::debug!(peername = %self.peername, error = %refusal, "rejected HTTP publish");
-                HttpPublishError::Rejected(match refusal.reason() {
+                HttpPublishError::Rejected(match refusal.disconnect_reason() {
                     DisconnectReason::NotAuthenticated | DisconnectReason::AuthenticationExpired => {
                         StatusCode::UNAUTHORIZED
                     }
@@ -234,7 +235,7 @@ impl PublishQuery {
 
     /// Converts a parameter with `parse`. Returns `None` if it is absent. `allowed` describes the valid values for the
     /// error.
-    fn parse<T>(
+    fn parse_parameter<T>(
         &self,
         name: &str,
         allowed: &str,
@@ -254,12 +255,12 @@ impl PublishQuery {
         config: &SessionConfig,
     ) -> Result<Message, HttpPublishError> {
         topic::validate_name(&topic).map_err(|error| invalid_parameter("topic", error))?;
-        let qos = self.parse("qos", "0, 1 or 2", |text| QoS::from_bits(text.parse().ok()?))?;
+        let qos = self.parse_parameter("qos", "0, 1 or 2", |text| QoS::from_bits(text.parse().ok()?))?;
         let qos = qos.unwrap_or(QoS::AtLeastOnce);
         if qos > config.max_qos {
             return Err(invalid_parameter("qos", "the listener does not accept it (max_qos)"));
         }
-        let retain = self.parse("retained", "true or false", |text| text.parse().ok())?.unwrap_or(false);
+        let retain = self.parse_parameter("retained", "true or false", |text| text.parse().ok())?.unwrap_or(false);
         if retain && !config.retain_available {
             return Err(invalid_parameter("retained", "the listener does not accept it (retain)"));
         }
@@ -269,8 +270,9 @@ impl PublishQuery {
         }
         let is_text = |text: &str| matches!(text, "0" | "1").then_some(text == "1");
         let properties = PublishProperties {
-            payload_format: self.parse("PayloadFormatIndicator", "0 or 1", is_text)?,
-            message_expiry: self.parse("MessageExpiryInterval", "a number of seconds", |text| text.parse().ok())?,
+            payload_format: self.parse_parameter("PayloadFormatIndicator", "0 or 1", is_text)?,
+            message_expiry: self
+                .parse_parameter("MessageExpiryInterval", "a number of seconds", |text| text.parse().ok())?,
             response_topic,
             correlation_data: self.get("CorrelationData").map(|text| Bytes::copy_from_slice(text.as_bytes())),
             user: self.user_properties()?,

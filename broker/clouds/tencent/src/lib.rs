@@ -26,7 +26,8 @@ impl HttpHandler for TencentDialect {
     }
 }
 
-/// Returns the client id in a point-to-point topic, `TOPIC/p2p/CLIENT`. The id may contain slashes.
+/// Returns the client id in a point-to-point topic, `PREFIX/p2p/CLIENT`: everything after the first `/p2p/`. Both the
+/// prefix and the id may contain slashes.
 fn p2p_recipient(topic: &str) -> Option<&str> {
     let (first, client_id) = topic.split_once("/p2p/")?;
     (!first.is_empty() && !client_id.is_empty()).then_some(client_id)

@@ -103,7 +103,7 @@ impl ClusterSection {
 }
 
 config_section! {
-    /// The `[cluster.tls]` section. Validation ensures that all three files are set, or none.
+    /// The `[cluster.tls]` section: mutual TLS between nodes. Validation ensures that all three files are set, or none.
     pub struct ClusterTlsSection {
         /// PEM file with the CA of all nodes' certificates.
         #[config(ValueType::OptionalPath)]

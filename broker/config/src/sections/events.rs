@@ -9,7 +9,7 @@ use crate::units::{HOUR, SECOND};
 use crate::value_type::{ValueType, choice, duration, integer};
 
 config_section! {
-    /// The `[events]` section: the log of lifecycle events.
+    /// The `[events]` section: how lifecycle events are stored and formatted, and the rate limit on refusal events.
     pub struct EventsSection {
         /// Maximum events that each node keeps on disk.
         #[config(integer(1_000, 1_000_000_000), default = "1000000", formerly = "retention")]

@@ -68,7 +68,8 @@ config_section! {
 }
 
 config_section! {
-    /// The `[http.tls]` or `[device_http.tls]` section. Validation ensures that both files are set, or neither.
+    /// The `[http.tls]` or `[device_http.tls]` section: the certificate of an HTTP interface. Validation ensures that
+    /// both files are set, or neither.
     pub struct HttpTlsSection {
         /// PEM file with the certificate, followed by its chain.
         #[config(ValueType::OptionalPath)]
@@ -83,8 +84,9 @@ config_section! {
 }
 
 config_section! {
-    /// The `[http.oidc]` section. If `issuer` is set, validation ensures that `client_id`, `session_key` and a role
-    /// are.
+    /// The `[http.oidc]` section: sign-in to the web UI with OpenID Connect.
+    ///
+    /// If `issuer` is set, validation ensures that `client_id`, `session_key` and at least one role are set too.
     pub struct OidcSection {
         /// The provider's exact issuer URL. `http://` is only allowed on this machine. Unset: sign-in by token only.
         #[config(ValueType::OptionalUrl, change = Reload)]

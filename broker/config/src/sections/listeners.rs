@@ -12,7 +12,8 @@ use crate::key::config_section;
 use crate::units::{DAY, GIB, KIB, MIB, SECOND};
 use crate::value_type::{BYTE_RATE, COUNT_RATE, ValueType, choice, duration, integer, size};
 
-/// MQTT can express a remaining length of up to 268,435,455 bytes, to which the fixed header adds five.
+/// The highest allowed `max_packet_size`. It is about MQTT's own limit: a remaining length of 268,435,455 bytes, plus
+/// the fixed header.
 const MAX_PACKET_BYTES: u64 = 256 * MIB;
 const MAX_KEEP_ALIVE_MS: u64 = 65_535 * SECOND;
 const AUTHENTICATION_METHODS: &[&str] = &["password", "jwt", "sas", "http"];

@@ -1,4 +1,5 @@
-//! The `[node]` and `[drain]` sections.
+//! The `[node]` and `[drain]` sections: a node's identity and rate limits, and how it disconnects clients before it
+//! stops.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -64,7 +65,9 @@ impl NodeSection {
     }
 }
 
-/// The per-second limits of a node, a listener or a client. `None` means unlimited.
+/// The connect and publish rate limits of a node, a listener or a single client, per second. `None` means unlimited.
+///
+/// This is not a section: it collects the rate keys of `[node]` or `[listeners.NAME]`.
 #[derive(Clone, Copy, Debug)]
 pub struct RateLimits {
     pub connect_rate: Option<u64>,

@@ -30,14 +30,14 @@ fn non_default_value(key: &KeySpec) -> String {
 #[test]
 fn former_names_are_accepted_in_every_source() {
     let dir = tempfile::tempdir().unwrap();
-    let defaults = format!("{:?}", from_set(&[]).unwrap().config);
+    let defaults = format!("{:?}", load_with_set(&[]).unwrap().config);
     for (former, current, value) in renamed_keys() {
-        let expected = from_set(&[&format!("{current}={value}")]).unwrap();
+        let expected = load_with_set(&[&format!("{current}={value}")]).unwrap();
         // `Debug` does not show the value of a secret, but it does show that it is set.
         assert_ne!(format!("{:?}", expected.config), defaults, "{current}");
         let variable = format!("ROLLCALL__{}", former.replace('.', "__").to_uppercase());
         for sources in [
-            file_source(&dir, &format!("{former} = \"{value}\"")),
+            write_config_file(&dir, &format!("{former} = \"{value}\"")),
             ConfigSources { env: [(variable, value.clone())].into(), ..ConfigSources::default() },
             ConfigSources { set: vec![format!("{former}={value}")], ..ConfigSources::default() },
         ] {
@@ -51,7 +51,7 @@ fn former_names_are_accepted_in_every_source() {
 #[test]
 fn renamed_keys_set_their_fields() {
     let set = ["access.wrong_burst=7", "sinks.at_once=3", "sinks.lock=90s", "devices.firmware_url=2h"];
-    let config = from_set(&set).unwrap().config;
+    let config = load_with_set(&set).unwrap().config;
     assert_eq!(config.access.failed_login_burst, 7);
     assert_eq!(config.sinks.max_concurrent_requests, 3);
     assert_eq!(config.sinks.visibility_timeout, Duration::from_secs(90));
@@ -70,12 +70,12 @@ fn no_two_keys_or_sections_share_a_name() {
 #[test]
 fn different_values_under_both_names_in_one_source_are_rejected() {
     assert_eq!(
-        error_text(&["sinks.at_once=3", "sinks.max_concurrent_requests=4"]),
+        load_error_text(&["sinks.at_once=3", "sinks.max_concurrent_requests=4"]),
         "sinks.at_once (--set) is the former name of sinks.max_concurrent_requests (--set), but their values differ: \
          set only sinks.max_concurrent_requests"
     );
     let dir = tempfile::tempdir().unwrap();
-    let sources = file_source(&dir, "[listeners.a]\nmax_packet_size = \"1MiB\"\nmax_packet = \"2MiB\"\n");
+    let sources = write_config_file(&dir, "[listeners.a]\nmax_packet_size = \"1MiB\"\nmax_packet = \"2MiB\"\n");
     let text = EffectiveConfig::load(&sources).unwrap_err().to_string();
     assert!(text.contains("rollcall.toml:3) is the former name of listeners.a.max_packet_size"), "{text}");
 
@@ -87,7 +87,7 @@ fn different_values_under_both_names_in_one_source_are_rejected() {
 
 #[test]
 fn equal_values_under_both_names_are_accepted() {
-    let effective = from_set(&["sinks.lock=5s", "sinks.lock=120s", "sinks.visibility_timeout=2m"]).unwrap();
+    let effective = load_with_set(&["sinks.lock=5s", "sinks.lock=120s", "sinks.visibility_timeout=2m"]).unwrap();
     assert_eq!(effective.config.sinks.visibility_timeout, Duration::from_secs(120));
 }
 
@@ -95,7 +95,7 @@ fn equal_values_under_both_names_are_accepted() {
 fn later_source_overrides_earlier_one_under_either_name() {
     let dir = tempfile::tempdir().unwrap();
     for (in_file, in_set) in [("at_once", "max_concurrent_requests"), ("max_concurrent_requests", "at_once")] {
-        let mut sources = file_source(&dir, &format!("sinks.{in_file} = 3"));
+        let mut sources = write_config_file(&dir, &format!("sinks.{in_file} = 3"));
         sources.set = vec![format!("sinks.{in_set}=4")];
         assert_eq!(EffectiveConfig::load(&sources).unwrap().config.sinks.max_concurrent_requests, 4);
     }
@@ -103,14 +103,14 @@ fn later_source_overrides_earlier_one_under_either_name() {
 
 #[test]
 fn invalid_value_error_uses_the_name_as_written() {
-    let text = error_text(&["sinks.at_once=0"]);
+    let text = load_error_text(&["sinks.at_once=0"]);
     assert_eq!(text, "sinks.at_once = \"0\" (--set): allowed is a whole number from 1 to 256");
 }
 
 #[test]
 fn listing_has_renamed_keys_under_both_names() {
     for (former, current, value) in renamed_keys() {
-        let listing = serde_json::to_value(from_set(&[&format!("{current}={value}")]).unwrap().listing()).unwrap();
+        let listing = serde_json::to_value(load_with_set(&[&format!("{current}={value}")]).unwrap().listing()).unwrap();
         let entry = |key: &str| listing.as_array().unwrap().iter().find(|entry| entry["key"] == key).unwrap();
         let mut expected = entry(&current).clone();
         assert_eq!(expected["is_default"], false, "{current}");
@@ -122,9 +122,9 @@ fn listing_has_renamed_keys_under_both_names() {
 
 #[test]
 fn reload_reports_renamed_keys_under_both_names() {
-    let running = from_set(&["sinks.lock=5s"]).unwrap();
+    let running = load_with_set(&["sinks.lock=5s"]).unwrap();
     let set = ["sinks.visibility_timeout=5s", "sinks.at_once=3", "listeners.tcp.max_subscriptions=5"];
-    let (reloaded, changes) = running.apply_reload(&from_set(&set).unwrap()).unwrap();
+    let (reloaded, changes) = running.apply_reload(&load_with_set(&set).unwrap()).unwrap();
     assert_eq!(changes.applied, ["listeners.tcp.max_filters", "listeners.tcp.max_subscriptions"]);
     assert_eq!(changes.needs_restart, ["sinks.at_once", "sinks.max_concurrent_requests"]);
     assert_eq!(reloaded.config.listeners["tcp"].max_subscriptions, 5);

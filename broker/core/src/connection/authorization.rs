@@ -29,7 +29,7 @@ pub(super) struct ClientAuthorization {
     /// The result of authentication, kept only if it has to be checked again later.
     proof: Option<Box<Proof>>,
     /// The client's entry in the registry, if it has one.
-    client: Option<Box<RegisteredClient>>,
+    registered_client: Option<Box<RegisteredClient>>,
     /// `None` if the client may do everything.
     restrictions: Option<Box<ClientRestrictions>>,
     enhanced_authentication: Option<Box<EnhancedAuthentication>>,
@@ -62,7 +62,7 @@ impl ClientAuthorization {
             certificate,
             host,
             proof: None,
-            client: None,
+            registered_client: None,
             restrictions: None,
             enhanced_authentication: None,
             directory_generation: 0,
@@ -88,7 +88,7 @@ impl ClientAuthorization {
     }
 
     pub(super) fn is_registered(&self) -> bool {
-        self.client.is_some()
+        self.registered_client.is_some()
     }
 
     pub(super) fn device(&self) -> Option<&Arc<dyn DeviceIdentity>> {
@@ -96,8 +96,8 @@ impl ClientAuthorization {
     }
 
     /// Takes the topic and payload of the message that the authenticator wants sent after the CONNACK.
-    pub(super) fn take_first_message(&mut self) -> Option<(&'static str, Bytes)> {
-        self.proof.as_mut()?.first_word.take()
+    pub(super) fn take_initial_message(&mut self) -> Option<(&'static str, Bytes)> {
+        self.proof.as_mut()?.initial_message.take()
     }
 
     /// Returns whether `proof` is for the same user as the client's previous authentication.
@@ -123,36 +123,36 @@ impl ClientAuthorization {
 
     /// Returns whether the policies allow the client to publish the message.
     pub(super) fn may_publish(&mut self, message: &Message) -> bool {
-        let restricted = self.restrictions.as_mut();
-        restricted.is_none_or(|restricted| restricted.may_publish(&message.topic, message.qos, message.retain))
+        let restrictions = self.restrictions.as_mut();
+        restrictions.is_none_or(|restrictions| restrictions.may_publish(&message.topic, message.qos, message.retain))
     }
 
     /// Returns whether an external authorizer decides the requests that no policy matches. If so, `may_publish` and
     /// `may_subscribe` only mean that no policy denies the request, and [`Self::decide`] gives the final decision.
     pub(super) fn has_external_authorizer(&self) -> bool {
-        self.restrictions.as_ref().is_some_and(|restricted| restricted.authorizer.is_some())
+        self.restrictions.as_ref().is_some_and(|restrictions| restrictions.authorizer.is_some())
     }
 
     /// Decides a request from the policies and the authorizer's cache.
     pub(super) fn decide(&self, request: AccessRequest<'_>) -> PermissionCheck {
-        self.restrictions.as_ref().map_or(PermissionCheck::Known(true), |restricted| restricted.decide(request))
+        self.restrictions.as_ref().map_or(PermissionCheck::Known(true), |restrictions| restrictions.decide(request))
     }
 
     /// Returns whether each message has to be authorized before it is delivered to this client.
     pub(super) fn checks_deliveries(&self) -> bool {
-        let Some(restricted) = &self.restrictions else { return false };
-        !restricted.rights.may_receive_all()
-            || restricted.authorizer.is_some()
-            || !restricted.pending_deliveries.is_empty()
+        let Some(restrictions) = &self.restrictions else { return false };
+        !restrictions.permissions.may_receive_all()
+            || restrictions.authorizer.is_some()
+            || !restrictions.pending_deliveries.is_empty()
             || self.device().is_some()
     }
 
     pub(super) fn has_pending_deliveries(&self) -> bool {
-        self.restrictions.as_ref().is_some_and(|restricted| !restricted.pending_deliveries.is_empty())
+        self.restrictions.as_ref().is_some_and(|restrictions| !restrictions.pending_deliveries.is_empty())
     }
 
     pub(super) fn pending_deliveries_mut(&mut self) -> Option<&mut PendingDeliveries> {
-        self.restrictions.as_mut().map(|restricted| &mut restricted.pending_deliveries)
+        self.restrictions.as_mut().map(|restrictions| &mut restrictions.pending_deliveries)
     }
 
     pub(super) fn is_restricted(&self) -> bool {
@@ -161,27 +161,31 @@ impl ClientAuthorization {
 
     /// Returns the client's permissions, or `None` if it may do everything.
     pub(super) fn grants(&self) -> Option<AccessGrants> {
-        self.restrictions.as_ref().map(|restricted| (restricted.rights.clone(), restricted.authorizer.clone()))
+        self.restrictions
+            .as_ref()
+            .map(|restrictions| (restrictions.permissions.clone(), restrictions.authorizer.clone()))
     }
 
     /// Returns whether the client is a gateway that may publish the message for one of its sub-devices.
     pub(super) fn may_publish_as_gateway(&self, message: &Message) -> bool {
-        let Some(restricted) = &self.restrictions else { return false };
-        let own_topic = self.delegate(&restricted.rights, AccessRequest::to_publish(message));
-        own_topic.is_some_and(|topic| restricted.rights.may_publish(&topic, message.qos, message.retain))
+        let Some(restrictions) = &self.restrictions else { return false };
+        let own_topic = self.delegated_topic(&restrictions.permissions, AccessRequest::to_publish(message));
+        own_topic.is_some_and(|topic| restrictions.permissions.may_publish(&topic, message.qos, message.retain))
     }
 
     /// Maps a gateway's request for a sub-device to the equivalent topic of the gateway itself. Returns `None` if a
     /// policy explicitly denies the request, so that delegation cannot bypass a deny.
-    fn delegate(&self, rights: &ClientPermissions, request: AccessRequest<'_>) -> Option<String> {
-        self.device().filter(|_| rights.policy_decision(request) != Some(false))?.delegate(request)
+    fn delegated_topic(&self, permissions: &ClientPermissions, request: AccessRequest<'_>) -> Option<String> {
+        self.device().filter(|_| permissions.policy_decision(request) != Some(false))?.delegate(request)
     }
 
-    /// Returns whether the client is a device and the message belongs to another device. See [`Device::is_foreign`].
-    pub(super) fn is_foreign(&self, request: AccessRequest<'_>) -> bool {
+    /// Returns whether the client is a device and the message belongs to another device. See
+    /// [`DeviceIdentity::is_foreign`].
+    pub(super) fn belongs_to_another_device(&self, request: AccessRequest<'_>) -> bool {
         self.device().is_some_and(|device| device.is_foreign(request))
     }
 
+    /// Returns whether an unauthorized publish should be logged now, and if so starts the next log interval.
     pub(super) fn may_log_refusal(&mut self) -> bool {
         self.restrictions.as_deref_mut().is_some_and(ClientRestrictions::may_log_refusal)
     }
@@ -189,36 +193,43 @@ impl ClientAuthorization {
     pub(super) fn may_subscribe(&self, filter: &str, qos: QoS) -> bool {
         self.restrictions
             .as_ref()
-            .is_none_or(|restricted| self.rights_allow_subscription(&restricted.rights, filter, qos))
+            .is_none_or(|restrictions| self.rights_allow_subscription(&restrictions.permissions, filter, qos))
     }
 
-    /// Returns whether `rights` allow the subscription, either directly or for a sub-device of this gateway.
-    fn rights_allow_subscription(&self, rights: &ClientPermissions, filter: &str, qos: QoS) -> bool {
+    /// Returns whether `permissions` allow the subscription, either directly or for a sub-device of this gateway.
+    fn rights_allow_subscription(&self, permissions: &ClientPermissions, filter: &str, qos: QoS) -> bool {
         let allowed_as_gateway = || {
-            let own = self.delegate(rights, AccessRequest::Subscribe { filter, qos })?;
-            Some(rights.may_subscribe(&own, qos))
+            let own_filter = self.delegated_topic(permissions, AccessRequest::Subscribe { filter, qos })?;
+            Some(permissions.may_subscribe(&own_filter, qos))
         };
-        rights.may_subscribe(filter, qos) || allowed_as_gateway().unwrap_or(false)
+        permissions.may_subscribe(filter, qos) || allowed_as_gateway().unwrap_or(false)
     }
 
-    /// Returns the filters of the session's subscriptions that `rights` do not allow.
-    fn filters_forbidden_by(&self, session: &Session, cluster: &Cluster, rights: &ClientPermissions) -> Vec<String> {
-        if rights.is_unrestricted() {
+    /// Returns the filters of the session's subscriptions that `permissions` do not allow.
+    fn filters_forbidden_by(
+        &self,
+        session: &Session,
+        cluster: &Cluster,
+        permissions: &ClientPermissions,
+    ) -> Vec<String> {
+        if permissions.is_unrestricted() {
             return Vec::new();
         }
         let roster = cluster.roster();
         let Some(session) = roster.session(session.client_id()) else { return Vec::new() };
         let forbidden = session.subscriptions.iter().filter(|(filter, options)| {
             let qos = QoS::from_bits(options.qos as u8).unwrap_or_default();
-            !self.rights_allow_subscription(rights, filter, qos)
+            !self.rights_allow_subscription(permissions, filter, qos)
         });
         forbidden.map(|(filter, _)| filter.to_string()).collect()
     }
 
     /// Returns the filters of the session's subscriptions that the client's current permissions do not allow.
     pub(super) fn forbidden_filters(&self, session: &Session, cluster: &Cluster) -> Vec<String> {
-        let restricted = self.restrictions.as_deref();
-        restricted.map_or_else(Vec::new, |restricted| self.filters_forbidden_by(session, cluster, &restricted.rights))
+        let restrictions = self.restrictions.as_deref();
+        restrictions.map_or_else(Vec::new, |restrictions| {
+            self.filters_forbidden_by(session, cluster, &restrictions.permissions)
+        })
     }
 
     /// Applies a successful authentication: sets the client's username and client id, resolves its permissions and
@@ -246,23 +257,24 @@ impl ClientAuthorization {
             request.client_id = client_id.as_str().into();
             session.set_client_id(request.client_id.clone());
         }
-        if proof.first_word.is_some() && proof.device.is_none() {
+        if proof.initial_message.is_some() && proof.device.is_none() {
             // The client connects only to receive that message, so it must not leave a session behind.
             request.clean_start = true;
-            request.session_expiry = 0;
+            request.session_expiry_secs = 0;
         }
         self.set_proof(proof);
         self.load_registered_client(session, access)?;
         request.username = session.username().cloned();
         self.directory_generation = access.directory.generation();
-        let (rights, authorizer) = self.resolve_grants(session, access, source)?;
+        let (permissions, authorizer) = self.resolve_grants(session, access, source)?;
         let is_forbidden = |will: &Will| {
-            !rights.may_publish(&will.topic, will.qos, will.retain) || self.is_foreign(AccessRequest::to_leave(will))
+            !permissions.may_publish(&will.topic, will.qos, will.retain)
+                || self.belongs_to_another_device(AccessRequest::to_publish_will(will))
         };
         if request.will.as_ref().is_some_and(is_forbidden) {
             access.handle_forbidden_will(request)?;
         }
-        self.set_grants((rights, authorizer));
+        self.set_grants((permissions, authorizer));
         Ok(())
     }
 
@@ -272,7 +284,7 @@ impl ClientAuthorization {
     /// # Errors
     /// Returns the reason if the client may no longer be connected, or if one of its subscriptions is no longer
     /// allowed.
-    pub(super) fn confirm(
+    pub(super) fn recheck_after_claim(
         &mut self,
         session: &mut Session,
         access: &ListenerAccessControl,
@@ -310,21 +322,21 @@ impl ClientAuthorization {
         if was_registered && !self.is_registered() {
             return Err(Refusal::Removed);
         }
-        let (rights, authorizer) = self.resolve_grants(session, access, source)?;
-        let forbidden = self.filters_forbidden_by(session, cluster, &rights);
+        let (permissions, authorizer) = self.resolve_grants(session, access, source)?;
+        let forbidden = self.filters_forbidden_by(session, cluster, &permissions);
         if !forbidden.iter().all(|filter| self.was_delegated(filter)) {
             return Err(Refusal::NotAuthorized);
         }
-        self.set_grants((rights, authorizer));
+        self.set_grants((permissions, authorizer));
         Ok(forbidden)
     }
 
     /// Returns whether a subscription was allowed only because the client is a gateway.
     fn was_delegated(&self, filter: &str) -> bool {
         let is_own = |restrictions: &ClientRestrictions| {
-            [QoS::AtMostOnce, QoS::AtLeastOnce].iter().any(|qos| restrictions.rights.may_subscribe(filter, *qos))
+            [QoS::AtMostOnce, QoS::AtLeastOnce].iter().any(|qos| restrictions.permissions.may_subscribe(filter, *qos))
         };
-        self.device().is_some() && self.restrictions.as_deref().is_some_and(|restricted| !is_own(restricted))
+        self.device().is_some() && self.restrictions.as_deref().is_some_and(|restrictions| !is_own(restrictions))
     }
 
     /// Returns whether the client's user account was changed, added or removed since it authenticated.
@@ -374,7 +386,7 @@ impl ClientAuthorization {
         if let Some(entry) = &entry {
             session.set_username(Some(entry.name.as_str().into()));
         }
-        self.client = entry.map(|entry| Box::new(RegisteredClient { variables: entry.variables(), entry }));
+        self.registered_client = entry.map(|entry| Box::new(RegisteredClient { variables: entry.variables(), entry }));
         Ok(())
     }
 
@@ -390,23 +402,23 @@ impl ClientAuthorization {
         source: IpAddr,
     ) -> Result<AccessGrants, Refusal> {
         let client_id = &**session.client_id();
-        let ClientAuthorization { certificate, proof, client, .. } = self;
+        let ClientAuthorization { certificate, proof, registered_client, .. } = self;
         if let Some(presented) = certificate {
             access.directory.revalidate_certificate(presented, client_id)?;
         }
         let principal = Principal {
             client_id,
             username: session.username().map(|name| &**name),
-            is_proven: client.is_some() || self.has_proven_username(),
+            is_proven: registered_client.is_some() || self.has_proven_username(),
             is_superuser: self.is_superuser(),
             address: source,
             listener: &access.listener,
             attributes: [
                 certificate.as_ref().map_or(&NO_ATTRIBUTES, |certificate| &certificate.attributes),
                 proof.as_ref().map_or(&NO_ATTRIBUTES, |proof| &proof.attributes),
-                client.as_ref().map_or(&NO_ATTRIBUTES, |client| &client.variables),
+                registered_client.as_ref().map_or(&NO_ATTRIBUTES, |client| &client.variables),
             ],
-            client: client.as_ref().map(|client| &client.entry),
+            client: registered_client.as_ref().map(|client| &client.entry),
             policies: proof.as_ref().map_or(&[], |proof| &proof.policies),
         };
         access.admit(principal)
@@ -414,8 +426,8 @@ impl ClientAuthorization {
 
     /// Stores the result of an authentication, and when it or the client certificate expires.
     pub(super) fn set_proof(&mut self, proof: Proof) {
-        let certificate = self.certificate.as_ref().map(|presented| presented.expires_at);
-        let expires_at = proof.expires_at.into_iter().chain(certificate).min();
+        let certificate = self.certificate.as_ref().map(|presented| presented.expires_at_ms);
+        let expires_at = proof.expires_at_ms.into_iter().chain(certificate).min();
         // The wall clock and the boot clock have different origins, so convert through the remaining time.
         self.expires_at = expires_at.map(|at| boottime() + Duration::from_millis(at.saturating_sub(wall_ms())));
         let is_needed = proof.account.is_some() || proof.is_bearer;

@@ -122,6 +122,7 @@ impl Connection {
         Some(self.allowed_subscriptions(filters, request.client_id.clone()))
     }
 
+    /// Prepares automatic subscriptions to those of `filters` that the client is authorized for.
     fn allowed_subscriptions(&self, filters: Vec<String>, client_id: ByteString) -> AutomaticSubscriptions {
         // No Local, because devices also publish on these topics and must not receive their own messages.
         let options = SubscribeOptions { qos: QoS::AtLeastOnce, no_local: true, ..SubscribeOptions::default() };

@@ -102,7 +102,7 @@ impl Connection {
                 && self.listener.cluster.leases().may_route()
                 && !self.has_lost_session()
             {
-                let unblocked = self.publish_queue.ready(&self.listener.cluster).await;
+                let unblocked = self.publish_queue.wait_until_unblocked(&self.listener.cluster).await;
                 self.on_unblocked(unblocked);
                 self.flush_batch();
             }
@@ -161,7 +161,7 @@ impl Connection {
                     return;
                 }
                 if let Some(event) = refusal_event {
-                    Box::pin(listener.refusals.report(&listener.cluster, peer, event)).await;
+                    Box::pin(listener.refusal_reporter.report(&listener.cluster, peer, event)).await;
                 }
                 mailbox.notify_successors(None);
             };
@@ -229,7 +229,7 @@ impl Connection {
             epoch: self.epoch.0,
             reason: Reason::from(close.reason).into(),
             detail: self.event_detail(close),
-            session_expiry_secs: if is_removed { Some(0) } else { close.session_expiry },
+            session_expiry_secs: if is_removed { Some(0) } else { close.session_expiry_secs },
             // A will applies from the CONNACK until a normal DISCONNECT [MQTT-3.1.2-7], [MQTT-3.14.4-3].
             discard_will: close.will.is_none(),
             last_seen_ms: self.authorization.device().map(|_| self.last_packet_at_ms()),

@@ -78,7 +78,7 @@ impl Connection {
 
     fn authenticate(&mut self, mut request: Box<ConnectRequest>) {
         if !self.listener.quotas.try_admit_connection(boottime()) {
-            return self.refuse(Refusal::TooFast);
+            return self.refuse(Refusal::ConnectRateExceeded);
         }
         if self.listener.access.is_secret_username(request.username.as_deref()) {
             self.session.set_username(None);
@@ -145,8 +145,8 @@ impl Connection {
             connection: self.connection_number,
             protocol_level: request.version.level().into(),
             clean_start: request.clean_start,
-            keep_alive_secs: request.keep_alive.into(),
-            session_expiry_secs: request.session_expiry,
+            keep_alive_secs: request.keep_alive_secs.into(),
+            session_expiry_secs: request.session_expiry_secs,
             username: request.username.map(|name| name.to_string()),
             peername: self.peername.to_string(),
             sockname: self.sockname(),
@@ -223,8 +223,9 @@ impl Connection {
             self.resume_events(reader.state());
             self.resume_system_topics();
         }
-        let held: Vec<PacketId> = reader.state().inbound_qos2_ids.iter().copied().filter_map(PacketId::new).collect();
-        self.session.accept_connection_with_inbox(session_present, held, boottime());
+        let awaiting_pubrel: Vec<PacketId> =
+            reader.state().inbound_qos2_ids.iter().copied().filter_map(PacketId::new).collect();
+        self.session.accept_connection_with_inbox(session_present, awaiting_pubrel, boottime());
         self.inbox = Some(Box::new(InboxCursor::new(reader)));
     }
 
@@ -256,8 +257,8 @@ impl Connection {
         if self.authorization.has_account_changed(&self.session, access) {
             return self.reauthorize();
         }
-        if let Err(refusal) = self.authorization.confirm(&mut self.session, access, cluster, source) {
-            self.session.disconnect(refusal.reason(), None);
+        if let Err(refusal) = self.authorization.recheck_after_claim(&mut self.session, access, cluster, source) {
+            self.session.disconnect(refusal.disconnect_reason(), None);
         }
     }
 
@@ -273,7 +274,7 @@ impl Connection {
 
     /// Sends the authenticator's initial message, if any, and notifies the dialect that a device has connected.
     fn finish_device_connect(&mut self) {
-        if let Some((topic, payload)) = self.authorization.take_first_message() {
+        if let Some((topic, payload)) = self.authorization.take_initial_message() {
             // A device may have an inbox, and then only the inbox may assign packet ids, so it gets QoS 0.
             let qos = if self.authorization.device().is_some() { QoS::AtMostOnce } else { QoS::AtLeastOnce };
             self.send_direct(ByteString::from_static(topic), payload, qos);
@@ -293,7 +294,7 @@ impl Connection {
         let step = match (enhanced.exchange.take(), self.session.authentication_method()) {
             (Some(exchange), _) if !is_reauthentication => access.finish_enhanced_auth(*exchange, data, source),
             (_, Some(method)) => access.begin_enhanced_auth(method, data, self.session.client_id(), source),
-            (_, None) => Err(Refusal::Method),
+            (_, None) => Err(Refusal::UnsupportedMethod),
         };
         self.on_authentication_step(enhanced, step);
     }
@@ -323,7 +324,7 @@ impl Connection {
                 None => self.session.disconnect(DisconnectReason::NotAuthenticated, None),
             },
             Err(refusal) if enhanced.request.is_some() => self.refuse(refusal),
-            Err(refusal) => self.session.disconnect(refusal.reason(), None),
+            Err(refusal) => self.session.disconnect(refusal.disconnect_reason(), None),
         }
     }
 
@@ -341,7 +342,7 @@ impl Connection {
                 let client_id = self.session.client_id();
                 tracing::info!(%client_id, %refusal, "disconnecting client that is no longer authorized");
                 self.authorization.set_refusal(refusal);
-                self.session.disconnect(refusal.reason(), None);
+                self.session.disconnect(refusal.disconnect_reason(), None);
             }
         }
     }
@@ -355,7 +356,7 @@ impl Connection {
         }
         tracing::debug!(%refusal, "refused connection");
         self.authorization.set_refusal(refusal);
-        self.session.refuse_connection(refusal.reason(), refusal.code(), None);
+        self.session.refuse_connection(refusal.disconnect_reason(), refusal.connack_reason_code(), None);
     }
 
     fn refuse_not_ready(&mut self, cause: NotReadyReason) {

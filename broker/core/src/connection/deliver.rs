@@ -31,7 +31,7 @@ impl Connection {
         let close_request =
             if takes_messages { self.mailbox.take(&mut self.mailbox_buffer) } else { self.mailbox.close_request() };
         if self.mailbox_buffer.len() > 1 {
-            self.framed.reserve(self.mailbox_buffer.iter().map(|delivery| delivery.message.weight()).sum());
+            self.framed.reserve(self.mailbox_buffer.iter().map(|delivery| delivery.message.memory_bytes()).sum());
         }
         let now = boottime();
         let mut close = None;
@@ -39,11 +39,11 @@ impl Connection {
             self.deliver(delivery, now);
             close = close.or_else(|| self.handle_actions());
         }
-        if let Some(end) = close_request {
-            if !(online && end.is_graceful()) {
-                self.session.disconnect(end.reason, end.server_reference.clone());
+        if let Some(request) = close_request {
+            if !(online && request.is_graceful()) {
+                self.session.disconnect(request.reason, request.server_reference.clone());
             }
-            self.close_request = Some(Box::new(end));
+            self.close_request = Some(Box::new(request));
         } else if online && self.mailbox.take_reauthorization_request() {
             self.reauthorize();
         }
@@ -88,7 +88,7 @@ impl Connection {
     }
 
     pub(super) fn write_publish(&mut self, outgoing: &OutgoingPublish) {
-        self.listener.meters.delivery.on_delivery(&outgoing.delivery.message);
+        self.listener.meters.delivery_latency.on_delivery(&outgoing.delivery.message);
         if let Err(error) = self.framed.write_publish(outgoing, self.session.version()) {
             let client_id = self.session.client_id();
             let topic = &outgoing.delivery.message.topic;
@@ -105,16 +105,17 @@ impl Connection {
             && !self.authorization.has_pending_deliveries()
     }
 
-    /// Sends inbox messages and events, and requests retained messages, as far as the client has capacity.
-    pub(super) fn send_stored(&mut self) {
-        self.send_inbox();
+    /// Sends the pending inbox messages and events, and requests the next page of retained messages, as far as the
+    /// client has capacity.
+    pub(super) fn send_stored_messages(&mut self) {
+        self.send_inbox_messages();
         self.send_events();
         if self.may_scan_retained() {
             self.request_retained_page();
         }
     }
 
-    fn send_inbox(&mut self) {
+    fn send_inbox_messages(&mut self) {
         let capacity = self.session.available_window();
         let Some(inbox) = self
             .inbox
@@ -145,7 +146,7 @@ impl Connection {
             if self.is_stale_retained_copy(&delivery) {
                 self.on_settled(id);
             } else {
-                self.deliver_numbered(id, delivery, now);
+                self.deliver_with_packet_id(id, delivery, now);
             }
         }
     }
@@ -156,7 +157,7 @@ impl Connection {
         let cluster = &self.listener.cluster;
         let topic = &delivery.message.topic;
         let is_copy = delivery.retain && delivery.message.retained_index == 0 && !delivery.dup;
-        let page = self.inbox.as_ref().and_then(|inbox| inbox.retained_page).filter(|_| is_copy);
+        let page = self.inbox.as_ref().and_then(|inbox| inbox.retained_read_point).filter(|_| is_copy);
         page.is_some_and(|(shard, index)| {
             shard == cluster.shard_of(topic) && cluster.retained_watermarks().has_newer_than(topic, index.0)
         })
@@ -169,7 +170,7 @@ impl Connection {
         let status_format = self.listener.status_format.as_deref();
         let messages = match events.next_messages(
             self.listener.cluster.events(),
-            self.listener.event_node,
+            self.listener.event_node_format,
             status_format,
             capacity,
         ) {
@@ -183,23 +184,23 @@ impl Connection {
         let now = boottime();
         for (id, delivery) in messages {
             match id {
-                Some(id) => self.deliver_numbered(id, delivery, now),
+                Some(id) => self.deliver_with_packet_id(id, delivery, now),
                 None => self.deliver(delivery, now),
             }
         }
     }
 
     /// Delivers a message whose packet id was assigned by the inbox or the event cursor instead of the session.
-    fn deliver_numbered(&mut self, id: PacketId, delivery: Delivery, now: BootTime) {
+    fn deliver_with_packet_id(&mut self, id: PacketId, delivery: Delivery, now: BootTime) {
         if self.authorization.is_restricted() {
             self.authorize_and_deliver(Some(id), delivery, now);
         } else {
-            self.send_numbered(id, delivery, now);
+            self.send_with_packet_id(id, delivery, now);
         }
     }
 
     /// Passes an authorized message with an assigned packet id to the session, and settles it if it is dropped.
-    pub(super) fn send_numbered(&mut self, id: PacketId, delivery: Delivery, now: BootTime) {
+    pub(super) fn send_with_packet_id(&mut self, id: PacketId, delivery: Delivery, now: BootTime) {
         match self.session.deliver_with_id(delivery, id, now) {
             DeliveryOutcome::Sent | DeliveryOutcome::Queued => {}
             DeliveryOutcome::Dropped(reason) => {
@@ -226,18 +227,18 @@ impl Connection {
         if let Some((acknowledged, sent)) = self.events.as_mut().and_then(|events| events.take_progress()) {
             inbox.set_event_progress(acknowledged.0, sent.0);
         }
-        let Some((received, acks)) = inbox.begin_commit(self.session.client_id(), self.epoch) else { return };
+        let Some((pubrec_ids, acks)) = inbox.begin_commit(self.session.client_id(), self.epoch) else { return };
         let response = self.listener.cluster.acknowledge(inbox.shard(), acks);
-        self.requests.push(async move { ConnectionResponse::AcksCommitted(received, response.await.map(|_| ())) });
+        self.requests.push(async move { ConnectionResponse::AcksCommitted(pubrec_ids, response.await.map(|_| ())) });
     }
 
     /// Completes a commit of acknowledgements, and sends the PUBRELs that waited for it.
-    pub(super) fn on_acks_committed(&mut self, received: Vec<PacketId>, result: Result<(), ClusterError>) {
+    pub(super) fn on_acks_committed(&mut self, pubrec_ids: Vec<PacketId>, result: Result<(), ClusterError>) {
         if let Some(inbox) = &mut self.inbox {
             inbox.finish_commit();
         }
         match result {
-            Ok(()) => received.into_iter().for_each(|id| self.session.send_pubrel(id)),
+            Ok(()) => pubrec_ids.into_iter().for_each(|id| self.session.send_pubrel(id)),
             // This node is cut off from the cluster, so the connection is about to be closed.
             Err(error) => tracing::debug!(%error, "failed to commit acknowledgements"),
         }
@@ -271,9 +272,9 @@ impl Connection {
         if self.retained.is_current_cancelled() {
             return self.retained.on_page_delivered();
         }
-        let mark = scan.mark;
+        let read_point = scan.read_point;
         if let Some(inbox) = &mut self.inbox {
-            inbox.retained_page = mark.map(|mark| (scan.shard, mark.index));
+            inbox.retained_read_point = read_point.map(|read_point| (scan.shard, read_point.index));
         }
         let (mut deliveries, rest) = scan.into_deliveries(page, self.listener.cluster.retained_watermarks());
         // Drop denied messages now, so that they take no space in the inbox.
@@ -291,12 +292,12 @@ impl Connection {
                 Some(inbox) if delivery.qos > QoS::AtMostOnce => {
                     let client_id = self.session.client_id();
                     let incarnation = inbox.incarnation();
-                    enqueued.push(self.listener.cluster.enqueue_for(
+                    enqueued.push(self.listener.cluster.enqueue_for_session(
                         inbox.shard(),
                         client_id,
                         incarnation,
                         &delivery,
-                        mark,
+                        read_point,
                     ));
                 }
                 Some(_) | None => self.deliver(delivery, now),

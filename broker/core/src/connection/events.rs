@@ -68,6 +68,7 @@ pub(super) struct EventCursor {
     system: Option<Box<SystemCursor>>,
 }
 
+/// Returns whether a filter for events is for status messages, as opposed to `$events/…`.
 fn is_status_filter(filter: &str) -> bool {
     !filter.starts_with('$')
 }
@@ -77,6 +78,7 @@ fn message_number(seq: Seq, index_in_event: u64) -> u64 {
     2 * seq.0 + index_in_event
 }
 
+/// Returns the event to which a [`message_number`] belongs.
 fn seq_of(number: u64) -> Seq {
     Seq(number / 2)
 }
@@ -118,6 +120,7 @@ impl EventCursor {
         }
     }
 
+    /// Returns whether the client has any subscription to events or `$SYS`.
     pub(super) fn is_active(&self) -> bool {
         !self.subscriptions.is_empty() || self.system.is_some()
     }
@@ -182,7 +185,7 @@ impl EventCursor {
     pub(super) fn next_messages(
         &mut self,
         feed: &EventFeed,
-        node: EventNodeFormat,
+        node_format: EventNodeFormat,
         status_format: Option<&dyn StatusFormat>,
         capacity: Option<usize>,
     ) -> io::Result<Vec<EventMessage>> {
@@ -200,7 +203,7 @@ impl EventCursor {
             let event = &recorded.event;
             if !self.is_half_sent {
                 let topic = ByteString::from_static(events::topic(event));
-                let payload = || recorded.rendered(|event| events::render(event, node)).clone();
+                let payload = || recorded.rendered(|event| events::render(event, node_format)).clone();
                 if !self.add_message(event.seq(), 0, topic, payload, capacity, &mut messages) {
                     break;
                 }

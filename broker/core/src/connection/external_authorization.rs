@@ -23,9 +23,9 @@ impl Connection {
     /// Authorizes the will of the CONNECT, if it has one, and then claims the session.
     pub(super) fn authorize_will_externally(&mut self, request: Box<ConnectRequest>) {
         let Some(will) = request.will.clone() else { return self.claim(*request) };
-        let verdict = self.authorization.decide(AccessRequest::to_leave(&will));
+        let check = self.authorization.decide(AccessRequest::to_publish_will(&will));
         self.requests.push(async move {
-            ConnectionResponse::WillAuthorized(request, verdict.resolve(AccessRequest::to_leave(&will)).await)
+            ConnectionResponse::WillAuthorized(request, check.resolve(AccessRequest::to_publish_will(&will)).await)
         });
     }
 
@@ -39,14 +39,14 @@ impl Connection {
     }
 
     /// Authorizes a publish. If the decision is not cached, later input is deferred until the authorizer responds.
-    pub(super) fn authorize_publish_externally(&mut self, publication: InboundPublish) {
-        match self.authorization.decide(AccessRequest::to_publish(&publication.message)) {
-            PermissionCheck::Known(true) => self.handle_authorized_publish(publication),
-            PermissionCheck::Known(false) => self.reject_forbidden_publish(&publication),
+    pub(super) fn authorize_publish_externally(&mut self, publish: InboundPublish) {
+        match self.authorization.decide(AccessRequest::to_publish(&publish.message)) {
+            PermissionCheck::Known(true) => self.handle_authorized_publish(publish),
+            PermissionCheck::Known(false) => self.reject_forbidden_publish(&publish),
             PermissionCheck::NeedsAuthorizer(authorizer) => {
                 let authorizing = async move {
-                    let decision = authorizer.authorize(AccessRequest::to_publish(&publication.message)).await;
-                    AuthorizerResponse::Publish(publication, decision)
+                    let decision = authorizer.authorize(AccessRequest::to_publish(&publish.message)).await;
+                    AuthorizerResponse::Publish(publish, decision)
                 };
                 self.defer(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
             }
@@ -55,16 +55,15 @@ impl Connection {
 
     /// Authorizes each filter of a SUBSCRIBE, and defers later input until all are decided.
     pub(super) fn authorize_subscribe_externally(&mut self, request: SubscribeRequest) {
-        let verdicts = request
+        let checks = request
             .filters
             .iter()
             .map(|(filter, options)| self.authorization.decide(AccessRequest::Subscribe { filter, qos: options.qos }));
-        let verdicts: Vec<PermissionCheck> = verdicts.collect();
+        let checks: Vec<PermissionCheck> = checks.collect();
         let authorizing = async move {
-            let mut allowed = Vec::with_capacity(verdicts.len());
-            for ((filter, options), verdict) in request.filters.iter().zip(verdicts) {
-                let Ok(is_allowed) = verdict.resolve(AccessRequest::Subscribe { filter, qos: options.qos }).await
-                else {
+            let mut allowed = Vec::with_capacity(checks.len());
+            for ((filter, options), check) in request.filters.iter().zip(checks) {
+                let Ok(is_allowed) = check.resolve(AccessRequest::Subscribe { filter, qos: options.qos }).await else {
                     break;
                 };
                 allowed.push(is_allowed);
@@ -84,16 +83,14 @@ impl Connection {
     pub(super) fn on_authorizer_response(&mut self, response: AuthorizerResponse) {
         match response {
             // Check the policies again, because they may have changed during the request.
-            AuthorizerResponse::Publish(publication, Ok(true))
-                if self.authorization.may_publish(&publication.message) =>
-            {
-                self.handle_authorized_publish(publication);
+            AuthorizerResponse::Publish(publish, Ok(true)) if self.authorization.may_publish(&publish.message) => {
+                self.handle_authorized_publish(publish);
             }
-            AuthorizerResponse::Publish(publication, Ok(_)) => self.reject_forbidden_publish(&publication),
+            AuthorizerResponse::Publish(publish, Ok(_)) => self.reject_forbidden_publish(&publish),
             // This code disconnects an MQTT 3 client, which then resends the message.
-            AuthorizerResponse::Publish(publication, Err(_)) => {
+            AuthorizerResponse::Publish(publish, Err(_)) => {
                 self.listener.meters.dropped.forbidden.increment(1);
-                self.acknowledge(publication.token, ReasonCode::UnspecifiedError);
+                self.acknowledge(publish.token, ReasonCode::UnspecifiedError);
             }
             AuthorizerResponse::Subscribe(request, Some(allowed)) => self.subscribe_allowed(request, allowed),
             AuthorizerResponse::Subscribe(request, None) => {
@@ -120,19 +117,20 @@ impl Connection {
     /// Returns whether the client may receive the message, or `None` if a request to the authorizer was started.
     fn check_delivery(&mut self, id: Option<PacketId>, delivery: &Delivery) -> Option<bool> {
         let request = AccessRequest::to_receive(&delivery.message);
-        if delivery.message.recipient.is_none() && self.authorization.is_foreign(request) {
+        if delivery.message.recipient.is_none() && self.authorization.belongs_to_another_device(request) {
             return Some(false);
         }
         let is_from_inbox = id.is_some_and(|id| u64::from(id.get()) <= MAX_INBOX_PACKET_ID);
-        let may_read = if is_from_inbox { self.decide_stored_delivery(delivery) } else { PermissionCheck::Known(true) };
-        match (may_read, self.authorization.decide(request)) {
+        let may_subscribe =
+            if is_from_inbox { self.decide_stored_delivery(delivery) } else { PermissionCheck::Known(true) };
+        match (may_subscribe, self.authorization.decide(request)) {
             (PermissionCheck::Known(false), _) | (_, PermissionCheck::Known(false)) => Some(false),
             (PermissionCheck::Known(true), PermissionCheck::Known(true)) => Some(true),
-            (may_read, may_receive) => {
+            (may_subscribe, may_receive) => {
                 let delivery = delivery.clone();
                 let authorizing = async move {
-                    let may_read = may_read.resolve(AccessRequest::to_subscribe_for(&delivery)).await?;
-                    Ok(may_read && may_receive.resolve(AccessRequest::to_receive(&delivery.message)).await?)
+                    let may_subscribe = may_subscribe.resolve(AccessRequest::to_subscribe_for(&delivery)).await?;
+                    Ok(may_subscribe && may_receive.resolve(AccessRequest::to_receive(&delivery.message)).await?)
                 };
                 self.requests.push(authorizing.map(ConnectionResponse::DeliveryAuthorized));
                 None
@@ -157,14 +155,14 @@ impl Connection {
         }
         self.authorization.pending_deliveries_mut()?.shrink_to_fit();
         // Send stored messages first, so that a steady stream of live ones cannot starve them.
-        self.send_stored();
+        self.send_stored_messages();
         self.process_mailbox()
     }
 
     /// Sends an allowed message. A denied one that has a packet id is settled, so that it is not sent again.
     fn deliver_if_allowed(&mut self, is_allowed: bool, id: Option<PacketId>, delivery: Delivery, now: BootTime) {
         match (is_allowed, id) {
-            (true, Some(id)) => self.send_numbered(id, delivery, now),
+            (true, Some(id)) => self.send_with_packet_id(id, delivery, now),
             (true, None) => self.send_delivery(delivery, now),
             (false, Some(id)) => {
                 self.listener.meters.dropped.forbidden.increment(1);

@@ -31,11 +31,11 @@ const MAX_UNSENT_REPLY_BYTES: usize = 1 << 20;
 /// The maximum number of reads when searching the remaining input for a DISCONNECT.
 const MAX_FINAL_READS: usize = 64;
 
-/// How a client's stream ended when there was no DISCONNECT.
+/// How a client's stream ended when there was no DISCONNECT: with its transport's closing handshake, or without one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EndOfStream {
     /// The socket was closed or failed.
-    Closed,
+    SocketClosed,
     /// The client used its transport's closing handshake, such as a WebSocket close frame.
     GracefulClose,
 }
@@ -130,7 +130,7 @@ impl FramedTransport {
     pub(super) fn read(&mut self) -> Result<(), EndOfStream> {
         match self.transport.try_read(&mut self.input, self.next_read_bytes as usize) {
             Ok(0) if self.transport.is_closed_gracefully() => Err(EndOfStream::GracefulClose),
-            Ok(0) => Err(EndOfStream::Closed),
+            Ok(0) => Err(EndOfStream::SocketClosed),
             Ok(read) => {
                 TRAFFIC_RECEIVED.add_bytes(read);
                 self.uncounted.received.bytes += read as u64;
@@ -145,7 +145,7 @@ impl FramedTransport {
                 Ok(())
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
-            Err(_) => Err(EndOfStream::Closed),
+            Err(_) => Err(EndOfStream::SocketClosed),
         }
     }
 

@@ -25,18 +25,22 @@ pub(super) struct InboxCursor {
     awaiting_packet_id: Vec<InboxMessage>,
     /// Whether the last read filled its batch, so that more messages may be available.
     has_more: bool,
-    /// This and the next four fields accumulate the next [`Acknowledge`] command.
-    done: Vec<u64>,
-    received: Vec<u64>,
-    sent: u64,
-    events: Option<u64>,
-    events_sent: u64,
+    /// The positions of the messages that were acknowledged or dropped since the last commit.
+    completed: Vec<u64>,
+    /// The positions of the QoS 2 messages whose PUBREC has arrived since the last commit.
+    pubrec_received: Vec<u64>,
+    /// The highest position that has been sent to the client.
+    sent_up_to: u64,
+    /// The sequence number up to which the client has acknowledged all events, once that is known.
+    events_acked_up_to: Option<u64>,
+    /// The sequence number up to which events may have been sent to the client.
+    events_sent_up_to: u64,
     /// Whether there is progress to commit.
     has_uncommitted: bool,
     /// Whether a commit is in flight. Progress accumulates until it completes.
     is_committing: bool,
     /// The shard and log index at which the last page of retained messages for this inbox was read.
-    pub retained_page: Option<(GroupId, LogIndex)>,
+    pub retained_read_point: Option<(GroupId, LogIndex)>,
 }
 
 impl InboxCursor {
@@ -48,14 +52,14 @@ impl InboxCursor {
             in_flight: BTreeMap::new(),
             awaiting_packet_id: Vec::new(),
             has_more: true,
-            done: Vec::new(),
-            received: Vec::new(),
-            sent: previously_sent,
-            events: None,
-            events_sent: 0,
+            completed: Vec::new(),
+            pubrec_received: Vec::new(),
+            sent_up_to: previously_sent,
+            events_acked_up_to: None,
+            events_sent_up_to: 0,
             has_uncommitted: false,
             is_committing: false,
-            retained_page: None,
+            retained_read_point: None,
         }
     }
 
@@ -111,7 +115,7 @@ impl InboxCursor {
             // Commit now instead of with the next acknowledgement, because a message must not expire once it was sent
             // [MQTT-4.3.3-7].
             self.has_uncommitted |= message.message.as_ref().is_some_and(|message| message.expires_at.is_some());
-            self.sent = self.sent.max(message.position);
+            self.sent_up_to = self.sent_up_to.max(message.position);
             messages.push((id, message));
         }
         Ok(messages)
@@ -123,9 +127,9 @@ impl InboxCursor {
     }
 
     /// Notes the client's PUBREC for the next commit.
-    pub(super) fn on_received(&mut self, id: PacketId) {
+    pub(super) fn on_pubrec(&mut self, id: PacketId) {
         if let Some(position) = self.in_flight.get(&id) {
-            self.received.push(*position);
+            self.pubrec_received.push(*position);
             self.has_uncommitted = true;
         }
     }
@@ -133,7 +137,7 @@ impl InboxCursor {
     /// Notes that a message was acknowledged or dropped. Returns `false` if the packet id is not from this inbox.
     pub(super) fn on_settled(&mut self, id: PacketId) -> bool {
         let Some(position) = self.in_flight.remove(&id) else { return false };
-        self.done.push(position);
+        self.completed.push(position);
         self.has_uncommitted = true;
         true
     }
@@ -141,8 +145,8 @@ impl InboxCursor {
     /// Notes for the next commit that all events up to `seq` are acknowledged, and those up to `sent` may have been
     /// sent.
     pub(super) fn set_event_progress(&mut self, seq: u64, sent: u64) {
-        self.events = Some(seq);
-        self.events_sent = sent;
+        self.events_acked_up_to = Some(seq);
+        self.events_sent_up_to = sent;
         self.has_uncommitted = true;
     }
 
@@ -154,8 +158,9 @@ impl InboxCursor {
         }
         self.is_committing = true;
         let acks = self.take_acks(client_id, epoch);
-        let received = acks.pubrec_received.iter().filter_map(|position| PacketId::new(packet_id(*position))).collect();
-        Some((received, acks))
+        let pubrec_ids =
+            acks.pubrec_received.iter().filter_map(|position| PacketId::new(packet_id(*position))).collect();
+        Some((pubrec_ids, acks))
     }
 
     pub(super) fn finish_commit(&mut self) {
@@ -167,17 +172,18 @@ impl InboxCursor {
         Acknowledge { closed: true, ..self.take_acks(client_id, epoch) }
     }
 
+    /// Builds the command that commits the accumulated progress, and resets that.
     fn take_acks(&mut self, client_id: &str, epoch: Epoch) -> Acknowledge {
         self.has_uncommitted = false;
         Acknowledge {
             client_id: client_id.into(),
             incarnation: self.incarnation().0,
             epoch: epoch.0,
-            completed: std::mem::take(&mut self.done),
-            pubrec_received: std::mem::take(&mut self.received),
-            sent_up_to: self.sent,
-            events_acked_up_to: self.events,
-            events_sent_up_to: self.events_sent,
+            completed: std::mem::take(&mut self.completed),
+            pubrec_received: std::mem::take(&mut self.pubrec_received),
+            sent_up_to: self.sent_up_to,
+            events_acked_up_to: self.events_acked_up_to,
+            events_sent_up_to: self.events_sent_up_to,
             closed: false,
         }
     }

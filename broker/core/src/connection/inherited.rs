@@ -108,6 +108,7 @@ impl Connection {
         self.authorization.decide(AccessRequest::to_subscribe_for(delivery))
     }
 
+    /// Returns whether one of the session's subscriptions matches the topic.
     pub(super) fn is_subscribed(&self, topic: &str) -> bool {
         self.listener.cluster.replica().routes().is_subscribed(self.session.client_id(), topic)
     }

@@ -22,8 +22,10 @@ use crate::plugin::PublishAction;
 use crate::router::{Backpressure, Qos2Receipt, RoutedPublish};
 
 impl Connection {
+    /// Applies the rate limits and permissions to a publish, and passes it on if it is allowed.
     pub(super) fn handle_publish(&mut self, publish: InboundPublish) {
-        match self.publish_queue.charge_quotas(&publish.message, &self.listener.quotas, self.listener.excess) {
+        match self.publish_queue.charge_quotas(&publish.message, &self.listener.quotas, self.listener.rate_limit_action)
+        {
             QuotaAction::Continue => {}
             QuotaAction::Pause => self.session.pause_keep_alive(boottime()),
             QuotaAction::Disconnect => {
@@ -41,6 +43,7 @@ impl Connection {
         }
     }
 
+    /// Runs the plug-in hooks on an allowed publish, and then routes it, or defers it if it has to wait.
     #[inline]
     pub(super) fn handle_authorized_publish(&mut self, mut publish: InboundPublish) {
         let commit = match self.run_publish_hooks(&publish.message) {
@@ -177,7 +180,7 @@ impl Connection {
                 self.resume_keep_alive();
                 return self.session.handle_packet(*packet, boottime());
             }
-            (Some(DeferredInput::EndOfStream(request)), _) => return self.end_stream(request),
+            (Some(DeferredInput::EndOfStream(end)), _) => return self.close_at_end_of_stream(end),
         }
         self.route_deferred();
         self.resume_keep_alive();
@@ -291,7 +294,7 @@ impl Connection {
     /// Returns whether a publish that needs an almost full disk is refused instead of blocked. MQTT 3 has no error
     /// codes for publishes, so those clients are always blocked.
     fn refuses_when_disk_low(&self) -> bool {
-        self.listener.when_disk_low == LowSpaceAction::Refuse && self.session.version() == Version::V5
+        self.listener.low_space_action == LowSpaceAction::Refuse && self.session.version() == Version::V5
     }
 
     fn refuse_publish(&mut self, token: Option<PublishToken>, error: &ClusterError) {

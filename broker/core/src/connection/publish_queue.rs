@@ -53,9 +53,9 @@ pub(super) enum DeferredInput {
 
 impl DeferredInput {
     /// Returns the bytes that count towards [`MAX_DEFERRED_BYTES`].
-    fn weight(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         match self {
-            DeferredInput::Publish(publish, _) => publish.message.weight(),
+            DeferredInput::Publish(publish, _) => publish.message.memory_bytes(),
             DeferredInput::Packet(packet) => encoded_len(packet, Version::V5).unwrap_or_default(),
             DeferredInput::EndOfStream(_) | DeferredInput::Authorization(_) => 0,
         }
@@ -95,7 +95,7 @@ pub(super) enum QuotaAction {
     Disconnect,
 }
 
-/// What became unblocked in [`PublishQueue::ready`].
+/// What became unblocked in [`PublishQueue::wait_until_unblocked`].
 pub(super) enum Unblocked {
     /// The publish that met backpressure can be retried.
     BlockedPublish,
@@ -161,17 +161,17 @@ impl PublishQueue {
             || self.deferred.back().is_some_and(is_last)
     }
 
-    /// Returns whether [`Self::ready`] has anything to wait for.
+    /// Returns whether [`Self::wait_until_unblocked`] has anything to wait for.
     pub(super) fn is_waiting(&self) -> bool {
         self.rate_limit_pause.is_some() || !self.is_idle()
     }
 
     /// Waits until something becomes unblocked, or forever if nothing is blocked. Cancel safe.
-    pub(super) async fn ready(&mut self, cluster: &Cluster) -> Unblocked {
+    pub(super) async fn wait_until_unblocked(&mut self, cluster: &Cluster) -> Unblocked {
         let is_blocked = self.blocked.is_some();
         let blocked = OptionFuture::from(self.blocked.as_mut().map(|blocked| blocked.routable.as_mut()));
         let pause = OptionFuture::from(self.rate_limit_pause.as_mut().map(|pause| pause.as_mut()));
-        let deferred = wait_until_ready(self.deferred.front_mut(), cluster);
+        let deferred = wait_for_first_deferred(self.deferred.front_mut(), cluster);
         tokio::select! {
             Some(()) = blocked => Unblocked::BlockedPublish,
             Some(()) = pause => Unblocked::PauseElapsed,
@@ -185,14 +185,14 @@ impl PublishQueue {
         &mut self,
         message: &Message,
         shared: &quota::SharedQuotas,
-        excess: RateLimitAction,
+        rate_limit_action: RateLimitAction,
     ) -> QuotaAction {
         if self.quota.is_none() && shared.is_unlimited() {
             return QuotaAction::Continue;
         }
         let now = boottime();
         let client_wait_ms = self.quota.as_mut().map_or(0, |quota| quota.charge_publish(message, now));
-        if client_wait_ms > 0 && excess == RateLimitAction::Disconnect {
+        if client_wait_ms > 0 && rate_limit_action == RateLimitAction::Disconnect {
             return QuotaAction::Disconnect;
         }
         let wait_ms = client_wait_ms.max(shared.charge_publish(message, now));
@@ -223,17 +223,17 @@ impl PublishQueue {
 
     /// Appends an item to the deferred input. Returns whether reading must stop.
     pub(super) fn defer(&mut self, item: DeferredInput) -> bool {
-        self.deferred_bytes += item.weight();
+        self.deferred_bytes += item.memory_bytes();
         self.deferred.push_back(item);
         self.is_full()
     }
 
     pub(super) fn pop_front(&mut self) -> Option<DeferredInput> {
-        self.deferred.pop_front().inspect(|item| self.deferred_bytes -= item.weight())
+        self.deferred.pop_front().inspect(|item| self.deferred_bytes -= item.memory_bytes())
     }
 
     pub(super) fn push_front(&mut self, item: DeferredInput) {
-        self.deferred_bytes += item.weight();
+        self.deferred_bytes += item.memory_bytes();
         self.deferred.push_front(item);
     }
 
@@ -256,7 +256,7 @@ impl PublishQueue {
         if !is_disconnect {
             return None;
         }
-        match self.deferred.pop_back().inspect(|item| self.deferred_bytes -= item.weight())? {
+        match self.deferred.pop_back().inspect(|item| self.deferred_bytes -= item.memory_bytes())? {
             DeferredInput::Packet(packet) => Some(*packet),
             DeferredInput::Publish(..) | DeferredInput::EndOfStream(_) | DeferredInput::Authorization(_) => None,
         }
@@ -270,7 +270,7 @@ impl PublishQueue {
 
 /// Waits until the first deferred item can be handled, or forever if there is none. For a retained message that is when
 /// it has been committed, or can be submitted.
-async fn wait_until_ready(
+async fn wait_for_first_deferred(
     first: Option<&mut DeferredInput>,
     cluster: &Cluster,
 ) -> Result<Option<OrderingPermit>, ClusterError> {

@@ -166,7 +166,7 @@ fn connack_json(packet: &ConnAck) -> Value {
 fn publish_json(parts: &PublishParts<'_>, topic: &str) -> Value {
     let no_properties = PublishProperties::default();
     let properties = parts.properties.unwrap_or(&no_properties);
-    let (payload, encoding) = if has_secret(topic) { (None, None) } else { payload_preview(parts.payload) };
+    let (payload, encoding) = if has_secret_payload(topic) { (None, None) } else { payload_preview(parts.payload) };
     json!({
         "packet_id": parts.packet_id,
         "topic": topic,
@@ -187,7 +187,7 @@ fn publish_json(parts: &PublishParts<'_>, topic: &str) -> Value {
 }
 
 /// Returns whether payloads on this topic contain device secrets or gateway signatures.
-fn has_secret(topic: &str) -> bool {
+fn has_secret_payload(topic: &str) -> bool {
     ["/ext/register", "/ext/regnwl", "/ext/auth/", "/ext/session/"].iter().any(|prefix| topic.starts_with(prefix))
         || topic.contains("/thing/sub/register")
 }

@@ -16,12 +16,12 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// messages are taken from the mailbox or inbox meanwhile, so their limits also bound this queue.
 pub(super) type PendingDeliveries = VecDeque<(Option<PacketId>, Delivery)>;
 
-/// The rights that the policies give a client, and the authorizer for requests that no policy matches.
+/// The permissions that the policies give a client, and the authorizer for requests that no policy matches.
 pub(super) type AccessGrants = (ClientPermissions, Option<Arc<dyn ClientAuthorizer>>);
 
 /// The authorization state of a client that may not do everything.
 pub(super) struct ClientRestrictions {
-    pub rights: ClientPermissions,
+    pub permissions: ClientPermissions,
     /// Decides the requests that no policy matches.
     pub authorizer: Option<Arc<dyn ClientAuthorizer>>,
     pub pending_deliveries: PendingDeliveries,
@@ -41,16 +41,16 @@ pub(super) enum PermissionCheck {
 impl PermissionCheck {
     /// Decides by the policies, then by the authorizer's cache. Without an authorizer, `access.default` applies.
     pub(super) fn evaluate(
-        rights: &ClientPermissions,
+        permissions: &ClientPermissions,
         authorizer: Option<&Arc<dyn ClientAuthorizer>>,
         request: AccessRequest<'_>,
     ) -> Self {
-        match (rights.policy_decision(request), authorizer) {
+        match (permissions.policy_decision(request), authorizer) {
             (Some(is_allowed), _) => PermissionCheck::Known(is_allowed),
             (None, Some(authorizer)) => authorizer
                 .cached(request)
                 .map_or_else(|| PermissionCheck::NeedsAuthorizer(authorizer.clone()), PermissionCheck::Known),
-            (None, None) => PermissionCheck::Known(rights.default_decision(request)),
+            (None, None) => PermissionCheck::Known(permissions.default_decision(request)),
         }
     }
 
@@ -66,7 +66,7 @@ impl PermissionCheck {
 impl ClientRestrictions {
     /// Returns `None` if nothing needs to be checked. Keeps the pending deliveries of `previous`, and also its
     /// authorizer, with the cached decisions, if the new one is equivalent.
-    pub(super) fn new((rights, authorizer): AccessGrants, previous: Option<Box<Self>>) -> Option<Box<Self>> {
+    pub(super) fn new((permissions, authorizer): AccessGrants, previous: Option<Box<Self>>) -> Option<Box<Self>> {
         let (previous_authorizer, pending_deliveries) =
             previous.map(|previous| (previous.authorizer, previous.pending_deliveries)).unwrap_or_default();
         let authorizer = authorizer.map(|authorizer| {
@@ -74,10 +74,10 @@ impl ClientRestrictions {
                 .filter(|previous_authorizer| previous_authorizer.is_equivalent(&*authorizer))
                 .unwrap_or(authorizer)
         });
-        let is_needed = !rights.is_unrestricted() || authorizer.is_some() || !pending_deliveries.is_empty();
+        let is_needed = !permissions.is_unrestricted() || authorizer.is_some() || !pending_deliveries.is_empty();
         is_needed.then(|| {
             Box::new(ClientRestrictions {
-                rights,
+                permissions,
                 authorizer,
                 pending_deliveries,
                 last_allowed_publish: None,
@@ -87,7 +87,7 @@ impl ClientRestrictions {
     }
 
     pub(super) fn decide(&self, request: AccessRequest<'_>) -> PermissionCheck {
-        PermissionCheck::evaluate(&self.rights, self.authorizer.as_ref(), request)
+        PermissionCheck::evaluate(&self.permissions, self.authorizer.as_ref(), request)
     }
 
     pub(super) fn may_publish(&mut self, topic: &str, qos: QoS, retain: bool) -> bool {
@@ -98,7 +98,7 @@ impl ClientRestrictions {
         {
             return true;
         }
-        let is_allowed = self.rights.may_publish(topic, qos, retain);
+        let is_allowed = self.permissions.may_publish(topic, qos, retain);
         if is_allowed {
             let (last_topic, last_qos, last_retain) = self.last_allowed_publish.get_or_insert_default();
             last_topic.clear();

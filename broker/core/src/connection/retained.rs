@@ -19,9 +19,9 @@ const MAX_PAGE_MESSAGES: u64 = 256;
 /// A page fills at most this fraction (1/n) of an inbox, so that retained messages do not evict queued ones.
 const PAGES_PER_INBOX: u64 = 4;
 /// When more scans than this are waiting, duplicates are removed.
-const MAX_REPEATED_QUERIES: usize = 1_024;
+const SCAN_DEDUPLICATION_THRESHOLD: usize = 1_024;
 /// The delay before a failed request is retried.
-const QUERY_RETRY_DELAY: Duration = Duration::from_millis(100);
+const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A scan of one shard's retained messages for one subscription.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ pub(super) struct RetainedScan {
     pub shard: GroupId,
     /// The shard's position at the SUBACK, or at the first page if the shard did not respond then. Messages retained
     /// after it reach the subscriber as live messages.
-    pub mark: Option<RetainedReadPoint>,
+    pub read_point: Option<RetainedReadPoint>,
     /// The last topic of the previous page.
     pub after_topic: Option<String>,
 }
@@ -64,15 +64,15 @@ pub(super) async fn plan_retained_scans(
             qos: options.qos,
             subscription_id,
             shard,
-            mark: None,
+            read_point: None,
             after_topic: None,
         }));
     }
     let shards: BTreeSet<GroupId> = scans.iter().map(|scan| scan.shard).collect();
-    let marks =
+    let read_points =
         join_all(shards.into_iter().map(async |shard| (shard, cluster.retained_read_point(shard).await.ok()))).await;
-    let marks: BTreeMap<GroupId, Option<RetainedReadPoint>> = marks.into_iter().collect();
-    scans.iter_mut().for_each(|scan| scan.mark = marks.get(&scan.shard).copied().flatten());
+    let read_points: BTreeMap<GroupId, Option<RetainedReadPoint>> = read_points.into_iter().collect();
+    scans.iter_mut().for_each(|scan| scan.read_point = read_points.get(&scan.shard).copied().flatten());
     scans
 }
 
@@ -91,13 +91,13 @@ impl RetainedScan {
     /// # Errors
     /// Returns an error if the shard is unavailable. It is returned after a delay, so the caller may retry immediately.
     pub(super) async fn read_page(&mut self, cluster: &Cluster) -> Result<RetainedMessagePage, ClusterError> {
-        let mark = match self.mark {
-            Some(mark) => mark,
-            // The mark is needed to detect messages that are replaced during the scan.
+        let read_point = match self.read_point {
+            Some(read_point) => read_point,
+            // The read point is needed to detect messages that are replaced during the scan.
             None => match cluster.retained_read_point(self.shard).await {
-                Ok(mark) => *self.mark.insert(mark),
+                Ok(read_point) => *self.read_point.insert(read_point),
                 Err(error) => {
-                    sleep(QUERY_RETRY_DELAY).await;
+                    sleep(READ_RETRY_DELAY).await;
                     return Err(error);
                 }
             },
@@ -107,7 +107,7 @@ impl RetainedScan {
             messages: (inbox.max_messages / PAGES_PER_INBOX).clamp(1, MAX_PAGE_MESSAGES) as usize,
             bytes: (inbox.max_bytes / PAGES_PER_INBOX) as usize,
         };
-        cluster.read_retained_page(self.shard, &self.filter, self.after_topic.as_deref(), limit, mark).await
+        cluster.read_retained_page(self.shard, &self.filter, self.after_topic.as_deref(), limit, read_point).await
     }
 
     /// Converts a page into deliveries for this subscription [MQTT-3.3.1-8], and returns the scan for the next page, if
@@ -115,11 +115,13 @@ impl RetainedScan {
     pub(super) fn into_deliveries(
         self,
         page: RetainedMessagePage,
-        newest: &RetainedWatermarks,
+        watermarks: &RetainedWatermarks,
     ) -> (Vec<Delivery>, Option<RetainedScan>) {
         let qos = self.qos;
         let ids = SubscriptionIds::from(self.subscription_id.as_slice());
-        let is_current = |topic: &str| self.mark.is_some_and(|mark| !newest.has_newer_than(topic, mark.index.0));
+        let is_current = |topic: &str| {
+            self.read_point.is_some_and(|read_point| !watermarks.has_newer_than(topic, read_point.index.0))
+        };
         let deliveries = page
             .messages
             .into_iter()
@@ -154,15 +156,15 @@ pub(super) struct OfflineSession<'a> {
 
 impl RetainedScanQueue {
     pub(super) fn push(&mut self, scan: RetainedScan) {
-        if self.waiting.len() >= MAX_REPEATED_QUERIES && self.waiting.is_at_capacity() {
-            self.drop_repeated();
+        if self.waiting.len() >= SCAN_DEDUPLICATION_THRESHOLD && self.waiting.is_at_capacity() {
+            self.remove_duplicates();
         }
         self.waiting.push_back(scan);
     }
 
     /// Keeps only the newest scan for each filter and shard. Otherwise a client that resubscribes faster than it reads
     /// could grow the queue without limit.
-    fn drop_repeated(&mut self) {
+    fn remove_duplicates(&mut self) {
         let mut seen = BTreeSet::new();
         let mut kept = VecDeque::new();
         for scan in std::mem::take(&mut self.waiting).into_iter().rev() {
@@ -236,11 +238,17 @@ impl RetainedScanQueue {
                     continue;
                 }
             };
-            let mark = scan.mark;
+            let read_point = scan.read_point;
             let (deliveries, rest) = scan.into_deliveries(page, cluster.retained_watermarks());
             for delivery in deliveries.iter().filter(|delivery| delivery.qos > QoS::AtMostOnce) {
                 // The command is already submitted, and its response is not needed.
-                drop(cluster.enqueue_for(session.shard, session.client_id, session.incarnation, delivery, mark));
+                drop(cluster.enqueue_for_session(
+                    session.shard,
+                    session.client_id,
+                    session.incarnation,
+                    delivery,
+                    read_point,
+                ));
             }
             if let Some(rest) = rest {
                 scans.push_front(rest);

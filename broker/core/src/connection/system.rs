@@ -33,7 +33,7 @@ impl Connection {
                 EventCursor::get_or_insert(&mut self.events, cluster.events()).system_cursor_or_insert_with(new);
             cursor.subscribe(SystemSubscription {
                 filter: filter.into(),
-                topics: topics.into(),
+                topic_filter: topics.into(),
                 options,
                 subscription_id,
                 since,

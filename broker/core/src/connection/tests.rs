@@ -6,8 +6,8 @@ fn future_size<F>(_: impl Fn(Box<NewConnection>) -> F) -> usize {
     size_of::<F>()
 }
 
-/// The limit keeps a task, including the runtime's overhead, within 1,536 bytes. Because of its alignment, the
-/// allocator uses that size class for every task above 1,152 bytes.
+/// Checks that the task of a connection, including the runtime's overhead, stays within 1,536 bytes. Because of its
+/// alignment, the allocator uses that size class for every task above 1,152 bytes.
 #[test]
 fn idle_connection_future_stays_small() {
     let bytes = future_size(Connection::serve);

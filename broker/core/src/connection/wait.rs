@@ -33,7 +33,7 @@ impl Connection {
             let has_rare_source = self.publish_queue.is_waiting() || inbox.is_some() || events.is_some();
             // Boxed, so that the majority of connections, which wait for none of these, reserve no memory for them.
             has_rare_source.then(|| {
-                let publishing = self.publish_queue.ready(&self.listener.cluster);
+                let publishing = self.publish_queue.wait_until_unblocked(&self.listener.cluster);
                 let inbox = OptionFuture::from(inbox.map(|inbox| inbox.changed()));
                 let events = OptionFuture::from(events.map(|events| events.changed()));
                 Box::pin(async move {

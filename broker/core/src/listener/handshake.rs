@@ -46,6 +46,7 @@ pub enum HandshakeOutcome {
     Http(AcceptedConnection<Box<dyn LayeredStream>>),
 }
 
+/// The stream that results from the handshakes, by the protocol that the client speaks on it.
 enum NegotiatedTransport {
     Mqtt(Transport),
     Http(Box<dyn LayeredStream>),

@@ -140,8 +140,12 @@ async fn run_handshake(
             refused.increment(1);
             if let HandshakeError::Certificate(rejected, from) = error {
                 // Boxed, because this is rare and thousands of handshakes may run concurrently.
-                Box::pin(settings.context.refusals.report_certificate(&settings.context.cluster, from, &rejected))
-                    .await;
+                Box::pin(settings.context.refusal_reporter.report_certificate(
+                    &settings.context.cluster,
+                    from,
+                    &rejected,
+                ))
+                .await;
             }
             None
         }

@@ -125,9 +125,9 @@ impl<'a> JoinedNode<'a> {
         let (stop_accepting, stop) = watch::channel(false);
         let mut node = BrokerNode {
             system_topics,
-            refusals: Arc::new(RefusalReporter::new(&config.events, meters.refusal_events_dropped.clone())),
+            refusal_reporter: Arc::new(RefusalReporter::new(&config.events, meters.refusal_events_dropped.clone())),
             listeners: BTreeMap::new(),
-            addresses: BTreeMap::new(),
+            listener_addresses: BTreeMap::new(),
             cluster,
             router,
             directory,
@@ -151,7 +151,7 @@ impl<'a> JoinedNode<'a> {
             let settings =
                 Arc::new(ArcSwap::from_pointee(node.listener_settings(handshake, config, name, listener, &quotas)));
             node.listeners.insert(name.to_owned(), settings.clone());
-            node.addresses.insert(name.to_owned(), socket.local_addr().unwrap_or(listener.bind));
+            node.listener_addresses.insert(name.to_owned(), socket.local_addr().unwrap_or(listener.bind));
             let acceptor = ListenerAcceptor {
                 name: name.to_owned(),
                 listener: socket,

@@ -39,17 +39,22 @@ impl PublishDestinations {
     pub(super) fn add(&mut self, destination: ClientDestination, message: &Arc<Message>) {
         match destination {
             ClientDestination::Mailbox(mailbox, delivery) => self.mailboxes.push((mailbox, delivery)),
-            ClientDestination::Link(link, addressee) => {
-                let has_room = |parcel: &LinkMessage| parcel.recipients.len() < LinkMessage::MAX_RECIPIENTS;
-                match self.links.iter_mut().find(|(known, parcel)| Arc::ptr_eq(known, &link) && has_room(parcel)) {
-                    Some((_, parcel)) => parcel.recipients.push(addressee),
+            ClientDestination::Link(link, recipient) => {
+                let has_capacity =
+                    |link_message: &LinkMessage| link_message.recipients.len() < LinkMessage::MAX_RECIPIENTS;
+                match self
+                    .links
+                    .iter_mut()
+                    .find(|(known, link_message)| Arc::ptr_eq(known, &link) && has_capacity(link_message))
+                {
+                    Some((_, link_message)) => link_message.recipients.push(recipient),
                     None => {
-                        let parcel = LinkMessage {
+                        let link_message = LinkMessage {
                             message: message.clone(),
                             recipients_only: true,
-                            recipients: vec![addressee],
+                            recipients: vec![recipient],
                         };
-                        self.links.push((link, parcel));
+                        self.links.push((link, link_message));
                     }
                 }
             }

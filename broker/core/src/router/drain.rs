@@ -9,6 +9,7 @@ use tokio::time::interval;
 
 use crate::router::mailbox::{CloseRequest, Mailbox};
 
+/// The maximum number of batches of clients that are redirected per second.
 const STEPS_PER_SECOND: u32 = 20;
 
 /// Disconnects `rate` clients per second, or all immediately if `rate` is 0. Each gets the next of `addresses` as its

@@ -68,11 +68,11 @@ pub struct MailboxLimits {
 impl MailboxLimits {
     /// Appends a delivery to the queue within these limits. Returns the number of messages dropped.
     fn enqueue(&self, waiting: &mut VecDeque<Delivery>, bytes: &mut usize, delivery: Delivery) -> usize {
-        let weight = delivery.message.weight();
-        // An empty mailbox accepts any message, because the largest packet weighs slightly more than the lowest allowed
-        // limit.
+        let message_bytes = delivery.message.memory_bytes();
+        // An empty mailbox accepts any message, because the largest packet takes slightly more memory than the lowest
+        // allowed limit.
         let is_full = |waiting: &VecDeque<_>, bytes: usize| {
-            (waiting.len() >= self.max_messages || bytes + weight > self.max_bytes) && !waiting.is_empty()
+            (waiting.len() >= self.max_messages || bytes + message_bytes > self.max_bytes) && !waiting.is_empty()
         };
         if delivery.qos == QoS::AtMostOnce && is_full(waiting, *bytes) {
             return 1;
@@ -80,10 +80,10 @@ impl MailboxLimits {
         let mut dropped = 0;
         while is_full(waiting, *bytes) {
             let Some(oldest) = waiting.pop_front() else { break };
-            *bytes -= oldest.message.weight();
+            *bytes -= oldest.message.memory_bytes();
             dropped += 1;
         }
-        *bytes += weight;
+        *bytes += message_bytes;
         waiting.push_back(delivery);
         dropped
     }
@@ -196,7 +196,7 @@ impl Mailbox {
         let mut state = self.state.lock();
         let MailboxState { waiting: Some(waiting), bytes, .. } = &mut *state else { return };
         for delivery in taken.into_iter().rev() {
-            *bytes += delivery.message.weight();
+            *bytes += delivery.message.memory_bytes();
             waiting.push_front(delivery);
         }
     }
@@ -349,7 +349,7 @@ mod tests {
         Delivery { message: Arc::new(message), qos, retain: false, dup: false, subscription_ids, share: None }
     }
 
-    fn payloads(mailbox: &Mailbox) -> Vec<String> {
+    fn take_payloads(mailbox: &Mailbox) -> Vec<String> {
         let mut messages = VecDeque::new();
         mailbox.take(&mut messages);
         messages.iter().map(|d| String::from_utf8_lossy(&d.message.payload).into_owned()).collect()
@@ -362,9 +362,9 @@ mod tests {
         assert_eq!(mailbox.deliver(delivery("b", QoS::AtLeastOnce)), Ok(0));
         assert_eq!(mailbox.deliver(delivery("c", QoS::AtMostOnce)), Ok(1));
         assert_eq!(mailbox.deliver(delivery("d", QoS::AtLeastOnce)), Ok(1));
-        assert_eq!(payloads(&mailbox), ["b", "d"]);
+        assert_eq!(take_payloads(&mailbox), ["b", "d"]);
         assert_eq!(mailbox.deliver(delivery("e", QoS::AtMostOnce)), Ok(0));
-        assert_eq!(payloads(&mailbox), ["e"]);
+        assert_eq!(take_payloads(&mailbox), ["e"]);
     }
 
     #[test]
@@ -387,12 +387,16 @@ mod tests {
             let dropped: usize = all.iter().map(|one| one_by_one.deliver(one.clone()).unwrap()).sum();
             let dropped_together: usize =
                 [&all[..cut], &all[cut..]].map(|part| together.deliver_all(part.iter().cloned())).iter().sum();
-            assert_eq!((dropped_together, payloads(&together)), (dropped, payloads(&one_by_one)), "cut at {cut}");
+            assert_eq!(
+                (dropped_together, take_payloads(&together)),
+                (dropped, take_payloads(&one_by_one)),
+                "cut at {cut}"
+            );
         }
         let closed = Mailbox::new(limits);
         closed.close();
         assert_eq!(closed.deliver_all(all.into_iter()), 0);
-        assert!(payloads(&closed).is_empty());
+        assert!(take_payloads(&closed).is_empty());
     }
 
     #[test]

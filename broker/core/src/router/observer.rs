@@ -40,8 +40,11 @@ impl ClusterObserver for Router {
         self.history.samples_after(after, step)
     }
 
-    /// Ignores the request while an earlier one is in progress, because it was computed before that one had any effect.
-    fn send_away(&self, destinations: Vec<(String, u64)>) {
+    /// Redirects the given number of clients to each address, in the background.
+    ///
+    /// A request is ignored while an earlier one is in progress, because it was computed before that one had any
+    /// effect.
+    fn redirect_clients(&self, destinations: Vec<(String, u64)>) {
         let Some(router) = self.weak_self.upgrade() else { return };
         if self.is_rebalancing.swap(true, Ordering::AcqRel) {
             return;
@@ -61,9 +64,9 @@ impl ClusterObserver for Router {
 
     fn on_roster_replaced(&self, roster: &Roster) {
         let Some(cluster) = self.cluster.get() else { return };
-        let me = cluster.node_id();
+        let local_node = cluster.node_id();
         let owned: std::collections::HashSet<u64> =
-            roster.owners().filter(|owner| owner.node == me).map(|owner| owner.connection).collect();
+            roster.owners().filter(|owner| owner.node == local_node).map(|owner| owner.connection).collect();
         for entry in self.connections.iter().filter(|entry| !owned.contains(entry.key())) {
             let reason = DisconnectReason::TakenOver;
             entry.value().request_close(CloseRequest { reason, server_reference: None, released: true });
@@ -71,18 +74,18 @@ impl ClusterObserver for Router {
         self.directory.on_registry_replaced();
     }
 
-    fn on_forwarded(&self, parcels: Vec<LinkMessage>) {
+    fn on_forwarded(&self, link_messages: Vec<LinkMessage>) {
         let Some(cluster) = self.cluster.get() else { return };
         let mut batch = PublishBatch::default();
-        for LinkMessage { message, recipients_only, recipients } in parcels {
+        for LinkMessage { message, recipients_only, recipients } in link_messages {
             if !recipients_only {
                 self.deliver_locally(cluster, &mut batch, &message);
             }
-            for addressee in recipients {
+            for recipient in recipients {
                 // Flush first, so that earlier messages are not overtaken.
                 self.flush(&mut batch);
-                let connection = addressee.connection;
-                let delivery = shared::addressed_delivery(message.clone(), addressee);
+                let connection = recipient.connection;
+                let delivery = shared::delivery_for_recipient(message.clone(), recipient);
                 match self.connections.get(&connection) {
                     Some(mailbox) => self.deliver_to_mailbox(mailbox.value(), delivery),
                     None => self.redeliver(vec![delivery]),
@@ -96,8 +99,8 @@ impl ClusterObserver for Router {
         self.connections.get(&connection).is_some_and(|mailbox| mailbox.is_busy())
     }
 
-    fn on_registry_change(&self, entered: &RegistryChange) {
-        self.directory.on_entry_changed(entered);
+    fn on_registry_change(&self, change: &RegistryChange) {
+        self.directory.on_entry_changed(change);
     }
 
     fn on_will(&self, message: Arc<Message>) {

@@ -49,7 +49,7 @@ impl Router {
         if self.dispatch(cluster, &delivery.message, destinations, None).is_err() {
             return Err(delivery);
         }
-        self.meters.passed_on.increment(1);
+        self.meters.reassigned.increment(1);
         Ok(())
     }
 
@@ -59,7 +59,7 @@ impl Router {
             loop {
                 match self.route_to_group_member(&message, &share) {
                     Ok(Some(mut routed)) => {
-                        self.meters.passed_on.increment(1);
+                        self.meters.reassigned.increment(1);
                         if let Err(error) = routed.wait_for_confirmation().await {
                             tracing::debug!(%error, "failed to redeliver shared subscription message");
                         }

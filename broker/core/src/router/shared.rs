@@ -80,8 +80,8 @@ impl DeliveryCandidate {
     fn is_busy(&self, destination: &ClientDestination, cluster: &Cluster) -> bool {
         let is_slow = match (&self.location, destination) {
             (ClientLocation::Local(mailbox), _) => mailbox.is_busy(),
-            (ClientLocation::Remote(..), ClientDestination::Link(link, addressee)) => {
-                link.is_busy(addressee.connection)
+            (ClientLocation::Remote(..), ClientDestination::Link(link, recipient)) => {
+                link.is_busy(recipient.connection)
             }
             (ClientLocation::Remote(..) | ClientLocation::Offline, _) => false,
         };
@@ -98,22 +98,23 @@ impl DeliveryCandidate {
         link_to: &impl Fn(NodeId) -> Option<Arc<NodeLink>>,
     ) -> Option<ClientDestination> {
         let DeliveryCandidate { client_id, member, shard, location } = self;
-        if let Some(target) = member.target(client_id, message) {
+        if let Some(target) = member.inbox_target(client_id, message) {
             return Some(ClientDestination::Inbox(*shard, target));
         }
-        let addressee = |connection| ShareRecipient {
+        let recipient_at = |connection| ShareRecipient {
             connection,
             shared_filter: share.to_owned(),
             qos: member.qos(message) as u32,
-            retain: member.retain(message),
+            retain: member.retain_flag(message),
             subscription_id: member.options.subscription_id,
         };
         match location {
-            ClientLocation::Local(mailbox) => {
-                Some(ClientDestination::Mailbox(mailbox.clone(), addressed_delivery(message.clone(), addressee(0))))
-            }
+            ClientLocation::Local(mailbox) => Some(ClientDestination::Mailbox(
+                mailbox.clone(),
+                delivery_for_recipient(message.clone(), recipient_at(0)),
+            )),
             ClientLocation::Remote(node, connection) => {
-                Some(ClientDestination::Link(link_to(*node)?, addressee(*connection)))
+                Some(ClientDestination::Link(link_to(*node)?, recipient_at(*connection)))
             }
             ClientLocation::Offline => None,
         }
@@ -190,9 +191,9 @@ impl SharedSubscriptionGroup {
     }
 }
 
-/// Builds the delivery of a message for one addressed client.
-pub(super) fn addressed_delivery(message: Arc<Message>, addressee: ShareRecipient) -> Delivery {
-    let ShareRecipient { shared_filter, qos, retain, subscription_id, .. } = addressee;
+/// Builds the delivery of a message for one recipient, with the QoS, RETAIN flag and subscription id chosen for it.
+pub(super) fn delivery_for_recipient(message: Arc<Message>, recipient: ShareRecipient) -> Delivery {
+    let ShareRecipient { shared_filter, qos, retain, subscription_id, .. } = recipient;
     Delivery {
         message,
         qos: QoS::from_bits(qos as u8).unwrap_or_default(),

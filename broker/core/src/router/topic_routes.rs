@@ -32,13 +32,13 @@ pub(super) struct TopicRoutes {
     /// The generation of the routing table that was matched.
     pub generation: u64,
     pub topic: ByteString,
-    pub local: Vec<LocalSubscriber>,
+    pub local_subscribers: Vec<LocalSubscriber>,
     /// The other nodes with a connected subscriber. They get QoS 0 messages.
     pub nodes: Vec<NodeId>,
     /// The subset of `nodes` with a subscriber that has no inbox. These also get QoS 1 and 2 messages.
     pub live_nodes: Vec<NodeId>,
     /// The inboxes of the persistent sessions that are subscribed.
-    pub durable: DurableTargets,
+    pub inbox_targets: DurableTargets,
     pub shared_groups: Vec<SharedSubscriptionGroup>,
 }
 
@@ -73,18 +73,18 @@ impl TopicRoutes {
             generation,
             // Copy the topic, because the original would keep the PUBLISH's read buffer alive.
             topic: ByteString::from(topic),
-            local: subscribers.finish(),
+            local_subscribers: subscribers.finish(),
             nodes: nodes.into_iter().collect(),
             live_nodes: live_nodes.into_iter().collect(),
-            durable: targets_builder.finish(|client_id| cluster.shard_of(client_id)),
+            inbox_targets: targets_builder.finish(|client_id| cluster.shard_of(client_id)),
             shared_groups,
         }
     }
 
     /// Estimates the size of this entry in the route cache, in bytes.
-    pub(super) fn weight(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         let members: usize = self.shared_groups.iter().map(SharedSubscriptionGroup::member_count).sum();
-        let subscribers = self.local.len() + self.durable.session_count() + members;
+        let subscribers = self.local_subscribers.len() + self.inbox_targets.session_count() + members;
         size_of::<TopicRoutes>() + self.topic.len() + subscribers * size_of::<LocalSubscriber>()
     }
 
@@ -97,10 +97,10 @@ impl LocalSubscriber {
     /// Returns whether [`Self::delivery`] would return `Some`.
     pub(super) fn receives_live(&self, message: &Message) -> bool {
         let options = self.options.for_message(|| *self.client_id == *message.publisher);
-        options.is_some_and(|options| self.is_live_at(message.qos.min(options.qos)))
+        options.is_some_and(|options| self.bypasses_inbox_at(message.qos.min(options.qos)))
     }
 
-    fn is_live_at(&self, qos: QoS) -> bool {
+    fn bypasses_inbox_at(&self, qos: QoS) -> bool {
         !self.durable || qos == QoS::AtMostOnce
     }
 
@@ -109,7 +109,7 @@ impl LocalSubscriber {
     pub(super) fn delivery(&self, message: &Arc<Message>) -> Option<Delivery> {
         let options = self.options.for_message(|| *self.client_id == *message.publisher)?;
         let qos = message.qos.min(options.qos);
-        self.is_live_at(qos).then(|| Delivery {
+        self.bypasses_inbox_at(qos).then(|| Delivery {
             message: message.clone(),
             qos,
             retain: message.retain && options.retain_as_published,

@@ -34,11 +34,13 @@ pub struct NodeStats {
     pub uptime_ms: u64,
     #[serde(rename = "memory")]
     pub resident_bytes: u64,
-    /// The size of the inbox messages in the shards that the node leads.
+    /// The number of retained messages in the shards that the node leads.
     #[serde(rename = "retained")]
     pub retained_messages: u64,
+    /// The number of message bodies, including retained ones, in the shards that the node leads.
     #[serde(rename = "stored")]
     pub stored_messages: u64,
+    /// The size of the data in the shards that the node leads.
     pub stored_bytes: u64,
     /// Totals since the node started, by name.
     #[serde(rename = "counted")]

@@ -23,7 +23,7 @@ pub struct SystemSubscription {
     /// The whole filter, including a share group.
     pub filter: ByteString,
     /// The filter without its share group.
-    pub topics: ByteString,
+    pub topic_filter: ByteString,
     pub options: SubscribeOptions,
     pub subscription_id: Option<u32>,
     /// The newest event at the time of the subscription. Only later events match.
@@ -32,10 +32,11 @@ pub struct SystemSubscription {
 
 impl SystemSubscription {
     fn is_shared(&self) -> bool {
-        self.filter.len() != self.topics.len()
+        self.filter.len() != self.topic_filter.len()
     }
 }
 
+/// A subscription, and whether it still has to get its initial statistics.
 struct SubscriptionState {
     subscription: SystemSubscription,
     /// The round in which the subscription is sent the current statistics, as if they were retained.
@@ -58,9 +59,9 @@ pub struct SystemCursor {
     /// Whether a subscription may be due its initial statistics in this round.
     has_new: bool,
     /// The current statistics. Set while a subscription can match them.
-    values: Option<watch::Receiver<StatsMessages>>,
+    latest_stats: Option<watch::Receiver<StatsMessages>>,
     /// The statistics that were sent last.
-    sent: StatsMessages,
+    sent_stats: StatsMessages,
     /// The last event handled, and the newest event in the log. Set while a subscription can match client events.
     events: Option<(Seq, watch::Receiver<Seq>)>,
 }
@@ -76,15 +77,15 @@ impl SystemCursor {
             event_filter_count: 0,
             round: 0,
             has_new: false,
-            values: None,
-            sent: StatsMessages::default(),
+            latest_stats: None,
+            sent_stats: StatsMessages::default(),
             events: None,
         }
     }
 
     /// Adds a subscription, or replaces the one with the same filter.
     pub fn subscribe(&mut self, mut subscription: SystemSubscription) {
-        let same_topics = self.subscriptions.get_or_insert_with(&subscription.topics, BTreeMap::new);
+        let same_topics = self.subscriptions.get_or_insert_with(&subscription.topic_filter, BTreeMap::new);
         let previous = same_topics.get(&subscription.filter);
         let mut is_new =
             !subscription.is_shared() && subscription.options.retain_handling.sends_retained(previous.is_some());
@@ -92,11 +93,11 @@ impl SystemCursor {
             subscription.since = previous.subscription.since;
             is_new |= previous.new_in_round == Some(self.round);
         } else {
-            self.stats_filter_count += usize::from(self.topics.overlaps_stats(&subscription.topics));
-            self.event_filter_count += usize::from(self.topics.overlaps_client_events(&subscription.topics));
+            self.stats_filter_count += usize::from(self.topics.overlaps_stats(&subscription.topic_filter));
+            self.event_filter_count += usize::from(self.topics.overlaps_client_events(&subscription.topic_filter));
         }
-        if self.values.is_none() && self.stats_filter_count > 0 {
-            self.sent = self.values.insert(self.topics.watch()).borrow().clone();
+        if self.latest_stats.is_none() && self.stats_filter_count > 0 {
+            self.sent_stats = self.latest_stats.insert(self.topics.watch()).borrow().clone();
         }
         if self.events.is_none() && self.event_filter_count > 0 {
             self.events = Some((subscription.since, self.cluster.events().watch()));
@@ -119,7 +120,7 @@ impl SystemCursor {
             }
             self.stats_filter_count -= usize::from(self.topics.overlaps_stats(topics));
             self.event_filter_count -= usize::from(self.topics.overlaps_client_events(topics));
-            self.values.take_if(|_| self.stats_filter_count == 0);
+            self.latest_stats.take_if(|_| self.stats_filter_count == 0);
             self.events.take_if(|_| self.event_filter_count == 0);
         }
         !self.subscriptions.is_empty()
@@ -128,8 +129,8 @@ impl SystemCursor {
     /// Waits until there may be messages.
     pub async fn changed(&mut self) {
         let has_new = self.has_new;
-        let sent = &self.sent;
-        let values = self.values.as_mut().map(|values| async move {
+        let sent = &self.sent_stats;
+        let values = self.latest_stats.as_mut().map(|values| async move {
             values.wait_for(|values| !values.is_empty() && (has_new || !Arc::ptr_eq(values, sent))).await.is_ok()
         });
         let events = self.events.as_mut();
@@ -145,7 +146,7 @@ impl SystemCursor {
 
     /// Returns the statistics that are due, and the messages for up to `max_events` events.
     pub fn next_messages(&mut self, max_events: usize) -> io::Result<Vec<Delivery>> {
-        let mut deliveries = self.next_values();
+        let mut deliveries = self.take_due_stats();
         let Some((position, _)) = self.events.as_mut().filter(|(position, last)| *last.borrow() > *position) else {
             return Ok(deliveries);
         };
@@ -161,10 +162,12 @@ impl SystemCursor {
         Ok(deliveries)
     }
 
-    fn next_values(&mut self) -> Vec<Delivery> {
-        let values = self.values.as_ref().map(|values| values.borrow().clone());
+    /// Returns the statistics for all subscriptions if there are new values, and otherwise for the new subscriptions
+    /// only.
+    fn take_due_stats(&mut self) -> Vec<Delivery> {
+        let values = self.latest_stats.as_ref().map(|values| values.borrow().clone());
         let Some(values) = values.filter(|values| !values.is_empty()) else { return Vec::new() };
-        let are_fresh = !Arc::ptr_eq(&values, &self.sent);
+        let are_fresh = !Arc::ptr_eq(&values, &self.sent_stats);
         if !are_fresh && !self.has_new {
             return Vec::new();
         }
@@ -173,7 +176,7 @@ impl SystemCursor {
         let deliveries = deliveries.collect();
         self.round += 1;
         self.has_new = false;
-        self.sent = values;
+        self.sent_stats = values;
         deliveries
     }
 

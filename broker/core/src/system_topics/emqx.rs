@@ -13,8 +13,10 @@ use serde_json::json;
 use super::cluster_stats::{ClusterStats, NodeSummary};
 use crate::events::reason_name;
 
+/// Filters that together match all topics with statistics.
 pub(super) const STATS_FILTERS: [&str; 4] =
     ["$SYS/brokers", "$SYS/brokers/+/+", "$SYS/brokers/+/stats/#", "$SYS/brokers/+/metrics/#"];
+/// The filter that matches all topics for client connects and disconnects.
 pub(super) const CLIENT_EVENTS_FILTER: &str = "$SYS/brokers/+/clients/+/#";
 
 /// Returns the topic and payload of each statistic.

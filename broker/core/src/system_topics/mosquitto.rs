@@ -9,6 +9,7 @@ use rollcall_telemetry::totals;
 
 use super::cluster_stats::{ClusterStats, NodeStats};
 
+/// The filter that matches all topics with statistics.
 pub(super) const STATS_FILTER: &str = "$SYS/broker/#";
 
 /// For each counter: its name in [`NodeStats::counters`], the topic of its total, and the topic of its rates under

@@ -33,10 +33,10 @@ pub fn draw(view: &TopScreen, frame: &mut Frame<'_>) {
     let rows = nodes.len() as u16 + 1;
     let parts =
         [Constraint::Length(2), Constraint::Length(rows + 1), Constraint::Length(CHART_HEIGHT), Constraint::Fill(1)];
-    let [head, table, curves, events] = Layout::vertical(parts).areas(frame.area());
+    let [head, table, charts, events] = Layout::vertical(parts).areas(frame.area());
     frame.render_widget(header(view, snapshot), head);
     draw_nodes(snapshot, nodes, frame, table);
-    let [received, sent] = Layout::horizontal([Constraint::Fill(1), Constraint::Fill(1)]).spacing(2).areas(curves);
+    let [received, sent] = Layout::horizontal([Constraint::Fill(1), Constraint::Fill(1)]).spacing(2).areas(charts);
     draw_chart("Messages from clients", &view.received, frame, received);
     draw_chart("Messages to clients", &view.sent, frame, sent);
     draw_events(snapshot, frame, events);
@@ -98,8 +98,8 @@ fn draw_chart(title: &str, rates: &std::collections::VecDeque<u64>, frame: &mut 
     let newest = rates.back().copied().unwrap_or_default();
     let block = Block::new().title(format!("{title}: {newest} per second"));
     let visible_points = rates.len().min(usize::from(area.width));
-    let curve = Sparkline::default().data(rates.range(rates.len() - visible_points..)).style(Color::Cyan);
-    frame.render_widget(curve.block(block), area);
+    let sparkline = Sparkline::default().data(rates.range(rates.len() - visible_points..)).style(Color::Cyan);
+    frame.render_widget(sparkline.block(block), area);
 }
 
 fn draw_events(snapshot: &ClusterSnapshot, frame: &mut Frame<'_>, area: Rect) {

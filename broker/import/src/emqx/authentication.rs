@@ -58,7 +58,7 @@ pub fn translate(
                 methods.push(method);
                 entry.report_remaining(plan);
             }
-            Err(_) if kind.trim() == "cinfo" && entry.contains("deny") => {
+            Err(_) if kind.trim() == "cinfo" && entry.contains_value("deny") => {
                 plan.note(
                     MorePermissive,
                     subject,
@@ -135,7 +135,7 @@ fn translate_users(
     let mut skipped_count = 0;
     export.for_each_record(USERS_TABLE, |fields| {
         let [id, hash, salt, superuser, ..] = fields else { return None };
-        match (id.tagged()?, hashing) {
+        match (id.as_tagged_pair()?, hashing) {
             (("mqtt:global", name), Some(hashing)) => {
                 let name = name.text()?;
                 match hashing.encode(name, hash.bytes()?, salt.bytes()?) {

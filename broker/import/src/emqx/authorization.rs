@@ -24,12 +24,12 @@ pub fn translate(
 ) -> Result<(), ImportError> {
     let deny_action = if authorization.take_equals("deny_action", "disconnect") { "disconnect" } else { "drop" };
     plan.set(authorization.path("deny_action"), "access.deny_action", deny_action);
-    let mut allows = authorization.take_equals("no_match", "allow");
+    let mut allows_unmatched = authorization.take_equals("no_match", "allow");
     let mut uses_http_source = false;
     for (_, mut source) in authorization.take_section("sources").into_children() {
         let kind = source.take_text("type").unwrap_or_default();
         let subject = format!("{source} ({kind})");
-        let before = plan.policies.len();
+        let policy_count_before = plan.policies.len();
         let translated = match kind.as_str() {
             _ if source.take_equals("enable", "false") => {
                 plan.note(Skipped, subject, "it is switched off");
@@ -37,7 +37,7 @@ pub fn translate(
             }
             _ if uses_http_source => {
                 plan.note(Skipped, subject, "no rules can come after the server: what it ignores is denied");
-                allows = false;
+                allows_unmatched = false;
                 continue;
             }
             "file" => translate_acl_file(&mut source, root, plan).map(Ok)?,
@@ -56,12 +56,12 @@ pub fn translate(
             continue;
         }
         if !uses_http_source {
-            plan.note(Unchanged, subject, format!("policies: {}", plan.policies.len() - before));
+            plan.note(Unchanged, subject, format!("policies: {}", plan.policies.len() - policy_count_before));
         }
         source.report_remaining(plan);
     }
     let subject = authorization.path("no_match");
-    let effect = if allows { "allow" } else { "deny" };
+    let effect = if allows_unmatched { "allow" } else { "deny" };
     // A catch-all policy would decide before the HTTP server is consulted.
     if uses_http_source {
         plan.set(subject, "access.default", effect);
@@ -72,7 +72,7 @@ pub fn translate(
             json!({ "priority": FALLBACK_PRIORITY, "effect": effect, "actions": ["pub", "sub"] }),
         );
     }
-    plan.allows_connect_last = !(uses_http_source && allows);
+    plan.defers_connect_policy = !(uses_http_source && allows_unmatched);
     if uses_http_source {
         enable_http_method(plan);
     }
@@ -91,19 +91,20 @@ fn enable_http_method(plan: &mut ImportPlan) {
     }
 }
 
-fn translate_cache(mut translate_cache: HoconSection, plan: &mut ImportPlan) {
+/// Translates `authorization.cache` into `access.http.acl_cache_ttl`.
+fn translate_cache(mut cache: HoconSection, plan: &mut ImportPlan) {
     const ACL_CACHE_KEY: &str = "access.http.acl_cache_ttl";
-    let excludes = translate_cache.take_section("excludes");
-    if translate_cache.take_equals("enable", "false") {
-        translate_cache.take_section("ttl");
-        plan.set(translate_cache.path("enable"), ACL_CACHE_KEY, "0s");
+    let excludes = cache.take_section("excludes");
+    if cache.take_equals("enable", "false") {
+        cache.take_section("ttl");
+        plan.set(cache.path("enable"), ACL_CACHE_KEY, "0s");
     } else if excludes.is_empty() {
-        translate_cache.translate_setting("ttl", ACL_CACHE_KEY, ValueFormat::Duration, "", plan);
+        cache.translate_setting("ttl", ACL_CACHE_KEY, ValueFormat::Duration, "", plan);
     } else {
-        translate_cache.take_section("ttl");
+        cache.take_section("ttl");
         plan.set_with_difference(excludes, ACL_CACHE_KEY, "0s", "no topic can be excluded, so nothing is cached");
     }
-    translate_cache.report_remaining(plan);
+    cache.report_remaining(plan);
 }
 
 /// Adds the rules of an `acl.conf` source as policies.
@@ -126,8 +127,10 @@ fn translate_acl_file(
         let subject = format!("acl.conf:{line}");
         let all = &ErlangTerm::Atom("all".into());
         let added = match term.tuple() {
-            [effect, principal] => rule::add(&subject, [effect, principal, all, all], plan),
-            [effect, principal, action, topics] => rule::add(&subject, [effect, principal, action, topics], plan),
+            [effect, principal] => rule::add_policies(&subject, [effect, principal, all, all], plan),
+            [effect, principal, action, topics] => {
+                rule::add_policies(&subject, [effect, principal, action, topics], plan)
+            }
             _ => None,
         };
         added.ok_or_else(|| invalid_rule(line))?;
@@ -157,13 +160,15 @@ fn translate_acl_table(export: &mut EmqxExport, plan: &mut ImportPlan) -> Result
         for rule in rules {
             let list = |topic: &ErlangTerm| ErlangTerm::List(vec![topic.clone()]);
             let added = match rule.tuple() {
-                [effect, action, topic] => rule::add(&subject, [effect, &principal, action, &list(topic)], plan),
+                [effect, action, topic] => {
+                    rule::add_policies(&subject, [effect, &principal, action, &list(topic)], plan)
+                }
                 [effect, condition, action, topic] => {
                     let both = ErlangTerm::Tuple(vec![
                         atom("and"),
                         ErlangTerm::List(vec![principal.clone(), condition.clone()]),
                     ]);
-                    rule::add(&subject, [effect, &both, action, &list(topic)], plan)
+                    rule::add_policies(&subject, [effect, &both, action, &list(topic)], plan)
                 }
                 _ => None,
             };

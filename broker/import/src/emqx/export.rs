@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{hocon, term::ErlangTerm};
 use crate::error::ImportError;
-use crate::source::{self, take_bytes, take_number};
+use crate::source::{self, take_be_number, take_bytes};
 
 /// Maximum size of an archive after decompression.
 const MAX_UNPACKED_BYTES: u64 = 4 << 30;
@@ -82,6 +82,7 @@ impl EmqxExport {
     }
 }
 
+/// Reads all files of a `.tar.gz` archive into memory, by their paths below its top directory.
 fn unpack(file: File) -> io::Result<BTreeMap<String, Vec<u8>>> {
     let mut archive = tar::Archive::new(GzDecoder::new(file).take(MAX_UNPACKED_BYTES));
     let mut files = BTreeMap::new();
@@ -112,7 +113,7 @@ fn parse_records(bytes: &[u8], table: &str) -> Option<Vec<ErlangTerm>> {
     let mut rest = bytes.strip_prefix(&DISK_LOG_MAGIC)?.get(4..)?;
     let mut records = BTreeMap::new();
     while !rest.is_empty() {
-        let size = take_number(&mut rest, 4)?;
+        let size = take_be_number(&mut rest, 4)?;
         rest = rest.strip_prefix(ITEM_MAGIC)?.get(if size >= MIN_CHECKSUMMED_ITEM_BYTES { 16 } else { 0 }..)?;
         let term = ErlangTerm::decode(take_bytes(&mut rest, size)?)?;
         match term.tuple() {

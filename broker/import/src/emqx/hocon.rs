@@ -164,6 +164,7 @@ impl HoconParser<'_> {
     }
 }
 
+/// Removes the common indentation and the closing `~` from a multi-line string that began with `"""~`.
 fn unindent(text: &str) -> String {
     let lines = text.strip_suffix('~').unwrap_or(text).split('\n');
     let indent = lines.clone().filter_map(|line| line.find(|c| c != ' ')).min().unwrap_or(0);

@@ -14,6 +14,7 @@ use crate::source::{self, PathResolver};
 /// Maximum nesting of includes, which also stops include cycles.
 const MAX_DEPTH: usize = 16;
 
+/// Parses HOCON files, and resolves their `include` directives recursively.
 struct IncludeReader<'a> {
     command_line_files: &'a [PathBuf],
     root: &'a PathResolver,
@@ -22,8 +23,13 @@ struct IncludeReader<'a> {
     included: BTreeSet<PathBuf>,
 }
 
-/// Returns the settings of each file. A file that another one includes is only applied where it is included.
-pub fn read_all(files: &[PathBuf], root: &PathResolver, plan: &mut ImportPlan) -> Result<Vec<Value>, ImportError> {
+/// Parses the configuration files of `--with`, and returns the settings of each. A file that another one includes is
+/// omitted, because it is applied where it is included.
+pub fn read_config_files(
+    files: &[PathBuf],
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<Vec<Value>, ImportError> {
     let mut reader = IncludeReader { command_line_files: files, root, plan, included: BTreeSet::new() };
     let mut parsed = Vec::new();
     for file in files {
@@ -47,7 +53,7 @@ impl IncludeReader<'_> {
 
     fn include(&mut self, from: &Path, include: &IncludeDirective, depth: usize) -> Result<Value, ImportError> {
         let subject = format!("{}: include {}", source::file_name(from), include.path);
-        let Some(file) = self.find(from, &include.path) else {
+        let Some(file) = self.find_included_file(from, &include.path) else {
             if include.is_required {
                 return Err(ImportError::input(subject, "the file is not found: add it with --with, or see --root"));
             }
@@ -65,7 +71,7 @@ impl IncludeReader<'_> {
 
     /// Locates an included file. Relative paths start at the including file. As a fallback, a file of the same name
     /// given with `--with` is used, which may be a copy from another machine.
-    fn find(&self, from: &Path, path: &str) -> Option<PathBuf> {
+    fn find_included_file(&self, from: &Path, path: &str) -> Option<PathBuf> {
         let written = if path.starts_with('/') { self.root.resolve(path) } else { from.with_file_name(path) };
         let has_name = |file: &&PathBuf| file.file_name() == Path::new(path).file_name() && *file != from;
         Some(written).filter(|file| file.is_file()).or_else(|| self.command_line_files.iter().find(has_name).cloned())

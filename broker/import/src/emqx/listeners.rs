@@ -41,6 +41,7 @@ fn skip_reason(kind: &str, listener: &mut HoconSection) -> Option<&'static str> 
     skip_reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }
 
+/// Adds one listener with its TLS files and options, or reports it as skipped if its address or files are unusable.
 fn add_listener(
     kind: &str,
     mut listener: HoconSection,
@@ -54,19 +55,19 @@ fn add_listener(
         return Ok(());
     };
     let is_tls = ["tls", "wss"].contains(&kind);
-    let verifies = is_tls && listener.take_equals("ssl_options.verify", "verify_peer");
+    let verifies_peer = is_tls && listener.take_equals("ssl_options.verify", "verify_peer");
     let mut files = Vec::new();
-    for (is_needed, emqx_key, leaf, ending) in [
+    for (is_needed, emqx_key, leaf, file_suffix) in [
         (is_tls, "ssl_options.certfile", "tls.cert", ".crt"),
         (is_tls, "ssl_options.keyfile", "tls.key", ".key"),
-        (verifies, "ssl_options.cacertfile", "tls.client_ca", "-authorities.crt"),
+        (verifies_peer, "ssl_options.cacertfile", "tls.client_ca", "-authorities.crt"),
     ] {
         let reason = match is_needed.then(|| listener.take_pem(emqx_key, root)).transpose()? {
             None => continue,
             Some(None) => "is neither in the export nor on this machine (see --root)",
             Some(Some(pem)) if pem.is_encrypted() => "is encrypted",
             Some(Some(pem)) => {
-                files.push((emqx_key, leaf, ending, pem));
+                files.push((emqx_key, leaf, file_suffix, pem));
                 continue;
             }
         };
@@ -76,8 +77,8 @@ fn add_listener(
     let name = plan.add_listener(kind);
     let key = |leaf: &str| format!("listeners.{name}.{leaf}");
     plan.set(listener.path("bind"), &key("bind"), bind.to_string());
-    for (emqx_key, leaf, ending, pem) in &files {
-        plan.set_pem(listener.path(emqx_key), &key(leaf), &format!("{name}{ending}"), pem);
+    for (emqx_key, leaf, file_suffix, pem) in &files {
+        plan.set_pem(listener.path(emqx_key), &key(leaf), &format!("{name}{file_suffix}"), pem);
     }
     let authorities = match files.get(2) {
         Some((.., authorities)) => Some(authorities.clone()),
@@ -90,7 +91,7 @@ fn add_listener(
         let subject = listener.path("ssl_options.cacertfile");
         plan.set_pem(subject, &key("tls.chain"), &format!("{name}-authorities.crt"), authorities);
     }
-    if let Some(authorities) = authorities.filter(|_| verifies) {
+    if let Some(authorities) = authorities.filter(|_| verifies_peer) {
         let subject = listener.path("ssl_options.verify");
         let client_auth =
             if listener.take_equals("ssl_options.fail_if_no_peer_cert", "true") { "required" } else { "optional" };
@@ -124,6 +125,8 @@ pub fn translate_peer_cert_as_username(config: &mut HoconSection, plan: &mut Imp
     }
 }
 
+/// Translates a listener's limits, WebSocket path, PROXY protocol and authentication switch, and reports its
+/// unsupported checks.
 fn translate_options(name: &str, listener: &mut HoconSection, plan: &mut ImportPlan) {
     // In EMQX's paths, `[...]` stands for any rest.
     if listener.peek("websocket.mqtt_path").is_some_and(|path| path.contains("[...]")) {
@@ -134,14 +137,14 @@ fn translate_options(name: &str, listener: &mut HoconSection, plan: &mut ImportP
             "any path",
         );
     }
-    for (emqx_key, leaf, unit) in [
+    for (emqx_key, leaf, format) in [
         ("max_connections", "max_connections", ValueFormat::Number),
         ("max_conn_rate", "connect_rate", ValueFormat::Number),
         ("messages_rate", "client_publish_rate", ValueFormat::Number),
         ("bytes_rate", "client_publish_byte_rate", ValueFormat::Size),
         ("websocket.mqtt_path", "path", ValueFormat::Text),
     ] {
-        listener.translate_setting(emqx_key, &format!("listeners.{name}.{leaf}"), unit, "", plan);
+        listener.translate_setting(emqx_key, &format!("listeners.{name}.{leaf}"), format, "", plan);
     }
     if listener.take_equals("proxy_protocol", "true") {
         plan.set_proxy_protocol(listener.path("proxy_protocol"), name, "any");
@@ -172,9 +175,9 @@ fn translate_options(name: &str, listener: &mut HoconSection, plan: &mut ImportP
     }
     let versions = listener.take_section("ssl_options.versions").into_children();
     if !versions.is_empty() {
-        let is_wider = versions.iter().all(|(_, version)| version.as_text() == Some("tlsv1.3"));
+        let was_tls13_only = versions.iter().all(|(_, version)| version.as_text() == Some("tlsv1.3"));
         plan.note(
-            if is_wider { MorePermissive } else { Different },
+            if was_tls13_only { MorePermissive } else { Different },
             listener.path("ssl_options.versions"),
             "always TLS 1.2 and 1.3",
         );

@@ -19,7 +19,11 @@ struct RuleTranslator {
 }
 
 /// Adds the policies for one rule to `plan`. Returns `None` if the terms are not a valid rule.
-pub fn add(subject: &str, [effect, principal, action, topics]: [&ErlangTerm; 4], plan: &mut ImportPlan) -> Option<()> {
+pub fn add_policies(
+    subject: &str,
+    [effect, principal, action, topics]: [&ErlangTerm; 4],
+    plan: &mut ImportPlan,
+) -> Option<()> {
     let effect = Some(effect.atom()).filter(|effect| ["allow", "deny"].contains(effect))?;
     let mut rule = RuleTranslator { is_deny: effect == "deny", is_exact: true };
     let common = merge_objects(&json!({ "effect": effect }), &translate_actions(action)?);
@@ -38,8 +42,10 @@ pub fn add(subject: &str, [effect, principal, action, topics]: [&ErlangTerm; 4],
     Some(())
 }
 
+/// Translates a rule's action, with its `qos` and `retain` options, into policy fields. Returns `None` if it is
+/// invalid.
 fn translate_actions(action: &ErlangTerm) -> Option<Value> {
-    let (name, options) = match action.tagged() {
+    let (name, options) = match action.as_tagged_pair() {
         Some((name, options)) => (name, options.list()?),
         None => (action.atom(), &[][..]),
     };
@@ -51,7 +57,7 @@ fn translate_actions(action: &ErlangTerm) -> Option<Value> {
     };
     let mut qos = Vec::new();
     for option in options {
-        match option.tagged()? {
+        match option.as_tagged_pair()? {
             ("qos", levels) => qos.extend(levels.flatten_iodata().filter(|levels| !levels.is_empty())?),
             ("retain", flag) => fields["retain"] = flag.atom().parse::<bool>().ok().into(),
             _ => return None,
@@ -71,11 +77,11 @@ impl RuleTranslator {
     /// Translates a rule's client condition into alternatives, each being the fields of one policy.
     fn translate_principal(&mut self, principal: &ErlangTerm) -> Vec<Value> {
         let address = |network: &ErlangTerm| Some(json!({ "ip": network.text()? }));
-        let named = |field: &str, name: &ErlangTerm| match name.tagged() {
+        let named = |field: &str, name: &ErlangTerm| match name.as_tagged_pair() {
             Some(("re", expression)) => Some(vec![json!({ field: regex_to_glob(expression.text()?)? })]),
             _ => Some(vec![exact_match(field, name.text()?)]),
         };
-        let cases = match principal.tagged() {
+        let cases = match principal.as_tagged_pair() {
             None if principal.atom() == "all" => Some(vec![json!({})]),
             Some(("user" | "username", name)) => named("username", name),
             Some(("client" | "clientid", id)) => named("client_id", id),
@@ -90,6 +96,8 @@ impl RuleTranslator {
         cases.unwrap_or_else(|| self.approximate(json!({})))
     }
 
+    /// Translates an `and` of client conditions into alternatives. Returns `None` if there would be more than
+    /// [`MAX_COMBINATIONS`].
     fn translate_conjunction(&mut self, conditions: &[ErlangTerm]) -> Option<Vec<Value>> {
         let mut cases = vec![json!({})];
         for condition in conditions {
@@ -106,13 +114,13 @@ impl RuleTranslator {
     }
 
     /// Translates a rule's topics into alternatives, each being the fields of one policy.
-    fn translate_topics(&mut self, translate_topics: &ErlangTerm) -> Option<Vec<Value>> {
-        if translate_topics.atom() == "all" {
+    fn translate_topics(&mut self, topics: &ErlangTerm) -> Option<Vec<Value>> {
+        if topics.atom() == "all" {
             return Some(vec![json!({})]);
         }
         let mut translated = RuleTopics::new(if self.is_deny { PolicyEffect::Deny } else { PolicyEffect::Allow });
-        for topic in translate_topics.list()? {
-            match topic.tagged() {
+        for topic in topics.list()? {
+            match topic.as_tagged_pair() {
                 Some(("eq", filter)) => translated.add(&format!("eq {}", filter.text()?)),
                 _ => translated.add(topic.text()?),
             }

@@ -1,4 +1,4 @@
-//! Consuming access to EMQX's configuration: reading a setting removes it, so that the unread ones can be reported.
+//! Reads EMQX's configuration by removing settings from it, so that the unread ones can be reported afterwards.
 
 use std::fmt;
 
@@ -54,6 +54,7 @@ impl fmt::Display for HoconSection {
     }
 }
 
+/// Returns whether `value` holds no setting: it is null, an empty list, or an object of only such values.
 fn is_empty(value: &Value) -> bool {
     value.is_null()
         || value.as_object().is_some_and(|fields| fields.values().all(is_empty))
@@ -120,9 +121,9 @@ impl HoconSection {
             return Ok(Some(PemText::inline(&text)));
         }
         // The directories that EMQX's packages and container image use.
-        let mut paths = ["/etc/emqx", "/opt/emqx/etc"].map(|folder| text.replace("${EMQX_ETC_DIR}", folder)).to_vec();
+        let mut paths = ["/etc/emqx", "/opt/emqx/etc"].map(|dir| text.replace("${EMQX_ETC_DIR}", dir)).to_vec();
         if !text.starts_with(['/', '$']) {
-            paths.extend(["/opt/emqx", "/var/lib/emqx"].map(|folder| format!("{folder}/{text}")));
+            paths.extend(["/opt/emqx", "/var/lib/emqx"].map(|dir| format!("{dir}/{text}")));
         }
         let mut paths = paths.iter().map(|path| root.resolve(path));
         paths.find(|path| path.try_exists().unwrap_or(true)).map(|path| PemText::read(&path)).transpose()
@@ -133,12 +134,12 @@ impl HoconSection {
         &mut self,
         emqx_key: &str,
         key: &str,
-        unit: ValueFormat,
+        format: ValueFormat,
         difference: &str,
         plan: &mut ImportPlan,
     ) {
         let Some(text) = self.take_text(emqx_key) else { return };
-        match unit.convert(&text) {
+        match format.convert(&text) {
             Some(value) if key.contains(".max_") || key.ends_with("_rate") => {
                 plan.set_limit(self.path(emqx_key), key, value, difference);
             }
@@ -148,7 +149,7 @@ impl HoconSection {
     }
 
     /// Returns whether any setting in this subtree has the value `wanted`.
-    pub fn contains(&self, wanted: &str) -> bool {
+    pub fn contains_value(&self, wanted: &str) -> bool {
         fn search(value: &Value, wanted: &str) -> bool {
             let mut children = value
                 .as_object()
@@ -161,7 +162,7 @@ impl HoconSection {
     }
 
     /// Lists the names in this section, down to the second level, for the report.
-    pub fn outline(&self) -> String {
+    pub fn summarize_names(&self) -> String {
         let mut names = Vec::new();
         for (name, value) in self.value.as_object().into_iter().flatten().filter(|(_, value)| !is_empty(value)) {
             match value.as_object().filter(|fields| fields.values().all(Value::is_object)) {

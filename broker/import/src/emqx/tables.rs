@@ -23,7 +23,7 @@ pub fn translate(mut export: EmqxExport, plan: &mut ImportPlan) -> Result<(), Im
     for table in ["emqx_banned", "emqx_banned_rules"] {
         export.for_each_record(table, |fields| translate_ban(fields, plan))?;
     }
-    plan.note(Unchanged, "emqx_banned", format!("block rules: {}", plan.blocks.len()));
+    plan.note(Unchanged, "emqx_banned", format!("block rules: {}", plan.block_rules.len()));
     export.for_each_record("emqx_retainer_message", |fields| {
         parse_retained_message(fields).map(|message| plan.add_retained(Rc::new(message)))
     })?;
@@ -51,7 +51,7 @@ pub fn translate(mut export: EmqxExport, plan: &mut ImportPlan) -> Result<(), Im
 /// Adds a block rule for a record of `emqx_banned`. Returns `None` if the record is malformed.
 fn translate_ban(fields: &[ErlangTerm], plan: &mut ImportPlan) -> Option<()> {
     let [principal, _by, _reason, _at, until, ..] = fields else { return None };
-    let block = match principal.tagged()? {
+    let block = match principal.as_tagged_pair()? {
         ("clientid", id) => exact_match("client_id", id.text()?),
         ("username", name) => exact_match("username", name.text()?),
         ("peerhost", host) => json!({ "ip": parse_address(host)? }),
@@ -93,13 +93,19 @@ fn text_pair(pair: &ErlangTerm) -> Option<(&str, &str)> {
 fn parse_retained_message(fields: &[ErlangTerm]) -> Option<ImportedMessage> {
     let [_levels, message, expires_at, ..] = fields else { return None };
     let [_record, _id, qos, from, _flags, headers, topic, payload, ..] = message.tuple() else { return None };
-    let given = headers.get("properties");
+    let source_properties = headers.get("properties");
     let properties = PublishProperties {
-        payload_format: given.get("Payload-Format-Indicator").integer::<u8>().map(|format| format == 1),
-        response_topic: given.get("Response-Topic").text().map(Into::into),
-        correlation_data: given.get("Correlation-Data").bytes().map(Bytes::copy_from_slice),
-        content_type: given.get("Content-Type").text().map(Into::into),
-        user: given.get("User-Property").list().unwrap_or_default().iter().map(text_pair).collect::<Option<_>>()?,
+        payload_format: source_properties.get("Payload-Format-Indicator").integer::<u8>().map(|format| format == 1),
+        response_topic: source_properties.get("Response-Topic").text().map(Into::into),
+        correlation_data: source_properties.get("Correlation-Data").bytes().map(Bytes::copy_from_slice),
+        content_type: source_properties.get("Content-Type").text().map(Into::into),
+        user: source_properties
+            .get("User-Property")
+            .list()
+            .unwrap_or_default()
+            .iter()
+            .map(text_pair)
+            .collect::<Option<_>>()?,
         ..PublishProperties::default()
     };
     Some(ImportedMessage {

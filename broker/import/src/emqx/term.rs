@@ -1,7 +1,7 @@
 //! Parses Erlang terms: in the binary External Term Format, as in Mnesia tables, and as text, as in `acl.conf`.
 
 use super::hocon::take_quoted;
-use crate::source::{take_bytes, take_number};
+use crate::source::{take_be_number, take_bytes};
 
 /// Maximum nesting of tuples, lists and maps.
 const MAX_DEPTH: usize = 64;
@@ -48,7 +48,7 @@ impl ErlangTerm {
     }
 
     /// Splits a pair `{tag, Value}` into the tag's name and the value.
-    pub fn tagged(&self) -> Option<(&str, &ErlangTerm)> {
+    pub fn as_tagged_pair(&self) -> Option<(&str, &ErlangTerm)> {
         if let [tag, value] = self.tuple() { Some((tag.atom(), value)) } else { None }
     }
 
@@ -67,7 +67,7 @@ impl ErlangTerm {
     /// Decodes a term from the External Term Format.
     pub fn decode(bytes: &[u8]) -> Option<ErlangTerm> {
         const FORMAT_VERSION: [u8; 1] = [131];
-        decode(&mut bytes.strip_prefix(&FORMAT_VERSION)?, 0)
+        decode_binary_term(&mut bytes.strip_prefix(&FORMAT_VERSION)?, 0)
     }
 
     /// Parses a sequence of terms in Erlang syntax, each with its line number. The error is the line of the first
@@ -80,27 +80,28 @@ impl ErlangTerm {
         while eat(&mut rest, "") && !rest.is_empty() {
             line += text[counted..text.len() - rest.len()].matches('\n').count();
             counted = text.len() - rest.len();
-            terms.push((line, parse(&mut rest, 0).filter(|_| eat(&mut rest, ".")).ok_or(line)?));
+            terms.push((line, parse_text_term(&mut rest, 0).filter(|_| eat(&mut rest, ".")).ok_or(line)?));
         }
         Ok(terms)
     }
 }
 
 /// Decodes one binary term. It does not preallocate, because the lengths in the input are untrusted.
-fn decode(rest: &mut &[u8], depth: usize) -> Option<ErlangTerm> {
-    let next = |rest: &mut &[u8]| (depth < MAX_DEPTH).then(|| decode(rest, depth + 1))?;
+fn decode_binary_term(rest: &mut &[u8], depth: usize) -> Option<ErlangTerm> {
+    let next = |rest: &mut &[u8]| (depth < MAX_DEPTH).then(|| decode_binary_term(rest, depth + 1))?;
     let items =
-        |rest: &mut &[u8], width| (0..take_number(rest, width)?).map(|_| next(rest)).collect::<Option<Vec<_>>>();
-    let bytes =
-        |rest: &mut &[u8], width| take_number(rest, width).and_then(|length| take_bytes(rest, length)).map(Vec::from);
+        |rest: &mut &[u8], width| (0..take_be_number(rest, width)?).map(|_| next(rest)).collect::<Option<Vec<_>>>();
+    let bytes = |rest: &mut &[u8], width| {
+        take_be_number(rest, width).and_then(|length| take_bytes(rest, length)).map(Vec::from)
+    };
     let after_node =
         |rest: &mut &[u8], length| next(rest).and_then(|_| take_bytes(rest, length)).map(|_| ErlangTerm::Other);
-    Some(match take_number(rest, 1)? {
-        97 => ErlangTerm::Integer(take_number(rest, 1)? as i64),
-        98 => ErlangTerm::Integer((take_number(rest, 4)? as i32).into()),
+    Some(match take_be_number(rest, 1)? {
+        97 => ErlangTerm::Integer(take_be_number(rest, 1)? as i64),
+        98 => ErlangTerm::Integer((take_be_number(rest, 4)? as i32).into()),
         110 => {
-            let length = take_number(rest, 1)?;
-            let is_negative = take_number(rest, 1)? != 0;
+            let length = take_be_number(rest, 1)?;
+            let is_negative = take_be_number(rest, 1)? != 0;
             let add = |sum: i64, digit: &u8| sum.checked_mul(256)?.checked_add((*digit).into());
             let size = take_bytes(rest, length)?.iter().try_rfold(0, add);
             size.map_or(ErlangTerm::Other, |size| ErlangTerm::Integer(if is_negative { -size } else { size }))
@@ -118,16 +119,16 @@ fn decode(rest: &mut &[u8], depth: usize) -> Option<ErlangTerm> {
         }
         109 => ErlangTerm::Bytes(bytes(rest, 4)?),
         116 => ErlangTerm::Map(
-            (0..take_number(rest, 4)?).map(|_| Some((next(rest)?, next(rest)?))).collect::<Option<_>>()?,
+            (0..take_be_number(rest, 4)?).map(|_| Some((next(rest)?, next(rest)?))).collect::<Option<_>>()?,
         ),
         // Floats, process ids, ports, references and functions.
         70 => take_bytes(rest, 8).map(|_| ErlangTerm::Other)?,
         88 | 120 => after_node(rest, 12)?,
         89 => after_node(rest, 8)?,
-        90 => take_number(rest, 2).and_then(|words| after_node(rest, 4 + 4 * words))?,
-        112 => {
-            take_number(rest, 4).and_then(|size| take_bytes(rest, size.checked_sub(4)?)).map(|_| ErlangTerm::Other)?
-        }
+        90 => take_be_number(rest, 2).and_then(|words| after_node(rest, 4 + 4 * words))?,
+        112 => take_be_number(rest, 4)
+            .and_then(|size| take_bytes(rest, size.checked_sub(4)?))
+            .map(|_| ErlangTerm::Other)?,
         113 => (0..3).try_fold(ErlangTerm::Other, |other, _| next(rest).map(|_| other))?,
         _ => return None,
     })
@@ -142,12 +143,13 @@ fn eat(rest: &mut &str, token: &str) -> bool {
     rest.strip_prefix(token).map(|after| *rest = after).is_some()
 }
 
-fn parse(rest: &mut &str, depth: usize) -> Option<ErlangTerm> {
+/// Parses one term in Erlang syntax from the start of `rest`.
+fn parse_text_term(rest: &mut &str, depth: usize) -> Option<ErlangTerm> {
     let items = |rest: &mut &str, end| {
         let mut items = Vec::new();
         while !eat(rest, end) {
             let may_follow = depth < MAX_DEPTH && (items.is_empty() || eat(rest, ","));
-            items.push(may_follow.then(|| parse(rest, depth + 1))??);
+            items.push(may_follow.then(|| parse_text_term(rest, depth + 1))??);
         }
         Some(items)
     };

@@ -19,12 +19,13 @@ const BRIDGE_KEYS: &str = "address cleansession idle_timeout keepalive_interval 
 /// The authentication and authorization keys, in addition to those that begin with `plugin_opt_`.
 const SECURITY_KEYS: &str = "acl_file allow_anonymous allow_zero_length_clientid global_plugin listener_allow_anonymous \
     password_file plugin plugin_load plugin_use";
-/// Any of these before the first `listener` makes Mosquitto open port 1883, unless it has the value in [`DEFAULT_VALUES`].
+/// Any of these before the first `listener` makes Mosquitto open port 1883, unless it has the value in [`DEFAULT_LISTENER_VALUES`].
 const DEFAULT_LISTENER_KEYS: &str = "allow_zero_length_clientid bind_address bind_interface cafile capath certfile ciphers \
     ciphers_tls1.3 crlfile dhparamfile keyfile max_connections max_qos mount_point password_file plugin port protocol \
     psk_hint require_certificate socket_domain tls_engine use_identity_as_username use_subject_as_username \
     use_username_as_clientid";
-const DEFAULT_VALUES: [(&str, &str); 8] = [
+/// The default of some [`DEFAULT_LISTENER_KEYS`]. Setting a key to its default does not open the default listener.
+const DEFAULT_LISTENER_VALUES: [(&str, &str); 8] = [
     ("allow_zero_length_clientid", "true"),
     ("max_connections", "-1"),
     ("max_qos", "2"),
@@ -76,7 +77,7 @@ pub struct MosquittoConf {
     /// Each bridge's `connection` line, and its other lines.
     pub bridges: Vec<(ConfLine, ConfLines)>,
     /// Lines about a default listener that Mosquitto does not open.
-    pub without_effect: Vec<ConfLine>,
+    pub ineffective_lines: Vec<ConfLine>,
 }
 
 impl fmt::Display for ConfLine {
@@ -111,15 +112,17 @@ impl ConfLine {
         )
     }
 
+    /// Returns whether this line configures authentication, authorization or a plugin.
     pub fn is_security_setting(&self) -> bool {
-        self.is_in(SECURITY_KEYS) || self.key.starts_with("plugin_opt_")
+        self.has_key_in(SECURITY_KEYS) || self.key.starts_with("plugin_opt_")
     }
 
     fn opens_default_listener(&self) -> bool {
-        self.is_in(DEFAULT_LISTENER_KEYS) && !DEFAULT_VALUES.contains(&(&self.key, self.first_word()))
+        self.has_key_in(DEFAULT_LISTENER_KEYS) && !DEFAULT_LISTENER_VALUES.contains(&(&self.key, self.first_word()))
     }
 
-    fn is_in(&self, keys: &str) -> bool {
+    /// Returns whether this line's key is one of the space-separated `keys`.
+    fn has_key_in(&self, keys: &str) -> bool {
         keys.split(' ').any(|key| key == self.key)
     }
 }
@@ -133,6 +136,7 @@ impl ConfLines {
         last
     }
 
+    /// Removes and returns all matching lines.
     pub fn take_all(&mut self, is_wanted: impl Fn(&ConfLine) -> bool) -> Vec<ConfLine> {
         self.unprocessed.extract_if(.., |line| is_wanted(line)).collect()
     }
@@ -152,6 +156,7 @@ impl ConfLines {
         self.unprocessed.iter().rfind(|line| line.key == key)
     }
 
+    /// Returns whether a boolean setting is true. A missing one counts as false.
     pub fn is_on(&self, key: &str) -> Result<bool, ImportError> {
         self.get(key).map_or(Ok(false), ConfLine::parse_bool)
     }
@@ -174,11 +179,11 @@ impl MosquittoConf {
         let mut default = ConfLines::default();
         let mut is_global_plugin = false;
         for mut line in all_lines.unprocessed {
-            if line.is_in("plugin global_plugin plugin_load") {
+            if line.has_key_in("plugin global_plugin plugin_load") {
                 is_global_plugin = line.key != "plugin";
             }
-            let is_global =
-                is_global_plugin && (line.is_in("global_plugin plugin_load") || line.key.starts_with("plugin_opt_"));
+            let is_global = is_global_plugin
+                && (line.has_key_in("global_plugin plugin_load") || line.key.starts_with("plugin_opt_"));
             if line.key == "include_dir" && line.file != file {
                 // Mosquitto only follows it in the main file.
                 line.key.clear();
@@ -187,16 +192,16 @@ impl MosquittoConf {
                 conf.listeners.push((line, ConfLines::default()));
             } else if line.key == "connection" {
                 conf.bridges.push((line, ConfLines::default()));
-            } else if line.is_in("port bind_address") {
+            } else if line.has_key_in("port bind_address") {
                 default.unprocessed.push(line);
-            } else if line.is_in(BRIDGE_KEYS) || line.key.starts_with("bridge_") {
+            } else if line.has_key_in(BRIDGE_KEYS) || line.key.starts_with("bridge_") {
                 conf.bridges
                     .last_mut()
                     .ok_or_else(|| line.error_expecting("a line `connection NAME` before it"))?
                     .1
                     .unprocessed
                     .push(line);
-            } else if line.is_in(LISTENER_KEYS) || (is_per_listener && line.is_security_setting() && !is_global) {
+            } else if line.has_key_in(LISTENER_KEYS) || (is_per_listener && line.is_security_setting() && !is_global) {
                 conf.listeners.last_mut().map_or(&mut default, |(_, lines)| lines).unprocessed.push(line);
             } else {
                 conf.general.unprocessed.push(line);
@@ -213,7 +218,7 @@ impl MosquittoConf {
             if self.listeners.is_empty() {
                 self.general.unprocessed.extend(lines.take_all(ConfLine::is_security_setting));
             }
-            self.without_effect = lines.unprocessed;
+            self.ineffective_lines = lines.unprocessed;
             return;
         };
         let is_local = self.listeners.is_empty() && lines.get("bind_address").is_none();
@@ -221,7 +226,7 @@ impl MosquittoConf {
         let first = lines.take("port").unwrap_or(ConfLine { value: address.into(), ..opening });
         let is_taken = self.listeners.iter().any(|(other, _)| other.first_word() == first.first_word());
         if first.key != "port" && is_taken {
-            self.without_effect = lines.unprocessed;
+            self.ineffective_lines = lines.unprocessed;
         } else {
             self.listeners.insert(0, (first, lines));
         }

@@ -18,7 +18,7 @@ use super::conf::ConfLines;
 use crate::error::ImportError;
 use crate::plan::ImportPlan;
 use crate::report::ImportOutcome::{Different, Skipped, Unchanged};
-use crate::source::{self, PathResolver, take_bytes, take_number};
+use crate::source::{self, PathResolver, take_be_number, take_bytes};
 use crate::stored::{ImportedDelivery, ImportedMessage, ImportedSession, MAX_IMPORT_BYTES};
 
 const FILE_MAGIC: &[u8] = b"\0\xB5\0mosquitto db";
@@ -43,13 +43,14 @@ pub struct MosquittoDatabase {
     name: Option<String>,
     /// Whether Mosquitto wrote the file at shutdown, so that it is complete.
     is_clean_shutdown: bool,
+    /// The stored messages by their id, to which retained and queued messages refer.
     messages: HashMap<u64, Rc<ImportedMessage>>,
     retained: Vec<Rc<ImportedMessage>>,
     pub sessions: BTreeMap<String, ImportedSession>,
     /// The number of skipped records, by their description in the report.
     skipped_counts: BTreeMap<String, usize>,
     /// The number of messages that were sent, but not acknowledged.
-    in_flight: usize,
+    in_flight_count: usize,
 }
 
 /// Reads the database that the `persistence…` lines name. Returns an empty one, and reports why, if there is none.
@@ -86,7 +87,7 @@ impl MosquittoDatabase {
         let mut rest = bytes.strip_prefix(FILE_MAGIC).ok_or(DatabaseFormatError::BadMagic)?;
         // The checksum before it is always 0.
         let format = take_bytes(&mut rest, 4)
-            .and_then(|_| take_number(&mut rest, 4))
+            .and_then(|_| take_be_number(&mut rest, 4))
             .ok_or(DatabaseFormatError::TruncatedHeader)?;
         if !(5..=6).contains(&format) {
             return Err(DatabaseFormatError::UnsupportedFormat(format));
@@ -167,7 +168,7 @@ impl MosquittoDatabase {
             None => self.count_skipped("queued messages that are not in the file"),
             Some((Some(reason), _)) => self.count_skipped(&format!("queued messages ({reason})")),
             Some((None, message)) => {
-                self.in_flight += usize::from(SENT_STATES.contains(&state));
+                self.in_flight_count += usize::from(SENT_STATES.contains(&state));
                 let queued = ImportedDelivery { message, qos: qos as u8, retain: flags & 0xF0 != 0, subscription_ids };
                 self.sessions.entry(client_id).or_default().messages.push(queued);
             }
@@ -203,7 +204,7 @@ impl MosquittoDatabase {
 
     /// Moves the retained messages and sessions into `plan`. `max_expiry_secs` caps the expiry interval of every
     /// session.
-    pub fn add_to(self, plan: &mut ImportPlan, max_expiry_secs: Option<u32>) {
+    pub fn add_to_plan(self, plan: &mut ImportPlan, max_expiry_secs: Option<u32>) {
         let Some(name) = self.name else { return };
         self.retained.into_iter().for_each(|message| plan.add_retained(message));
         for (client_id, mut session) in self.sessions {
@@ -238,8 +239,12 @@ impl MosquittoDatabase {
         self.skipped_counts
             .iter()
             .for_each(|(description, count)| plan.note(Skipped, &name, format!("{description}: {count}")));
-        if self.in_flight > 0 {
-            plan.note(Different, &name, format!("unacknowledged messages, which may arrive twice: {}", self.in_flight));
+        if self.in_flight_count > 0 {
+            plan.note(
+                Different,
+                &name,
+                format!("unacknowledged messages, which may arrive twice: {}", self.in_flight_count),
+            );
         }
         if !self.is_clean_shutdown {
             plan.note(Skipped, &name, "everything since Mosquitto last saved it: stop Mosquitto before you use --url");
@@ -250,11 +255,12 @@ impl MosquittoDatabase {
 /// Reads consecutive big-endian numbers with these widths in bytes.
 fn take_numbers<const N: usize>(chunk: &mut &[u8], mut widths: [usize; N]) -> Option<[usize; N]> {
     for width in &mut widths {
-        *width = take_number(chunk, *width)?;
+        *width = take_be_number(chunk, *width)?;
     }
     Some(widths)
 }
 
+/// Reads an 8-byte number, assuming that a little-endian machine wrote it.
 fn take_u64(chunk: &mut &[u8]) -> Option<u64> {
     take_bytes(chunk, 8)?.try_into().ok().map(u64::from_le_bytes)
 }

@@ -83,17 +83,18 @@ struct AclRecord {
 }
 
 impl PrioritizedName {
-    fn rank(&self) -> Reverse<i64> {
+    /// Returns a key that sorts the highest priority first. A missing priority counts as -1.
+    fn sort_key(&self) -> Reverse<i64> {
         Reverse(self.priority.unwrap_or(-1))
     }
 }
 
-fn by_priority(roles: &[PrioritizedName]) -> impl Iterator<Item = &str> {
-    let sorted: BTreeSet<_> = roles.iter().map(|link| (link.rank(), link.name.as_str())).collect();
+fn names_by_priority(roles: &[PrioritizedName]) -> impl Iterator<Item = &str> {
+    let sorted: BTreeSet<_> = roles.iter().map(|link| (link.sort_key(), link.name.as_str())).collect();
     sorted.into_iter().map(|(_, name)| name)
 }
 
-fn effect(allows: bool) -> &'static str {
+fn effect_name(allows: bool) -> &'static str {
     if allows { "allow" } else { "deny" }
 }
 
@@ -115,25 +116,26 @@ pub fn translate(subject: &str, path: &Path, plan: &mut ImportPlan) -> Result<()
     let mut groups = BTreeMap::<&str, BTreeMap<_, &GroupRecord>>::new();
     for group in &file.groups {
         for member in &group.clients {
-            groups.entry(&member.name).or_default().insert((member.rank(), &group.groupname), group);
+            groups.entry(&member.name).or_default().insert((member.sort_key(), &group.groupname), group);
         }
     }
     for client in &file.clients {
         let principal = exact_match("username", &client.username);
         client.add_to_plan(&principal, plan);
         let groups = groups.get(&*client.username).into_iter().flat_map(BTreeMap::values);
-        let role_names = by_priority(&client.roles).chain(groups.flat_map(|group| by_priority(&group.roles)));
+        let role_names =
+            names_by_priority(&client.roles).chain(groups.flat_map(|group| names_by_priority(&group.roles)));
         role_names.for_each(|role| grant_role(&principal, role, plan));
     }
     if let Some(group) = file.groups.iter().find(|group| Some(&group.groupname) == file.anonymous_group.as_ref()) {
-        by_priority(&group.roles).for_each(|role| grant_role(&json!({ "anonymous": true }), role, plan));
+        names_by_priority(&group.roles).for_each(|role| grant_role(&json!({ "anonymous": true }), role, plan));
     }
     unused.iter().for_each(|role| plan.note(Skipped, format!("the role {role}"), "nobody has it"));
     let allows = |kind: &str| file.defaults.get(kind).copied().unwrap_or(false);
     for (kind, action) in [("publishClientSend", "pub"), ("publishClientReceive", "receive"), ("subscribe", "sub")] {
         plan.add_policy(
             kind,
-            json!({ "priority": FALLBACK_PRIORITY, "effect": effect(allows(kind)), "actions": [action] }),
+            json!({ "priority": FALLBACK_PRIORITY, "effect": effect_name(allows(kind)), "actions": [action] }),
         );
     }
     if !allows("unsubscribe") {
@@ -142,11 +144,12 @@ pub fn translate(subject: &str, path: &Path, plan: &mut ImportPlan) -> Result<()
     plan.note(MorePermissive, "shared subscriptions", "a client that may subscribe to a filter may also share it");
     let result = format!("users: {}; their groups and roles become {} policies", plan.users.len(), plan.policies.len());
     plan.note(Different, subject, result);
-    plan.allows_connect_last = true;
+    plan.defers_connect_policy = true;
     Ok(())
 }
 
 impl ClientRecord {
+    /// Adds the user, a block rule if it is disabled, and policies that restrict it to its client id if it has one.
     fn add_to_plan(&self, principal: &Value, plan: &mut ImportPlan) {
         let subject = format!("the user {}", self.username);
         let legacy_hash = self.password.as_ref().map(|hash| format!("$7${}${}${hash}", self.iterations, self.salt));
@@ -164,7 +167,7 @@ impl ClientRecord {
             {
                 plan.add_policy(
                     &subject,
-                    merge_objects(principal, &json!({ "effect": effect(allows), "actions": ["connect"] })),
+                    merge_objects(principal, &json!({ "effect": effect_name(allows), "actions": ["connect"] })),
                 );
             }
         }
@@ -202,7 +205,7 @@ impl RoleRecord {
                 let resource = if matching == Some("exact") { literal_resource } else { pattern_resource };
                 let resources: Vec<_> = same_effect.iter().map(|rule| resource(&rule.topic)).collect();
                 let policy =
-                    json!({ "effect": effect(same_effect[0].allow), "actions": [action], "resources": resources });
+                    json!({ "effect": effect_name(same_effect[0].allow), "actions": [action], "resources": resources });
                 policies.push(merge_objects(&policy, &matching.map(|how| json!({ "match": how })).unwrap_or_default()));
             }
         }

@@ -43,6 +43,8 @@ impl PluginOptions<'_> {
         self.take_value(name, plan).as_deref() == Some("true")
     }
 
+    /// Removes the option `BACKEND_register`, and returns the checks that `backend` performs: all by default, and none
+    /// if it is not among `backends`.
     fn take_checks(&mut self, backend: &str, backends: &[String], plan: &mut ImportPlan) -> BackendChecks {
         if !backends.iter().any(|name| name == backend) {
             return BackendChecks::default();

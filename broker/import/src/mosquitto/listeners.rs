@@ -90,15 +90,16 @@ pub fn check_supported(first: &ConfLine, lines: &mut ConfLines, plan: &mut Impor
 
 /// Returns the IP address to listen on, and how that differs from Mosquitto, if it does.
 fn bind_address(first: &ConfLine, lines: &ConfLines) -> (IpAddr, &'static str) {
-    let own = first.value.split_whitespace().nth(1).filter(|word| !word.starts_with('#'));
-    let unknown = (Ipv4Addr::LOCALHOST.into(), "names of hosts and interfaces are not looked up, so enter the address");
+    let host_argument = first.value.split_whitespace().nth(1).filter(|word| !word.starts_with('#'));
+    let unresolved =
+        (Ipv4Addr::LOCALHOST.into(), "names of hosts and interfaces are not looked up, so enter the address");
     match (
-        own.or(lines.get("bind_address").map(ConfLine::first_word)),
+        host_argument.or(lines.get("bind_address").map(ConfLine::first_word)),
         lines.get("socket_domain").map(ConfLine::first_word),
     ) {
-        _ if lines.get("bind_interface").is_some() => unknown,
+        _ if lines.get("bind_interface").is_some() => unresolved,
         (Some("localhost"), _) => (Ipv4Addr::LOCALHOST.into(), "without ::1"),
-        (Some(host), _) => host.parse().map_or(unknown, |address| (address, "")),
+        (Some(host), _) => host.parse().map_or(unresolved, |address| (address, "")),
         (None, Some("ipv6")) => (Ipv6Addr::UNSPECIFIED.into(), ""),
         (None, Some(_)) => (Ipv4Addr::UNSPECIFIED.into(), ""),
         (None, None) => (Ipv4Addr::UNSPECIFIED.into(), "for IPv6 as well, write [::]"),

@@ -23,7 +23,7 @@ pub struct LoadedPlugin {
 impl LoadedPlugin {
     /// Returns the file name of the plugin's library. The path is the last word, because `plugin_load` has a name
     /// before it.
-    fn library(&self) -> String {
+    fn library_name(&self) -> String {
         let path = self.line.value.split_whitespace().last().unwrap_or_default();
         source::file_name(Path::new(path)).replace('-', "_")
     }
@@ -35,12 +35,16 @@ impl LoadedPlugin {
             options.sort();
             options
         };
-        self.library() == other.library() && options(self) == options(other)
+        self.library_name() == other.library_name() && options(self) == options(other)
     }
 }
 
 /// Removes and returns the lines of all plugins. Listeners that load a plugin with the same options share one entry.
-pub fn collect(shared: &mut ConfLines, listeners: &mut [ListenerLines], plan: &mut ImportPlan) -> Vec<LoadedPlugin> {
+pub fn take_plugins(
+    shared: &mut ConfLines,
+    listeners: &mut [ListenerLines],
+    plan: &mut ImportPlan,
+) -> Vec<LoadedPlugin> {
     let mut plugins = split_plugins(shared);
     for plugin in &mut plugins {
         for listener in listeners.iter_mut() {
@@ -97,7 +101,7 @@ pub fn translate(
             lines.for_each(|line| plan.note(Skipped, line, "no listener uses this plugin"));
             continue;
         }
-        plan.scope = policy_scope(plugin.listeners.clone(), access);
+        plan.policy_scope = policy_scope(plugin.listeners.clone(), access);
         translate_plugin(&mut plugin, access, root, plan)?;
         remaining::report(&plugin.options, plan);
     }
@@ -105,18 +109,18 @@ pub fn translate(
     let unrestricted =
         access.iter().filter(|listener| !listener.has_dynamic_security && !listener.uses_http_authorization);
     let unrestricted: Vec<_> = unrestricted.map(|listener| listener.name.clone()).collect();
-    if plan.allows_connect_last && !unrestricted.is_empty() {
-        plan.scope = policy_scope(unrestricted, access);
+    if plan.defers_connect_policy && !unrestricted.is_empty() {
+        plan.policy_scope = policy_scope(unrestricted, access);
         plan.add_policy(
             "the other listeners",
             json!({ "priority": FALLBACK_PRIORITY + 1, "effect": "allow", "actions": ["pub", "sub"] }),
         );
     }
-    plan.scope.clear();
+    plan.policy_scope.clear();
     Ok(())
 }
 
-/// Returns the value of [`ImportPlan::scope`] for the listeners `names`: empty if they are all listeners.
+/// Returns the value of [`ImportPlan::policy_scope`] for the listeners `names`: empty if they are all listeners.
 fn policy_scope(names: Vec<String>, access: &[ListenerAccess]) -> Vec<String> {
     if access.iter().all(|listener| names.contains(&listener.name)) { Vec::new() } else { names }
 }
@@ -127,11 +131,12 @@ fn translate_plugin(
     root: &PathResolver,
     plan: &mut ImportPlan,
 ) -> Result<(), ImportError> {
-    let library = plugin.library();
+    let library = plugin.library_name();
     let LoadedPlugin { line, options, listeners } = plugin;
     // A cluster has one registry and one HTTP server, so only the first plugin of each kind is imported.
     let has_dynamic_security = access.iter().any(|listener| listener.has_dynamic_security);
-    let mut users: Vec<_> = access.iter_mut().filter(|listener| listeners.contains(&listener.name)).collect();
+    let mut plugin_listeners: Vec<_> =
+        access.iter_mut().filter(|listener| listeners.contains(&listener.name)).collect();
     let mut file_option = |name: &str| {
         options.take(&format!("plugin_opt_{name}")).ok_or_else(|| line.error_expecting(&format!("plugin_opt_{name}")))
     };
@@ -139,25 +144,25 @@ fn translate_plugin(
         let file = file_option("config_file")?;
         plan.note(Different, &line, "users and policies are changed with rollcall ctl, not over $CONTROL");
         dynamic_security::translate(&file.to_string(), &root.resolve(&file.value), plan)?;
-        users.iter_mut().for_each(|listener| listener.has_dynamic_security = true);
+        plugin_listeners.iter_mut().for_each(|listener| listener.has_dynamic_security = true);
     } else if library.contains("password_file") {
         let file = AccessFile::read_users(&file_option("password_file")?, root)?;
         plan.note(Unchanged, &line, "it is built in");
-        users.iter_mut().for_each(|listener| listener.add_users(&file, plan));
+        plugin_listeners.iter_mut().for_each(|listener| listener.add_users(&file, plan));
     } else if library.contains("acl_file") {
         let file = AccessFile::read_acl(&file_option("acl_file")?, root, plan)?;
         plan.note(Unchanged, &line, "it is built in");
-        users.iter_mut().for_each(|listener| listener.add_acl(&file, plan));
+        plugin_listeners.iter_mut().for_each(|listener| listener.add_acl(&file, plan));
     } else if library.contains("persist_sqlite") {
         plan.note(Skipped, &line, "its sessions and retained messages are not read, only those in mosquitto.db");
     } else if library.contains("go_auth") && go_auth::is_supported(options, plan) {
-        go_auth::translate(line, options, &mut users, root, plan)?;
+        go_auth::translate(line, options, &mut plugin_listeners, root, plan)?;
     } else {
         let policy = plan.next_policy_name();
         let result = format!("it may have refused clients, so nobody can connect until you remove the policy {policy}");
         plan.note(Skipped, &line, result);
         plan.add_policy(&line.to_string(), json!({ "priority": 0, "effect": "deny", "actions": ["connect"] }));
-        plan.allows_connect_last = true;
+        plan.defers_connect_policy = true;
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use crate::report::ImportOutcome::{self, Different, MorePermissive, Skipped, Unc
 pub fn report(lines: &ConfLines, plan: &mut ImportPlan) {
     lines.overridden.iter().for_each(|line| plan.note(Skipped, line, "a later line replaces it"));
     for line in &lines.unprocessed {
-        let known = describe_general(line)
+        let known = describe_general_setting(line)
             .or_else(|| describe_listener_setting(line))
             .or_else(|| describe_bridge_setting(line));
         let (outcome, result) = known.unwrap_or((Skipped, "this is not a setting of Mosquitto 2.1"));
@@ -19,15 +19,15 @@ pub fn report(lines: &ConfLines, plan: &mut ImportPlan) {
 /// The outcome and explanation for a line, or `None` if its setting is unknown.
 type ReportRow = Option<(ImportOutcome, &'static str)>;
 
-const ALWAYS_THE_CASE: ReportRow = Some((Unchanged, "it is always so"));
+const MATCHES_FIXED_BEHAVIOR: ReportRow = Some((Unchanged, "it is always so"));
 
-fn describe_general(line: &ConfLine) -> ReportRow {
+fn describe_general_setting(line: &ConfLine) -> ReportRow {
     Some(match (line.key.as_str(), line.first_word()) {
         ("include_dir", _) => (Unchanged, "its .conf files are read"),
         ("", _) => (Skipped, "Mosquitto only follows it in the main file"),
         ("queue_qos0_messages" | "upgrade_outgoing_qos" | "allow_duplicate_messages", "false")
         | ("check_retain_source" | "enable_control_api", "false")
-        | ("set_tcp_nodelay", "true") => return ALWAYS_THE_CASE,
+        | ("set_tcp_nodelay", "true") => return MATCHES_FIXED_BEHAVIOR,
         ("pid_file" | "user", _) => (Skipped, "the service manager takes care of this"),
         ("autosave_interval" | "autosave_on_changes", _) => (Skipped, "everything is saved before it is acknowledged"),
         ("connection_messages", _) => (Skipped, "connects and disconnects are events: rollcall ctl events"),
@@ -60,7 +60,7 @@ fn describe_listener_setting(line: &ConfLine) -> ReportRow {
         ("use_identity_as_username" | "use_subject_as_username" | "require_certificate", "false")
         | ("disable_client_cert_date_checks" | "proxy_protocol_v2_require_tls", "false")
         | ("tls_keyform", "pem")
-        | ("tls_version", "tlsv1.2") => return ALWAYS_THE_CASE,
+        | ("tls_version", "tlsv1.2") => return MATCHES_FIXED_BEHAVIOR,
         ("use_identity_as_username" | "use_subject_as_username" | "require_certificate" | "cafile" | "capath", _)
         | ("crlfile" | "keyfile", _) => (Unchanged, "it has no effect on this listener in Mosquitto either"),
         ("tls_version", "tlsv1.3") => (MorePermissive, "TLS 1.2 is accepted too"),
@@ -86,7 +86,7 @@ fn describe_bridge_setting(line: &ConfLine) -> ReportRow {
         | ("bridge_tls_use_os_certs", "false")
         | ("try_private", "true")
         | ("start_type", "automatic")
-        | ("bridge_tls_version", "tlsv1.2") => return ALWAYS_THE_CASE,
+        | ("bridge_tls_version", "tlsv1.2") => return MATCHES_FIXED_BEHAVIOR,
         ("bridge_insecure" | "bridge_alpn" | "bridge_certfile" | "bridge_keyfile", _) => {
             (Unchanged, "it has no effect without TLS in Mosquitto either")
         }

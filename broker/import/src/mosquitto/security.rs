@@ -44,14 +44,14 @@ pub struct ListenerAccess {
 impl AccessFile {
     pub fn read_users(line: &ConfLine, root: &PathResolver) -> Result<Self, ImportError> {
         let path = root.resolve(&line.value);
-        let text = ensure_non_empty(source::read(&path)?);
+        let text = placeholder_if_empty(source::read(&path)?);
         let users = mosquitto::parse_password_file(&text).map_err(|error| ImportError::input(path.display(), error))?;
         Ok(AccessFile { subject: format!("{line} (users: {})", users.len()), text, users, ..AccessFile::default() })
     }
 
     pub fn read_acl(line: &ConfLine, root: &PathResolver, plan: &mut ImportPlan) -> Result<Self, ImportError> {
         let path = root.resolve(&line.value);
-        let text = ensure_non_empty(source::read(&path)?);
+        let text = placeholder_if_empty(source::read(&path)?);
         let policies = mosquitto::parse_acl_file(&text).map_err(|error| ImportError::input(path.display(), error))?;
         if mosquitto::content_lines(&text).any(|(_, rule)| rule.starts_with("pattern") && rule.contains('%')) {
             plan.note(Different, line, "a pattern allows nothing to a client whose %c or %u contains a /");
@@ -62,11 +62,12 @@ impl AccessFile {
 }
 
 /// Replaces empty text with a comment, because a node treats an empty file as one that is still being written.
-pub fn ensure_non_empty(text: String) -> String {
+pub fn placeholder_if_empty(text: String) -> String {
     if text.is_empty() { "# There are no entries.\n".into() } else { text }
 }
 
 impl ListenerAccess {
+    /// Sets the listener's users file, or reports `file` as skipped if it already has one.
     pub fn add_users(&mut self, file: &AccessFile, plan: &mut ImportPlan) {
         match &self.users {
             Some(first) => {
@@ -76,6 +77,7 @@ impl ListenerAccess {
         }
     }
 
+    /// Sets the listener's ACL file, or reports `file` as skipped if it already has one.
     pub fn add_acl(&mut self, file: &AccessFile, plan: &mut ImportPlan) {
         match &self.acl {
             Some(first) => plan.note(Skipped, &file.subject, format!("a listener has one ACL file: {}", first.subject)),
@@ -83,7 +85,7 @@ impl ListenerAccess {
         }
     }
 
-    fn key(&self, leaf: &str) -> String {
+    fn config_key(&self, leaf: &str) -> String {
         format!("listeners.{}.{leaf}", self.name)
     }
 
@@ -91,7 +93,7 @@ impl ListenerAccess {
         self.users.is_some() || self.has_dynamic_security
     }
 
-    fn methods(&self) -> Vec<&'static str> {
+    fn auth_methods(&self) -> Vec<&'static str> {
         let methods = [
             (self.has_accounts(), "password"),
             (self.uses_http_authentication || self.uses_http_authorization, "http"),
@@ -105,7 +107,7 @@ impl ListenerAccess {
 pub fn translate(
     mut shared: ConfLines,
     mut listeners: Vec<ListenerLines>,
-    is_local: bool,
+    has_no_listener: bool,
     root: &PathResolver,
     plan: &mut ImportPlan,
 ) -> Result<(), ImportError> {
@@ -113,8 +115,8 @@ pub fn translate(
         // A node then has its default listener, which must not be more open than the old ones.
         listeners.push(ListenerLines { name: "tcp".into(), lines: ConfLines::default() });
     }
-    let is_open_by_default = is_local && shared.unprocessed.iter().all(|line| line.key.starts_with("allow_"));
-    let plugins = plugins::collect(&mut shared, &mut listeners, plan);
+    let is_open_by_default = has_no_listener && shared.unprocessed.iter().all(|line| line.key.starts_with("allow_"));
+    let plugins = plugins::take_plugins(&mut shared, &mut listeners, plan);
     let keys = ["allow_anonymous", "allow_zero_length_clientid", "password_file", "acl_file"];
     let common = ConfLines {
         unprocessed: keys.into_iter().filter_map(|key| shared.take(key)).collect(),
@@ -122,13 +124,13 @@ pub fn translate(
     };
     let mut listener_access = Vec::new();
     for listener in &mut listeners {
-        listener_access.push(read_listener(listener, &common, is_open_by_default, root, plan)?);
+        listener_access.push(read_listener_access(listener, &common, is_open_by_default, root, plan)?);
     }
     let has_plain_files: Vec<_> =
         listener_access.iter().map(|access| access.users.is_some() || access.acl.is_some()).collect();
     plugins::translate(plugins, &mut listener_access, root, plan)?;
     for (listener, has_files) in listener_access.iter().zip(has_plain_files) {
-        if has_files && (listener.has_dynamic_security || listener.methods().contains(&"http")) {
+        if has_files && (listener.has_dynamic_security || listener.auth_methods().contains(&"http")) {
             plan.note(
                 MorePermissive,
                 "a plugin together with files",
@@ -137,19 +139,20 @@ pub fn translate(
         }
     }
     plan.set("a publish that is not allowed", "access.deny_action", "drop");
-    write_anonymous(&listener_access, plan);
-    write_methods(&listener_access, plan);
-    if let Some(file) = write_files(&listener_access, "users", |listener| listener.users.as_ref(), plan) {
+    translate_anonymous(&listener_access, plan);
+    translate_auth_methods(&listener_access, plan);
+    if let Some(file) = add_access_files(&listener_access, "users", |listener| listener.users.as_ref(), plan) {
         plan.file_users.clone_from(&file.users);
     }
-    if let Some(file) = write_files(&listener_access, "acl", |listener| listener.acl.as_ref(), plan) {
+    if let Some(file) = add_access_files(&listener_access, "acl", |listener| listener.acl.as_ref(), plan) {
         plan.file_policies.clone_from(&file.policies);
     }
     listeners.iter().map(|listener| &listener.lines).chain([&shared]).for_each(|lines| remaining::report(lines, plan));
     Ok(())
 }
 
-fn read_listener(
+/// Collects a listener's access settings from its own lines, or else from the `common` ones, and reads its files.
+fn read_listener_access(
     listener: &mut ListenerLines,
     common: &ConfLines,
     is_open_by_default: bool,
@@ -167,21 +170,22 @@ fn read_listener(
     };
     access.anonymous = (anonymous.as_ref().map_or(Ok(is_open_by_default), ConfLine::parse_bool)?, anonymous);
     if let Some(line) = take("allow_zero_length_clientid") {
-        plan.set(&line, &access.key("client_id_required"), !line.parse_bool()?);
+        plan.set(&line, &access.config_key("client_id_required"), !line.parse_bool()?);
     }
     access.users = take("password_file").map(|line| AccessFile::read_users(&line, root)).transpose()?;
     access.acl = take("acl_file").map(|line| AccessFile::read_acl(&line, root, plan)).transpose()?;
     Ok(access)
 }
 
-fn write_anonymous(listener_access: &[ListenerAccess], plan: &mut ImportPlan) {
+/// Sets whether anonymous clients may connect, and how unknown usernames are treated.
+fn translate_anonymous(listener_access: &[ListenerAccess], plan: &mut ImportPlan) {
     let is_uniform = listener_access.iter().all(|listener| listener.anonymous.0 == listener_access[0].anonymous.0);
     if !is_uniform {
         // For listeners that are added later.
         plan.set_unreported("access.anonymous", false);
     }
     for listener in listener_access {
-        let key = if is_uniform { "access.anonymous".to_owned() } else { listener.key("anonymous") };
+        let key = if is_uniform { "access.anonymous".to_owned() } else { listener.config_key("anonymous") };
         let (is_anonymous, line) = &listener.anonymous;
         match line {
             Some(line) => plan.set(line, &key, *is_anonymous),
@@ -200,24 +204,24 @@ fn write_anonymous(listener_access: &[ListenerAccess], plan: &mut ImportPlan) {
         }
         // Mosquitto trusts any username if nothing can verify it, and rejects unknown ones otherwise.
         if listener.has_accounts() || listener.uses_http_authentication {
-            plan.set("an unknown username", &listener.key("unknown_username"), "refuse");
+            plan.set("an unknown username", &listener.config_key("unknown_username"), "refuse");
         } else if listener.acl.is_some() {
-            plan.set("a username without a password", &listener.key("unknown_username"), "trust");
+            plan.set("a username without a password", &listener.config_key("unknown_username"), "trust");
         }
     }
 }
 
 /// Sets each listener's `authentication` if they differ, because registry users and the HTTP server otherwise apply to
 /// every listener.
-fn write_methods(listener_access: &[ListenerAccess], plan: &mut ImportPlan) {
+fn translate_auth_methods(listener_access: &[ListenerAccess], plan: &mut ImportPlan) {
     let has_registry_users = listener_access.iter().any(|listener| listener.has_dynamic_security);
-    let has_server = listener_access.iter().any(|listener| listener.methods().contains(&"http"));
+    let has_server = listener_access.iter().any(|listener| listener.auth_methods().contains(&"http"));
     if !has_registry_users && !has_server {
         return;
     }
     for listener in listener_access {
-        if listener_access.iter().any(|other| other.methods() != listener.methods()) {
-            plan.set_unreported(&listener.key("authentication"), listener.methods());
+        if listener_access.iter().any(|other| other.auth_methods() != listener.auth_methods()) {
+            plan.set_unreported(&listener.config_key("authentication"), listener.auth_methods());
         }
         if let Some(file) = listener.users.as_ref().filter(|_| has_registry_users && !listener.has_dynamic_security) {
             plan.note(MorePermissive, &file.subject, "the users of dynamic security can connect to this listener too");
@@ -226,7 +230,7 @@ fn write_methods(listener_access: &[ListenerAccess], plan: &mut ImportPlan) {
 }
 
 /// Adds the listeners' users files or ACL files to the plan. Returns the file if all listeners share the same one.
-fn write_files<'a>(
+fn add_access_files<'a>(
     listener_access: &'a [ListenerAccess],
     kind: &str,
     file_of: fn(&ListenerAccess) -> Option<&AccessFile>,
@@ -242,7 +246,7 @@ fn write_files<'a>(
             copies.push(&file.text);
         }
         let name = if index == 0 { kind.to_owned() } else { format!("{kind}-{}", index + 1) };
-        let key = if is_uniform { format!("access.{kind}_file") } else { listener.key(&format!("{kind}_file")) };
+        let key = if is_uniform { format!("access.{kind}_file") } else { listener.config_key(&format!("{kind}_file")) };
         plan.add_file(&file.subject, &key, &name, file.text.clone());
     }
     file_of(&listener_access[0]).filter(|_| is_uniform)

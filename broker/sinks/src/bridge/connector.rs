@@ -83,6 +83,7 @@ pub struct BridgeConnector {
 }
 
 impl BridgeConnector {
+    /// Connects and reconnects until the task is aborted.
     pub async fn run(mut self, mut incoming: InboundForwarder) {
         let notification = self.remote.notification.as_ref();
         let mut notifier = notification
@@ -132,7 +133,7 @@ impl BridgeConnector {
         self.retained.begin(needs_flush);
         let (link, running) = link::open(connected, Some(incoming));
         let setting_up = async {
-            self.set_up(link, needs_flush).await;
+            self.set_up_connection(link, needs_flush).await;
             std::future::pending().await
         };
         tokio::select! {
@@ -145,7 +146,7 @@ impl BridgeConnector {
     /// Subscribes, announces the connection, hands it to the worker, and synchronizes retained messages.
     ///
     /// Send errors are ignored here, because the connection reports its own end.
-    async fn set_up(&self, mut link: BridgeLink, needs_flush: bool) {
+    async fn set_up_connection(&self, mut link: BridgeLink, needs_flush: bool) {
         let mapping = &self.remote.mapping;
         let sender = link.sender();
         if !needs_flush {
@@ -176,6 +177,7 @@ impl BridgeConnector {
         self.retained.finish();
     }
 
+    /// Queues the retained messages on outgoing topics that the remote broker lacks.
     async fn resend_retained(&self) -> Result<(), ClusterError> {
         for filter in self.remote.mapping.outgoing.filters().keys() {
             let select = |message| self.retained.copy_to_resend(message, &self.inbox.client_id);
@@ -192,10 +194,10 @@ impl BridgeConnector {
         let options = SubscribeOptions { retain_as_published: true, ..SubscribeOptions::default() };
         let since = self.cluster.events().last();
         for filter in self.remote.mapping.outgoing.filters().into_keys().filter(|filter| filter.starts_with("$SYS")) {
-            let topics = filter.as_str().into();
+            let topic_filter = filter.as_str().into();
             cursor.subscribe(SystemSubscription {
                 filter: filter.into(),
-                topics,
+                topic_filter,
                 options,
                 subscription_id: None,
                 since,

@@ -24,7 +24,7 @@ use super::remote::RemoteBroker;
 use super::retained::{RetainedAdmission, RetainedSync};
 use crate::outcome::SharedIngressStatus;
 
-/// AWS IoT closes the connection after a SUBSCRIBE with more filters.
+/// The maximum number of filters in one SUBSCRIBE. AWS IoT closes the connection if there are more.
 const MAX_FILTERS_PER_SUBSCRIBE: usize = 8;
 
 /// Builds the SUBSCRIBE packets of a bridge. Their packet ids count down from the maximum, which outgoing messages
@@ -57,11 +57,12 @@ pub struct InboundForwarder {
 }
 
 impl InboundForwarder {
-    /// Prepares for a new connection.
-    pub(super) async fn begin(&mut self, is_resumed: bool) -> Result<(), ClusterError> {
+    /// Prepares for a new connection. If the remote broker has not resumed the session, the unreleased packet ids are
+    /// discarded.
+    pub(super) async fn begin_connection(&mut self, is_resumed: bool) -> Result<(), ClusterError> {
         if !is_resumed {
             // A new session uses these packet ids for other messages.
-            self.release(self.unreleased.iter().copied().collect()).await?;
+            self.release_packet_ids(self.unreleased.iter().copied().collect()).await?;
         }
         Ok(())
     }
@@ -89,7 +90,7 @@ impl InboundForwarder {
                 released.push(release.packet_id);
                 responses.push(Packet::PubComp(Ack::new(release.packet_id, ReasonCode::Success)));
             } else if let Packet::SubAck(ack) = packet {
-                self.retained.note_suback();
+                self.retained.record_suback();
                 self.report_refused_filters(&ack);
             }
         }
@@ -97,12 +98,13 @@ impl InboundForwarder {
         self.router.publish_all(messages).await?;
         self.ingress.lock().received += count;
         self.unreleased.append(&mut unreleased);
-        self.release(released).await?;
+        self.release_packet_ids(released).await?;
         Ok(responses)
     }
 
-    async fn release(&mut self, ids: Vec<PacketId>) -> Result<(), ClusterError> {
-        self.receipts.complete(&ids).await?;
+    /// Removes these QoS 2 packet ids from the inbox and from `unreleased`.
+    async fn release_packet_ids(&mut self, ids: Vec<PacketId>) -> Result<(), ClusterError> {
+        self.receipts.complete_inbound(&ids).await?;
         for id in ids {
             self.unreleased.remove(&id);
         }
@@ -127,18 +129,18 @@ impl InboundForwarder {
         let mut message = Message::from_publish(publish, self.receipts.client_id().into(), boottime());
         let mut path = BridgePath::from_message(&message).unwrap_or_default();
         let topic = ByteString::from(topic);
-        let is_own = path.would_loop(&self.remote.local_hop);
+        let originated_here = path.would_loop(&self.remote.local_hop);
         if message.retain && self.remote.mapping.outgoing.map(&topic).is_some() {
-            match self.retained.admit(&topic, message.payload.is_empty(), is_own) {
+            match self.retained.admit(&topic, message.payload.is_empty(), originated_here) {
                 RetainedAdmission::Publish => {}
                 RetainedAdmission::PublishWithoutRetain => message.retain = false,
                 RetainedAdmission::Drop => return None,
             }
-        } else if is_own {
+        } else if originated_here {
             return None;
         }
-        let is_closed = topic::is_reserved(&topic) && !self.remote.mapping.incoming.targets_system_topic(&topic);
-        if topic::validate_name(&topic).is_err() || is_closed || message.content_len() > self.max_payload_bytes {
+        let is_forbidden = topic::is_reserved(&topic) && !self.remote.mapping.incoming.targets_system_topic(&topic);
+        if topic::validate_name(&topic).is_err() || is_forbidden || message.content_len() > self.max_payload_bytes {
             let mut ingress = self.ingress.lock();
             if ingress.missed == 0 {
                 let bridge = self.receipts.client_id();

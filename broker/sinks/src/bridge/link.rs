@@ -19,7 +19,8 @@ use super::remote::{KEEP_ALIVE_SECS, RemoteConnection};
 
 /// The maximum number of unacknowledged outgoing messages with MQTT 5.
 const MAX_IN_FLIGHT: u16 = 1_000;
-/// The same limit for MQTT 3.1.1, where a broker cannot announce its own. This is Mosquitto's default.
+/// The maximum number of unacknowledged outgoing messages with MQTT 3.1.1, where a broker cannot announce a limit. This
+/// is Mosquitto's default.
 const MAX_IN_FLIGHT_V3: u16 = 20;
 /// The number of packet batches that may wait to be written to the socket.
 const MAX_QUEUED_WRITES: usize = 64;
@@ -78,24 +79,24 @@ pub fn open(
     let RemoteConnection { stream, decoder, unread, version, ack, remote_hop } = connected;
     let keep_alive = ack.properties.server_keep_alive.filter(|seconds| *seconds > 0).unwrap_or(KEEP_ALIVE_SECS);
     let keep_alive = Duration::from_secs(keep_alive.min(KEEP_ALIVE_SECS).into());
-    let (packets, unwritten) = mpsc::channel(MAX_QUEUED_WRITES);
+    let (packets, write_queue) = mpsc::channel(MAX_QUEUED_WRITES);
     // One extra slot for the late acknowledgement of a notification.
-    let (acked, acks) = mpsc::channel(usize::from(MAX_IN_FLIGHT) + 1);
+    let (ack_sender, acks) = mpsc::channel(usize::from(MAX_IN_FLIGHT) + 1);
     let (socket, writer) = tokio::io::split(stream);
     let is_resumed = ack.session_present;
     let reader = LinkReader {
         socket,
         decoder,
         unread,
-        acked: acked.clone(),
+        ack_sender: ack_sender.clone(),
         responses: packets.clone(),
         remote_hop: remote_hop.clone(),
     };
     let running = async move {
         tokio::select! {
             Err(error) = reader.run(incoming, is_resumed) => error,
-            Err(error) = write_packets(writer, unwritten, version, keep_alive) => error,
-            () = acked.closed() => BridgeLinkError::SenderClosed,
+            Err(error) = write_packets(writer, write_queue, version, keep_alive) => error,
+            () = ack_sender.closed() => BridgeLinkError::SenderClosed,
         }
     };
     (BridgeLink { packets, acks, version, server_properties: ack.properties, remote_hop }, running)
@@ -103,7 +104,7 @@ pub fn open(
 
 async fn write_packets(
     mut socket: WriteHalf<Box<dyn OutboundStream>>,
-    mut unwritten: mpsc::Receiver<Vec<Packet>>,
+    mut write_queue: mpsc::Receiver<Vec<Packet>>,
     version: Version,
     keep_alive: Duration,
 ) -> Result<Infallible, BridgeLinkError> {
@@ -111,7 +112,7 @@ async fn write_packets(
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let packets = tokio::select! {
-            Some(packets) = unwritten.recv() => packets,
+            Some(packets) = write_queue.recv() => packets,
             _ = pings.tick() => vec![Packet::PingReq],
         };
         let mut bytes = BytesMut::new();
@@ -121,11 +122,12 @@ async fn write_packets(
     }
 }
 
+/// The reading half of a bridge connection.
 struct LinkReader {
     socket: ReadHalf<Box<dyn OutboundStream>>,
     decoder: Decoder,
     unread: BytesMut,
-    acked: mpsc::Sender<Ack>,
+    ack_sender: mpsc::Sender<Ack>,
     responses: mpsc::Sender<Vec<Packet>>,
     remote_hop: BridgeHop,
 }
@@ -137,7 +139,7 @@ impl LinkReader {
         is_resumed: bool,
     ) -> Result<Infallible, BridgeLinkError> {
         if let Some(incoming) = &mut incoming {
-            incoming.begin(is_resumed).await?;
+            incoming.begin_connection(is_resumed).await?;
         }
         loop {
             let packets = self.decode()?;
@@ -159,7 +161,7 @@ impl LinkReader {
         let mut others = Vec::new();
         while let Some(packet) = self.decoder.decode(&mut self.unread)? {
             if let Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubComp(ack) = packet {
-                self.acked.try_send(ack).map_err(|_| BridgeLinkError::UnexpectedAck)?;
+                self.ack_sender.try_send(ack).map_err(|_| BridgeLinkError::UnexpectedAck)?;
             } else if let Packet::Disconnect(disconnect) = packet {
                 return Err(BridgeLinkError::Disconnected(disconnect.reason));
             } else {

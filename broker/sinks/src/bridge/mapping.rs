@@ -1,5 +1,6 @@
-//! The topic mapping of a bridge, in the syntax of Mosquitto's `topic` lines: `PATTERN [in|out|both [QOS [LOCAL
-//! [REMOTE]]]]`.
+//! The topic mapping of a bridge.
+//!
+//! It has the syntax of Mosquitto's `topic` lines: `PATTERN [in|out|both [QOS [LOCAL [REMOTE]]]]`.
 
 use std::collections::BTreeMap;
 
@@ -67,8 +68,8 @@ impl TopicMapping {
 
     /// Returns whether any local topic is forwarded in both directions.
     pub fn has_two_way_topics(&self) -> bool {
-        let goes_out = |local: &str| self.outgoing.0.iter().any(|rule| topic::overlap(&rule.filter, local));
-        self.incoming.0.iter().any(|rule| goes_out(&rule.target_filter()))
+        let is_forwarded_out = |local: &str| self.outgoing.0.iter().any(|rule| topic::overlap(&rule.filter, local));
+        self.incoming.0.iter().any(|rule| is_forwarded_out(&rule.target_filter()))
     }
 
     fn add_line(&mut self, line: &str) -> Result<(), MappingLineError> {
@@ -92,14 +93,14 @@ impl TopicMapping {
             source_prefix: source_prefix.into(),
             target_prefix: target_prefix.into(),
         };
-        let (goes_in, goes_out) = match &*word(1, "out").to_ascii_lowercase() {
+        let (is_incoming, is_outgoing) = match &*word(1, "out").to_ascii_lowercase() {
             "in" => (true, false),
             "out" => (false, true),
             "both" => (true, true),
             _ => return Err(MappingLineError::Malformed),
         };
-        self.incoming.0.extend(goes_in.then(|| rule(remote, local)));
-        self.outgoing.0.extend(goes_out.then(|| rule(local, remote)));
+        self.incoming.0.extend(is_incoming.then(|| rule(remote, local)));
+        self.outgoing.0.extend(is_outgoing.then(|| rule(local, remote)));
         Ok(())
     }
 }

@@ -17,9 +17,11 @@ use crate::definition::Sink;
 
 const CONNECTED_PAYLOAD: &str = "1";
 const DISCONNECTED_PAYLOAD: &str = "0";
-/// Above the packet ids of outgoing messages, and below those of subscriptions.
+/// The packet id of a notification to the remote broker. It is above the ids of outgoing messages, and below those of
+/// subscriptions.
 const NOTIFICATION_PACKET_ID: u16 = 40_000;
-/// A notification must not hold up the bridge, nor arrive after that of the next node.
+/// The time limit for publishing a notification. It is short, so that a notification neither delays the bridge nor
+/// arrives after one from the node that takes over.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The topic and options with which a bridge publishes its connection state.

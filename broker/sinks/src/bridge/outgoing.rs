@@ -36,7 +36,7 @@ enum UnsendablePacket {
 enum DeliveryStage {
     Sent,
     /// The PUBREC has arrived, and only the PUBREL remains to be sent.
-    Received,
+    PubRecReceived,
     Done,
 }
 
@@ -54,15 +54,16 @@ impl OutboundForwarder {
         OutboundForwarder { remote, receipts, stages: Mutex::default() }
     }
 
+    /// Publishes a batch at the remote broker, and returns once all handshakes are complete.
     pub async fn send(&self, link: &mut BridgeLink, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
         let mut rest = records;
         while !rest.is_empty() {
             let window = assign_packet_ids(rest, link.max_in_flight());
             rest = &rest[window.len()..];
             // Messages of an earlier connection count towards the other broker's limit until they are released.
-            self.release(link, &window).await?;
+            self.complete_qos2(link, &window).await?;
             let refusal = self.publish(link, &window).await?;
-            self.release(link, &window).await?;
+            self.complete_qos2(link, &window).await?;
             refusal.map_or(Ok(()), Err)?;
         }
         let mut stages = self.stages.lock();
@@ -73,10 +74,10 @@ impl OutboundForwarder {
     }
 
     fn stage(&self, record: &SinkRecord) -> Option<DeliveryStage> {
-        self.stages.lock().get(&record.id).copied().or(record.awaits_pubrel.then_some(DeliveryStage::Received))
+        self.stages.lock().get(&record.id).copied().or(record.awaits_pubrel.then_some(DeliveryStage::PubRecReceived))
     }
 
-    fn advance(&self, record: &SinkRecord, stage: DeliveryStage) {
+    fn set_stage(&self, record: &SinkRecord, stage: DeliveryStage) {
         self.stages.lock().insert(record.id.clone(), stage);
     }
 
@@ -100,7 +101,7 @@ impl OutboundForwarder {
                 break;
             }
             packets.push(packet);
-            self.advance(record, if qos == QoS::AtMostOnce { DeliveryStage::Done } else { DeliveryStage::Sent });
+            self.set_stage(record, if qos == QoS::AtMostOnce { DeliveryStage::Done } else { DeliveryStage::Sent });
             awaited.extend((qos != QoS::AtMostOnce).then_some((*id, (*record, qos))));
         }
         link.send(packets).await.map_err(SendOutcome::unavailable)?;
@@ -112,9 +113,9 @@ impl OutboundForwarder {
                 self.stages.lock().remove(&record.id);
                 refusal.get_or_insert_with(|| classify_reason_code(reason));
             } else {
-                self.advance(
+                self.set_stage(
                     record,
-                    if qos == QoS::ExactlyOnce { DeliveryStage::Received } else { DeliveryStage::Done },
+                    if qos == QoS::ExactlyOnce { DeliveryStage::PubRecReceived } else { DeliveryStage::Done },
                 );
             }
         }
@@ -122,9 +123,13 @@ impl OutboundForwarder {
     }
 
     /// Completes QoS 2 for the records that have a PUBREC: stores that fact, sends PUBREL, and waits for PUBCOMP.
-    async fn release(&self, link: &mut BridgeLink, window: &[(PacketId, &SinkRecord)]) -> Result<(), SendOutcome> {
+    async fn complete_qos2(
+        &self,
+        link: &mut BridgeLink,
+        window: &[(PacketId, &SinkRecord)],
+    ) -> Result<(), SendOutcome> {
         let mut due = window.to_vec();
-        due.retain(|(_, record)| self.stage(record) == Some(DeliveryStage::Received));
+        due.retain(|(_, record)| self.stage(record) == Some(DeliveryStage::PubRecReceived));
         let Some(receipts) = self.receipts.as_ref().filter(|_| !due.is_empty()) else { return Ok(()) };
         let positions = due.iter().filter_map(|(_, record)| record.position).collect();
         receipts.record_pubrec(positions).await.map_err(SendOutcome::unavailable)?;
@@ -133,7 +138,7 @@ impl OutboundForwarder {
         let mut awaited: HashMap<_, _> = due.into_iter().collect();
         while !awaited.is_empty() {
             if let Some(record) = awaited.remove(&link.next_ack().await.map_err(SendOutcome::unavailable)?.packet_id) {
-                self.advance(record, DeliveryStage::Done);
+                self.set_stage(record, DeliveryStage::Done);
             }
         }
         Ok(())
@@ -152,12 +157,12 @@ impl OutboundForwarder {
         let max_qos = if record.position.is_some() { max_qos } else { max_qos.min(QoS::AtLeastOnce) };
         let qos = record.message.qos.min(max_qos).min(link.server_properties.maximum_qos.unwrap_or(max_qos));
         let now = boottime();
-        let by_other_node = self
+        let may_be_sent_by_previous_node = self
             .receipts
             .as_ref()
             .zip(record.position)
             .is_some_and(|(receipts, position)| receipts.may_have_been_sent(position));
-        let dup = qos != QoS::AtMostOnce && (by_other_node || self.stage(record).is_some());
+        let dup = qos != QoS::AtMostOnce && (may_be_sent_by_previous_node || self.stage(record).is_some());
         // A handshake that may have begun is finished [MQTT-4.3.3-7].
         if path.would_loop(&link.remote_hop) || record.message.is_expired(now) && !(dup && qos == QoS::ExactlyOnce) {
             return None;
@@ -183,13 +188,13 @@ impl OutboundForwarder {
 /// Assigns packet ids to the first records: at most `max_records`, and only as long as the ids are unique.
 fn assign_packet_ids(records: &[Arc<SinkRecord>], max_records: usize) -> Vec<(PacketId, &SinkRecord)> {
     let first = records.iter().find_map(|record| record.position).unwrap_or_default();
-    let near = records
+    let in_window = records
         .iter()
         .take(max_records)
         .take_while(|record| record.position.is_none_or(|position| position < first + MAX_INBOX_PACKET_ID));
     let id =
         |record: &SinkRecord, spare| PacketId::new(record.position.map_or(spare, packet_id)).unwrap_or(PacketId::MIN);
-    near.zip(MAX_INBOX_PACKET_ID as u16 + 1..).map(|(record, spare)| (id(record, spare), &**record)).collect()
+    in_window.zip(MAX_INBOX_PACKET_ID as u16 + 1..).map(|(record, spare)| (id(record, spare), &**record)).collect()
 }
 
 /// Checks that the remote broker accepts a packet of this size. Otherwise it would close every connection on which the

@@ -11,6 +11,7 @@ use rollcall_proto::message::Message;
 use rollcall_proto::session::ConnectRequest;
 use sha2::{Digest as _, Sha256};
 
+/// The user property that holds a message's bridge path.
 const PATH_PROPERTY: &str = "rollcall-trail";
 /// The user property that identifies a cluster. A bridge sends it in its CONNECT, and a Rollcall cluster responds with
 /// its own name in the CONNACK.
@@ -62,8 +63,8 @@ impl BridgePath {
     pub fn from_message(message: &Message) -> Option<Self> {
         let value = message.properties.as_ref()?.user.get(PATH_PROPERTY)?;
         let mut words = value.split(' ');
-        let is_own = words.next()? == fingerprint(message);
-        is_own.then(|| BridgePath(words.take(MAX_HOPS + 1).map(|hop| BridgeHop(hop.into())).collect()))
+        let matches_fingerprint = words.next()? == fingerprint(message);
+        matches_fingerprint.then(|| BridgePath(words.take(MAX_HOPS + 1).map(|hop| BridgeHop(hop.into())).collect()))
     }
 
     /// Returns whether forwarding the message to this broker would be a loop.
@@ -77,12 +78,14 @@ impl BridgePath {
         }
     }
 
+    /// Removes the bridge path from a message's user properties.
     pub fn remove_from(message: &mut Message) {
         if let Some(properties) = &mut message.properties {
             properties.user = properties.user.iter().filter(|(name, _)| *name != PATH_PROPERTY).collect();
         }
     }
 
+    /// Stores this path in a message's user properties, replacing any other.
     pub fn write_to(&self, message: &mut Message) {
         let value = self.0.iter().fold(fingerprint(message), |value, hop| format!("{value} {:.12}", hop.0));
         BridgePath::remove_from(message);
@@ -95,7 +98,7 @@ pub struct BridgeLoopDetector(pub Cluster);
 
 impl LoopDetector for BridgeLoopDetector {
     fn connack_property(&self, request: &ConnectRequest) -> Option<(ByteString, ByteString)> {
-        let is_requested = request.user.get(CLUSTER_PROPERTY).is_some();
+        let is_requested = request.user_properties.get(CLUSTER_PROPERTY).is_some();
         is_requested.then(|| (CLUSTER_PROPERTY.into(), cluster_name(self.0.roster().cluster_id())))
     }
 

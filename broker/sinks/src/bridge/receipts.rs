@@ -17,7 +17,7 @@ pub struct BridgeQos2Store {
     shard: GroupId,
     incarnation: Epoch,
     /// Messages up to this position may have been sent before this node took over.
-    sent_before: u64,
+    sent_up_to_at_takeover: u64,
 }
 
 impl BridgeQos2Store {
@@ -28,7 +28,7 @@ impl BridgeQos2Store {
             epoch: session.epoch,
             shard: inbox.shard(),
             incarnation: inbox.incarnation(),
-            sent_before: inbox.state().sent_up_to,
+            sent_up_to_at_takeover: inbox.state().sent_up_to,
         }
     }
 
@@ -38,7 +38,7 @@ impl BridgeQos2Store {
 
     /// Returns whether the previous node may already have sent the message at `position`.
     pub fn may_have_been_sent(&self, position: u64) -> bool {
-        position <= self.sent_before
+        position <= self.sent_up_to_at_takeover
     }
 
     /// Records that the remote broker has sent a PUBREC for the messages at these positions.
@@ -57,7 +57,7 @@ impl BridgeQos2Store {
     }
 
     /// Forgets these packet ids of incoming messages, so that the remote broker may reuse them.
-    pub async fn complete(&self, ids: &[PacketId]) -> Result<(), ClusterError> {
+    pub async fn complete_inbound(&self, ids: &[PacketId]) -> Result<(), ClusterError> {
         let complete = |id: &PacketId| {
             let client_id = self.client_id.clone();
             let incarnation = self.incarnation.0;

@@ -26,7 +26,8 @@ pub const KEEP_ALIVE_SECS: u16 = 30;
 const SESSION_EXPIRY_SECS: u32 = 30 * 86_400;
 /// The time limit for connecting to one address, up to the CONNACK.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum that MQTT allows. With a lower limit, an oversized packet would be resent on every connection.
+/// The size limit for packets from the remote broker. It is the maximum that MQTT allows, because with a lower limit an
+/// oversized packet would be resent on every connection.
 const MAX_PACKET_BYTES: usize = (256 << 20) + 4;
 
 /// The validated settings for connecting to the broker at the other end of a bridge.

@@ -19,11 +19,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::path::BridgePath;
 
-/// A flush that makes no progress for this long no longer delays the subscriptions.
+/// How long a flush may make no progress before the bridge subscribes anyway.
 const FLUSH_STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// MQTT does not mark the last retained message of a subscription, so the fetch ends after this long without one.
+/// How long no retained message must arrive for the fetch to end. MQTT does not mark the last one of a subscription.
 const FETCH_QUIET_PERIOD: Duration = Duration::from_secs(1);
-/// Ends the fetch from a broker where retained messages are published all the time.
+/// The time limit of a fetch, for remote brokers where retained messages are published all the time.
 const MAX_FETCH_DURATION: Duration = Duration::from_secs(30);
 /// The number of topics that are tracked during a fetch. Further topics are resent even though the remote broker has
 /// them.
@@ -48,7 +48,8 @@ struct SyncState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetainedAdmission {
     Publish,
-    /// A newer local value may still be on its way out. The fetch delivers the final one.
+    /// Deliver it without retaining it, because a newer local value may not have reached the remote broker yet. The
+    /// fetch delivers the final one.
     PublishWithoutRetain,
     Drop,
 }
@@ -58,7 +59,7 @@ pub enum RetainedAdmission {
 pub struct RetainedSync {
     state: Mutex<SyncState>,
     /// The publish time of the oldest undelivered record. Only kept up to date during a flush.
-    oldest_pending: watch::Sender<Option<u64>>,
+    oldest_pending_ms: watch::Sender<Option<u64>>,
     /// Notified for each SUBACK and each retained message.
     activity: Notify,
 }
@@ -70,9 +71,10 @@ impl RetainedSync {
         *self.state.lock() = SyncState { phase, received: HashMap::new() };
     }
 
-    pub fn observe_queue(&self, times: &mut dyn Iterator<Item = u64>) {
-        if self.oldest_pending.receiver_count() > 0 {
-            self.oldest_pending.send_replace(times.min());
+    /// Records the oldest publish time in the worker's queue, if a flush is waiting for it.
+    pub fn observe_queue(&self, timestamps_ms: &mut dyn Iterator<Item = u64>) {
+        if self.oldest_pending_ms.receiver_count() > 0 {
+            self.oldest_pending_ms.send_replace(timestamps_ms.min());
         }
     }
 
@@ -80,12 +82,12 @@ impl RetainedSync {
     /// worker report its queue.
     pub async fn flush(&self, wake_worker: &Notify) {
         let started_at = wall_ms();
-        let mut oldest_pending = self.oldest_pending.subscribe();
+        let mut oldest_pending_ms = self.oldest_pending_ms.subscribe();
         wake_worker.notify_one();
         let mut last_seen = None;
         let mut deadline = Instant::now() + FLUSH_STALL_TIMEOUT;
-        while let Ok(Ok(())) = timeout_at(deadline, oldest_pending.changed()).await {
-            let Some(oldest) = oldest_pending.borrow().filter(|oldest| *oldest <= started_at) else { break };
+        while let Ok(Ok(())) = timeout_at(deadline, oldest_pending_ms.changed()).await {
+            let Some(oldest) = oldest_pending_ms.borrow().filter(|oldest| *oldest <= started_at) else { break };
             if last_seen.replace(oldest) != Some(oldest) {
                 deadline = Instant::now() + FLUSH_STALL_TIMEOUT;
             }
@@ -93,7 +95,7 @@ impl RetainedSync {
         self.state.lock().phase = SyncPhase::Fetch;
     }
 
-    pub fn note_suback(&self) {
+    pub fn record_suback(&self) {
         self.activity.notify_one();
     }
 
@@ -106,12 +108,12 @@ impl RetainedSync {
         let _ = timeout(MAX_FETCH_DURATION, quiet).await;
     }
 
-    /// Decides how to handle an incoming retained message on a two-way topic. `is_own` means that it originated in this
-    /// cluster.
-    pub fn admit(&self, topic: &ByteString, is_deletion: bool, is_own: bool) -> RetainedAdmission {
+    /// Decides how to handle an incoming retained message on a two-way topic. `originated_here` means that it was first
+    /// published in this cluster.
+    pub fn admit(&self, topic: &ByteString, is_deletion: bool, originated_here: bool) -> RetainedAdmission {
         let mut state = self.state.lock();
         if state.phase == SyncPhase::Done {
-            return if is_own { RetainedAdmission::Drop } else { RetainedAdmission::Publish };
+            return if originated_here { RetainedAdmission::Drop } else { RetainedAdmission::Publish };
         }
         self.activity.notify_one();
         // Both sides changed the topic, and the local value reached the remote broker last. Local subscribers must end
@@ -119,9 +121,9 @@ impl RetainedSync {
         let was_overtaken = state.received.get(topic) == Some(&false);
         if state.received.len() < MAX_TRACKED_TOPICS {
             // A copy, so that the map does not keep the buffer of the whole packet alive.
-            state.received.insert(topic.to_string().into(), is_own);
+            state.received.insert(topic.to_string().into(), originated_here);
         }
-        if is_own && !was_overtaken {
+        if originated_here && !was_overtaken {
             RetainedAdmission::Drop
         } else if state.phase == SyncPhase::Flush && !is_deletion {
             RetainedAdmission::PublishWithoutRetain
@@ -131,11 +133,11 @@ impl RetainedSync {
     }
 
     /// Returns the copy of a retained message to resend, or `None` if the remote broker has a value for its topic.
-    pub fn copy_to_resend(&self, message: Arc<Message>, bridge: &str) -> Option<Arc<Message>> {
+    pub fn copy_to_resend(&self, message: Arc<Message>, bridge_client_id: &str) -> Option<Arc<Message>> {
         if self.state.lock().received.contains_key(&message.topic) {
             return None;
         }
-        if *message.publisher != *bridge {
+        if *message.publisher != *bridge_client_id {
             return Some(message);
         }
         // It came from the remote broker, so its bridge path would keep it from going back.
@@ -144,6 +146,7 @@ impl RetainedSync {
         Some(copy.into())
     }
 
+    /// Ends the synchronization, and discards the tracked topics.
     pub fn finish(&self) {
         *self.state.lock() = SyncState::default();
     }

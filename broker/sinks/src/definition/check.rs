@@ -17,7 +17,7 @@ const RESERVED_HEADERS: [&str; 6] =
 /// The upper limit of `keep`. A node that takes over a sink has to read all kept messages.
 const MAX_KEPT_MESSAGES: usize = 100_000;
 
-/// Why the definition of a sink is invalid, as far as that can be told without its type's client.
+/// Why the definition of a sink is invalid. Kafka, PostgreSQL and bridges have further checks, with their own errors.
 #[derive(Debug, thiserror::Error)]
 pub enum SinkDefinitionError {
     #[error("a webhook needs a url that begins with https:// or http://, and no topic")]

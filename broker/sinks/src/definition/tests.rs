@@ -69,19 +69,19 @@ fn filters_match_on_type_client_id_and_subject() {
         body,
         ..LifecycleEvent::default()
     };
-    let wants = |filter: &str| {
+    let matches_filter = |filter: &str| {
         parse_and_check(&format!(r#"{{"type":"file",{filter}}}"#))
             .expect("invalid sink definition")
             .matches_filters(&event)
     };
-    assert!(wants(r#""types":["Microsoft.EventGrid.MQTTClientSessionConnected"],"client_id_prefix":"pump-""#));
-    assert!(wants(r#""subject_begins_with":"clients/ann/","subject_ends_with":"-7""#));
+    assert!(matches_filter(r#""types":["Microsoft.EventGrid.MQTTClientSessionConnected"],"client_id_prefix":"pump-""#));
+    assert!(matches_filter(r#""subject_begins_with":"clients/ann/","subject_ends_with":"-7""#));
     for filter in [
         r#""types":["Microsoft.EventGrid.MQTTClientDeleted"]"#,
         r#""client_id_prefix":"fan""#,
         r#""subject_ends_with":"8""#,
     ] {
-        assert!(!wants(filter), "{filter}");
+        assert!(!matches_filter(filter), "{filter}");
     }
 }
 

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use rdkafka::consumer::ConsumerContext;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
-use rollcall_outbound::web::{self, SYSTEM_AUTHORITIES};
+use rollcall_outbound::web::{self, SYSTEM_ROOT_CERTIFICATES};
 use rollcall_util::pem::{PemError, PemFile};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::Notify;
@@ -107,7 +107,7 @@ fn set_certificates(config: &mut ClientConfig, sink: &Sink) -> Result<(), PemErr
     let to_pem = |all: &[CertificateDer<'_>]| all.iter().map(|der| encode_pem("CERTIFICATE", der)).collect::<String>();
     let authorities = match sink.ca.as_deref() {
         Some(ca) => PemFile::new("ca", ca).certificates()?,
-        None => SYSTEM_AUTHORITIES.clone(),
+        None => SYSTEM_ROOT_CERTIFICATES.clone(),
     };
     config.set("ssl.ca.pem", to_pem(&authorities));
     if let (Some(cert), Some(key)) = (sink.cert.as_deref(), sink.cert_key.as_deref()) {

@@ -43,22 +43,22 @@ impl BacklogItem for ConsumedItem {
     }
 
     fn size_bytes(&self) -> usize {
-        self.record.message.weight()
+        self.record.message.memory_bytes()
     }
 }
 
 /// Feeds a Kafka source's queue from its fetcher thread, and stores its offsets.
 pub struct KafkaBacklog {
     format: RecordFormatter,
-    /// The fetcher stops when this is dropped.
+    /// The batches from the fetcher thread, which stops when this receiver is dropped.
     batches: mpsc::Receiver<FetchedBatch>,
     /// The batch that is being put into the queue.
     fetched: Option<FetchedBatch>,
     /// The queue sequence number of the last enqueued record.
-    last: Seq,
+    last_seq: Seq,
     /// The cursors after the last batch that was enqueued completely.
     cursors: PartitionCursors,
-    shared: Arc<Mutex<SharedOffsets>>,
+    shared_offsets: Arc<Mutex<SharedOffsets>>,
 }
 
 impl KafkaBacklog {
@@ -70,12 +70,12 @@ impl KafkaBacklog {
         queue: &mut DeliveryQueue<ConsumedItem>,
         journal: &SinkJournal,
     ) -> Self {
-        let mut last = Seq(0);
+        let mut last_seq = Seq(0);
         for (_, stored) in journal.stored_items() {
             if let (StoredContent::Message(published), None) = (&stored.content, stored.given_up_at) {
-                last = last.next();
+                last_seq = last_seq.next();
                 let record = Arc::new(published.to_record());
-                queue.restore(stored.into_queued_item(ConsumedItem { seq: last, partition: None, record }));
+                queue.restore(stored.into_queued_item(ConsumedItem { seq: last_seq, partition: None, record }));
             }
         }
         let position = &journal.position;
@@ -84,17 +84,22 @@ impl KafkaBacklog {
         let cursors: PartitionCursors =
             position.offsets.iter().map(|(name, next)| (name.clone(), cursor(name, *next))).collect();
         let (sender, batches) = mpsc::channel(MAX_WAITING_BATCHES);
-        let shared = Arc::<Mutex<SharedOffsets>>::default();
-        let fetcher =
-            KafkaFetcher { topics, cursors: cursors.clone(), batches: sender, offsets: shared.clone(), ingress };
+        let shared_offsets = Arc::<Mutex<SharedOffsets>>::default();
+        let fetcher = KafkaFetcher {
+            topics,
+            cursors: cursors.clone(),
+            batches: sender,
+            offsets: shared_offsets.clone(),
+            ingress,
+        };
         let span = tracing::Span::current();
         // If the thread cannot start, the channel closes, and `fill` reports that.
         let _ = std::thread::Builder::new().name("kafka-source".into()).spawn(move || span.in_scope(|| fetcher.run()));
-        KafkaBacklog { format, batches, fetched: None, last, cursors, shared }
+        KafkaBacklog { format, batches, fetched: None, last_seq, cursors, shared_offsets }
     }
 
     /// Returns, for each partition, the offset of the first record that is neither published nor a dead letter.
-    fn offsets(&self, queue: &DeliveryQueue<ConsumedItem>) -> PartitionOffsets {
+    fn resume_offsets(&self, queue: &DeliveryQueue<ConsumedItem>) -> PartitionOffsets {
         let mut offsets: PartitionOffsets =
             self.cursors.iter().map(|(name, cursor)| (name.clone(), cursor.next)).collect();
         for ConsumedItem { partition, record, .. } in queue.items() {
@@ -130,8 +135,8 @@ impl SinkBacklog for KafkaBacklog {
         while queue.remaining_capacity() > 0
             && let Some((partition, record)) = records.pop_front()
         {
-            self.last = self.last.next();
-            queue.push(ConsumedItem { seq: self.last, partition: Some(partition), record: Arc::new(record) }, true);
+            self.last_seq = self.last_seq.next();
+            queue.push(ConsumedItem { seq: self.last_seq, partition: Some(partition), record: Arc::new(record) }, true);
         }
         if records.is_empty() {
             self.cursors.append(cursors);
@@ -169,17 +174,17 @@ impl SinkBacklog for KafkaBacklog {
         queue: &mut DeliveryQueue<ConsumedItem>,
         journal: &mut SinkJournal,
     ) -> Result<(), OperationError> {
-        journal.position.offsets = self.offsets(queue);
+        journal.position.offsets = self.resume_offsets(queue);
         let timestamps = self.cursors.iter().filter_map(|(name, cursor)| Some((name.clone(), cursor.max_timestamp?)));
         journal.position.timestamps = timestamps.collect();
         journal.save().await?;
         let lag: i64 = {
-            let mut shared = self.shared.lock();
+            let mut shared = self.shared_offsets.lock();
             shared.stored.clone_from(&journal.position.offsets);
             shared.ends.iter().filter_map(|(name, end)| Some((end - shared.stored.get(name)?).max(0))).sum()
         };
         let messages = (lag as u64).max(queue.items().len() as u64);
-        let oldest_at = queue.items().next().map_or(0, |oldest| oldest.record.timestamp_ms);
-        journal.set_depth(BacklogDepth { messages, oldest_at, ..BacklogDepth::default() }).await
+        let oldest_at_ms = queue.items().next().map_or(0, |oldest| oldest.record.timestamp_ms);
+        journal.set_depth(BacklogDepth { messages, oldest_at_ms, ..BacklogDepth::default() }).await
     }
 }

@@ -39,7 +39,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 const MONITOR_INTERVAL: Duration = Duration::from_secs(2);
 /// How often to check for new partitions. Offsets are then committed again, so that Kafka does not expire them.
 const METADATA_INTERVAL: Duration = Duration::from_secs(60);
-/// A batch for the worker ends at this size, or when no more records are ready.
+/// The size at which a batch is handed to the worker. It is handed over earlier if no more records are ready.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 const CONSUMER_SETTINGS: [(&str, &str); 7] = [
     ("isolation.level", "read_committed"),
@@ -53,7 +53,7 @@ const CONSUMER_SETTINGS: [(&str, &str); 7] = [
     ("session.timeout.ms", "10000"),
 ];
 /// Errors that the library recovers from by itself, or that only affect the consumer group.
-const HARMLESS_ERRORS: [RDKafkaErrorCode; 10] = [
+const NON_FATAL_ERRORS: [RDKafkaErrorCode; 10] = [
     RDKafkaErrorCode::AllBrokersDown,
     RDKafkaErrorCode::Authentication,
     RDKafkaErrorCode::BrokerTransportFailure,
@@ -81,7 +81,7 @@ enum KafkaFetchError {
 
 /// The topics that a Kafka source reads, with the settings for connecting.
 pub struct SourceTopics {
-    brokers: KafkaClientSettings,
+    settings: KafkaClientSettings,
     names: Vec<String>,
     /// The offset at which a new source starts.
     start: Offset,
@@ -135,31 +135,32 @@ impl SourceTopics {
         if sink.group.as_ref().is_some_and(String::is_empty) {
             return Err(KafkaDefinitionError::EmptyGroup);
         }
-        let mut brokers = KafkaClientSettings::new(sink)?;
-        brokers.config.extend(CONSUMER_SETTINGS.map(|(key, value)| (key.into(), value.into())));
-        brokers.config.set("group.id", sink.group.clone().unwrap_or(default_group));
+        let mut settings = KafkaClientSettings::new(sink)?;
+        settings.config.extend(CONSUMER_SETTINGS.map(|(key, value)| (key.into(), value.into())));
+        settings.config.set("group.id", sink.group.clone().unwrap_or(default_group));
         let start = if sink.start == Some(KafkaStartOffset::Earliest) { Offset::Beginning } else { Offset::End };
-        Ok(SourceTopics { brokers, names, start })
+        Ok(SourceTopics { settings, names, start })
     }
 
     /// Checks that all topics can be reached.
-    pub async fn test(self) -> Result<(), SendOutcome> {
+    pub async fn check_reachable(self) -> Result<(), SendOutcome> {
         let testing = spawn_blocking(move || {
             let (client, _) = self.connect()?;
-            client.partitions(&self.names).map(drop).map_err(|error| client.with_startup_cause(error))
+            client.partitions(&self.names).map(drop).map_err(|error| client.error_with_startup_cause(error))
         });
         testing.await.map_err(SendOutcome::unavailable)?.map_err(SendOutcome::unavailable)
     }
 
     fn connect(&self) -> Result<(ConsumerClient, Option<TokenRefresher>), KafkaFetchError> {
-        let consumer = self.brokers.config.create_with_context(KafkaCallbacks::default());
+        let consumer = self.settings.config.create_with_context(KafkaCallbacks::default());
         let client = ConsumerClient(consumer.map_err(|error| KafkaFetchError::Kafka(describe_creation_error(error)))?);
-        let mut tokens = self.brokers.tokens.clone();
+        let mut tokens = self.settings.tokens.clone();
         client.refresh_token(&mut tokens)?;
         Ok((client, tokens))
     }
 }
 
+/// A librdkafka consumer, with the blocking requests that the fetcher needs.
 struct ConsumerClient(BaseConsumer<KafkaCallbacks>);
 
 impl ConsumerClient {
@@ -172,7 +173,7 @@ impl ConsumerClient {
         let mut partitions = Vec::new();
         for topic in topics {
             let metadata =
-                self.0.fetch_metadata(Some(topic), REQUEST_TIMEOUT).map_err(|error| self.with_cause(&error))?;
+                self.0.fetch_metadata(Some(topic), REQUEST_TIMEOUT).map_err(|error| self.error_with_cause(&error))?;
             let found = metadata
                 .topics()
                 .iter()
@@ -199,7 +200,7 @@ impl ConsumerClient {
         });
         match found {
             Ok(offsets) => Ok(offsets),
-            Err(error) if queries.len() == 1 => Err(self.with_cause(&error)),
+            Err(error) if queries.len() == 1 => Err(self.error_with_cause(&error)),
             // Some brokers only respond correctly for one partition at a time, such as the mock broker of librdkafka
             // 2.0.
             Err(_) => {
@@ -211,13 +212,13 @@ impl ConsumerClient {
     }
 
     /// Converts an error, preferring the cause that the client has reported in the background.
-    fn with_cause(&self, error: &KafkaError) -> KafkaFetchError {
+    fn error_with_cause(&self, error: &KafkaError) -> KafkaFetchError {
         KafkaFetchError::Kafka(self.0.context().0.last_error().unwrap_or_else(|| error.to_string()))
     }
 
     /// Replaces an error with its cause, which before the first poll is still in the client's event queue. It discards
     /// polled records, so only call it before partitions are assigned.
-    fn with_startup_cause(&self, error: KafkaFetchError) -> KafkaFetchError {
+    fn error_with_startup_cause(&self, error: KafkaFetchError) -> KafkaFetchError {
         while self.0.poll(Duration::from_millis(10)).is_some() {}
         match (error, self.0.context().0.last_error()) {
             (KafkaFetchError::Kafka(_), Some(cause)) => KafkaFetchError::Kafka(cause),
@@ -279,8 +280,9 @@ impl KafkaFetcher {
     /// Reads with one client, until it fails or the partitions change.
     fn run_client(&mut self, is_out_of_range: &mut bool) -> Result<(), KafkaFetchError> {
         let (client, tokens) = self.topics.connect()?;
-        let partitions =
-            self.initialize_cursors(&client, *is_out_of_range).map_err(|error| client.with_startup_cause(error))?;
+        let partitions = self
+            .initialize_cursors(&client, *is_out_of_range)
+            .map_err(|error| client.error_with_startup_cause(error))?;
         *is_out_of_range = false;
         let cursors: PartitionCursors =
             partitions.iter().filter_map(|name| Some((name.clone(), *self.cursors.get(name)?))).collect();
@@ -288,7 +290,7 @@ impl KafkaFetcher {
         if self.batches.blocking_send(FetchedBatch { records: VecDeque::new(), cursors }).is_err() {
             return Ok(());
         }
-        client.0.assign(&assignment).map_err(|error| client.with_cause(&error))?;
+        client.0.assign(&assignment).map_err(|error| client.error_with_cause(&error))?;
         let monitor = ConsumerMonitor {
             client: &client,
             tokens,
@@ -309,7 +311,7 @@ impl KafkaFetcher {
         })
     }
 
-    /// Sends the worker the records that are ready, also if an error follows them.
+    /// Polls the records that are ready and sends them to the worker, even if an error follows them.
     fn poll(&mut self, client: &ConsumerClient) -> Result<(), KafkaFetchError> {
         let mut fetched = FetchedBatch::default();
         let mut bytes = 0;
@@ -318,14 +320,14 @@ impl KafkaFetcher {
             match client.0.poll(if bytes == 0 { POLL_TIMEOUT } else { Duration::ZERO }) {
                 None => break,
                 Some(Ok(message)) => {
-                    let record = record_of(&message);
-                    bytes += record.message.weight();
-                    fetched.records.push_back((self.advance(&message, &mut fetched.cursors), record));
+                    let record = to_sink_record(&message);
+                    bytes += record.message.memory_bytes();
+                    fetched.records.push_back((self.advance_cursor(&message, &mut fetched.cursors), record));
                 }
                 Some(Err(error)) => match error.rdkafka_error_code() {
                     Some(RDKafkaErrorCode::AutoOffsetReset) => result = Err(KafkaFetchError::OffsetOutOfRange),
-                    Some(code) if HARMLESS_ERRORS.contains(&code) => break,
-                    Some(_) | None => result = Err(client.with_cause(&error)),
+                    Some(code) if NON_FATAL_ERRORS.contains(&code) => break,
+                    Some(_) | None => result = Err(client.error_with_cause(&error)),
                 },
             }
         }
@@ -344,7 +346,7 @@ impl KafkaFetcher {
     }
 
     /// Moves the cursor past a record, and returns the name of its partition.
-    fn advance(&mut self, message: &BorrowedMessage<'_>, moved: &mut PartitionCursors) -> Arc<str> {
+    fn advance_cursor(&mut self, message: &BorrowedMessage<'_>, moved: &mut PartitionCursors) -> Arc<str> {
         let name = format!("{}/{}", message.topic(), message.partition());
         let partition = name.as_str().into();
         if let Some(cursor) = self.cursors.get_mut(&name) {
@@ -395,6 +397,7 @@ impl ConsumerMonitor<'_> {
         Ok(())
     }
 
+    /// Commits the stored offsets to the consumer group, unless they equal `committed` or a commit is in flight.
     fn commit(&self, committed: &mut PartitionOffsets) {
         let mut stored = self.offsets.lock().stored.clone();
         stored.retain(|name, _| self.partitions.binary_search(name).is_ok());
@@ -411,7 +414,7 @@ impl ConsumerMonitor<'_> {
 }
 
 /// Converts a Kafka record. The Kafka topic becomes the topic, the key the publisher, and the offset the position.
-fn record_of(record: &BorrowedMessage<'_>) -> SinkRecord {
+fn to_sink_record(record: &BorrowedMessage<'_>) -> SinkRecord {
     let topic = record.topic();
     let partition = record.partition().to_string();
     let offset = record.offset();
@@ -425,8 +428,8 @@ fn record_of(record: &BorrowedMessage<'_>) -> SinkRecord {
         properties: Some(Box::new(PublishProperties { user, ..PublishProperties::default() })),
         ..Message::from_server(topic, record.payload().unwrap_or_default().to_vec(), QoS::AtLeastOnce)
     };
-    let time = record.timestamp().to_millis().unwrap_or_default().max(0) as u64;
-    SinkRecord::new(format!("{offset:020}-{topic}-{partition}"), Some(offset as u64), time, Arc::new(message))
+    let timestamp_ms = record.timestamp().to_millis().unwrap_or_default().max(0) as u64;
+    SinkRecord::new(format!("{offset:020}-{topic}-{partition}"), Some(offset as u64), timestamp_ms, Arc::new(message))
 }
 
 /// Returns the bytes as a string if they are valid in MQTT [MQTT 5.0 §1.5.4].

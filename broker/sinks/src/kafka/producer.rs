@@ -33,7 +33,7 @@ use crate::template::RecordTemplate;
 
 /// The size limit of one request, unless a single record is larger. Kafka and Event Hubs accept about 1 MiB by default.
 const MAX_BATCH_BYTES: usize = 900 << 10;
-/// The library never forgets a topic, so a client that has used more topics than this is replaced.
+/// The number of topics above which a client is replaced, because librdkafka never frees a topic.
 const MAX_TOPICS_PER_CLIENT: usize = 1_024;
 /// How long a client with a fatal error may take to report on the requests that were in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,7 +53,7 @@ const PRODUCER_SETTINGS: [(&str, &str); 7] = [
 
 /// Sends a sink's records to Kafka.
 pub struct KafkaDestination {
-    brokers: KafkaClientSettings,
+    settings: KafkaClientSettings,
     format: RecordFormatter,
     topic: RecordTemplate,
     key: RecordTemplate,
@@ -65,10 +65,11 @@ pub struct KafkaDestination {
     delivered_ids: Mutex<HashSet<String>>,
 }
 
+/// A librdkafka producer, with the deliveries that are in progress on it.
 struct ProducerClient {
     /// `None` only while this is being dropped.
     producer: Option<FutureProducer<KafkaCallbacks>>,
-    state: Arc<KafkaClientStatus>,
+    status: Arc<KafkaClientStatus>,
     tokens: Option<TokenRefresher>,
     topics: HashSet<String>,
     /// The records that the library is delivering, by id.
@@ -98,14 +99,14 @@ impl KafkaDestination {
             Some(KafkaCompression::Lz4) | None => "lz4",
             Some(KafkaCompression::Zstd) => "zstd",
         };
-        let mut brokers = KafkaClientSettings::new(sink)?;
-        brokers.config.extend(PRODUCER_SETTINGS.map(|(key, value)| (key.into(), value.into())));
-        brokers.config.set("compression.type", compression).set("batch.size", MAX_BATCH_BYTES.to_string());
+        let mut settings = KafkaClientSettings::new(sink)?;
+        settings.config.extend(PRODUCER_SETTINGS.map(|(key, value)| (key.into(), value.into())));
+        settings.config.set("compression.type", compression).set("batch.size", MAX_BATCH_BYTES.to_string());
         let topic = RecordTemplate::new(topic).map_err(KafkaDefinitionError::TopicTemplate)?;
-        check_topic(&topic.example()).map_err(KafkaDefinitionError::KafkaTopic)?;
+        check_topic(&topic.render_example()).map_err(KafkaDefinitionError::KafkaTopic)?;
         let key = RecordTemplate::new(key).map_err(KafkaDefinitionError::KeyTemplate)?;
         Ok(KafkaDestination {
-            brokers,
+            settings,
             topic,
             key,
             format,
@@ -129,10 +130,11 @@ impl KafkaDestination {
         Ok(())
     }
 
+    /// Sends the records that are not delivered yet, and waits up to `limit` for Kafka's acknowledgements.
     async fn try_send(&self, records: &[Arc<SinkRecord>], limit: Duration) -> Result<(), SendOutcome> {
         let mut unsent = Vec::with_capacity(records.len());
         for record in records {
-            let topic = self.topic_of(record).map_err(SendOutcome::rejected)?;
+            let topic = self.render_topic(record).map_err(SendOutcome::rejected)?;
             if !originates_from_topic(record, &topic) && !self.delivered_ids.lock().contains(&record.id) {
                 unsent.push(UnsentRecord { record, topic, error: None });
             }
@@ -141,28 +143,28 @@ impl KafkaDestination {
         for entry in &mut unsent {
             if let Err(error) = self.enqueue(&mut client, entry) {
                 // Later records must not overtake it.
-                entry.error = Some(code_of(&error));
+                entry.error = Some(error_code(&error));
                 break;
             }
         }
-        let state = client.state.clone();
+        let status = client.status.clone();
         let is_complete = tokio::select! {
             biased;
             () = self.await_deliveries(&mut client, &mut unsent) => true,
-            () = state.failed.notified() => false,
+            () = status.failed.notified() => false,
             () = sleep(limit) => false,
         };
         if let Some((code, reason)) = client.producer().client().fatal_error() {
             let _ = timeout(DRAIN_TIMEOUT, self.await_deliveries(&mut client, &mut unsent)).await;
-            self.note_fatal_error(code, &reason);
+            self.disable_idempotence_if_refused(code, &reason);
             return Err(self.first_failure(&unsent).unwrap_or(SendOutcome::Unavailable(reason)));
         }
         if !is_complete {
-            let reason = state.last_error().unwrap_or_else(|| "it does not answer in time (sinks.timeout)".into());
+            let reason = status.last_error().unwrap_or_else(|| "it does not answer in time (sinks.timeout)".into());
             // Event Hubs closes the connection instead of refusing a large record, which the library would retry for ever.
             let is_oversized = |entry: &UnsentRecord<'_>| entry.record.message.content_len() > MAX_BATCH_BYTES / 2;
             if unsent.iter().any(|entry| is_oversized(entry) && client.pending.contains_key(&entry.record.id))
-                && state.last_error().is_some()
+                && status.last_error().is_some()
             {
                 return Err(SendOutcome::Unclassified(with_sensitive_details(
                     "the connection to Kafka has failed",
@@ -172,7 +174,7 @@ impl KafkaDestination {
             *self.client.lock() = Some(client);
             return Err(SendOutcome::Unavailable(reason));
         }
-        state.clear_error();
+        status.clear_error();
         let failure = self.first_failure(&unsent);
         // Otherwise drop the client, so that a new one fetches the metadata of a missing topic again.
         if !matches!(failure, Some(SendOutcome::Unavailable(_))) && client.topics.len() <= MAX_TOPICS_PER_CLIENT {
@@ -187,9 +189,9 @@ impl KafkaDestination {
         let mut client = match current {
             Some(client) => client,
             None => {
-                let brokers = self.brokers.clone();
+                let settings = self.settings.clone();
                 let is_idempotent = self.is_idempotent.load(Ordering::Relaxed);
-                spawn_blocking(move || ProducerClient::new(brokers, is_idempotent))
+                spawn_blocking(move || ProducerClient::new(settings, is_idempotent))
                     .await
                     .map_err(SendOutcome::unavailable)??
             }
@@ -208,6 +210,7 @@ impl KafkaDestination {
         Ok(client)
     }
 
+    /// Hands a record to librdkafka, unless an earlier attempt has already done so.
     fn enqueue(
         &self,
         client: &mut ProducerClient,
@@ -222,7 +225,7 @@ impl KafkaDestination {
         let key = self.key.render(record).unwrap_or_default();
         let FormattedRecord { body, content_type, attributes } = self.format.format_record(record);
         let encoded = FutureRecord::to(topic).key(&*key).payload(&body).timestamp(record.timestamp_ms as i64);
-        let encoded = encoded.headers(headers_of(record, content_type.as_deref(), &attributes));
+        let encoded = encoded.headers(build_headers(record, content_type.as_deref(), &attributes));
         let delivery = client.producer().send_result(encoded).map_err(|(error, _)| error)?;
         client.pending.insert(record.id.clone(), delivery);
         Ok(())
@@ -236,7 +239,7 @@ impl KafkaDestination {
             let id = client.pending.remove_entry(&entry.record.id).map(|(id, _)| id);
             match report {
                 Ok(Ok(_)) => self.delivered_ids.lock().extend(id),
-                Ok(Err((error, _))) => entry.error = Some(code_of(&error)),
+                Ok(Err((error, _))) => entry.error = Some(error_code(&error)),
                 Err(_) => entry.error = Some(RDKafkaErrorCode::PurgeQueue),
             }
         }
@@ -244,7 +247,7 @@ impl KafkaDestination {
 
     /// Turns idempotence off if Kafka has refused it. Brokers before Kafka 2.8 require a permission for it, and some
     /// other brokers do not support it.
-    fn note_fatal_error(&self, code: RDKafkaErrorCode, reason: &str) {
+    fn disable_idempotence_if_refused(&self, code: RDKafkaErrorCode, reason: &str) {
         let is_refusal =
             matches!(code, RDKafkaErrorCode::UnsupportedFeature | RDKafkaErrorCode::ClusterAuthorizationFailed);
         if is_refusal && self.is_idempotent.swap(false, Ordering::Relaxed) {
@@ -252,6 +255,7 @@ impl KafkaDestination {
         }
     }
 
+    /// Returns the outcome for the first failed record. Errors that only result from another failure count last.
     fn first_failure(&self, unsent: &[UnsentRecord<'_>]) -> Option<SendOutcome> {
         use RDKafkaErrorCode::{Fatal, OutOfOrderSequenceNumber, PurgeInflight, PurgeQueue};
         let mut failures = unsent.iter().filter_map(|entry| Some((entry, entry.error?)));
@@ -283,7 +287,8 @@ impl KafkaDestination {
         }
     }
 
-    fn topic_of(&self, record: &SinkRecord) -> Result<String, KafkaRecordError> {
+    /// Renders a record's Kafka topic. `/` becomes `.`, and other characters that Kafka does not allow become `_`.
+    fn render_topic(&self, record: &SinkRecord) -> Result<String, KafkaRecordError> {
         let rendered = self.topic.render(record).ok_or(KafkaRecordError::MissingTopicVariable)?;
         let allowed = |byte: &u8| match *byte {
             b'/' => '.',
@@ -319,12 +324,13 @@ impl ProducerClient {
             config.set("max.in.flight", "1");
         }
         let callbacks = KafkaCallbacks::default();
-        let state = callbacks.0.clone();
+        let status = callbacks.0.clone();
         let producer =
             config.create_with_context(callbacks).map_err(describe_creation_error).map_err(SendOutcome::Unavailable)?;
-        Ok(ProducerClient { producer: Some(producer), state, tokens, topics: HashSet::new(), pending: HashMap::new() })
+        Ok(ProducerClient { producer: Some(producer), status, tokens, topics: HashSet::new(), pending: HashMap::new() })
     }
 
+    /// Returns the librdkafka producer, which is present until this is dropped.
     fn producer(&self) -> &FutureProducer<KafkaCallbacks> {
         self.producer.as_ref().expect("the producer is only taken in drop")
     }
@@ -345,11 +351,11 @@ pub fn describe_unusable_topic(details: &impl ToString) -> String {
     with_sensitive_details("the Kafka topic of the message cannot be used", &details.to_string())
 }
 
-fn code_of(error: &KafkaError) -> RDKafkaErrorCode {
+fn error_code(error: &KafkaError) -> RDKafkaErrorCode {
     error.rdkafka_error_code().unwrap_or(RDKafkaErrorCode::Fail)
 }
 
-fn headers_of(record: &SinkRecord, content_type: Option<&str>, attributes: &[(String, String)]) -> OwnedHeaders {
+fn build_headers(record: &SinkRecord, content_type: Option<&str>, attributes: &[(String, String)]) -> OwnedHeaders {
     let message = &record.message;
     let time = format_rfc3339(record.timestamp_ms);
     let position = record.position.map(|position| position.to_string());

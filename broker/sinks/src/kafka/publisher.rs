@@ -46,7 +46,7 @@ impl KafkaSourcePublisher {
     ) -> Result<Self, KafkaDefinitionError> {
         let topic = sink.topic.as_deref().ok_or(KafkaDefinitionError::MissingMqttTopic)?;
         let topic = RecordTemplate::new(topic).map_err(KafkaDefinitionError::TopicTemplate)?;
-        check_mqtt_topic(&topic.example()).map_err(KafkaDefinitionError::MqttTopic)?;
+        check_mqtt_topic(&topic.render_example()).map_err(KafkaDefinitionError::MqttTopic)?;
         Ok(KafkaSourcePublisher { client_id: client_id.into(), topic, retain: sink.retain, router, max_payload_bytes })
     }
 

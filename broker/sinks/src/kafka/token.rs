@@ -173,7 +173,7 @@ fn presigned_msk_url(credentials: &aws::AwsCredentials, region: &str, now: DateT
 mod tests {
     use super::*;
 
-    /// The expected signature was computed by aws-msk-iam-sasl-signer-python, for the same credentials and time.
+    /// Compares with the signature that aws-msk-iam-sasl-signer-python computes for the same credentials and time.
     #[test]
     fn msk_signature_matches_the_aws_signer() {
         let credentials = aws::AwsCredentials {

@@ -18,7 +18,7 @@ const ROW_ERROR_CLASSES: [&str; 5] = ["22", "23", "44", "54", "P0"];
 /// timeout, I/O.
 const SERVER_ERROR_CLASSES: [&str; 7] = ["08", "25", "40", "53", "55", "57", "58"];
 /// How many times one attempt tries a batch if the table's columns keep changing.
-const MAX_SCHEMA_RETRIES: u32 = 3;
+const MAX_SCHEMA_CHANGE_ATTEMPTS: u32 = 3;
 /// The server-side timeout as a fraction of `sinks.timeout`. The server must time out first, so that its error explains
 /// the cause.
 const STATEMENT_TIMEOUT_RATIO: f64 = 0.9;
@@ -68,7 +68,7 @@ impl PostgresConnection {
     /// Inserts a batch in one transaction. Nothing is committed if this future is dropped before the server has
     /// responded to the INSERT.
     pub async fn insert(&mut self, mapping: &TableMapping, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
-        for _ in 0..MAX_SCHEMA_RETRIES {
+        for _ in 0..MAX_SCHEMA_CHANGE_ATTEMPTS {
             let Err(error) = self.try_insert(mapping, records).await else { return Ok(()) };
             if let InsertError::Server(error) = &error
                 && is_server_error(error)
@@ -94,7 +94,7 @@ impl PostgresConnection {
         let (begun, inserted, schema) = tokio::join!(
             biased;
             self.client.batch_execute(&self.begin_sql),
-            self.execute(&self.statement.insert, &parameters),
+            self.execute(&self.statement.insert_sql, &parameters),
             mapping.read_schema(&self.client),
         );
         if begun.and(inserted).and(schema).map_err(InsertError::Server)? != self.statement.schema {
@@ -115,10 +115,10 @@ impl PostgresConnection {
         let reason = describe_insert_error(error);
         Ok(if has_class(error, &ROW_ERROR_CLASSES) {
             SendOutcome::Rejected(reason)
-        } else if self.statement_fails(&self.statement.insert, &[]).await? {
+        } else if self.statement_fails(&self.statement.insert_sql, &[]).await? {
             // It fails even without rows.
             SendOutcome::Unavailable(reason)
-        } else if self.statement_fails(&self.statement.convert, records).await? {
+        } else if self.statement_fails(&self.statement.cast_sql, records).await? {
             SendOutcome::Rejected(reason)
         } else {
             SendOutcome::Unclassified(reason)

@@ -53,9 +53,9 @@ pub struct TableColumn {
 pub struct InsertStatement {
     /// The table columns that the statement was built for.
     pub schema: Vec<TableColumn>,
-    pub insert: String,
+    pub insert_sql: String,
     /// A query that takes the same parameters and only casts them, to find out whether a value is invalid.
-    pub convert: String,
+    pub cast_sql: String,
     /// The filled columns, in parameter order.
     columns: Vec<MappedColumn>,
 }
@@ -122,16 +122,16 @@ impl TableMapping {
         let arrays = list(|number, _| format!("${number}"));
         let aliases = list(|number, _| format!("c{number}"));
         let source = format!("FROM unnest({arrays}) WITH ORDINALITY AS batch({aliases}, n)");
-        let insert =
+        let insert_sql =
             format!("INSERT INTO {quoted_table} ({names}) SELECT {casts} {source} ORDER BY n ON CONFLICT DO NOTHING");
-        let convert = format!("SELECT num_nulls({casts}) {source}");
+        let cast_sql = format!("SELECT num_nulls({casts}) {source}");
         let columns = mapped.iter().map(|(column, template)| MappedColumn {
             name: column.name.clone(),
             template: RecordTemplate::clone(template),
             is_binary: column.type_name == "bytea",
         });
         let columns = columns.collect();
-        Ok(InsertStatement { schema, insert, convert, columns })
+        Ok(InsertStatement { schema, insert_sql, cast_sql, columns })
     }
 }
 

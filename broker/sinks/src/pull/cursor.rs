@@ -30,10 +30,12 @@ pub struct PullDelivery {
     pub seq: u64,
     /// How many times the event has been received.
     pub count: u32,
-    /// When it was received for the first time.
-    pub first: u64,
-    /// The time from which the event can be received again.
-    pub until: u64,
+    /// The log time at which the event was first received.
+    #[serde(rename = "first")]
+    pub first_received_at_ms: u64,
+    /// The log time from which the event can be received again.
+    #[serde(rename = "until")]
+    pub available_at_ms: u64,
     /// Whether the consumer has released the event, which invalidates its lock token.
     #[serde(default)]
     pub released: bool,
@@ -42,11 +44,11 @@ pub struct PullDelivery {
 impl PullDelivery {
     /// Returns the lock token, which is different each time the event is received.
     pub fn lock_token(&self) -> String {
-        format!("{}.{}.{}", self.seq, self.first, self.count)
+        format!("{}.{}.{}", self.seq, self.first_received_at_ms, self.count)
     }
 
     pub fn first_received_at(&self) -> LogTime {
-        LogTime(self.first)
+        LogTime(self.first_received_at_ms)
     }
 }
 
@@ -61,12 +63,12 @@ impl PullCursor {
 
     /// Returns the events that can be received again.
     pub fn due_deliveries(&self, now: LogTime) -> Vec<PullDelivery> {
-        self.deliveries.iter().filter(|delivery| delivery.until <= now.0).cloned().collect()
+        self.deliveries.iter().filter(|delivery| delivery.available_at_ms <= now.0).cloned().collect()
     }
 
     /// Returns the earliest time at which an event can be received again.
     pub fn next_due(&self) -> Option<LogTime> {
-        self.deliveries.iter().map(|delivery| LogTime(delivery.until)).min()
+        self.deliveries.iter().map(|delivery| LogTime(delivery.available_at_ms)).min()
     }
 
     /// Records that a consumer receives this event, and locks it for `lock_ms`.
@@ -77,10 +79,10 @@ impl PullCursor {
         });
         let delivery = &mut self.deliveries[index];
         if delivery.count == 0 {
-            delivery.first = now.0;
+            delivery.first_received_at_ms = now.0;
         }
         delivery.count += 1;
-        delivery.until = now.after(lock_ms).0;
+        delivery.available_at_ms = now.after(lock_ms).0;
         delivery.released = false;
         delivery.clone()
     }
@@ -100,11 +102,11 @@ impl PullCursor {
         let seq = token.split('.').next()?.parse().ok()?;
         let index = self.find_index(Seq(seq)).ok()?;
         let delivery = &mut self.deliveries[index];
-        (!delivery.released && now.0 < delivery.until && delivery.lock_token() == token).then_some(delivery)
+        (!delivery.released && now.0 < delivery.available_at_ms && delivery.lock_token() == token).then_some(delivery)
     }
 
     /// Removes an event, so that it is never received again.
-    pub fn settle(&mut self, seq: Seq) {
+    pub fn remove_delivery(&mut self, seq: Seq) {
         if let Ok(index) = self.find_index(seq) {
             self.deliveries.remove(index);
         }
@@ -128,17 +130,17 @@ mod tests {
 
         let released = cursor.find_locked(&second.lock_token(), LogTime(110)).expect("event should be locked");
         released.released = true;
-        released.until = 130;
+        released.available_at_ms = 130;
         assert!(cursor.find_locked(&second.lock_token(), LogTime(111)).is_none(), "a released token is invalid");
         assert!(cursor.due_deliveries(LogTime(129)).is_empty(), "the release has a delay");
         assert_eq!(cursor.due_deliveries(LogTime(130)).iter().map(|delivery| delivery.seq).collect::<Vec<_>>(), [9]);
 
         assert!(cursor.find_locked(&first.lock_token(), LogTime(160)).is_none(), "the lock has expired");
         let again = cursor.receive(Seq(7), LogTime(160), LOCK_MS);
-        assert_eq!((again.count, again.first), (2, 100));
+        assert_eq!((again.count, again.first_received_at_ms), (2, 100));
         assert!(cursor.find_locked(&first.lock_token(), LogTime(161)).is_none(), "the event has a new lock token");
         assert!(cursor.find_locked(&again.lock_token(), LogTime(161)).is_some());
-        cursor.settle(Seq(7));
+        cursor.remove_delivery(Seq(7));
         assert!(cursor.find_locked(&again.lock_token(), LogTime(161)).is_none() && cursor.deliveries.len() == 1);
     }
 

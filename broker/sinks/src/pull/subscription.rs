@@ -62,10 +62,11 @@ impl PullSubscription {
         Ok(is_valid_key.then_some(PullSubscription { cluster, name, sink, definition, revision }))
     }
 
-    pub(super) fn is_current(&self) -> bool {
+    pub(super) fn is_definition_current(&self) -> bool {
         self.cluster.roster().registry_entry(SINKS_SECTION, &self.name) == Some(&self.definition)
     }
 
+    /// Reads the cursor, and adds the dead letters that an operator has retried since it was stored.
     pub(super) fn load_cursor(&self) -> StoredCursor {
         let roster: Roster = self.cluster.roster().clone();
         let entry = roster.registry_entry(POSITIONS_SECTION, &self.name).cloned();
@@ -89,7 +90,7 @@ impl PullSubscription {
     pub(super) async fn store_cursor(&self, before: Option<Bytes>, cursor: &PullCursor) -> Result<bool, PullError> {
         // Serializing plain strings and numbers cannot fail.
         let value = serde_json::to_vec(cursor).ok().map(Bytes::from);
-        match self.cluster.compare_and_swap(POSITIONS_SECTION, &self.name, before, value).await {
+        match self.cluster.compare_and_swap_registry_entry(POSITIONS_SECTION, &self.name, before, value).await {
             // The write is committed. A node that has not applied it yet cannot change the cursor.
             Ok(_) | Err(OperationError::Unavailable(ClusterError::BarrierTimeout)) => Ok(true),
             Err(OperationError::Rejected(_)) => Ok(false),
@@ -97,7 +98,7 @@ impl PullSubscription {
         }
     }
 
-    pub(super) fn now(&self) -> LogTime {
+    pub(super) fn log_time(&self) -> LogTime {
         self.cluster.replica().clock().now()
     }
 
@@ -144,7 +145,8 @@ impl PullSubscription {
             return Ok(Vec::new());
         }
         let journal = SinkJournal::open(self.cluster.clone(), self.name.clone(), 0);
-        let room = max_dead_letters.saturating_sub(journal::count_undelivered(&self.cluster.roster(), &self.name).dead);
+        let room = max_dead_letters
+            .saturating_sub(journal::count_undelivered(&self.cluster.roster(), &self.name).dead_letters);
         let mut items = Vec::new();
         let mut dead_lettered = Vec::new();
         for delivery in deliveries.iter().take(room) {

@@ -8,18 +8,20 @@ use std::collections::VecDeque;
 
 use rollcall_proto::ids::Seq;
 
-use super::{BacklogItem, DeliveryQueue, MAX_PROBE_DELAY_MS};
+use super::{BacklogItem, DeliveryQueue, MAX_RECOVERY_DELAY_MS};
 use crate::outcome::{SendOutcome, strip_sensitive_details};
 
 /// How often an item must fail on its own before a probe may overtake it.
 const MIN_FAILURES_BEFORE_PROBE: u32 = 4;
-/// Sinks with a retry schedule promise retries for hours, so there an item must also have failed for this long.
+/// How long an item must have been failing before a probe may overtake it, in a sink without total order. Such sinks
+/// promise retries for hours.
 const MIN_AGE_BEFORE_PROBE_MS: u64 = 300_000;
-/// For those sinks, the minimum time between two rounds of probes.
+/// The minimum time between two rounds of probes, in a sink without total order.
 const PROBE_INTERVAL_MS: u64 = 60_000;
 /// A round tries this many items right behind the suspect, and then one that is further away.
-const NEAR_PROBES: usize = 4;
-/// The distance of that last probe doubles in each round, this many times, to get past a long run of bad items.
+const NEAR_PROBE_COUNT: usize = 4;
+/// How many times the distance of a round's last probe doubles from round to round before it starts over. This gets
+/// past a long run of bad items.
 const FAR_PROBE_STEPS: u32 = 15;
 
 /// The retry schedule and the size limits of a sink's queue.
@@ -53,15 +55,19 @@ impl SinkRetryPolicy {
     }
 
     fn retry_delay_ms(&self, seq: Seq, failures: u32, now_ms: u64) -> u64 {
-        let step =
-            self.delays_ms.get(failures as usize - 1).or(self.delays_ms.last()).copied().unwrap_or(MAX_PROBE_DELAY_MS);
+        let step = self
+            .delays_ms
+            .get(failures as usize - 1)
+            .or(self.delays_ms.last())
+            .copied()
+            .unwrap_or(MAX_RECOVERY_DELAY_MS);
         let jitter =
             u64::from(crc32fast::hash(&(seq.0 ^ now_ms).to_le_bytes())) % (step * self.jitter_percent / 100 + 1);
         step + jitter
     }
 }
 
-/// The state of the search for an item that is at fault.
+/// The state of the probing that finds out whether one item or the whole sink causes an unclassified error.
 #[derive(Debug, Default)]
 pub(super) struct FaultIsolation {
     probe: Option<ActiveProbe>,
@@ -104,7 +110,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
                 Vec::new()
             }
             SendOutcome::Rejected(reason) if seqs.len() == 1 => {
-                self.failures = 0;
+                self.consecutive_failures = 0;
                 self.count_attempt(seqs, reason, now_ms)
             }
             SendOutcome::Rejected(reason) => self.bisect(seqs, reason, now_ms),
@@ -114,7 +120,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
             SendOutcome::Unclassified(reason) | SendOutcome::RetryLater { reason, .. }
                 if self.is_at_fault(seqs, reason) =>
             {
-                self.failures = 0;
+                self.consecutive_failures = 0;
                 self.count_attempt(seqs, reason, now_ms)
             }
             SendOutcome::Unclassified(reason) => self.schedule_retry(seqs, reason, None, now_ms),
@@ -124,7 +130,8 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         }
     }
 
-    /// Returns whether `seqs` is a single item that keeps failing with an error that a later item did not get.
+    /// Returns whether `seqs` is a single item that is proven to be at fault: it fails with the same error as before,
+    /// although a later item of its lane was delivered.
     pub fn is_at_fault(&self, seqs: &[Seq], reason: &str) -> bool {
         let ([seq], Some(successful_probe)) = (seqs, &self.isolation.successful_probe) else { return false };
         let is_in_lane =
@@ -162,7 +169,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
 
     /// Sends a batch again in two halves, to find the item that causes the error.
     fn bisect(&mut self, seqs: &[Seq], reason: &str, now_ms: u64) -> Vec<Seq> {
-        self.failures = 0;
+        self.consecutive_failures = 0;
         for seq in seqs {
             if let Some(queued) = self.entries.get_mut(seq) {
                 queued.max_batch_size = seqs.len().div_ceil(2);
@@ -177,7 +184,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
     /// Schedules the retries for a failed batch, and returns the items that have exhausted theirs. `retry_after_ms` is
     /// the delay that the sink requested, or `None` after an unclassified error.
     fn schedule_retry(&mut self, seqs: &[Seq], reason: &str, retry_after_ms: Option<u64>, now_ms: u64) -> Vec<Seq> {
-        let is_unknown = retry_after_ms.is_none();
+        let is_unclassified = retry_after_ms.is_none();
         let retry_after_ms = retry_after_ms.unwrap_or_default();
         self.count_failure(retry_after_ms, now_ms);
         let mut exhausted = Vec::new();
@@ -194,21 +201,24 @@ impl<T: BacklogItem> DeliveryQueue<T> {
                 queued.due_at_ms =
                     now_ms + self.policy.retry_delay_ms(seq, queued.failures, now_ms).max(retry_after_ms);
             }
-            if !(seqs.len() == 1 && self.may_probe(seq, is_unknown, now_ms) && self.begin_round(seq, now_ms)) {
+            if !(seqs.len() == 1
+                && self.may_probe_past_suspect(seq, is_unclassified, now_ms)
+                && self.begin_probe_round(seq, now_ms))
+            {
                 self.schedule(seq);
             }
         }
         if !exhausted.is_empty() {
             // The next item may succeed, so do not back off.
-            self.probe_at_ms = now_ms + retry_after_ms;
+            self.recovery_attempt_at_ms = now_ms + retry_after_ms;
         }
         exhausted
     }
 
     fn count_failure(&mut self, retry_after_ms: u64, now_ms: u64) {
-        self.failures = self.failures.saturating_add(1);
+        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
         if self.is_down() {
-            self.probe_at_ms = now_ms + self.probe_delay_ms().max(retry_after_ms);
+            self.recovery_attempt_at_ms = now_ms + self.recovery_delay_ms().max(retry_after_ms);
         }
     }
 
@@ -229,11 +239,11 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         self.lane_of(seq).and_then(VecDeque::front) == Some(&seq)
     }
 
-    /// Returns whether to send a probe. A probe breaks the order if the sink recovers just then, so it is only sent for
-    /// an item that keeps failing.
-    fn may_probe(&self, suspect: Seq, is_unknown: bool, now_ms: u64) -> bool {
+    /// Returns whether a later item may be sent ahead of `suspect` as a probe. A probe breaks the order if the sink
+    /// recovers just then, so it is only sent for an item that keeps failing or that blocks a full queue.
+    fn may_probe_past_suspect(&self, suspect: Seq, is_unclassified: bool, now_ms: u64) -> bool {
         let Some(queued) = self.entries.get(&suspect).filter(|_| self.isolation.probe.is_none()) else { return false };
-        let keeps_failing = is_unknown && queued.failures >= MIN_FAILURES_BEFORE_PROBE;
+        let keeps_failing = is_unclassified && queued.failures >= MIN_FAILURES_BEFORE_PROBE;
         if self.policy.keeps_total_order {
             return keeps_failing;
         }
@@ -243,7 +253,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
     }
 
     /// Starts a round of probes. Returns false if there is no item to probe with.
-    fn begin_round(&mut self, suspect: Seq, now_ms: u64) -> bool {
+    fn begin_probe_round(&mut self, suspect: Seq, now_ms: u64) -> bool {
         let has_begun = self.send_probe(suspect, 1, now_ms);
         if has_begun {
             self.isolation.rounds += 1;
@@ -252,6 +262,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         has_begun
     }
 
+    /// Schedules the item `distance` places behind the suspect as the probe. Returns false if there is none.
     fn send_probe(&mut self, suspect: Seq, distance: usize, now_ms: u64) -> bool {
         let Some(seq) = self.lane_of(suspect).and_then(|lane| lane.get(distance).copied()) else { return false };
         if let Some(queued) = self.entries.get_mut(&seq) {
@@ -269,7 +280,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
             queued.due_at_ms = 0;
         }
         let next = match outcome {
-            SendOutcome::Unclassified(_) | SendOutcome::Rejected(_) => self.next_distance(probe),
+            SendOutcome::Unclassified(_) | SendOutcome::Rejected(_) => self.next_probe_distance(probe),
             SendOutcome::RetryLater { retry_after_ms, .. } => {
                 self.count_failure(*retry_after_ms, now_ms);
                 None
@@ -281,17 +292,17 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         }
     }
 
-    fn next_distance(&self, probe: ActiveProbe) -> Option<usize> {
-        if probe.distance < NEAR_PROBES {
+    fn next_probe_distance(&self, probe: ActiveProbe) -> Option<usize> {
+        if probe.distance < NEAR_PROBE_COUNT {
             return Some(probe.distance + 1);
         }
         let last = self.lane_of(probe.suspect)?.len() - 1;
-        let far = last.min(NEAR_PROBES << (self.isolation.rounds % FAR_PROBE_STEPS).max(1));
-        (probe.distance == NEAR_PROBES && far > NEAR_PROBES).then_some(far)
+        let far = last.min(NEAR_PROBE_COUNT << (self.isolation.rounds % FAR_PROBE_STEPS).max(1));
+        (probe.distance == NEAR_PROBE_COUNT && far > NEAR_PROBE_COUNT).then_some(far)
     }
 
     /// Returns when [`Self::retry_early`] will return an item, provided that one awaits a retry.
-    pub(super) fn early_retry_at(&self) -> Option<u64> {
+    pub(super) fn early_retry_at_ms(&self) -> Option<u64> {
         let is_blocked = self.fresh.is_empty() && self.remaining_capacity() == 0 && self.isolation.probe.is_none();
         (is_blocked && !self.policy.keeps_total_order).then_some(self.isolation.next_round_at_ms)
     }
@@ -299,11 +310,11 @@ impl<T: BacklogItem> DeliveryQueue<T> {
     /// Unblocks a queue that is full of items waiting behind others. Once a minute, the item with the longest lane is
     /// retried early, which starts a round of probes.
     pub(super) fn retry_early(&mut self, now_ms: u64) -> Option<Seq> {
-        self.early_retry_at().filter(|at| *at <= now_ms)?;
-        let worst =
+        self.early_retry_at_ms().filter(|at| *at <= now_ms)?;
+        let longest_lane_head =
             self.scheduled.iter().copied().max_by_key(|(_, seq)| self.lane_of(*seq).map_or(0, VecDeque::len))?;
         self.isolation.next_round_at_ms = now_ms + PROBE_INTERVAL_MS;
-        self.scheduled.remove(&worst);
-        Some(worst.1)
+        self.scheduled.remove(&longest_lane_head);
+        Some(longest_lane_head.1)
     }
 }

@@ -32,7 +32,7 @@ struct PeriodAggregate {
 
 impl PeriodAggregate {
     /// Returns this aggregate with one more sample added.
-    fn with(self, last: &ActivitySample) -> Self {
+    fn with_sample(self, last: &ActivitySample) -> Self {
         PeriodAggregate { last: *last, connections: self.connections + last.connections, count: self.count + 1 }
     }
 
@@ -41,9 +41,9 @@ impl PeriodAggregate {
         ActivitySample { connections: (self.connections + self.count / 2) / self.count.max(1), ..self.last }
     }
 
-    /// Returns whether the time `at` falls into the same period as the accumulated samples.
-    fn contains(&self, at: u64, period_ms: u64) -> bool {
-        self.count > 0 && self.last.time_ms / period_ms == at / period_ms
+    /// Returns whether `time_ms` falls into the same period as the accumulated samples.
+    fn contains(&self, time_ms: u64, period_ms: u64) -> bool {
+        self.count > 0 && self.last.time_ms / period_ms == time_ms / period_ms
     }
 }
 
@@ -51,7 +51,9 @@ impl PeriodAggregate {
 pub fn downsample(samples: &[ActivitySample], step_ms: u64) -> Vec<ActivitySample> {
     let step_ms = step_ms.max(1);
     let periods = samples.chunk_by(|sample, next| sample.time_ms / step_ms == next.time_ms / step_ms);
-    periods.map(|period| period.iter().fold(PeriodAggregate::default(), PeriodAggregate::with).sample()).collect()
+    periods
+        .map(|period| period.iter().fold(PeriodAggregate::default(), PeriodAggregate::with_sample).sample())
+        .collect()
 }
 
 /// The in-memory copy of the archive file, and the periods that are still being accumulated.
@@ -61,6 +63,7 @@ pub struct SampleArchive {
     /// The totals reached before this process started. They are added to new samples, so that totals keep rising across
     /// restarts.
     baseline: ActivitySample,
+    /// The unfinished period of each tier.
     current_periods: [PeriodAggregate; 2],
 }
 
@@ -93,7 +96,7 @@ impl SampleArchive {
         let mut slots: Vec<ActivitySample> = Vec::with_capacity(TIERS[0].1 + TIERS[1].1);
         for (tier, (_, count)) in TIERS.iter().enumerate() {
             for slot in 0..*count {
-                let found = records.next().and_then(decode);
+                let found = records.next().and_then(decode_record);
                 slots.push(found.filter(|sample| slot_index(tier, sample.time_ms) == slot).unwrap_or_default());
             }
         }
@@ -122,42 +125,45 @@ impl SampleArchive {
         };
         let [minute, longer] = &mut self.current_periods;
         if minute.count == 0 || minute.contains(sample.time_ms, MINUTE_MS) {
-            *minute = minute.with(&sample);
+            *minute = minute.with_sample(&sample);
             return Vec::new();
         }
-        let whole = minute.sample();
-        *minute = PeriodAggregate::default().with(&sample);
-        let begun = if longer.contains(whole.time_ms, TIERS[1].0) { *longer } else { PeriodAggregate::default() };
-        *longer = begun.with(&whole);
+        let completed_minute = minute.sample();
+        *minute = PeriodAggregate::default().with_sample(&sample);
+        let current =
+            if longer.contains(completed_minute.time_ms, TIERS[1].0) { *longer } else { PeriodAggregate::default() };
+        *longer = current.with_sample(&completed_minute);
         let longer = longer.sample();
-        vec![self.put(0, whole), self.put(1, longer)]
+        vec![self.store_in_slot(0, completed_minute), self.store_in_slot(1, longer)]
     }
 
-    fn put(&mut self, tier: usize, sample: ActivitySample) -> RecordWrite {
+    /// Stores a period's sample in its slot in memory, and returns the matching write to the file.
+    fn store_in_slot(&mut self, tier: usize, sample: ActivitySample) -> RecordWrite {
         let slot = slot_index(tier, sample.time_ms) + if tier == 0 { 0 } else { TIERS[0].1 };
         self.slots[slot] = sample;
-        ((slot * RECORD_BYTES) as u64, encode(&sample))
+        ((slot * RECORD_BYTES) as u64, encode_record(&sample))
     }
 
-    /// Returns the samples between the Unix times `after` and `now` in milliseconds, oldest first. They come from the
-    /// one-minute tier if `step_ms` is below ten minutes.
-    pub fn samples_after(&self, samples_after: u64, step_ms: u64, now: u64) -> Vec<ActivitySample> {
+    /// Returns the samples in a range of Unix times in milliseconds that ends at `now_ms`, oldest first. They come from
+    /// the one-minute tier if `step_ms` is below ten minutes.
+    pub fn samples_after(&self, after_ms: u64, step_ms: u64, now_ms: u64) -> Vec<ActivitySample> {
         let (minutes, longer) = self.slots.split_at(TIERS[0].1);
         let (slots, (period_ms, count)) = if step_ms < TIERS[1].0 { (minutes, TIERS[0]) } else { (longer, TIERS[1]) };
-        let oldest = samples_after.max(now.saturating_sub(period_ms * count as u64));
+        let oldest = after_ms.max(now_ms.saturating_sub(period_ms * count as u64));
         let mut found: Vec<_> =
-            slots.iter().filter(|sample| sample.time_ms > oldest && sample.time_ms <= now).copied().collect();
+            slots.iter().filter(|sample| sample.time_ms > oldest && sample.time_ms <= now_ms).copied().collect();
         found.sort_unstable_by_key(|sample| sample.time_ms);
         found
     }
 }
 
-fn slot_index(tier: usize, at: u64) -> usize {
+/// Returns the slot within `tier` for the period that contains `time_ms`.
+fn slot_index(tier: usize, time_ms: u64) -> usize {
     let (period_ms, count) = TIERS[tier];
-    (at / period_ms) as usize % count
+    (time_ms / period_ms) as usize % count
 }
 
-fn encode(sample: &ActivitySample) -> [u8; RECORD_BYTES] {
+fn encode_record(sample: &ActivitySample) -> [u8; RECORD_BYTES] {
     let ActivitySample {
         time_ms,
         connections,
@@ -185,7 +191,8 @@ fn encode(sample: &ActivitySample) -> [u8; RECORD_BYTES] {
     record
 }
 
-fn decode(record: &[u8]) -> Option<ActivitySample> {
+/// Decodes a record, or returns `None` if it is empty or its checksum is wrong.
+fn decode_record(record: &[u8]) -> Option<ActivitySample> {
     let (numbers, checksum) = record.split_at(RECORD_BYTES - 4);
     let mut numbers = numbers.as_chunks().0.iter().map(|bytes| u64::from_le_bytes(*bytes));
     let mut next = || numbers.next();
@@ -214,7 +221,7 @@ mod tests {
     }
 
     /// Adds a sample every 30 s during `times`, and applies the resulting writes to `file`.
-    fn run(archive: &mut SampleArchive, file: &mut [u8], times: std::ops::Range<u64>) {
+    fn add_samples(archive: &mut SampleArchive, file: &mut [u8], times: std::ops::Range<u64>) {
         for (number, at) in times.step_by(30_000).enumerate() {
             for (slot, record) in archive.add(&sample(at, 10 * (number as u64 % 2), number as u64)) {
                 file[slot as usize..][..RECORD_BYTES].copy_from_slice(&record);
@@ -222,7 +229,7 @@ mod tests {
         }
     }
 
-    fn times(samples: &[ActivitySample]) -> Vec<u64> {
+    fn ages_in_minutes(samples: &[ActivitySample]) -> Vec<u64> {
         samples.iter().map(|sample| (NOW_MS - sample.time_ms) / MINUTE_MS).collect()
     }
 
@@ -230,7 +237,7 @@ mod tests {
     fn archive_keeps_one_day_of_minutes_and_30_days_of_ten_minutes() {
         let mut archive = SampleArchive::default();
         let mut file = vec![0; FILE_BYTES];
-        run(&mut archive, &mut file, NOW_MS - 40 * DAY_MS..NOW_MS + MINUTE_MS);
+        add_samples(&mut archive, &mut file, NOW_MS - 40 * DAY_MS..NOW_MS + MINUTE_MS);
         let minutes = archive.samples_after(0, MINUTE_MS, NOW_MS);
         let longer = archive.samples_after(0, 10 * MINUTE_MS, NOW_MS);
         assert_eq!((minutes.len(), longer.len()), (1_440, 4_320));
@@ -244,10 +251,10 @@ mod tests {
     fn samples_and_totals_survive_restart() {
         let mut archive = SampleArchive::default();
         let mut file = vec![0; FILE_BYTES];
-        run(&mut archive, &mut file, NOW_MS - 60 * MINUTE_MS..NOW_MS - 30 * MINUTE_MS);
+        add_samples(&mut archive, &mut file, NOW_MS - 60 * MINUTE_MS..NOW_MS - 30 * MINUTE_MS);
         let mut again = SampleArchive::parse(&file);
         assert_eq!(again.samples_after(0, MINUTE_MS, NOW_MS), archive.samples_after(0, MINUTE_MS, NOW_MS));
-        run(&mut again, &mut file, NOW_MS - 20 * MINUTE_MS..NOW_MS);
+        add_samples(&mut again, &mut file, NOW_MS - 20 * MINUTE_MS..NOW_MS);
         let all = again.samples_after(0, MINUTE_MS, NOW_MS);
         assert!(all.len() >= 48 && all.is_sorted_by_key(|sample| sample.messages_received), "{all:?}");
     }
@@ -256,11 +263,11 @@ mod tests {
     fn torn_write_loses_only_that_record() {
         let mut archive = SampleArchive::default();
         let mut file = vec![0; FILE_BYTES];
-        run(&mut archive, &mut file, NOW_MS - 10 * MINUTE_MS..NOW_MS);
+        add_samples(&mut archive, &mut file, NOW_MS - 10 * MINUTE_MS..NOW_MS);
         let torn = slot_index(0, NOW_MS - 5 * MINUTE_MS);
-        let whole = times(&archive.samples_after(0, MINUTE_MS, NOW_MS));
+        let whole = ages_in_minutes(&archive.samples_after(0, MINUTE_MS, NOW_MS));
         file[torn * RECORD_BYTES + 20..][..RECORD_BYTES - 20].fill(0);
-        let left = times(&SampleArchive::parse(&file).samples_after(0, MINUTE_MS, NOW_MS));
+        let left = ages_in_minutes(&SampleArchive::parse(&file).samples_after(0, MINUTE_MS, NOW_MS));
         assert_eq!(left.len(), whole.len() - 1);
         assert!(
             SampleArchive::parse(&file[..FILE_BYTES / 2]).samples_after(0, MINUTE_MS, NOW_MS).len() >= left.len() - 1
@@ -272,9 +279,9 @@ mod tests {
         for skewed_time in [NOW_MS - 400 * DAY_MS, NOW_MS + 400 * DAY_MS, NOW_MS + 3 * DAY_MS] {
             let mut archive = SampleArchive::default();
             let mut file = vec![0; FILE_BYTES];
-            run(&mut archive, &mut file, NOW_MS - DAY_MS..NOW_MS - 20 * MINUTE_MS);
-            run(&mut archive, &mut file, skewed_time..skewed_time + 10 * MINUTE_MS);
-            run(&mut archive, &mut file, NOW_MS - 10 * MINUTE_MS..NOW_MS + MINUTE_MS);
+            add_samples(&mut archive, &mut file, NOW_MS - DAY_MS..NOW_MS - 20 * MINUTE_MS);
+            add_samples(&mut archive, &mut file, skewed_time..skewed_time + 10 * MINUTE_MS);
+            add_samples(&mut archive, &mut file, NOW_MS - 10 * MINUTE_MS..NOW_MS + MINUTE_MS);
             let minutes = archive.samples_after(0, MINUTE_MS, NOW_MS);
             assert!(minutes.len() >= 1_440 - 22, "{}", minutes.len());
             assert!(minutes.iter().all(|sample| sample.time_ms <= NOW_MS && sample.time_ms > NOW_MS - DAY_MS));

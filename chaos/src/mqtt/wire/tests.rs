@@ -13,7 +13,7 @@ fn message(duplicate: bool) -> PublishPacket {
     PublishPacket { qos: 2, duplicate, retain: false, packet_id: 0x0102, topic: "a/b".into(), payload: b"x".to_vec() }
 }
 
-fn persistent(version: MqttVersion) -> ConnectPacket {
+fn persistent_connect(version: MqttVersion) -> ConnectPacket {
     let client_id = "id".into();
     let session_expiry_secs = NEVER_EXPIRES;
     let will = None;
@@ -34,9 +34,9 @@ fn persistent(version: MqttVersion) -> ConnectPacket {
 fn connect_encodes_session_that_never_expires() {
     let mut old = Vec::new();
     let mut new = Vec::new();
-    connect(&mut old, &persistent(MqttVersion::V311));
+    connect(&mut old, &persistent_connect(MqttVersion::V311));
     assert_eq!(old, b"\x10\x0E\x00\x04MQTT\x04\x00\x00\x3C\x00\x02id");
-    connect(&mut new, &persistent(MqttVersion::V5));
+    connect(&mut new, &persistent_connect(MqttVersion::V5));
     assert_eq!(new, b"\x10\x17\x00\x04MQTT\x05\x00\x00\x3C\x08\x11\xFF\xFF\xFF\xFF\x21\x00\x09\x00\x02id");
 }
 
@@ -45,7 +45,7 @@ fn connect_encodes_credentials_after_the_will() {
     let will = Some(WillMessage { qos: 2, retain: false, topic: "w".into(), payload: b"x".to_vec(), delay_secs: 3 });
     let login = Some(Login { username: "u".into(), password: "pw".into() });
     let mut bytes = Vec::new();
-    connect(&mut bytes, &ConnectPacket { clean_start: true, will, login, ..persistent(MqttVersion::V311) });
+    connect(&mut bytes, &ConnectPacket { clean_start: true, will, login, ..persistent_connect(MqttVersion::V311) });
     assert_eq!(bytes, b"\x10\x1B\x00\x04MQTT\x04\xD6\x00\x3C\x00\x02id\x00\x01w\x00\x01x\x00\x01u\x00\x02pw");
 }
 
@@ -53,16 +53,19 @@ fn connect_encodes_credentials_after_the_will() {
 fn connect_encodes_the_will() {
     let will = Some(WillMessage { qos: 2, retain: false, topic: "w".into(), payload: b"x".to_vec(), delay_secs: 3 });
     let mut old = Vec::new();
-    connect(&mut old, &ConnectPacket { clean_start: true, will: will.clone(), ..persistent(MqttVersion::V311) });
+    connect(
+        &mut old,
+        &ConnectPacket { clean_start: true, will: will.clone(), ..persistent_connect(MqttVersion::V311) },
+    );
     assert_eq!(old, b"\x10\x14\x00\x04MQTT\x04\x16\x00\x3C\x00\x02id\x00\x01w\x00\x01x");
     let retained = will.clone().map(|will| WillMessage { qos: 1, retain: true, ..will });
     old.clear();
-    connect(&mut old, &ConnectPacket { clean_start: true, will: retained, ..persistent(MqttVersion::V311) });
+    connect(&mut old, &ConnectPacket { clean_start: true, will: retained, ..persistent_connect(MqttVersion::V311) });
     assert_eq!(old, b"\x10\x14\x00\x04MQTT\x04\x2E\x00\x3C\x00\x02id\x00\x01w\x00\x01x");
     let mut new = Vec::new();
     connect(
         &mut new,
-        &ConnectPacket { clean_start: true, session_expiry_secs: 0, will, ..persistent(MqttVersion::V5) },
+        &ConnectPacket { clean_start: true, session_expiry_secs: 0, will, ..persistent_connect(MqttVersion::V5) },
     );
     let expected = b"\x10\x23\x00\x04MQTT\x05\x16\x00\x3C\x08\x11\x00\x00\x00\x00\x21\x00\x09\x00\x02id\x05\x18\x00\x00\x00\x03\x00\x01w\x00\x01x";
     assert_eq!(new, expected);

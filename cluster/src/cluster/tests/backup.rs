@@ -18,7 +18,7 @@ async fn paused_group_blocks_writes_and_resumes_after_timeout() {
     let mut responses = serve_backup(group.clone(), stream::pending::<Result<BackupStep, _>>());
     responses.next().await.unwrap().unwrap();
     let seen = group.state.last_batch_index();
-    let mut claiming = Box::pin(cluster.claim(claim("late")));
+    let mut claiming = Box::pin(cluster.claim(persistent_claim("late")));
     // This is longer than a claim takes, and shorter than the maximum pause.
     assert!(timeout(Duration::from_millis(300), &mut claiming).await.is_err());
     assert_eq!(group.state.last_batch_index(), seen);

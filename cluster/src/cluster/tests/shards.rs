@@ -28,7 +28,7 @@ fn free_port() -> u16 {
     TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port()
 }
 
-fn address(port: u16) -> String {
+fn loopback_address(port: u16) -> String {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string()
 }
 
@@ -48,7 +48,7 @@ fn node_config(dir: &Path, node_index: usize, address: &str, peers: Vec<String>,
 impl InProcessCluster {
     async fn start(count: usize, replicas: u32) -> InProcessCluster {
         let dir = TempDir::new().unwrap();
-        let peers: Vec<String> = (0..count).map(|_| address(free_port())).collect();
+        let peers: Vec<String> = (0..count).map(|_| loopback_address(free_port())).collect();
         let mut nodes = InProcessCluster { dir, peers: peers.clone(), replicas, running: Vec::new() };
         for (node_index, address) in peers.iter().enumerate() {
             let config = node_config(nodes.dir.path(), node_index, address, peers.clone(), replicas);
@@ -60,7 +60,7 @@ impl InProcessCluster {
 
     /// Starts another node that knows only one of the existing members.
     async fn add_node(&mut self) {
-        let own = address(free_port());
+        let own = loopback_address(free_port());
         let peers = vec![self.peers[1].clone(), own.clone()];
         let config = node_config(self.dir.path(), self.running.len(), &own, peers, self.replicas);
         self.running.push(Cluster::start(config, Arc::new(NoopObserver)).await.unwrap());
@@ -112,7 +112,7 @@ async fn wait_for(description: &str, condition: impl FnMut() -> bool) {
     assert!(waited.is_ok(), "{description}: timed out");
 }
 
-fn message(topic: &str) -> Message {
+fn retained_message(topic: &str) -> Message {
     Message {
         topic: topic.into(),
         payload: "x".into(),
@@ -126,15 +126,15 @@ fn message(topic: &str) -> Message {
     }
 }
 
-fn retain(topic: &str) -> shard_command::Kind {
-    shard_command::Kind::Retain(SetRetained { message: to_body(&message(topic)), ..SetRetained::default() })
+fn retain_command(topic: &str) -> shard_command::Kind {
+    shard_command::Kind::Retain(SetRetained { message: to_body(&retained_message(topic)), ..SetRetained::default() })
 }
 
 async fn submit_retain(node: &Cluster, shard: GroupId, topic: &str) -> ShardResponse {
-    timeout(TEST_TIMEOUT, node.shards().submit(shard, retain(topic))).await.unwrap().unwrap()
+    timeout(TEST_TIMEOUT, node.shards().submit(shard, retain_command(topic))).await.unwrap().unwrap()
 }
 
-fn done_count(response: &ShardResponse) -> u64 {
+fn count_in_done_outcome(response: &ShardResponse) -> u64 {
     match response.outcome {
         shard_outcome::Kind::Done(done) => done.count,
         ref other => panic!("{other:?}"),
@@ -147,7 +147,7 @@ async fn every_node_reaches_every_shard_and_leaders_are_balanced() {
     for (node_index, node) in nodes.running.iter().enumerate() {
         for shard in 1..=SHARD_COUNT {
             let response = submit_retain(node, GroupId(shard), &format!("t/{node_index}/{shard}")).await;
-            assert_eq!(done_count(&response), 1);
+            assert_eq!(count_in_done_outcome(&response), 1);
             assert!(
                 node.shards().replica(GroupId(shard)).unwrap().applied().borrow().0 + 1 >= response.index.0,
                 "applied here"
@@ -193,7 +193,7 @@ async fn node_without_replica_gets_response_from_leader() {
 async fn queued_commands_are_batched_and_applied_in_order() {
     let nodes = InProcessCluster::start(1, 1).await;
     let shards = nodes.running[0].shards();
-    let requests = (0..500).map(|number| shards.submit(GroupId(1), retain(&format!("t/{number}"))));
+    let requests = (0..500).map(|number| shards.submit(GroupId(1), retain_command(&format!("t/{number}"))));
     let responses = timeout(TEST_TIMEOUT, futures_util::future::join_all(requests)).await.unwrap();
     let indexes: Vec<u64> = responses.into_iter().map(|response| response.unwrap().index.0).collect();
     assert!(indexes.is_sorted());
@@ -255,22 +255,22 @@ async fn shard_state_survives_restart() {
     };
     let cluster = start_ready_node(&dir).await;
     wait_for("the shard is formed", || cluster.roster().placements().first().is_some_and(|shard| shard.formed)).await;
-    let enqueue = Enqueue { message: to_body(&message("t")), ..Enqueue::default() };
+    let enqueue = Enqueue { message: to_body(&retained_message("t")), ..Enqueue::default() };
     let response = cluster.shards().submit(GroupId(1), shard_command::Kind::Enqueue(enqueue)).await.unwrap();
-    assert_eq!(done_count(&response), 0, "there is no inbox");
+    assert_eq!(count_in_done_outcome(&response), 0, "there is no inbox");
     submit_retain(&cluster, GroupId(1), "kept").await;
-    let before = shard_bytes(&cluster);
+    let before = first_shard_fingerprint(&cluster);
     cluster.shutdown().await;
     drop(cluster);
     let restarted = timeout(TEST_TIMEOUT, retry_until_ok(RESTART_RETRY_INTERVAL, start)).await.unwrap();
     wait_for("the shard is led again", || restarted.shards().is_leader(GroupId(1))).await;
     let index = restarted.shards().read_index(GroupId(1)).await.unwrap();
     timeout(TEST_TIMEOUT, restarted.shards().replica(GroupId(1)).unwrap().wait_applied(index)).await.unwrap();
-    assert_eq!(shard_bytes(&restarted), before);
+    assert_eq!(first_shard_fingerprint(&restarted), before);
     restarted.shutdown().await;
 }
 
-fn shard_bytes(cluster: &Cluster) -> Vec<u8> {
+fn first_shard_fingerprint(cluster: &Cluster) -> Vec<u8> {
     let mut bytes = Vec::new();
     cluster.write_state_fingerprint(GroupId(1), &mut bytes).unwrap().unwrap();
     bytes

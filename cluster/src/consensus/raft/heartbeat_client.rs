@@ -21,8 +21,8 @@ use super::{LogId, TypeConfig};
 use crate::node::clock::boottime;
 use crate::transport::multiplexed_stream::MultiplexedStream;
 
-/// A response is awaited for this many election timeouts.
-const MAX_ELECTION_TIMEOUTS: u32 = 4;
+/// A late response to a heartbeat is awaited in the background for this many election timeouts.
+const RESPONSE_WAIT_ELECTION_TIMEOUTS: u32 = 4;
 
 /// A rejection that arrived late, with the `prev_log_id` of the heartbeat that it rejects.
 type LateRejection = (Option<LogId>, StreamAppendError<TypeConfig>);
@@ -75,7 +75,7 @@ impl HeartbeatClient {
         }
 
         let late_rejection = self.late_rejection.clone();
-        let max_wait = self.election_timeout * MAX_ELECTION_TIMEOUTS;
+        let max_wait = self.election_timeout * RESPONSE_WAIT_ELECTION_TIMEOUTS;
         tokio::spawn(async move {
             if let Ok(Ok(Err(rejection))) = timeout(max_wait, response).await {
                 *late_rejection.lock() = Some((prev_log_id, rejection));

@@ -47,7 +47,7 @@ impl LogStore {
     /// Waits until the disk has completed a test write, and thereby all earlier writes.
     pub(crate) async fn probe_disk(&self) -> io::Result<()> {
         let (done, written) = oneshot::channel();
-        self.log.probe(self.group.0, move |result| drop(done.send(result)));
+        self.log.probe_disk(self.group.0, move |result| drop(done.send(result)));
         written.await.map_err(io::Error::other)?
     }
 
@@ -74,7 +74,7 @@ impl LogStore {
         decode_entry(wire::RaftEntry::decode(bytes).map_err(invalid_data)?).map_err(invalid_data)
     }
 
-    fn read_log_id(bytes: Bytes) -> io::Result<LogId> {
+    fn decode_stored_log_id(bytes: Bytes) -> io::Result<LogId> {
         Ok(decode_log_id(&wire::LogId::decode(bytes).map_err(invalid_data)?))
     }
 }
@@ -115,7 +115,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let state = self.log.group_state(self.group.0);
-        let last_purged_log_id = state.purged.map(|(_, meta)| Self::read_log_id(meta)).transpose()?;
+        let last_purged_log_id = state.purged.map(|(_, meta)| Self::decode_stored_log_id(meta)).transpose()?;
         let last = match state.last_index {
             Some(index) => self.read(index..index + 1, u64::MAX).await?.pop(),
             None => None,
@@ -146,7 +146,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        self.log.group_state(self.group.0).committed.map(Self::read_log_id).transpose()
+        self.log.group_state(self.group.0).committed.map(Self::decode_stored_log_id).transpose()
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>

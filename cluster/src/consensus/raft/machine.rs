@@ -33,7 +33,7 @@ impl SnapshotFile {
     }
 
     /// Returns the size of the serialized state in bytes.
-    pub(crate) fn len(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.stored.len
     }
 
@@ -42,13 +42,13 @@ impl SnapshotFile {
     }
 
     /// Returns the snapshot's metadata in its wire format.
-    pub(crate) fn description(&self) -> io::Result<wire::SnapshotMeta> {
+    pub(crate) fn wire_meta(&self) -> io::Result<wire::SnapshotMeta> {
         wire::SnapshotMeta::decode(self.stored.meta.clone()).map_err(io::Error::other)
     }
 
     /// Returns the snapshot's metadata as openraft uses it.
     pub(crate) fn meta(&self) -> io::Result<SnapshotMeta> {
-        decode_snapshot_meta(&self.description()?).map_err(io::Error::other)
+        decode_snapshot_meta(&self.wire_meta()?).map_err(io::Error::other)
     }
 
     fn restore(&self, state: &dyn ReplicatedState, index: LogIndex) -> io::Result<()> {
@@ -193,12 +193,12 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
         let frozen = self.frozen.clone();
         let snapshots = self.snapshots.clone();
         let meta = self.meta.clone();
-        let description = encode_snapshot_meta(&meta, frozen.seq()).encode_to_vec();
+        let encoded_meta = encode_snapshot_meta(&meta, frozen.seq()).encode_to_vec();
         let index = last_index_of(&meta);
         let write = move || {
             let mut writer = snapshots.begin()?;
             frozen.write_to(&mut writer)?;
-            writer.finish(index, &description)
+            writer.finish(index, &encoded_meta)
         };
         match run_blocking(write).await? {
             Ok(stored) => Ok(RaftSnapshot { meta, snapshot: SnapshotFile::new(stored) }),

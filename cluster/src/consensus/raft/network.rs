@@ -166,13 +166,13 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let description =
-            snapshot.snapshot.description().map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
+        let wire_meta =
+            snapshot.snapshot.wire_meta().map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
         let header = wire::SnapshotTransferHeader {
             group: self.group.0,
             vote: Some(encode_vote(&vote)),
-            meta: Some(description),
-            size_bytes: snapshot.snapshot.len(),
+            meta: Some(wire_meta),
+            size_bytes: snapshot.snapshot.size_bytes(),
             event_source_address: self.env.rpc_address.clone(),
             to: self.id.0,
         };

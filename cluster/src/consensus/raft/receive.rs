@@ -25,7 +25,7 @@ use crate::transport::multiplexed_stream::MAX_IN_FLIGHT_REQUESTS;
 /// How many single requests, such as heartbeats, may be processed at the same time.
 const MAX_SINGLE_REQUESTS: usize = 1024;
 
-/// How long the response to a heartbeat waits for the disk.
+/// How long a heartbeat's response waits for earlier entries to become durable, before it is sent regardless.
 const HEARTBEAT_DISK_WAIT: Duration = Duration::from_millis(20);
 
 type RaftAppendRequest = AppendEntriesRequest<TypeConfig>;

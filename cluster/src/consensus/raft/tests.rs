@@ -51,7 +51,7 @@ impl RaftStateMachine<TypeConfig> for SnapshotCopyingMachine {
         let mut writer = self.snapshots.begin()?;
         writer.write_all(&bytes)?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        let stored = writer.finish(index, &snapshot.description()?.encode_to_vec())?;
+        let stored = writer.finish(index, &snapshot.wire_meta()?.encode_to_vec())?;
         self.machine.install_snapshot(meta, SnapshotFile::new(stored)).await
     }
 

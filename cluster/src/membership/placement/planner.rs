@@ -61,7 +61,7 @@ impl PlacementController {
     }
 
     async fn propose_placements(&mut self) {
-        self.refresh_unsettled().await;
+        self.remove_settled_shards().await;
         let changes = self.plan_changes();
         if changes.is_empty() {
             return;
@@ -101,7 +101,13 @@ impl PlacementController {
         if !all_voters_known && self.leader_since.elapsed() < self.context.config.node_timeout {
             return Vec::new();
         }
-        plan_placements_in_zones(&nodes, &roster.zones(), roster.shard_count(), roster.replicas(), roster.placements())
+        plan_placements_in_zones(
+            &nodes,
+            &roster.zones(),
+            roster.shard_count(),
+            roster.replicas_per_shard(),
+            roster.placements(),
+        )
     }
 
     /// Splits the changes into those that alter the members of an existing shard, and the rest.
@@ -113,8 +119,9 @@ impl PlacementController {
         })
     }
 
-    /// Asks some unsettled shards for their voters, and removes those from the set that match their placement.
-    async fn refresh_unsettled(&mut self) {
+    /// Asks some unsettled shards for their voters, and removes from `unsettled` those whose voters match their
+    /// placement.
+    async fn remove_settled_shards(&mut self) {
         let to_check: Vec<GroupId> = self.unsettled.iter().copied().take(MAX_SHARDS_CHECKED_PER_TICK).collect();
         for shard in to_check {
             let voters = LeaderClient::new(self.context.clone(), shard).stable_voters().await;

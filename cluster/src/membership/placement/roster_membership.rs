@@ -143,7 +143,7 @@ impl RosterMembership {
         self.change_membership(ChangeMembers::ReplaceAllVoters(voters)).await;
     }
 
-    /// Asks the leaving node to drain. Its clients are all that it has left.
+    /// Asks the leaving node to drain. By now it has neither a vote nor shards, only clients.
     async fn request_drain(&self, leaving: &NodeRecord) {
         let Ok(mut client) = self.context.peers.client(&leaving.rpc_address) else { return };
         let call = client.drain(DrainRequest { node: leaving.id });

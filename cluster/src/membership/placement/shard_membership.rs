@@ -151,14 +151,14 @@ impl ShardMembership {
         }
         let up = self.context.replica.roster().node(preferred).is_some_and(|node| node.state() == NodeState::Up);
         let metrics = self.group.metrics();
-        if up && is_ready_to_lead(&metrics, preferred) && self.is_fit_to_lead(preferred).await {
+        if up && is_ready_to_lead(&metrics, preferred) && self.probe_lease_and_disk(preferred).await {
             self.last_transfer_at = Some(Instant::now());
             self.transfer_leadership(preferred).await;
         }
     }
 
     /// Probes whether a node has a lease and a fast disk. Otherwise it would only have to give up the leadership again.
-    async fn is_fit_to_lead(&self, node: NodeId) -> bool {
+    async fn probe_lease_and_disk(&self, node: NodeId) -> bool {
         let Some(member) = raft_member(&self.context.replica.roster(), node) else { return false };
         let response = self.context.peers.probe_disk(node, &member.rpc_address, PROBE_TIMEOUT).await;
         response.is_some_and(|reply| !reply.fenced && !reply.unhealthy_disk)

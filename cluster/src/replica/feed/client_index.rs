@@ -1,10 +1,10 @@
-//! An in-memory index from client ids to events, which takes four bytes per retained event.
+//! An in-memory index from client ids to events, which takes four bytes per stored event.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::ops::Range;
 
-/// The hash of each retained event's client id, in order. Hashes can collide, so a lookup returns only candidates.
+/// The hash of each stored event's client id, in order. Hashes can collide, so a lookup returns only candidates.
 #[derive(Debug, Default)]
 pub(super) struct ClientEventIndex {
     /// The sequence number of the event that the first hash belongs to.
@@ -18,6 +18,7 @@ impl ClientEventIndex {
         self.first + self.hashes.len() as u64
     }
 
+    /// Removes the events whose sequence numbers are below `first`.
     pub fn forget_before(&mut self, first: u64) {
         let old = first.saturating_sub(self.first).min(self.hashes.len() as u64);
         self.hashes.drain(..old as usize);

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use super::*;
 
-fn open(dir: &TempDir, memory: usize, retention: u64) -> EventFeed {
+fn open_feed(dir: &TempDir, memory: usize, retention: u64) -> EventFeed {
     let log = EventLog::open(dir.path(), EventLogOptions { segment_size_bytes: 4 << 10 }).unwrap();
     EventFeed::new(log, memory, retention)
 }
@@ -26,11 +26,11 @@ fn events(seqs: std::ops::RangeInclusive<u64>) -> Vec<LifecycleEvent> {
     seqs.map(event).collect()
 }
 
-fn raw(seqs: std::ops::RangeInclusive<u64>) -> Vec<(u64, Bytes)> {
+fn encoded_events(seqs: std::ops::RangeInclusive<u64>) -> Vec<(u64, Bytes)> {
     seqs.map(|seq| (seq, event(seq).encode_to_vec().into())).collect()
 }
 
-fn read(feed: &EventFeed, after: u64, limit: usize) -> Vec<u64> {
+fn read_seqs(feed: &EventFeed, after: u64, limit: usize) -> Vec<u64> {
     let records = feed.read(Seq(after), limit).unwrap();
     assert!(records.iter().all(|record| record.event == event(record.event.seq)), "events are unchanged");
     records.iter().map(|record| record.event.seq).collect()
@@ -42,132 +42,136 @@ fn seqs(range: std::ops::RangeInclusive<u64>) -> Vec<u64> {
 
 #[test]
 fn memory_and_disk_return_same_events() {
-    let here = TempDir::new().unwrap();
-    let there = TempDir::new().unwrap();
-    let cached = open(&here, 1000, 1000);
-    let uncached = open(&there, 0, 1000);
+    let cached_dir = TempDir::new().unwrap();
+    let uncached_dir = TempDir::new().unwrap();
+    let cached = open_feed(&cached_dir, 1000, 1000);
+    let uncached = open_feed(&uncached_dir, 0, 1000);
     for first in (1..=100).step_by(7) {
         append(&cached, events(first..=first + 6));
         append(&uncached, events(first..=first + 6));
     }
     for after in [0, 1, 50, 104, 105, 106, u64::MAX] {
         for limit in [0, 1, 10, 1000] {
-            assert_eq!(read(&cached, after, limit), read(&uncached, after, limit), "after {after}, at most {limit}");
+            assert_eq!(
+                read_seqs(&cached, after, limit),
+                read_seqs(&uncached, after, limit),
+                "after {after}, at most {limit}"
+            );
         }
     }
-    assert_eq!(read(&uncached, 50, 3), [51, 52, 53]);
+    assert_eq!(read_seqs(&uncached, 50, 3), [51, 52, 53]);
 }
 
 #[test]
 fn reader_behind_cache_continues_from_disk_without_gap() {
     let dir = TempDir::new().unwrap();
-    let feed = open(&dir, 10, 1000);
+    let feed = open_feed(&dir, 10, 1000);
     append(&feed, events(1..=100));
-    assert_eq!(read(&feed, 0, 1000), seqs(1..=100));
-    assert_eq!(read(&feed, 89, 1000), seqs(90..=100), "the first event is not cached");
-    assert_eq!(read(&feed, 90, 1000), seqs(91..=100));
+    assert_eq!(read_seqs(&feed, 0, 1000), seqs(1..=100));
+    assert_eq!(read_seqs(&feed, 89, 1000), seqs(90..=100), "the first event is not cached");
+    assert_eq!(read_seqs(&feed, 90, 1000), seqs(91..=100));
 }
 
 #[test]
 fn log_replay_adds_no_duplicates() {
     let dir = TempDir::new().unwrap();
-    let feed = open(&dir, 10, 1000);
+    let feed = open_feed(&dir, 10, 1000);
     append(&feed, events(1..=20));
     let last_seq = feed.watch();
     append(&feed, events(1..=20));
     assert!(!last_seq.has_changed().unwrap());
     append(&feed, events(15..=25));
-    assert_eq!((feed.last().0, read(&feed, 18, 100)), (25, seqs(19..=25)));
+    assert_eq!((feed.last().0, read_seqs(&feed, 18, 100)), (25, seqs(19..=25)));
     drop(feed);
-    let feed = open(&dir, 10, 1000);
+    let feed = open_feed(&dir, 10, 1000);
     append(&feed, events(1..=27));
-    assert_eq!(read(&feed, 0, 100), seqs(1..=27));
+    assert_eq!(read_seqs(&feed, 0, 100), seqs(1..=27));
 }
 
 #[test]
 fn append_with_gap_is_rejected() {
     let dir = TempDir::new().unwrap();
-    let feed = open(&dir, 10, 1000);
+    let feed = open_feed(&dir, 10, 1000);
     append(&feed, events(1..=3));
     assert!(feed.append(events(5..=6)).is_err());
-    assert_eq!((feed.last().0, read(&feed, 0, 100)), (3, seqs(1..=3)));
+    assert_eq!((feed.last().0, read_seqs(&feed, 0, 100)), (3, seqs(1..=3)));
 }
 
 #[test]
 fn imported_records_continue_local_log() {
     let dir = TempDir::new().unwrap();
-    let feed = open(&dir, 100, 1000);
+    let feed = open_feed(&dir, 100, 1000);
     append(&feed, events(1..=10));
-    feed.import(&raw(8..=20)).unwrap();
-    assert_eq!((feed.last().0, read(&feed, 0, 100)), (20, seqs(1..=20)));
+    feed.import(&encoded_events(8..=20)).unwrap();
+    assert_eq!((feed.last().0, read_seqs(&feed, 0, 100)), (20, seqs(1..=20)));
     append(&feed, events(15..=22));
-    assert_eq!(read(&feed, 9, 100), seqs(10..=22));
-    assert_eq!(read(&feed, 20, 100), [21, 22], "from memory again");
+    assert_eq!(read_seqs(&feed, 9, 100), seqs(10..=22));
+    assert_eq!(read_seqs(&feed, 20, 100), [21, 22], "from memory again");
 }
 
 #[test]
 fn import_after_gap_replaces_local_log() {
     let dir = TempDir::new().unwrap();
-    let feed = open(&dir, 100, 1000);
+    let feed = open_feed(&dir, 100, 1000);
     append(&feed, events(1..=10));
-    feed.import(&raw(50..=60)).unwrap();
+    feed.import(&encoded_events(50..=60)).unwrap();
     assert_eq!((feed.first().0, feed.last().0), (50, 60));
-    assert_eq!(read(&feed, 0, 100), seqs(50..=60), "nothing of before, and no gap");
+    assert_eq!(read_seqs(&feed, 0, 100), seqs(50..=60), "nothing of before, and no gap");
     append(&feed, events(61..=62));
-    assert_eq!(read(&feed, 10, 100), seqs(50..=62));
+    assert_eq!(read_seqs(&feed, 10, 100), seqs(50..=62));
     feed.sync().unwrap();
     drop(feed);
-    assert_eq!(read(&open(&dir, 100, 1000), 0, 100), seqs(50..=62));
+    assert_eq!(read_seqs(&open_feed(&dir, 100, 1000), 0, 100), seqs(50..=62));
 }
 
 #[test]
 fn empty_import_changes_nothing() {
     let dir = TempDir::new().unwrap();
-    let feed = open(&dir, 100, 1000);
+    let feed = open_feed(&dir, 100, 1000);
     append(&feed, events(1..=3));
     feed.import(&[]).unwrap();
-    assert_eq!(read(&feed, 0, 100), [1, 2, 3]);
+    assert_eq!(read_seqs(&feed, 0, 100), [1, 2, 3]);
 }
 
 #[test]
 fn concurrent_append_and_import_leave_no_gap() {
     for _ in 0..20 {
         let dir = TempDir::new().unwrap();
-        let feed = open(&dir, 10_000, 10_000);
+        let feed = open_feed(&dir, 10_000, 10_000);
         std::thread::scope(|scope| {
             scope.spawn(|| (1..=300).for_each(|seq| feed.append(events(seq..=seq)).unwrap()));
             scope.spawn(|| {
                 for _ in 0..10 {
                     let from = feed.last().0 + 1;
-                    feed.import(&raw(from..=from + 30)).unwrap();
+                    feed.import(&encoded_events(from..=from + 30)).unwrap();
                 }
             });
         });
         let last = feed.last().0;
         append(&feed, events(last + 1..=last + 5));
-        assert_eq!(read(&feed, 0, 10_000), seqs(1..=last + 5));
-        assert_eq!(read(&feed, last, 10_000), seqs(last + 1..=last + 5));
+        assert_eq!(read_seqs(&feed, 0, 10_000), seqs(1..=last + 5));
+        assert_eq!(read_seqs(&feed, last, 10_000), seqs(last + 1..=last + 5));
     }
 }
 
 #[test]
 fn retention_drops_only_oldest_events() {
     let dir = TempDir::new().unwrap();
-    let feed = open(&dir, 10, 200);
+    let feed = open_feed(&dir, 10, 200);
     for seq in 1..=5_000 {
         append(&feed, vec![event(seq)]);
     }
     assert_eq!(feed.first(), Seq(4_801));
-    assert_eq!(read(&feed, 4_800, 1_000), seqs(4_801..=5_000));
-    let oldest = read(&feed, 0, 1)[0];
+    assert_eq!(read_seqs(&feed, 4_800, 1_000), seqs(4_801..=5_000));
+    let oldest = read_seqs(&feed, 0, 1)[0];
     assert!((4_500..=4_801).contains(&oldest), "whole files go, but from {oldest} on there are still some");
-    assert_eq!(read(&feed, 0, 1_000), seqs(oldest..=5_000), "reading from the start has no gap");
+    assert_eq!(read_seqs(&feed, 0, 1_000), seqs(oldest..=5_000), "reading from the start has no gap");
 }
 
 #[test]
 fn event_is_rendered_once_for_all_readers() {
     let dir = TempDir::new().unwrap();
-    let feed = open(&dir, 10, 1000);
+    let feed = open_feed(&dir, 10, 1000);
     append(&feed, events(1..=1));
     let first = feed.read(Seq(0), 1).unwrap().remove(0);
     assert_eq!(first.rendered(|event| event.client_id.clone().into()), "client-1");
@@ -178,7 +182,7 @@ fn event_is_rendered_once_for_all_readers() {
 #[test]
 fn client_events_are_found_in_both_orders_after_pruning() {
     let dir = TempDir::new().unwrap();
-    let feed = open(&dir, 10, 200);
+    let feed = open_feed(&dir, 10, 200);
     let of_three = |seq| LifecycleEvent { seq, client_id: format!("client-{}", seq % 3), ..LifecycleEvent::default() };
     let found = |client_id: &str, range: Range<u64>, newest_first, limit| {
         let (records, more) = feed.read_for_client(client_id, range, newest_first, limit).unwrap();
@@ -203,7 +207,7 @@ fn client_events_are_found_in_both_orders_after_pruning() {
 #[test]
 fn disconnect_is_found_behind_later_events() {
     let dir = TempDir::new().unwrap();
-    let feed = open(&dir, 10, 1000);
+    let feed = open_feed(&dir, 10, 1000);
     let end = |seq: u64, client_id: &str, epoch: u64| {
         let body = Some(lifecycle_event::Body::Disconnected(DisconnectedEvent::default()));
         LifecycleEvent { seq, client_id: client_id.into(), epoch, body, ..LifecycleEvent::default() }
@@ -221,7 +225,7 @@ fn disconnect_is_found_behind_later_events() {
 #[test]
 fn disconnect_lookup_does_not_wait_for_index_build() {
     let dir = TempDir::new().unwrap();
-    let feed = open(&dir, 10, 100_000);
+    let feed = open_feed(&dir, 10, 100_000);
     append(&feed, events(1..=EVENTS_PER_READ as u64 + 100));
     assert!(feed.find_disconnects(&[("client-7", Epoch(0))]).unwrap().is_none());
     feed.build_client_index().unwrap();
@@ -231,13 +235,13 @@ fn disconnect_lookup_does_not_wait_for_index_build() {
 #[test]
 fn events_stay_in_memory_until_next_segment_exists() {
     let dir = TempDir::new().unwrap();
-    let feed = open(&dir, 10, 10_000);
+    let feed = open_feed(&dir, 10, 10_000);
     feed.append(events(1..=500)).unwrap();
     feed.append(events(501..=1000)).unwrap();
     let written = feed.log.last_seq();
     assert!(written < 500 && feed.log.segments().len() == 1, "a second file would have needed a sync");
-    assert_eq!(read(&feed, written, 1000), seqs(written + 1..=1000));
+    assert_eq!(read_seqs(&feed, written, 1000), seqs(written + 1..=1000));
     feed.sync().unwrap();
     assert_eq!(feed.recent.read().len(), 10);
-    assert_eq!(read(&open(&dir, 10, 10_000), 0, 1000), seqs(1..=1000));
+    assert_eq!(read_seqs(&open_feed(&dir, 10, 10_000), 0, 1000), seqs(1..=1000));
 }

@@ -25,10 +25,12 @@ const RETAINED_PAGE_LIMIT: ReadLimit = ReadLimit { messages: 16, bytes: usize::M
 
 /// A connection that owns its session.
 pub(super) struct SimSession {
+    /// The number of the connection on its node.
     pub number: u64,
     pub connect: SimConnect,
     pub epoch: Epoch,
     pub inbox: Option<InboxReader>,
+    /// The highest inbox position that was sent to the client.
     pub sent_up_to: u64,
 }
 
@@ -53,8 +55,8 @@ impl SimSession {
                 biased;
                 Some(close_reason) = ended.recv() => break self.resolve_close_reason(close_reason),
                 packet = self.connect.from_client.recv() => match packet {
-                    None => break CloseReason::Vanished,
-                    Some(ClientPacket::Disconnect) => break CloseReason::Left,
+                    None => break CloseReason::ClientDropped,
+                    Some(ClientPacket::Disconnect) => break CloseReason::ClientDisconnected,
                     Some(packet) => {
                         let responses = tokio::select! {
                             biased;
@@ -81,9 +83,9 @@ impl SimSession {
         }
         loop {
             match self.connect.from_client.try_recv() {
-                Ok(ClientPacket::Disconnect) => return CloseReason::Left,
+                Ok(ClientPacket::Disconnect) => return CloseReason::ClientDisconnected,
                 Ok(_) => {}
-                Err(TryRecvError::Disconnected) => return CloseReason::Vanished,
+                Err(TryRecvError::Disconnected) => return CloseReason::ClientDropped,
                 Err(TryRecvError::Empty) => return close_reason,
             }
         }
@@ -127,7 +129,7 @@ impl SimSession {
                 broker.publish(message, self.number).await.map_or(Vec::new(), |()| vec![BrokerPacket::Published(true)])
             }
             ClientPacket::Acknowledge(position) => {
-                self.acknowledge(cluster, vec![position], false);
+                self.propose_acknowledge(cluster, vec![position], false);
                 Vec::new()
             }
             ClientPacket::Ping => vec![BrokerPacket::Pong],
@@ -141,14 +143,16 @@ impl SimSession {
         // There is only one shard.
         let shard = broker.cluster.shard_of(filter);
         let mut after = None::<String>;
-        let mark = loop {
-            if let Ok(mark) = broker.cluster.retained_read_point(shard).await {
-                break mark;
+        let read_point = loop {
+            if let Ok(read_point) = broker.cluster.retained_read_point(shard).await {
+                break read_point;
             }
         };
         loop {
-            let page =
-                broker.cluster.read_retained_page(shard, filter, after.as_deref(), RETAINED_PAGE_LIMIT, mark).await;
+            let page = broker
+                .cluster
+                .read_retained_page(shard, filter, after.as_deref(), RETAINED_PAGE_LIMIT, read_point)
+                .await;
             let Ok(page) = page else { continue };
             responses.extend(page.messages.iter().map(|message| BrokerPacket::Message {
                 topic: message.topic.to_string(),
@@ -182,7 +186,7 @@ impl SimSession {
     }
 
     /// Proposes the delivery progress to the inbox's shard. Returns `None` if the session has no inbox.
-    fn acknowledge(&self, cluster: &Cluster, completed: Vec<u64>, closed: bool) -> Option<ShardResponseFuture> {
+    fn propose_acknowledge(&self, cluster: &Cluster, completed: Vec<u64>, closed: bool) -> Option<ShardResponseFuture> {
         let inbox = self.inbox.as_ref()?;
         let record = Acknowledge {
             client_id: self.connect.client_id.clone(),
@@ -209,30 +213,35 @@ impl SimSession {
         let is_owner = cluster.roster().is_owned_at(&self.connect.client_id, self.epoch);
         let reason = match close_reason {
             CloseReason::TakenOver => Reason::Takeovered,
-            CloseReason::Lost if !is_owner => return drop(self.connect.to_client.send(BrokerPacket::TakenOver)),
-            CloseReason::Lost | CloseReason::Fenced => Reason::ServerInternalError,
+            CloseReason::OwnershipLost if !is_owner => {
+                return drop(self.connect.to_client.send(BrokerPacket::TakenOver));
+            }
+            CloseReason::OwnershipLost | CloseReason::Fenced => Reason::ServerInternalError,
             CloseReason::Drained => Reason::GoAway,
-            CloseReason::Left => Reason::Normal,
-            CloseReason::Vanished => Reason::TcpClosed,
+            CloseReason::ClientDisconnected => Reason::Normal,
+            CloseReason::ClientDropped => Reason::TcpClosed,
         };
-        let waits = matches!(close_reason, CloseReason::Left | CloseReason::Drained | CloseReason::TakenOver);
-        if !waits {
+        let closes_after_release =
+            matches!(close_reason, CloseReason::ClientDisconnected | CloseReason::Drained | CloseReason::TakenOver);
+        if !closes_after_release {
             // Close at once, without waiting for the cluster.
             let closed = BrokerPacket::Closed(turmoil::sim_elapsed().unwrap_or_default());
             drop(self.connect.to_client.send(closed));
         }
-        if let Some(commit) = self.acknowledge(cluster, Vec::new(), true) {
+        if let Some(commit) = self.propose_acknowledge(cluster, Vec::new(), true) {
             // The next connection resends whatever is not recorded.
             drop(timeout(FINAL_ACK_TIMEOUT, commit).await);
         }
         let client_id = self.connect.client_id;
         let to_client = self.connect.to_client;
         let reason = reason.into();
-        let discard_will = close_reason == CloseReason::Left;
+        let discard_will = close_reason == CloseReason::ClientDisconnected;
         let release = Release { client_id, epoch: self.epoch.0, reason, discard_will, ..Release::default() };
         let successors = broker.connections.take_successors(self.number).into_iter();
         let is_awaited = successors.filter_map(|successor| successor.send(release.clone()).ok()).count() > 0;
-        let lost = async { while ended.recv().await.is_some_and(|close_reason| close_reason != CloseReason::Lost) {} };
+        let lost = async {
+            while ended.recv().await.is_some_and(|close_reason| close_reason != CloseReason::OwnershipLost) {}
+        };
         if !is_awaited || timeout(FINAL_ACK_TIMEOUT, lost).await.is_err() {
             // No takeover has completed, so release the session here.
             let reason = if close_reason == CloseReason::TakenOver {
@@ -245,7 +254,10 @@ impl SimSession {
         match close_reason {
             CloseReason::Drained => drop(to_client.send(BrokerPacket::GoAway)),
             CloseReason::TakenOver => drop(to_client.send(BrokerPacket::TakenOver)),
-            CloseReason::Lost | CloseReason::Fenced | CloseReason::Left | CloseReason::Vanished => {}
+            CloseReason::OwnershipLost
+            | CloseReason::Fenced
+            | CloseReason::ClientDisconnected
+            | CloseReason::ClientDropped => {}
         }
     }
 }

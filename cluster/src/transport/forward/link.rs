@@ -143,8 +143,8 @@ impl NodeLink {
         }
     }
 
-    /// Waits until the message with this number is acknowledged, or the link is silent. The message then stays in the
-    /// window.
+    /// Waits until the message with this number is acknowledged, or the link has ended or [is silent](Self::is_silent).
+    /// On a silent link the message stays in the window.
     pub async fn wait_for_ack(&self, number: u64) {
         poll_fn(|cx| self.poll_ack(number, cx)).await;
     }
@@ -270,7 +270,7 @@ impl NodeLink {
 
     /// Records which message is the oldest now. It is called periodically, so that sending a message need not read the
     /// clock.
-    pub(super) fn check_progress(&self) {
+    pub(super) fn record_oldest_unacked(&self) {
         let mut window = self.window.lock();
         let first = window.first;
         let unchanged = window.oldest.filter(|(number, _)| *number == first);

@@ -166,15 +166,15 @@ struct ForwardRecorder(Mutex<Vec<Arc<Message>>>);
 
 impl ClusterObserver for ForwardRecorder {
     fn on_session_lost(&self, _: &LostConnection) {}
-    fn send_away(&self, _: Vec<(String, u64)>) {}
+    fn redirect_clients(&self, _: Vec<(String, u64)>) {}
 
     fn on_fenced(&self) {}
     fn on_roster_replaced(&self, _: &Roster) {}
     fn on_registry_change(&self, _: &rollcall_state::roster::RegistryChange) {}
 
     fn on_will(&self, _: Arc<Message>) {}
-    fn on_forwarded(&self, parcels: Vec<LinkMessage>) {
-        self.0.lock().extend(parcels.into_iter().map(|link_message| link_message.message));
+    fn on_forwarded(&self, messages: Vec<LinkMessage>) {
+        self.0.lock().extend(messages.into_iter().map(|link_message| link_message.message));
     }
 }
 
@@ -184,7 +184,7 @@ impl ForwardRecorder {
     }
 }
 
-fn replica(dir: &TempDir) -> (Arc<RosterReplica>, Arc<ForwardRecorder>) {
+fn recording_replica(dir: &TempDir) -> (Arc<RosterReplica>, Arc<ForwardRecorder>) {
     let recorder = Arc::new(ForwardRecorder::default());
     let log = EventLog::open(dir.path(), EventLogOptions::default()).unwrap();
     (Arc::new(RosterReplica::new(ME, EventFeed::new(log, 100, 100), recorder.clone())), recorder)
@@ -196,18 +196,18 @@ fn frame(messages: std::ops::RangeInclusive<u64>) -> Vec<ForwardedMessage> {
         .collect()
 }
 
-fn open(boot_id: u64, first_number: u64) -> ForwardOpen {
+fn forward_open(boot_id: u64, first_number: u64) -> ForwardOpen {
     ForwardOpen { node: OTHER.0, boot_id, first_number }
 }
 
 #[test]
 fn retransmitted_messages_are_deduplicated() {
     let dir = TempDir::new().unwrap();
-    let (replica, recorder) = replica(&dir);
+    let (replica, recorder) = recording_replica(&dir);
     let received = InboundLinks::default();
-    let (inbound, stream) = received.open(open(7, 1));
+    let (inbound, stream) = received.open(forward_open(7, 1));
     assert_eq!(inbound.lock().receive(stream, frame(1..=3), &replica).map(|ack| ack.received_up_to), Some(3));
-    let (inbound, stream) = received.open(open(7, 2));
+    let (inbound, stream) = received.open(forward_open(7, 2));
     assert_eq!(inbound.lock().receive(stream, frame(2..=4), &replica).map(|ack| ack.received_up_to), Some(4));
     assert_eq!(recorder.topics(), ["t/1", "t/2", "t/3", "t/4"]);
 }
@@ -215,10 +215,10 @@ fn retransmitted_messages_are_deduplicated() {
 #[test]
 fn superseded_stream_is_ignored() {
     let dir = TempDir::new().unwrap();
-    let (replica, recorder) = replica(&dir);
+    let (replica, recorder) = recording_replica(&dir);
     let received = InboundLinks::default();
-    let (old, old_stream) = received.open(open(7, 1));
-    let (new, new_stream) = received.open(open(7, 1));
+    let (old, old_stream) = received.open(forward_open(7, 1));
+    let (new, new_stream) = received.open(forward_open(7, 1));
     assert_eq!(old.lock().receive(old_stream, frame(1..=2), &replica), None);
     assert!(recorder.topics().is_empty());
     assert_eq!(new.lock().receive(new_stream, frame(1..=1), &replica).map(|ack| ack.received_up_to), Some(1));
@@ -229,11 +229,11 @@ fn superseded_stream_is_ignored() {
 #[test]
 fn new_link_of_same_node_restarts_numbering() {
     let dir = TempDir::new().unwrap();
-    let (replica, recorder) = replica(&dir);
+    let (replica, recorder) = recording_replica(&dir);
     let received = InboundLinks::default();
-    let (inbound, stream) = received.open(open(7, 1));
+    let (inbound, stream) = received.open(forward_open(7, 1));
     inbound.lock().receive(stream, frame(1..=3), &replica);
-    let (inbound, stream) = received.open(open(8, 1));
+    let (inbound, stream) = received.open(forward_open(8, 1));
     assert_eq!(inbound.lock().receive(stream, frame(1..=2), &replica).map(|ack| ack.received_up_to), Some(2));
     assert_eq!(recorder.topics().len(), 5);
 }
@@ -241,9 +241,9 @@ fn new_link_of_same_node_restarts_numbering() {
 #[test]
 fn restarted_receiver_accepts_unacked_messages() {
     let dir = TempDir::new().unwrap();
-    let (replica, recorder) = replica(&dir);
+    let (replica, recorder) = recording_replica(&dir);
     let received = InboundLinks::default();
-    let (inbound, stream) = received.open(open(7, 40));
+    let (inbound, stream) = received.open(forward_open(7, 40));
     assert_eq!(inbound.lock().receive(stream, Vec::new(), &replica).map(|ack| ack.received_up_to), Some(39));
     assert_eq!(inbound.lock().receive(stream, frame(40..=41), &replica).map(|ack| ack.received_up_to), Some(41));
     assert_eq!(recorder.topics(), ["t/40", "t/41"]);
@@ -252,9 +252,9 @@ fn restarted_receiver_accepts_unacked_messages() {
 #[test]
 fn message_with_invalid_utf8_is_dropped_and_acked() {
     let dir = TempDir::new().unwrap();
-    let (replica, recorder) = replica(&dir);
+    let (replica, recorder) = recording_replica(&dir);
     let received = InboundLinks::default();
-    let (inbound, stream) = received.open(open(7, 1));
+    let (inbound, stream) = received.open(forward_open(7, 1));
     let mut messages = frame(1..=2);
     messages[0].message.as_mut().unwrap().topic = Bytes::from_static(&[0xff]);
     assert_eq!(inbound.lock().receive(stream, messages, &replica).map(|ack| ack.received_up_to), Some(2));
@@ -278,10 +278,10 @@ fn round_trip_keeps_message_and_remaining_lifetime() {
         expires_at: Some(BootTime::from_millis(5_000)),
         ..(*message("a/b")).clone()
     };
-    let addressee =
+    let recipient =
         ShareRecipient { connection: 9, shared_filter: "$share/g/a".into(), qos: 1, retain: true, subscription_id: 3 };
     let link_message =
-        LinkMessage { message: Arc::new(sent.clone()), recipients_only: true, recipients: vec![addressee] };
+        LinkMessage { message: Arc::new(sent.clone()), recipients_only: true, recipients: vec![recipient] };
     let arrived = decode_link_message(
         encode_link_message(1, &link_message, BootTime::from_millis(2_000)),
         BootTime::from_millis(100_000),
@@ -299,7 +299,7 @@ fn round_trip_keeps_message_and_remaining_lifetime() {
     assert_eq!(late.message.expires_at, Some(BootTime::from_millis(7)), "expired on the way");
 }
 
-fn bring_up(replica: &RosterReplica, index: u64, boot_id: u64) {
+fn apply_node_up(replica: &RosterReplica, index: u64, boot_id: u64) {
     let up = NodeUp { boot_id, name: "b".into(), rpc_address: "127.0.0.1:1".into(), ..NodeUp::default() };
     let commands = vec![RosterCommand { kind: Some(roster_command::Kind::NodeUp(up)) }];
     let batch = RosterBatch { node: OTHER.0, number: boot_id, commands, ..RosterBatch::default() };
@@ -310,14 +310,14 @@ fn bring_up(replica: &RosterReplica, index: u64, boot_id: u64) {
 #[tokio::test]
 async fn new_node_epoch_gets_new_link() {
     let dir = TempDir::new().unwrap();
-    let (replica, _) = replica(&dir);
-    bring_up(&replica, 1, 70);
+    let (replica, _) = recording_replica(&dir);
+    apply_node_up(&replica, 1, 70);
     let peers = PeerConnections::new(Duration::from_millis(100), None);
     let links = OutboundLinks::new(Arc::new(test_config(Duration::from_secs(2))), replica.clone(), peers);
     assert!(links.link_to(NodeId(9)).is_none(), "no such node is up");
     let old = links.link_to(OTHER).unwrap();
     assert!(Arc::ptr_eq(&old, &links.link_to(OTHER).unwrap()), "one link per epoch");
-    bring_up(&replica, 2, 71);
+    apply_node_up(&replica, 2, 71);
     assert!(!Arc::ptr_eq(&old, &links.link_to(OTHER).unwrap()));
     let number = old.send(link_message("for the sessions that ended"));
     old.wait_for_ack(number).await;

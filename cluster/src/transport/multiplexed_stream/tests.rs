@@ -34,7 +34,7 @@ impl FakePeer {
     }
 }
 
-async fn connected() -> (Arc<MultiplexedStream>, FakePeer) {
+async fn connect_to_fake_peer() -> (Arc<MultiplexedStream>, FakePeer) {
     let (ends, peer) = oneshot::channel();
     let multiplexed = MultiplexedStream::open(|requests| async move {
         let (replies, incoming) = mpsc::channel(1_000);
@@ -48,7 +48,7 @@ fn request(term: u64) -> AppendRequest {
     AppendRequest { vote: Some(Vote { term, ..Vote::default() }), ..AppendRequest::default() }
 }
 
-fn endless() -> impl Stream<Item = AppendRequest> + Unpin + Send {
+fn endless_requests() -> impl Stream<Item = AppendRequest> + Unpin + Send {
     stream::iter((1..).map(request))
 }
 
@@ -65,8 +65,8 @@ fn tag_of(reply: Result<AppendReply, StreamClosed>) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_lane_stops_at_its_window_without_blocking_others() {
-    let (multiplexed, mut peer) = connected().await;
-    let mut slow = Box::pin(multiplexed.open_lane(GroupId(1), endless()));
+    let (multiplexed, mut peer) = connect_to_fake_peer().await;
+    let mut slow = Box::pin(multiplexed.open_lane(GroupId(1), endless_requests()));
     let mut quick = Box::pin(multiplexed.open_lane(GroupId(2), stream::iter([request(7)])));
     let received = peer.drain().await;
     let of = |group| received.iter().filter(|request| request.group == group).count();
@@ -83,7 +83,7 @@ async fn stalled_lane_stops_at_its_window_without_blocking_others() {
 
 #[tokio::test(start_paused = true)]
 async fn lane_is_limited_by_bytes_but_admits_one_request() {
-    let (multiplexed, mut peer) = connected().await;
+    let (multiplexed, mut peer) = connect_to_fake_peer().await;
     let large = |term| {
         let command = rollcall_proto::schema::node::LoggedBatch { log_time_ms: 0, batch: vec![0; 20 << 20].into() };
         let payload = Some(rollcall_proto::schema::node::raft_entry::Payload::Command(command));
@@ -96,8 +96,8 @@ async fn lane_is_limited_by_bytes_but_admits_one_request() {
 
 #[tokio::test(start_paused = true)]
 async fn heartbeat_overtakes_queued_requests() {
-    let (multiplexed, mut peer) = connected().await;
-    let _busy = Box::pin(multiplexed.open_lane(GroupId(1), endless()));
+    let (multiplexed, mut peer) = connect_to_fake_peer().await;
+    let _busy = Box::pin(multiplexed.open_lane(GroupId(1), endless_requests()));
     // By now the lane has filled the send queue.
     assert_eq!(term(&peer.next().await), 1);
     let sending = tokio::spawn({
@@ -119,20 +119,20 @@ async fn heartbeat_overtakes_queued_requests() {
 
 #[tokio::test(start_paused = true)]
 async fn closed_stream_fails_every_lane() {
-    let (multiplexed, peer) = connected().await;
-    let mut lane = Box::pin(multiplexed.open_lane(GroupId(1), endless()));
+    let (multiplexed, peer) = connect_to_fake_peer().await;
+    let mut lane = Box::pin(multiplexed.open_lane(GroupId(1), endless_requests()));
     assert!(multiplexed.is_open());
     drop(peer);
     assert_eq!(lane.next().await, Some(Err(StreamClosed)));
     assert!(lane.next().await.is_none());
     assert!(!multiplexed.is_open());
     assert_eq!(multiplexed.send_single(request(1)).await, Err(StreamClosed));
-    assert_eq!(Box::pin(multiplexed.open_lane(GroupId(1), endless())).next().await, Some(Err(StreamClosed)));
+    assert_eq!(Box::pin(multiplexed.open_lane(GroupId(1), endless_requests())).next().await, Some(Err(StreamClosed)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn dropped_lane_notifies_peer() {
-    let (multiplexed, mut peer) = connected().await;
+    let (multiplexed, mut peer) = connect_to_fake_peer().await;
     let mut lane =
         Box::pin(multiplexed.open_lane(GroupId(1), stream::iter([request(1)]).chain(stream::pending().boxed())));
     let first = peer.next().await;

@@ -107,6 +107,7 @@ impl StoredBody {
         self.expires_at != LogTime::NEVER && self.expires_at <= now
     }
 
+    /// Returns how a reader gets the bytes of this body, which has the given `id`.
     pub fn to_ref(&self, id: u64) -> BodyRef {
         match &self.location {
             BodyLocation::Memory(bytes) => BodyRef::Memory(bytes.clone()),

@@ -41,10 +41,12 @@ pub(super) fn wrap_outcome(kind: shard_outcome::Kind) -> ShardOutcome {
     ShardOutcome { kind: Some(kind) }
 }
 
+/// Returns the outcome of an applied command. What `count` counts depends on the command: see [`Done`].
 pub(super) fn done(count: u64) -> shard_outcome::Kind {
     shard_outcome::Kind::Done(Done { count })
 }
 
+/// Returns the outcome of a command that changed nothing, because its epoch is outdated or it is invalid.
 pub(super) fn stale() -> shard_outcome::Kind {
     shard_outcome::Kind::Stale(Stale {})
 }

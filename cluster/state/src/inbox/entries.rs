@@ -18,7 +18,7 @@ use rollcall_proto::packet::QoS;
 
 use super::queue::InboxEntry;
 
-/// On average, one in this many bodies ends a block.
+/// The average number of entries in a block: one in this many body ids ends a block.
 const AVERAGE_BLOCK_LEN: u64 = 128;
 
 const FLAG_EXACTLY_ONCE: u8 = 1;
@@ -27,6 +27,7 @@ const FLAG_PUBREC_RECEIVED: u8 = 1 << 2;
 /// The number of flag bits. The bits above them hold 0 for no subscription ids, or 1 plus an index into
 /// [`EntryBlock::subscription_ids`].
 const FLAG_BITS: u32 = 3;
+/// The maximum number of distinct sets of subscription ids in one block, which is what the remaining bits can index.
 const MAX_SUBSCRIPTION_ID_SETS: usize = (u8::MAX >> FLAG_BITS) as usize;
 
 /// Counts the memory used by a shard's inbox entries, including those that only a snapshot's clone still holds.
@@ -76,10 +77,10 @@ impl Drop for MemoryCharge {
 /// An [`InboxEntry`] packed into four bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct PackedEntry {
-    /// Relative to [`InboxSegment::base_position`].
+    /// The inbox position, relative to [`InboxSegment::base_position`].
     position: u8,
     flags: u8,
-    /// Relative to [`EntryBlock::base_body`].
+    /// The body id, relative to [`EntryBlock::base_body`].
     body: u16,
 }
 
@@ -285,7 +286,7 @@ impl PackedQueue {
     }
 
     /// Marks an entry as acknowledged by PUBREC. It no longer refers to its body afterwards.
-    pub fn mark_received(&mut self, position: u64) {
+    pub fn mark_pubrec_received(&mut self, position: u64) {
         if let Some((segment, index)) = self.find(position) {
             Arc::make_mut(&mut self.segments[segment].block).entries[index].flags |= FLAG_PUBREC_RECEIVED;
         }
@@ -294,7 +295,7 @@ impl PackedQueue {
     /// Returns the positions of the entries that have expired at `now`.
     ///
     /// `expiry_of` may return a later time than the entry was pushed with, or `None`, but never an earlier time.
-    pub fn expired(
+    pub fn expired_positions(
         &self,
         now: LogTime,
         expiry_of: impl Fn(u64, &InboxEntry) -> Option<LogTime>,
@@ -387,7 +388,7 @@ mod tests {
                 match action {
                     0 | 1 => prop_assert_eq!(entries.remove(chosen), model.remove(&chosen)),
                     2 => {
-                        entries.mark_received(chosen);
+                        entries.mark_pubrec_received(chosen);
                         model.entry(chosen).and_modify(|entry: &mut InboxEntry| *entry = InboxEntry { body_id: 0, pubrec_received: true, ..entry.clone() });
                     }
                     _ => {

@@ -33,7 +33,7 @@ impl Shard {
         self.check_topics();
         for (number, handoff) in self.handoffs.iter() {
             assert!(*number == handoff.number && *number < self.next_handoff_number);
-            assert!(handoff.targets.iter().all(|targets| targets.shard() != self.number));
+            assert!(handoff.targets.iter().all(|targets| targets.shard() != self.group_id));
         }
     }
 

@@ -12,7 +12,8 @@ use rollcall_proto::schema::shard::{ForgetOrigins, HandoffOrigin, OriginKind, Or
 
 use crate::sorted_map::SortedMap;
 
-/// Identifies a sender of handoffs, whose messages are numbered in one sequence.
+/// Identifies the origin of handoffs: one client's QoS 2 publishes in one incarnation of its session, or one client's
+/// wills. Each origin numbers its messages in increasing order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OriginKey {
     pub kind: OriginKind,
@@ -38,7 +39,7 @@ pub(super) enum HandoffKind {
     Retain,
 }
 
-/// The [`OriginMark`] of every origin that has handed off messages to this shard.
+/// Deduplicates handoffs. It holds the highest applied message numbers of every origin that has sent any to this shard.
 #[derive(Debug, Clone, Default)]
 pub(super) struct OriginTracker {
     marks: SortedMap<OriginKey, OriginMark>,
@@ -72,7 +73,7 @@ impl OriginMark {
 
 impl OriginTracker {
     /// Returns whether a message is new, and if so records it as applied. A message without an origin is always new.
-    pub fn accept(&mut self, origin: Option<&HandoffOrigin>, kind: HandoffKind, now: LogTime) -> bool {
+    pub fn record_if_new(&mut self, origin: Option<&HandoffOrigin>, kind: HandoffKind, now: LogTime) -> bool {
         let Some(origin) = origin else { return true };
         let Some(key) = OriginKey::from_origin(origin) else { return false };
         let mut mark = self.marks.get(&key).copied().unwrap_or_default();
@@ -102,6 +103,7 @@ impl OriginTracker {
         removed
     }
 
+    /// Iterates in key order over the origins after `key`, or over all of them.
     pub fn iter_after(&self, key: Option<&OriginKey>) -> impl Iterator<Item = (&OriginKey, &OriginMark)> {
         self.marks.range_from(key.map_or(Bound::Unbounded, Bound::Excluded))
     }

@@ -35,7 +35,7 @@ impl Shard {
             number: inbox.inbound_qos2_count,
         };
         let mut lazy_body = LazyBody::new(&receive_qos2.message, self.expiry_time(receive_qos2.expires_in_ms));
-        let this_shard = self.number;
+        let this_shard = self.group_id;
         for targets in receive_qos2.targets.iter().filter(|targets| targets.shard() == this_shard) {
             self.enqueue_for_targets(&mut lazy_body, &targets.targets, effects);
         }
@@ -52,7 +52,7 @@ impl Shard {
         targets: &[ShardTargets],
         effects: &mut ShardEffects,
     ) {
-        let others: Vec<_> = targets.iter().filter(|targets| targets.shard() != self.number).cloned().collect();
+        let others: Vec<_> = targets.iter().filter(|targets| targets.shard() != self.group_id).cloned().collect();
         if others.is_empty() {
             return;
         }

@@ -25,7 +25,7 @@ pub fn packet_id(position: u64) -> u16 {
 /// One queued message of an inbox: a reference to its body, and how to deliver it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InboxEntry {
-    /// 0 once the PUBREC has arrived.
+    /// The id of the message body. 0 once the PUBREC has arrived.
     pub(super) body_id: u64,
     pub subscription_ids: SubscriptionIds,
     pub qos: QoS,
@@ -50,7 +50,7 @@ pub struct Inbox {
     pub(super) queue: PackedQueue,
     /// The total size of the queued bodies.
     pub(super) bytes: u64,
-    /// Sorted, for binary search.
+    /// The packet ids of the client's QoS 2 publishes that await PUBREL. Sorted, for binary search.
     pub(super) inbound_qos2_ids: Vec<u16>,
     pub(super) inbound_qos2_count: u64,
     pub(super) events_acked_up_to: Option<u64>,
@@ -125,27 +125,28 @@ impl Inbox {
         bodies: &mut BodyStore,
         effects: &mut ShardEffects,
     ) -> bool {
-        if self.fits(len) {
+        if self.has_room_for(len) {
             return true;
         }
         self.drop_expired(now, bodies, &mut effects.freed_spilled_bodies);
-        if self.fits(len) {
+        if self.has_room_for(len) {
             return true;
         }
         match Overflow::try_from(self.limits.overflow).unwrap_or(Overflow::DropNewest) {
             Overflow::DropNewest => false,
             Overflow::DropOldest => self.drop_oldest_until_fits(len, bodies, effects),
             Overflow::EndSession => {
-                let waiting = self.queue.len() as u64;
+                let queued_count = self.queue.len() as u64;
                 self.mark_overflowed(bodies, &mut effects.freed_spilled_bodies);
-                self.count_dropped(waiting, effects);
+                self.count_dropped(queued_count, effects);
                 effects.overflowed_sessions.push((client_id.clone(), self.incarnation));
                 false
             }
         }
     }
 
-    fn fits(&self, len: u64) -> bool {
+    /// Returns whether one more message of `len` bytes stays within the limits.
+    fn has_room_for(&self, len: u64) -> bool {
         let InboxLimits { max_messages, max_bytes, .. } = self.limits;
         (max_messages == 0 || (self.queue.len() as u64) < max_messages)
             && (max_bytes == 0 || self.bytes + len <= max_bytes)
@@ -156,7 +157,7 @@ impl Inbox {
         if self.limits.max_bytes != 0 && len > self.limits.max_bytes {
             return false;
         }
-        while !self.fits(len) {
+        while !self.has_room_for(len) {
             let Some(position) = self.oldest_to_drop() else { return false };
             self.remove_entry(position, bodies, &mut effects.freed_spilled_bodies);
             self.count_dropped(1, effects);
@@ -190,7 +191,7 @@ impl Inbox {
         let queued =
             self.queue.get(position).filter(|queued| queued.qos == QoS::ExactlyOnce && !queued.pubrec_received);
         let Some(queued) = queued else { return };
-        self.queue.mark_received(position);
+        self.queue.mark_pubrec_received(position);
         self.release_body(queued.body_id, bodies, freed);
     }
 
@@ -217,7 +218,7 @@ impl Inbox {
 
     /// Returns the positions of the messages that have expired at `now`.
     pub(super) fn expired_positions(&self, now: LogTime, bodies: &BodyStore) -> impl Iterator<Item = u64> {
-        self.queue.expired(now, expiry_of(self.sent_up_to, bodies))
+        self.queue.expired_positions(now, expiry_of(self.sent_up_to, bodies))
     }
 
     /// Releases the bodies of all entries. Call it before the inbox is removed or emptied.
@@ -306,7 +307,7 @@ impl Inbox {
     }
 
     /// Returns the number of messages that the overflow policy has dropped.
-    pub fn dropped(&self) -> u64 {
+    pub fn dropped_count(&self) -> u64 {
         self.dropped
     }
 

@@ -16,9 +16,9 @@ use super::queue::{Inbox, InboxEntry};
 pub struct QueuedMessage {
     pub position: u64,
     pub entry: InboxEntry,
-    /// `None` once the PUBREC has arrived: only PUBREL remains to be sent.
+    /// The encoded message. `None` once the PUBREC has arrived: only PUBREL remains to be sent.
     pub body: Option<BodyRef>,
-    /// [`LogTime::NEVER`] if the message does not expire.
+    /// When the message expires, or [`LogTime::NEVER`].
     pub expires_at: LogTime,
 }
 
@@ -28,14 +28,14 @@ pub struct PendingHandoff {
     /// Its number, origin and targets.
     pub handoff: Arc<Handoff>,
     pub body: BodyRef,
-    /// [`LogTime::NEVER`] if the message does not expire.
+    /// When the message expires, or [`LogTime::NEVER`].
     pub expires_at: LogTime,
 }
 
 impl Shard {
     /// Returns the id of the shard's Raft group.
-    pub fn number(&self) -> GroupId {
-        self.number
+    pub fn group_id(&self) -> GroupId {
+        self.group_id
     }
 
     /// Returns the log time of the last applied entry.
@@ -102,13 +102,13 @@ impl Shard {
     }
 
     /// Returns whether `inbox`, which must belong to this shard, contains a message that has expired at `now`.
-    pub fn has_expired(&self, inbox: &Inbox, now: LogTime) -> bool {
+    pub fn has_expired_messages(&self, inbox: &Inbox, now: LogTime) -> bool {
         inbox.expired_positions(now, &self.bodies).next().is_some()
     }
 
     /// Returns up to `limit` client ids of inboxes in these pages that contain expired messages, for a `SweepExpired`.
     pub fn inboxes_with_expired(&self, pages: Range<usize>, now: LogTime, limit: usize) -> Vec<String> {
-        let expired = self.inboxes(pages).filter(|(_, inbox)| self.has_expired(inbox, now));
+        let expired = self.inboxes(pages).filter(|(_, inbox)| self.has_expired_messages(inbox, now));
         expired.take(limit).map(|(client_id, _)| client_id.to_owned()).collect()
     }
 

@@ -16,7 +16,8 @@ use super::effects::{ShardEffects, done};
 use super::origins::HandoffKind;
 use super::topic_scan::{ScanStep, scan_step};
 
-/// The most topics examined for one page, so that a filter with few matches cannot block the shard for long.
+/// The maximum number of topics examined for one page, so that a filter with few matches cannot block the shard for
+/// long.
 const MAX_TOPICS_SCANNED: usize = 10_000;
 
 /// A retained message that matches a query.
@@ -24,7 +25,7 @@ const MAX_TOPICS_SCANNED: usize = 10_000;
 pub struct RetainedItem {
     pub topic: Arc<str>,
     pub body: BodyRef,
-    /// [`LogTime::NEVER`] if the message does not expire.
+    /// When the message expires, or [`LogTime::NEVER`].
     pub expires_at: LogTime,
 }
 
@@ -32,7 +33,7 @@ pub struct RetainedItem {
 #[derive(Debug, Default)]
 pub struct RetainedPage {
     pub items: Vec<RetainedItem>,
-    /// Pass it as `after` to get the next page, even if this one has no items. `None` on the last page.
+    /// The cursor to pass as `after` for the next page, even if this one has no items. `None` on the last page.
     pub next_cursor: Option<Arc<str>>,
 }
 
@@ -49,7 +50,7 @@ impl Shard {
     /// Sets or removes the retained message of a topic. A malformed message or a repeated handoff is ignored.
     pub(super) fn retain(&mut self, retain: &SetRetained, effects: &mut ShardEffects) -> shard_outcome::Kind {
         let Some((topic, removes)) = decode_retained(&retain.message) else { return done(0) };
-        if !self.origins.accept(retain.origin.as_ref(), HandoffKind::Retain, self.time) {
+        if !self.origins.record_if_new(retain.origin.as_ref(), HandoffKind::Retain, self.time) {
             return done(0);
         }
         if !removes && retain.limits.is_some_and(|limits| !self.may_retain(&topic, retain.message.len() as u64, limits))

@@ -13,8 +13,9 @@ use rollcall_proto::schema::shard::RecentRetained;
 use crate::page_map::fnv1a;
 use crate::sorted_map::SortedMap;
 
-/// A message is remembered for one to two periods. A node that lags further behind has long since lost its connections.
-const PERIOD_MS: u64 = 30_000;
+/// The length of one period. An enqueued retained message is remembered for one to two periods, which is enough because
+/// a node that lags further behind has lost its lease and its connections.
+const RETENTION_PERIOD_MS: u64 = 30_000;
 
 /// The highest log index of a retained message, by the hash of its topic.
 type IndexByTopic = SortedMap<u64, u64>;
@@ -29,8 +30,8 @@ pub(super) struct RetainedOrder {
 
 impl RetainedOrder {
     /// Starts a new period if the current one is over, and forgets the previous one.
-    pub fn advance(&mut self, now: LogTime) {
-        if now >= self.period_start.after(PERIOD_MS) {
+    pub fn rotate_if_due(&mut self, now: LogTime) {
+        if now >= self.period_start.after(RETENTION_PERIOD_MS) {
             self.previous = std::mem::take(&mut self.current);
             self.period_start = now;
         }
@@ -93,11 +94,11 @@ mod tests {
             order.record(&message(topic, index));
         }
         assert_eq!(order.len(), 1);
-        order.advance(LogTime(PERIOD_MS));
+        order.rotate_if_due(LogTime(RETENTION_PERIOD_MS));
         let outdated =
             [("a", 8), ("a", 9), ("b", 1)].map(|(topic, as_of)| order.is_outdated(&message(topic, 0), as_of));
         assert_eq!(outdated, [true, false, false]);
-        order.advance(LogTime(2 * PERIOD_MS));
+        order.rotate_if_due(LogTime(2 * RETENTION_PERIOD_MS));
         assert_eq!(order.len(), 0);
     }
 }

@@ -42,7 +42,7 @@ impl Shard {
     /// Adds a message to its target inboxes, unless it is a repeated handoff. The outcome counts those that accepted
     /// it.
     pub(super) fn enqueue(&mut self, enqueue: &Enqueue, effects: &mut ShardEffects) -> shard_outcome::Kind {
-        if !self.origins.accept(enqueue.origin.as_ref(), HandoffKind::Enqueue, self.time) {
+        if !self.origins.record_if_new(enqueue.origin.as_ref(), HandoffKind::Enqueue, self.time) {
             return done(0);
         }
         let mut lazy_body = LazyBody::new(&enqueue.message, self.expiry_time(enqueue.expires_in_ms));
@@ -115,7 +115,7 @@ impl Shard {
         let mut expired = 0;
         for client_id in &sweep.client_ids {
             // Check first, because `get_mut` copies the page if a snapshot shares it.
-            if !self.inboxes.get(client_id).is_some_and(|inbox| self.has_expired(inbox, now)) {
+            if !self.inboxes.get(client_id).is_some_and(|inbox| self.has_expired_messages(inbox, now)) {
                 continue;
             }
             if let Some(inbox) = self.inboxes.get_mut(client_id) {

@@ -18,7 +18,8 @@ use super::queue::{Inbox, InboxEntry, to_qos};
 use super::topics::RetainedTopics;
 use crate::snapshot_records::{SnapshotDecodeError, read_record, write_record};
 
-/// A longer queue is split over several records, because the size of a record is limited.
+/// The maximum number of inbox entries in one snapshot record. A longer queue is split, because the size of a record is
+/// limited.
 const MAX_ENTRIES_PER_RECORD: usize = 65_536;
 
 /// A callback that writes bodies to disk under their ids, and returns whether it succeeded.
@@ -33,9 +34,9 @@ impl Shard {
         })
     }
 
-    /// Writes a snapshot that has only the length of each body. Its hash compares replicas without reading spilled
-    /// bodies.
-    pub fn write_outline_to(&self, out: &mut impl Write) -> io::Result<()> {
+    /// Writes a snapshot in which each message body is replaced by its length. It cannot be restored: its hash is for
+    /// comparing replicas without reading spilled bodies.
+    pub fn write_without_bodies_to(&self, out: &mut impl Write) -> io::Result<()> {
         self.write_records(out, &|_, body| Ok(Bytes::copy_from_slice(&body.len.to_le_bytes())))
     }
 
@@ -73,7 +74,7 @@ impl Shard {
 
     fn header(&self) -> ShardSnapshotHeader {
         ShardSnapshotHeader {
-            number: self.number.0,
+            number: self.group_id.0,
             log_time_ms: self.time.0,
             next_body_id: self.bodies.next_id(),
             next_handoff_number: self.next_handoff_number,

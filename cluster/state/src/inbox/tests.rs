@@ -34,7 +34,7 @@ pub(super) fn done(count: u64) -> shard_outcome::Kind {
     shard_outcome::Kind::Done(Done { count })
 }
 
-pub(super) fn opened(existed: bool) -> shard_outcome::Kind {
+pub(super) fn opened_outcome(existed: bool) -> shard_outcome::Kind {
     shard_outcome::Kind::Opened(InboxOpened { existed })
 }
 
@@ -54,7 +54,7 @@ impl ShardHarness {
     pub fn with_inboxes(client_ids: &[&str]) -> Self {
         let mut harness = ShardHarness::new();
         for client_id in client_ids {
-            assert_eq!(harness.run(open(client_id, Epoch(1), Epoch(1))).0, opened(false));
+            assert_eq!(harness.run(open(client_id, Epoch(1), Epoch(1))).0, opened_outcome(false));
         }
         harness
     }
@@ -115,21 +115,20 @@ impl ShardHarness {
 
     /// Describes each queued message as `POSITION:PAYLOAD`. The payload is `-` after PUBREC.
     pub fn describe_inbox(&self, client_id: &str) -> Vec<String> {
-        let describe =
-            |waiting: &QueuedMessage| format!("{}:{}", waiting.position, describe_body(waiting.body.as_ref()));
+        let describe = |queued: &QueuedMessage| format!("{}:{}", queued.position, describe_body(queued.body.as_ref()));
         self.queued_messages(client_id).iter().map(describe).collect()
     }
 }
 
 fn describe_body(body: Option<&BodyRef>) -> String {
     match body {
-        Some(BodyRef::Memory(bytes)) => payload(bytes),
+        Some(BodyRef::Memory(bytes)) => decode_payload(bytes),
         Some(BodyRef::Spilled(id)) => format!("spilled {id}"),
         None => "-".into(),
     }
 }
 
-pub(super) fn payload(message: &Bytes) -> String {
+pub(super) fn decode_payload(message: &Bytes) -> String {
     String::from_utf8(WireMessage::decode(message.clone()).unwrap().payload.to_vec()).unwrap()
 }
 
@@ -165,11 +164,12 @@ pub(super) fn inbox_limits(max_messages: u64, max_bytes: u64, overflow: Overflow
     InboxLimits { max_messages, max_bytes, overflow: overflow.into() }
 }
 
-/// A target at QoS 2 and incarnation 1.
+/// Returns an inbox target with QoS 2 and incarnation 1.
 pub(super) fn target(client_id: &str) -> InboxTarget {
     InboxTarget { client_id: client_id.into(), incarnation: 1, qos: 2, ..InboxTarget::default() }
 }
 
+/// Returns an encoded QoS 2 message.
 pub(super) fn message(topic: &str, payload: &str) -> Bytes {
     let topic = Bytes::copy_from_slice(topic.as_bytes());
     let payload = Bytes::copy_from_slice(payload.as_bytes());
@@ -181,6 +181,7 @@ pub(super) fn enqueue(client_ids: &[&str], payload: &str) -> Enqueue {
     Enqueue { message: message("t", payload), targets, ..Enqueue::default() }
 }
 
+/// Returns a QoS 2 publish of `client_id`. `targets` lists each shard with the client ids of its subscribers.
 pub(super) fn receive_command(
     client_id: &str,
     packet_id: u32,

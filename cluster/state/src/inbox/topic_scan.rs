@@ -23,7 +23,7 @@ const ABOVE_DOLLAR: &str = "%";
 /// Compares a topic with a filter, and returns how the scan continues. Both must be valid, and the filter must have no
 /// `$share/` prefix.
 pub(super) fn scan_step(filter: &str, topic: &str) -> ScanStep {
-    // [MQTT-4.7.2-1]
+    // A filter that starts with a wildcard does not match topics that start with `$` [MQTT-4.7.2-1].
     if topic.starts_with('$') && filter.starts_with(['+', '#']) {
         return ScanStep::Seek(ABOVE_DOLLAR.into());
     }
@@ -124,16 +124,16 @@ mod tests {
         }
     }
 
-    fn word() -> impl Strategy<Value = &'static str> {
+    fn any_level() -> impl Strategy<Value = &'static str> {
         prop_oneof![Just(""), Just("a"), Just("a-b"), Just("b"), Just("$a"), Just("é"), Just("0")]
     }
 
-    fn topic() -> impl Strategy<Value = String> {
-        vec(word(), 1..4).prop_map(|words| words.join("/")).prop_filter("not empty", |topic| !topic.is_empty())
+    fn any_topic() -> impl Strategy<Value = String> {
+        vec(any_level(), 1..4).prop_map(|words| words.join("/")).prop_filter("not empty", |topic| !topic.is_empty())
     }
 
-    fn filter() -> impl Strategy<Value = String> {
-        let level = || prop_oneof![3 => word(), 2 => Just("+")];
+    fn any_filter() -> impl Strategy<Value = String> {
+        let level = || prop_oneof![3 => any_level(), 2 => Just("+")];
         (vec(level(), 0..4), any::<bool>())
             .prop_map(|(mut levels, all)| {
                 levels.extend(all.then_some("#"));
@@ -146,7 +146,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn scan_finds_exactly_the_matching_topics(topics in btree_set(topic(), 0..60), filter in filter()) {
+        fn scan_finds_exactly_the_matching_topics(topics in btree_set(any_topic(), 0..60), filter in any_filter()) {
             let expected: Vec<_> = topics.iter().filter(|topic| matches(&filter, topic)).cloned().collect();
             prop_assert_eq!(scan(&filter, &topics).0, expected);
         }

@@ -37,7 +37,7 @@ impl Roster {
             self.evict_device_session(proposer, &other, claim, effects);
         }
         let old = self.sessions.entry(&claim.client_id).cloned();
-        let epoch = old.as_ref().map_or(self.forgotten_epoch, |old| old.value.epoch).next();
+        let epoch = old.as_ref().map_or(self.max_removed_epoch, |old| old.value.epoch).next();
         let before = old.as_ref().map(|old| &old.value);
         let ending = before
             .map_or(ConnectionEnd::new(Reason::Takeovered), |old| reported_ending(claim, &claim.client_id, old.epoch));
@@ -63,7 +63,7 @@ impl Roster {
             durable: session.durable,
         };
         if let Some(old) = old.as_ref().filter(|_| !session.subscriptions.is_empty()) {
-            effects.route_changes.extend(session.live_routes(old.key.clone(), owner));
+            effects.route_changes.extend(session.live_route_additions(old.key.clone(), owner));
         }
         self.client_sessions.replace(before, Some(&session));
         self.devices.replace(&claim.client_id, before, Some(&session));

@@ -103,6 +103,7 @@ pub(super) fn done() -> roster_outcome::Kind {
     roster_outcome::Kind::Done(Done {})
 }
 
+/// Returns the outcome of a command that changed nothing, because its epoch, session or node is not current.
 pub(super) fn stale() -> roster_outcome::Kind {
     roster_outcome::Kind::Stale(Stale {})
 }

@@ -76,11 +76,11 @@ impl Roster {
             reason: reason.into(),
             detail: String::new(),
         };
-        self.connection_refused(proposer, &refused, effects);
+        self.apply_connection_refused(proposer, &refused, effects);
     }
 
     /// Emits the disconnected event for a refused connection. It never owned a session, so the event's epoch is 0.
-    pub(super) fn connection_refused(
+    pub(super) fn apply_connection_refused(
         &mut self,
         proposer: &ProposingNode,
         command: &ConnectionRefused,

@@ -34,13 +34,13 @@ pub const ORDERED_TAKEOVER: u32 = 6;
 pub const MIGRATION: u32 = 7;
 /// The level that adds Kafka and PostgreSQL sinks, and bridges.
 pub const BRIDGES: u32 = MIGRATION;
-/// The level from which a session's subscriptions are limited by their memory cost.
+/// The level from which a session's subscriptions are limited by their estimated memory.
 pub const SUBSCRIPTION_BUDGET: u32 = 8;
 /// The level from which the `token_url` of a sink may be encrypted.
 pub const SEALED_TOKEN_URL: u32 = SUBSCRIPTION_BUDGET;
 /// The level from which nodes have zones.
 pub const ZONES: u32 = SUBSCRIPTION_BUDGET;
-/// The level from which inboxes drop the copy of a retained message that a newer one has overtaken.
+/// The level from which inboxes drop the copy of a retained message if a newer one on its topic is already enqueued.
 pub const RETAINED_ORDER: u32 = SUBSCRIPTION_BUDGET;
 /// The level from which event and message ids are unique across clusters and restores.
 pub const UNIQUE_IDS: u32 = SUBSCRIPTION_BUDGET;
@@ -57,7 +57,7 @@ const UNIQUE_IDS_KEY: &str = "features/unique-ids";
 impl Roster {
     /// Returns the cluster's current feature level.
     pub fn level(&self) -> u32 {
-        INITIAL_LEVEL + self.levels_above_first
+        INITIAL_LEVEL + self.levels_above_initial
     }
 
     /// Returns whether new events and messages get ids that are unique across clusters and restores.
@@ -78,7 +78,7 @@ impl Roster {
         if raise.level != self.level() + 1 {
             return unknown_command();
         }
-        self.levels_above_first += 1;
+        self.levels_above_initial += 1;
         done()
     }
 }

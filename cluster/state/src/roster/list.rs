@@ -25,12 +25,13 @@ pub struct SessionFilter {
 pub struct SessionPage<'a> {
     /// The sessions with their client ids.
     pub items: Vec<(&'a str, &'a RosterSession)>,
-    /// Pass it as `after` to get the next page. `None` on the last page.
+    /// The cursor to pass as `after` for the next page. `None` on the last page.
     pub next_cursor: Option<String>,
     pub seq: Seq,
 }
 
-/// The most sessions examined for one page, so that a filter with few matches cannot block the roster for long.
+/// The maximum number of sessions examined for one page, so that a filter with few matches cannot block the roster for
+/// long.
 const MAX_SESSIONS_SCANNED: usize = 20_000;
 
 impl Roster {

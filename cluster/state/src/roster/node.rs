@@ -15,8 +15,13 @@ use crate::page_map::PAGE_COUNT;
 impl Roster {
     /// Starts a new epoch for a node, and ends its previous one. A retry with the same boot id returns the current
     /// epoch.
-    pub(super) fn node_up(&mut self, id: NodeId, up: &NodeUp, effects: &mut RosterEffects) -> roster_outcome::Kind {
-        if self.removed.contains(&id) {
+    pub(super) fn apply_node_up(
+        &mut self,
+        id: NodeId,
+        up: &NodeUp,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
+        if self.removed_nodes.contains(&id) {
             return conflict("it was removed from the cluster; empty its node.data_dir to let it join as a new one");
         }
         let name_owner =
@@ -55,20 +60,20 @@ impl Roster {
     }
 
     /// Marks the proposer as draining, so that its claims are refused.
-    pub(super) fn node_draining(&mut self, proposer: &ProposingNode) -> roster_outcome::Kind {
+    pub(super) fn apply_node_draining(&mut self, proposer: &ProposingNode) -> roster_outcome::Kind {
         self.set_node_state(proposer.node, NodeState::Draining);
         done()
     }
 
     /// Ends the proposer's epoch after a graceful stop.
-    pub(super) fn node_stopped(&mut self, proposer: &ProposingNode) -> roster_outcome::Kind {
+    pub(super) fn apply_node_stopped(&mut self, proposer: &ProposingNode) -> roster_outcome::Kind {
         self.end_epoch(proposer.node, true);
         self.set_node_state(proposer.node, NodeState::Stopped);
         done()
     }
 
     /// Declares a node dead. This takes constant time: its sessions become orphans, which are reaped by later commands.
-    pub(super) fn node_down(&mut self, down: &NodeDown, effects: &mut RosterEffects) -> roster_outcome::Kind {
+    pub(super) fn apply_node_down(&mut self, down: &NodeDown, effects: &mut RosterEffects) -> roster_outcome::Kind {
         if !self.is_current(down.node(), down.epoch()) {
             return stale();
         }
@@ -80,7 +85,7 @@ impl Roster {
 
     /// Marks a node as leaving the cluster. Only one may leave at a time, so that no Raft group loses two members at
     /// once.
-    pub(super) fn node_leaving(&mut self, id: NodeId) -> roster_outcome::Kind {
+    pub(super) fn apply_node_leaving(&mut self, id: NodeId) -> roster_outcome::Kind {
         if let Some(other) = self.leaving_node().filter(|other| other.id() != id) {
             return conflict(&format!("{} is leaving: one node at a time", other.name));
         }
@@ -93,15 +98,15 @@ impl Roster {
     }
 
     /// Removes a leaving node for good. It must have stopped, and hold no shards and no orphans.
-    pub(super) fn node_removed(&mut self, id: NodeId, effects: &mut RosterEffects) -> roster_outcome::Kind {
+    pub(super) fn apply_node_removed(&mut self, id: NodeId, effects: &mut RosterEffects) -> roster_outcome::Kind {
         let Some(node) = self.nodes.get(&id) else { return stale() };
-        let holds = self.placements.iter().any(|placement| placement.is_on(id))
+        let holds_data = self.placements.iter().any(|placement| placement.is_on(id))
             || self.orphans.keys().any(|(node, _)| *node == id);
-        if !has_left(node) || holds {
+        if !has_left(node) || holds_data {
             return conflict("the node still serves");
         }
         self.nodes.remove(&id);
-        self.removed.insert(id);
+        self.removed_nodes.insert(id);
         effects.placements_changed = true;
         done()
     }
@@ -109,7 +114,7 @@ impl Roster {
     /// Marks all nodes except the survivor as down and leaving, and resets the placements to the shards that it holds.
     ///
     /// The recovery tool writes this command directly into the log, after a quorum has been lost for good.
-    pub(super) fn cluster_recovered(
+    pub(super) fn apply_cluster_recovered(
         &mut self,
         cluster_recovered: &ClusterRecovered,
         effects: &mut RosterEffects,

@@ -85,7 +85,7 @@ impl Roster {
     }
 
     /// Returns the number of replicas that each shard should have.
-    pub fn replicas(&self) -> u32 {
+    pub fn replicas_per_shard(&self) -> u32 {
         self.replicas
     }
 

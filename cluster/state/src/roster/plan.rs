@@ -128,8 +128,8 @@ impl PlacementPlanner {
             None if members.len() > self.target_replicas => {
                 let neighbors =
                     |member_index: usize| self.zones.count_in_same_zone(members[member_index], members, None);
-                let busiest = (1..members.len()).max_by_key(|shard_index| {
-                    (neighbors(*shard_index), self.loads[&members[*shard_index]], *shard_index)
+                let busiest = (1..members.len()).max_by_key(|member_index| {
+                    (neighbors(*member_index), self.loads[&members[*member_index]], *member_index)
                 });
                 self.drop_member(shard_index, busiest.unwrap_or(0));
             }

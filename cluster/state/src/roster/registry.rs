@@ -27,10 +27,10 @@ impl Roster {
     pub(super) fn set_registry_entry(
         &mut self,
         proposer: &ProposingNode,
-        register: &SetRegistryEntry,
+        command: &SetRegistryEntry,
         effects: &mut RosterEffects,
     ) -> roster_outcome::Kind {
-        let SetRegistryEntry { section, name, value, expected, certificate, peername, client } = register;
+        let SetRegistryEntry { section, name, value, expected, certificate, peername, client } = command;
         if self.level() < if client.is_some() { level::REGISTERED_CLIENTS } else { level::REGISTRY } {
             return unknown_command();
         }
@@ -63,7 +63,7 @@ impl Roster {
     }
 
     /// Emits the event for a rejected device certificate.
-    pub(super) fn certificate_rejected(
+    pub(super) fn apply_certificate_rejected(
         &mut self,
         proposer: &ProposingNode,
         rejected: &CertificateRejected,
@@ -101,7 +101,7 @@ impl Roster {
 
     /// Returns this roster with an entry set or removed, bypassing the log. Use it only on a clone, to preview a
     /// change.
-    pub fn with_registry_entry(mut self, section: &str, name: &str, value: Option<Bytes>) -> Self {
+    pub fn preview_registry_change(mut self, section: &str, name: &str, value: Option<Bytes>) -> Self {
         let key = registry_key(section, name);
         match value {
             Some(value) => drop(self.registry.insert(key.into(), value)),
@@ -141,6 +141,6 @@ impl Roster {
 }
 
 /// Adds an entry from a snapshot.
-pub(super) fn restore(registry: &mut SortedMap<Arc<str>, Bytes>, record: SetRegistryEntry) {
+pub(super) fn restore_entry(registry: &mut SortedMap<Arc<str>, Bytes>, record: SetRegistryEntry) {
     registry.insert(registry_key(&record.section, &record.name).into(), record.value.unwrap_or_default());
 }

@@ -8,7 +8,7 @@ use rollcall_proto::schema::roster::{
 
 use super::Roster;
 use super::effects::{LostConnection, ProposingNode, RosterEffects, RouteChange, done, stale};
-use super::session::{ConnectionEnd, RosterSession, SESSION_OVERFLOW};
+use super::session::{ConnectionEnd, OVERFLOW_DISCONNECT_DETAIL, RosterSession};
 use crate::page_map::PageEntry;
 
 impl Roster {
@@ -55,7 +55,7 @@ impl Roster {
     }
 
     /// Ends a session whose inbox has overflowed, unless a new incarnation has replaced it.
-    pub(super) fn overflowed(
+    pub(super) fn apply_inbox_overflowed(
         &mut self,
         proposer: &ProposingNode,
         overflowed: &InboxOverflowed,
@@ -67,7 +67,7 @@ impl Roster {
             return stale();
         };
         let ending = ConnectionEnd {
-            detail: SESSION_OVERFLOW,
+            detail: OVERFLOW_DISCONNECT_DETAIL,
             session_expiry_secs: Some(0),
             ..ConnectionEnd::new(Reason::TooManyConnection)
         };
@@ -152,7 +152,7 @@ impl Roster {
     pub(super) fn remove_session(&mut self, client_id: &str, effects: &mut RosterEffects) {
         if let Some(entry) = self.sessions.remove(client_id) {
             let session = &entry.value;
-            self.forgotten_epoch = self.forgotten_epoch.max(session.epoch);
+            self.max_removed_epoch = self.max_removed_epoch.max(session.epoch);
             self.client_sessions.replace(Some(session), None);
             self.devices.replace(client_id, Some(session), None);
             self.end_session(&entry, effects);

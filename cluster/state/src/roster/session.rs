@@ -13,8 +13,8 @@ use super::subscription_map::SubscriptionMap;
 /// The session expiry interval that means "never expires" [MQTT 5.0 §3.1.2.11.2].
 pub const NEVER_EXPIRES: u32 = u32::MAX;
 
-/// The detail of a `too_many_connection` disconnect that was caused by an inbox overflow.
-pub const SESSION_OVERFLOW: &str = "session overflow";
+/// The detail text of a `too_many_connection` disconnect that was caused by an inbox overflow.
+pub const OVERFLOW_DISCONNECT_DETAIL: &str = "session overflow";
 
 /// Identifies the connection that owns a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -32,16 +32,16 @@ pub struct RosterSession {
     pub epoch: Epoch,
     /// The epoch at which this session began. A clean start begins a new incarnation.
     pub incarnation: Epoch,
-    /// It belongs to the registered client that its username names.
+    /// Whether the session belongs to the registered client that its username names.
     pub registered: bool,
-    /// It is the only session of the registered device that its username names.
+    /// Whether this is the only session of the registered device that its username names.
     pub device: bool,
-    /// It has an inbox, because this or an earlier connection asked for a nonzero expiry and messages may still be
-    /// queued.
+    /// Whether the session has an inbox. It does if this or an earlier connection of the same incarnation asked for a
+    /// nonzero expiry.
     pub durable: bool,
-    /// `None` while the session is offline.
+    /// The connection that owns the session. `None` while it is offline.
     pub owner: Option<SessionOwner>,
-    /// When its latest connection was granted, since the Unix epoch.
+    /// When its latest connection was granted, in milliseconds since the Unix epoch.
     pub connected_at_ms: u64,
     /// When it went offline, in log time. [`super::Roster::wall_time_ms_at`] converts that to wall-clock time.
     pub disconnected_at: Option<LogTime>,
@@ -101,7 +101,11 @@ impl RosterSession {
     }
 
     /// Returns the changes that add a live route for each subscription.
-    pub(super) fn live_routes(&self, client_id: Arc<str>, owner: SessionOwner) -> impl Iterator<Item = RouteChange> {
+    pub(super) fn live_route_additions(
+        &self,
+        client_id: Arc<str>,
+        owner: SessionOwner,
+    ) -> impl Iterator<Item = RouteChange> {
         self.subscriptions.iter().map(move |(filter, options)| RouteChange::AddLive {
             filter: filter.clone(),
             client_id: client_id.clone(),
@@ -113,7 +117,7 @@ impl RosterSession {
     }
 
     /// Returns the changes that add a durable route for each subscription.
-    pub(super) fn durable_routes(&self, client_id: Arc<str>) -> impl Iterator<Item = RouteChange> {
+    pub(super) fn durable_route_additions(&self, client_id: Arc<str>) -> impl Iterator<Item = RouteChange> {
         self.subscriptions.iter().map(move |(filter, options)| RouteChange::AddDurable {
             filter: filter.clone(),
             client_id: client_id.clone(),

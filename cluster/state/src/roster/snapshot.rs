@@ -25,7 +25,7 @@ impl Roster {
             limits: Some(self.limits),
             log_time_ms: self.time.0,
             seq: self.seq.0,
-            forgotten_epoch: self.forgotten_epoch.0,
+            forgotten_epoch: self.max_removed_epoch.0,
             connections: self.connections,
             nodes: self.nodes.values().cloned().collect(),
             orphans: self.orphans.values().copied().collect(),
@@ -34,10 +34,10 @@ impl Roster {
             last_will_number: self.last_will_number(),
             placements: self.placements.clone(),
             replicas: self.replicas,
-            removed: self.removed.iter().map(|node| node.0).collect(),
-            levels_above_first: self.levels_above_first,
+            removed: self.removed_nodes.iter().map(|node| node.0).collect(),
+            levels_above_first: self.levels_above_initial,
             registry_entry_count: self.registry.len() as u64,
-            wills_delivered: self.wills_delivered(),
+            wills_delivered: self.wills_delivered_up_to(),
             // Omit it while it equals the log time, so that versions without this field compute the same state hash.
             wall_time_ms: if self.wall_time_ms == self.time.0 { 0 } else { self.wall_time_ms },
         };
@@ -77,7 +77,7 @@ impl Roster {
         }
         let mut registry = SortedMap::default();
         for _ in 0..header.registry_entry_count {
-            registry::restore(&mut registry, read_record(input)?);
+            registry::restore_entry(&mut registry, read_record(input)?);
         }
         Ok(Roster {
             cluster_id: header.cluster_id,
@@ -85,7 +85,7 @@ impl Roster {
             time: LogTime(header.log_time_ms),
             wall_time_ms: if header.wall_time_ms == 0 { header.log_time_ms } else { header.wall_time_ms },
             seq: header.seq(),
-            forgotten_epoch: header.forgotten_epoch(),
+            max_removed_epoch: header.forgotten_epoch(),
             connections: header.connections,
             internal_connections,
             nodes: header.nodes.into_iter().map(|node| (node.id(), node)).collect(),
@@ -96,8 +96,8 @@ impl Roster {
             wills,
             placements: header.placements,
             replicas: header.replicas,
-            removed: header.removed.into_iter().map(NodeId).collect(),
-            levels_above_first: header.levels_above_first,
+            removed_nodes: header.removed.into_iter().map(NodeId).collect(),
+            levels_above_initial: header.levels_above_first,
             registry,
         })
     }

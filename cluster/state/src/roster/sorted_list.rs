@@ -29,7 +29,7 @@ pub struct SessionOrder {
 pub struct SortedPage<'a> {
     /// The sessions with their client ids.
     pub items: Vec<(&'a str, &'a RosterSession)>,
-    /// Pass it as `after` to get the next page. `None` on the last page.
+    /// The cursor to pass as `after` for the next page. `None` on the last page.
     pub next_cursor: Option<String>,
     /// The number of matching sessions on all pages.
     pub total: usize,
@@ -59,8 +59,8 @@ impl SortKey {
             SortKey::Username => SortValue::Text(session.peer.username().unwrap_or_default()),
             SortKey::Address => SortValue::Text(session.peer.peername()),
             SortKey::Since => {
-                let left = session.disconnected_at.map(|at| at.0.wrapping_add(clock_offset_ms));
-                SortValue::Time(left.unwrap_or(session.connected_at_ms))
+                let disconnected_at_ms = session.disconnected_at.map(|at| at.0.wrapping_add(clock_offset_ms));
+                SortValue::Time(disconnected_at_ms.unwrap_or(session.connected_at_ms))
             }
         }
     }

@@ -12,7 +12,7 @@ use rollcall_proto::topic::EVENT_TOPIC_ROOTS;
 use super::effects::{ProposingNode, RosterEffects, RouteChange, stale};
 use super::event::session_event;
 use super::session::{RosterSession, SessionOwner};
-use super::{Roster, level, subscription_cost};
+use super::{Roster, level, subscription_cost_bytes};
 use crate::page_map::PageEntry;
 
 /// Returns whether a filter matches only lifecycle events. Subscribers read those from the event log, so such filters
@@ -117,7 +117,7 @@ fn subscription_for_event(filter: &str, options: SubscriptionOptions) -> Subscri
     Subscription { filter: filter.into(), options: Some(SubscriptionOptions { events_after_seq: 0, ..options }) }
 }
 
-/// Returns whether the command would take the session over its limit on the number or the cost of subscriptions.
+/// Returns whether the command would take the session over its limit on the number or the memory of subscriptions.
 fn exceeds_limits(session: &RosterSession, command: &SubscribeCommand, level: u32) -> bool {
     let mut new: Vec<&str> = command.subscriptions.iter().map(|subscription| &*subscription.filter).collect();
     new.retain(|filter| !session.subscriptions.contains_key(filter));
@@ -128,7 +128,9 @@ fn exceeds_limits(session: &RosterSession, command: &SubscribeCommand, level: u3
     }
     // A session that is already over the budget may still repeat its existing subscriptions.
     let has_budget = level >= level::SUBSCRIPTION_BUDGET && command.max_bytes > 0 && !new.is_empty();
-    has_budget && session.subscriptions.cost() + new.into_iter().map(subscription_cost).sum::<u64>() > command.max_bytes
+    has_budget
+        && session.subscriptions.cost_bytes() + new.into_iter().map(subscription_cost_bytes).sum::<u64>()
+            > command.max_bytes
 }
 
 /// Returns the sequence number after which a subscription to events starts, or 0 for other filters.

@@ -8,7 +8,7 @@ use rollcall_proto::schema::roster::SubscriptionOptions;
 use crate::flat_map::FlatMap;
 use crate::sorted_map::SortedMap;
 
-/// The most subscriptions in a flat map. Beyond that, an insertion would move too much memory.
+/// The maximum number of subscriptions in a flat map. Beyond that, an insertion would move too much memory.
 const MAX_FLAT_LEN: usize = 32;
 /// The memory of a filter's route, and of its entries in the session and in the route.
 const BYTES_PER_FILTER: u64 = 768;
@@ -18,9 +18,9 @@ const BYTES_PER_LEVEL: u64 = 64;
 /// Estimates the memory, in bytes, that a subscription takes on each node.
 ///
 /// `apply` enforces limits with this number, so changing the formula needs a new feature level.
-pub fn subscription_cost(filter: &str) -> u64 {
+pub fn subscription_cost_bytes(filter: &str) -> u64 {
     let levels = filter.split('/').count() as u64;
-    // The text is kept twice: in the session, and level by level in the tree.
+    // The text is stored twice: in the session, and level by level in the topic trie.
     BYTES_PER_FILTER + levels * BYTES_PER_LEVEL + 2 * filter.len() as u64
 }
 
@@ -28,6 +28,8 @@ pub fn subscription_cost(filter: &str) -> u64 {
 #[derive(Debug, Clone)]
 pub struct SubscriptionMap(SubscriptionStorage);
 
+/// How a session's subscriptions are stored: in a flat vector while there are few, and in a copy-on-write map beyond
+/// that.
 #[derive(Debug, Clone)]
 enum SubscriptionStorage {
     /// Up to [`MAX_FLAT_LEN`] subscriptions, as nearly all sessions have.
@@ -39,7 +41,7 @@ enum SubscriptionStorage {
 #[derive(Debug, Clone, Default)]
 struct ManySubscriptions {
     map: SortedMap<Arc<str>, SubscriptionOptions>,
-    cost: u64,
+    cost_bytes: u64,
 }
 
 impl SubscriptionMap {
@@ -54,11 +56,11 @@ impl SubscriptionMap {
         self.len() == 0
     }
 
-    /// Returns the sum of [`subscription_cost`] over all filters.
-    pub fn cost(&self) -> u64 {
+    /// Returns the estimated memory of all subscriptions: the sum of [`subscription_cost_bytes`] over their filters.
+    pub fn cost_bytes(&self) -> u64 {
         match &self.0 {
-            SubscriptionStorage::Few(map) => map.keys().map(|filter| subscription_cost(filter)).sum(),
-            SubscriptionStorage::Many(many) => many.cost,
+            SubscriptionStorage::Few(map) => map.keys().map(|filter| subscription_cost_bytes(filter)).sum(),
+            SubscriptionStorage::Many(many) => many.cost_bytes,
         }
     }
 
@@ -102,7 +104,7 @@ impl SubscriptionMap {
         match &mut self.0 {
             SubscriptionStorage::Few(map) => map.remove(filter).map(|(_, options)| options),
             SubscriptionStorage::Many(many) => {
-                many.map.remove(filter).inspect(|_| many.cost -= subscription_cost(filter))
+                many.map.remove(filter).inspect(|_| many.cost_bytes -= subscription_cost_bytes(filter))
             }
         }
     }
@@ -110,9 +112,9 @@ impl SubscriptionMap {
 
 impl ManySubscriptions {
     fn insert(&mut self, filter: Arc<str>, options: SubscriptionOptions) {
-        let cost = subscription_cost(&filter);
+        let cost = subscription_cost_bytes(&filter);
         if self.map.insert(filter, options).is_none() {
-            self.cost += cost;
+            self.cost_bytes += cost;
         }
     }
 }
@@ -166,7 +168,7 @@ mod tests {
                 expected.insert(filter);
             }
             assert!(map.keys().eq(&expected));
-            assert_eq!(map.cost(), expected.iter().map(|filter| subscription_cost(filter)).sum::<u64>());
+            assert_eq!(map.cost_bytes(), expected.iter().map(|filter| subscription_cost_bytes(filter)).sum::<u64>());
         }
         assert!(map.len() > MAX_FLAT_LEN);
     }

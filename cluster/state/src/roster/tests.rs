@@ -31,8 +31,11 @@ use rollcall_proto::schema::roster::{
 use super::level::INITIAL_LEVEL;
 use super::{NodeId, Roster, RosterEffects, RouteChange};
 
+/// The id of the first test node, `node-1`.
 pub(super) const A: NodeId = NodeId(1);
+/// The id of the second test node, `node-2`.
 pub(super) const B: NodeId = NodeId(2);
+/// The id of the third test node, `node-3`.
 pub(super) const C: NodeId = NodeId(3);
 
 /// A roster under test, with a manual clock and the batch numbers of the nodes that propose to it.
@@ -53,6 +56,7 @@ impl RosterHarness {
         harness
     }
 
+    /// Like [`Self::new`], with the feature level raised to `level`.
     pub fn at_level(level: u32) -> Self {
         let mut harness = RosterHarness::new();
         for level in INITIAL_LEVEL + 1..=level {
@@ -147,7 +151,12 @@ impl RosterHarness {
 }
 
 /// Returns the outcome of a granted claim.
-pub(super) fn grant(epoch: Epoch, session_present: bool, incarnation: Epoch, durable: bool) -> roster_outcome::Kind {
+pub(super) fn granted_outcome(
+    epoch: Epoch,
+    session_present: bool,
+    incarnation: Epoch,
+    durable: bool,
+) -> roster_outcome::Kind {
     roster_outcome::Kind::Granted(ClaimGranted { epoch: epoch.0, session_present, incarnation: incarnation.0, durable })
 }
 
@@ -179,7 +188,7 @@ pub(super) fn node_up_command(node: NodeId, boot_id: u64) -> NodeUp {
     }
 }
 
-pub(super) fn address(node: NodeId) -> String {
+pub(super) fn mqtt_address_of(node: NodeId) -> String {
     node_up_command(node, 0).mqtt_address
 }
 

@@ -26,32 +26,32 @@ pub struct PendingWill {
     /// The epoch of the connection that left it.
     pub epoch: Epoch,
     pub will: Arc<SessionWill>,
-    /// When its delay ends.
+    /// When its will delay interval ends.
     pub due_at: LogTime,
-    /// Its position in the order in which wills were matched. 0 until it is matched.
+    /// Its position in the order in which wills were published. 0 until it is published.
     pub number: u64,
-    /// When it was matched. 0 until then.
+    /// When the will was published, that is, matched against the subscriptions. 0 until then.
     pub matched_at: LogTime,
-    /// For a retained will: the index at which its shard's log stored it. 0 until it is matched.
+    /// For a retained will: the index at which its shard's log stored it. 0 until the will is published.
     pub retained_index: u64,
 }
 
 /// All pending wills. Each is in exactly one of `waiting`, `firing` and `matched`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct WillStore {
-    /// By client id. A session has at most one waiting will, and only while it is offline.
+    /// The wills whose delay has not passed, by client id. A session has at most one, and only while it is offline.
     waiting: SortedMap<Arc<str>, Arc<PendingWill>>,
     /// An index of `waiting` by due time.
     by_due_time: SortedMap<(LogTime, Arc<str>), ()>,
-    /// By client id and epoch.
+    /// The due wills that their shards have yet to commit as retained messages, by client id and epoch.
     firing: SortedMap<(Arc<str>, Epoch), Arc<PendingWill>>,
-    /// By number.
+    /// The published wills that have not been dropped yet, by number.
     matched: SortedMap<u64, Arc<PendingWill>>,
     /// The numbers in `matched`, by client id and epoch.
     matched_numbers: SortedMap<(Arc<str>, Epoch), u64>,
-    /// The number of the last matched will.
+    /// The number of the last published will.
     last_number: u64,
-    /// All matched wills up to this number are in their subscribers' inboxes.
+    /// All published wills up to this number are in their subscribers' inboxes.
     delivered_up_to: u64,
     /// The total message size of all firing and matched wills.
     bytes: u64,

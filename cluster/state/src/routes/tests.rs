@@ -11,7 +11,7 @@ fn owner(node: NodeId) -> SessionOwner {
     SessionOwner { node, node_epoch: NodeEpoch(1), connection: 7 }
 }
 
-fn with_qos(qos: u32) -> SubscriptionOptions {
+fn options_with_qos(qos: u32) -> SubscriptionOptions {
     SubscriptionOptions { qos, ..SubscriptionOptions::default() }
 }
 
@@ -31,7 +31,7 @@ fn add_live(
     let filter = filter.into();
     let client_id = client_id.into();
     let owner = owner(node);
-    let options = with_qos(qos);
+    let options = options_with_qos(qos);
     RouteChange::AddLive { filter, client_id, owner, options, durable, before }
 }
 
@@ -43,19 +43,24 @@ fn remove_live(filter: &str, client_id: &str, node: NodeId, durable: bool, qos: 
     let filter = filter.into();
     let client_id = client_id.into();
     let owner = owner(node);
-    let options = with_qos(qos);
+    let options = options_with_qos(qos);
     RouteChange::RemoveLive { filter, client_id, owner, options, durable }
 }
 
 fn add_durable(filter: &str, client_id: &str, incarnation: Epoch, qos: u32) -> RouteChange {
-    RouteChange::AddDurable { filter: filter.into(), client_id: client_id.into(), incarnation, options: with_qos(qos) }
+    RouteChange::AddDurable {
+        filter: filter.into(),
+        client_id: client_id.into(),
+        incarnation,
+        options: options_with_qos(qos),
+    }
 }
 
 fn remove_durable(filter: &str, client_id: &str) -> RouteChange {
     RouteChange::RemoveDurable { filter: filter.into(), client_id: client_id.into() }
 }
 
-fn matches(routes: &RouteTable, topic: &str) -> (Vec<String>, Vec<NodeId>) {
+fn local_and_remote_matches(routes: &RouteTable, topic: &str) -> (Vec<String>, Vec<NodeId>) {
     let mut local = Vec::new();
     let mut remote = Vec::new();
     routes.for_each_match(topic, |route| {
@@ -66,7 +71,7 @@ fn matches(routes: &RouteTable, topic: &str) -> (Vec<String>, Vec<NodeId>) {
 }
 
 /// Returns the number of live subscriptions on node 2, and how many of them no inbox serves.
-fn counts(routes: &RouteTable, topic: &str) -> (usize, usize) {
+fn remote_counts(routes: &RouteTable, topic: &str) -> (usize, usize) {
     let mut found = RemoteSubscriptions::default();
     routes.for_each_match(topic, |route| found = route.remote.get(&NodeId(2)).copied().unwrap_or_default());
     (found.all, found.live_only)
@@ -78,20 +83,20 @@ fn remote_node_is_routed_until_its_last_subscription_is_removed() {
     for change in [add("a/+", "x", NodeId(2)), add("a/+", "y", NodeId(2)), add("a/b", "z", THIS_NODE)] {
         routes.change(&change);
     }
-    assert_eq!(matches(&routes, "a/b"), (vec!["z".into()], vec![NodeId(2)]));
+    assert_eq!(local_and_remote_matches(&routes, "a/b"), (vec!["z".into()], vec![NodeId(2)]));
     routes.change(&remove("a/+", "x", NodeId(2)));
-    assert_eq!(matches(&routes, "a/b").1, vec![NodeId(2)]);
+    assert_eq!(local_and_remote_matches(&routes, "a/b").1, vec![NodeId(2)]);
     routes.change(&remove("a/+", "y", NodeId(2)));
-    assert_eq!(matches(&routes, "a/b"), (vec!["z".into()], vec![]));
+    assert_eq!(local_and_remote_matches(&routes, "a/b"), (vec!["z".into()], vec![]));
 }
 
 #[test]
 fn changed_options_do_not_add_a_subscription() {
     let mut routes = RouteTable::new(THIS_NODE);
     routes.change(&add("a", "x", NodeId(2)));
-    routes.change(&add_live("a", "x", NodeId(2), false, 0, Some(with_qos(1))));
+    routes.change(&add_live("a", "x", NodeId(2), false, 0, Some(options_with_qos(1))));
     routes.change(&remove_live("a", "x", NodeId(2), false, 0));
-    assert_eq!(matches(&routes, "a"), (vec![], vec![]));
+    assert_eq!(local_and_remote_matches(&routes, "a"), (vec![], vec![]));
     assert!(routes.is_empty());
 }
 
@@ -102,23 +107,23 @@ fn events_are_not_routed() {
     routes.change(&add_durable("$events/#", "x", Epoch(1), 1));
     assert!(routes.is_empty());
     routes.change(&remove_durable("$events/#", "x"));
-    assert_eq!(matches(&routes, "$events/client_connected"), (vec![], vec![]));
+    assert_eq!(local_and_remote_matches(&routes, "$events/client_connected"), (vec![], vec![]));
 }
 
 #[test]
 fn live_only_counts_subscriptions_without_inbox_delivery() {
     let mut routes = RouteTable::new(THIS_NODE);
     routes.change(&add_live("a", "kept", NodeId(2), true, 1, None));
-    assert_eq!(counts(&routes, "a"), (1, 0));
+    assert_eq!(remote_counts(&routes, "a"), (1, 0));
     routes.change(&add_live("a", "kept-at-0", NodeId(2), true, 0, None));
     routes.change(&add_live("a", "clean", NodeId(2), false, 2, None));
-    assert_eq!(counts(&routes, "a"), (3, 2));
-    routes.change(&add_live("a", "kept", NodeId(2), true, 0, Some(with_qos(1))));
-    routes.change(&add_live("a", "kept-at-0", NodeId(2), true, 2, Some(with_qos(0))));
-    assert_eq!(counts(&routes, "a"), (3, 2));
+    assert_eq!(remote_counts(&routes, "a"), (3, 2));
+    routes.change(&add_live("a", "kept", NodeId(2), true, 0, Some(options_with_qos(1))));
+    routes.change(&add_live("a", "kept-at-0", NodeId(2), true, 2, Some(options_with_qos(0))));
+    assert_eq!(remote_counts(&routes, "a"), (3, 2));
     routes.change(&remove_live("a", "kept", NodeId(2), true, 0));
     routes.change(&remove_live("a", "clean", NodeId(2), false, 2));
-    assert_eq!(counts(&routes, "a"), (1, 0));
+    assert_eq!(remote_counts(&routes, "a"), (1, 0));
     routes.change(&remove_live("a", "kept-at-0", NodeId(2), true, 2));
     assert!(routes.is_empty());
 }
@@ -150,7 +155,7 @@ fn local_subscription_reports_whether_it_is_live_only() {
 }
 
 /// Returns the online and the offline members of the share groups that match the topic.
-fn group(routes: &RouteTable, topic: &str) -> (Vec<String>, Vec<String>) {
+fn share_members(routes: &RouteTable, topic: &str) -> (Vec<String>, Vec<String>) {
     let mut online = Vec::new();
     let mut offline = Vec::new();
     routes.for_each_match(topic, |route| {
@@ -169,11 +174,11 @@ fn share_group_lists_local_remote_and_offline_members() {
     routes.change(&add(SHARE, "here", THIS_NODE));
     routes.change(&add(SHARE, "there", NodeId(2)));
     routes.change(&add_durable(SHARE, "kept", Epoch(3), 1));
-    assert_eq!(group(&routes, "a/b"), (vec!["here".into(), "there".into()], vec!["kept".into()]));
-    assert_eq!(group(&routes, SHARE), (vec![], vec![]), "nobody publishes to that");
+    assert_eq!(share_members(&routes, "a/b"), (vec!["here".into(), "there".into()], vec!["kept".into()]));
+    assert_eq!(share_members(&routes, SHARE), (vec![], vec![]), "the share prefix is not part of the topic");
     routes.change(&add_live(SHARE, "kept", NodeId(2), true, 1, None));
     routes.change(&remove(SHARE, "here", THIS_NODE));
-    assert_eq!(group(&routes, "a/b"), (vec!["kept".into(), "there".into()], vec![]));
+    assert_eq!(share_members(&routes, "a/b"), (vec!["kept".into(), "there".into()], vec![]));
     routes.change(&remove_live(SHARE, "kept", NodeId(2), true, 1));
     routes.change(&remove_durable(SHARE, "kept"));
     routes.change(&remove(SHARE, "there", NodeId(2)));
@@ -186,6 +191,6 @@ fn share_groups_are_distinct_by_name_and_filter() {
     for share in ["$share/g/a", "$share/h/a", "$share/g/+"] {
         routes.change(&add(share, "x", THIS_NODE));
     }
-    assert_eq!(group(&routes, "a").0.len(), 3);
-    assert_eq!(group(&routes, "b").0.len(), 1);
+    assert_eq!(share_members(&routes, "a").0.len(), 3);
+    assert_eq!(share_members(&routes, "b").0.len(), 1);
 }

@@ -94,7 +94,7 @@ enum MapOp {
     Snapshot,
 }
 
-fn step() -> impl Strategy<Value = MapOp> {
+fn any_op() -> impl Strategy<Value = MapOp> {
     let key = || prop_oneof![0..600_u16, 0..40_u16];
     prop_oneof![
         10 => key().prop_map(MapOp::Insert),
@@ -108,7 +108,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn behaves_like_btree_map(steps in vec(step(), 1..600), probe in 0..600_u16) {
+    fn behaves_like_btree_map(steps in vec(any_op(), 1..600), probe in 0..600_u16) {
         let mut map = SortedMap::default();
         let mut model = BTreeMap::new();
         let mut snapshot = (map.clone(), model.clone());

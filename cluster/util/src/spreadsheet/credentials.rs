@@ -6,7 +6,7 @@
 use super::{CsvRow, CsvTable, normalize_column_name};
 
 /// The normalized names of the username column. If a table has several, the earliest in this list is used.
-const NAME_COLUMNS: &[&str] = &[
+const USERNAME_COLUMNS: &[&str] = &[
     "username",
     "userid",
     "user",
@@ -80,7 +80,7 @@ const SECRET_COLUMNS: &[&str] =
 
 /// Returns the index of the username column. `columns` must be normalized with [`normalize_column_name`].
 pub fn name_column(columns: &[String]) -> Option<usize> {
-    NAME_COLUMNS.iter().find_map(|name| columns.iter().position(|column| column == name))
+    USERNAME_COLUMNS.iter().find_map(|name| columns.iter().position(|column| column == name))
 }
 
 /// Returns the index of the column with the passwords or their hashes.
@@ -98,8 +98,8 @@ pub fn is_header(columns: &[String]) -> bool {
     name_column(columns).is_some() && secret_column(columns).is_some()
 }
 
-/// Like [`is_header`], for a table of devices, which need not have secrets. One of the IoT platform's own column names
-/// is enough.
+/// Like [`is_header`], for a table of devices, which need not have secrets. One column called `DeviceName`,
+/// `DeviceSecret` or `ProductKey` is enough.
 pub fn is_device_header(columns: &[String]) -> bool {
     let is_platforms = |column: &String| matches!(&**column, "devicename" | "devicesecret" | "productkey");
     is_header(columns) || columns.iter().any(is_platforms)
@@ -119,7 +119,7 @@ pub fn ambiguous_line(table: &CsvTable) -> Option<usize> {
         return table.title_rows.iter().find(may_be_entry).map(|row| row.line);
     }
     let (first, rest) = table.rows.split_first()?;
-    (has_column_names(first) || differs_in_shape(first, rest)).then_some(first.line)
+    (has_column_names(first) || differs_from_generated_rows(first, rest)).then_some(first.line)
 }
 
 fn has_password_word(column: &str) -> bool {
@@ -135,7 +135,7 @@ fn has_column_names(row: &CsvRow) -> bool {
 
 /// Returns whether the first row has only words, although all others have digits in their passwords, and either digits
 /// in their names or hashes as passwords.
-fn differs_in_shape(first: &CsvRow, rest: &[CsvRow]) -> bool {
+fn differs_from_generated_rows(first: &CsvRow, rest: &[CsvRow]) -> bool {
     let is_generated = |row: &CsvRow| match &row.cells[..] {
         [name, secret, ..] => has_digit(secret) && (has_digit(name) || secret.starts_with('$')),
         [name] => has_digit(name),
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     /// Returns the line numbers of the header and of the ambiguous line.
-    fn classify(text: &str) -> (Option<usize>, Option<usize>) {
+    fn header_and_ambiguous_lines(text: &str) -> (Option<usize>, Option<usize>) {
         let table = CsvTable::parse(text, is_header);
         (table.header_line, ambiguous_line(&table))
     }
@@ -175,17 +175,25 @@ mod tests {
         ] {
             let separator =
                 header.chars().find(|character| ",;\t".contains(*character)).expect("the header has no separator");
-            assert_eq!(classify(&format!("{header}\neve{separator}s3cret")), (Some(1), None), "{header}");
+            assert_eq!(
+                header_and_ambiguous_lines(&format!("{header}\neve{separator}s3cret")),
+                (Some(1), None),
+                "{header}"
+            );
         }
-        assert_eq!(classify("Our users, March 2026\nname,password\neve,s3cret"), (Some(2), None));
+        assert_eq!(header_and_ambiguous_lines("Our users, March 2026\nname,password\neve,s3cret"), (Some(2), None));
     }
 
     #[test]
     fn line_that_could_be_header_or_entry_is_ambiguous() {
         for text in ["meter,password\neve,x", "username,geheim\neve,x", "Kennung;Zugang\npump-1;a81c\npump-2;77fe"] {
-            assert_eq!(classify(text), (None, Some(1)), "{text}");
+            assert_eq!(header_and_ambiguous_lines(text), (None, Some(1)), "{text}");
         }
-        assert_eq!(classify("eve,s3cret\nuser,pass"), (Some(2), Some(1)), "eve would be skipped as a title");
+        assert_eq!(
+            header_and_ambiguous_lines("eve,s3cret\nuser,pass"),
+            (Some(2), Some(1)),
+            "eve would be skipped as a title"
+        );
     }
 
     #[test]
@@ -193,7 +201,7 @@ mod tests {
         for text in
             ["alice,secret\nbob,hunter2", "user1,password1\nuser2,password2", "user,s3cret", "pump-1,a81c\npump-2,77fe"]
         {
-            assert_eq!(classify(text), (None, None), "{text}");
+            assert_eq!(header_and_ambiguous_lines(text), (None, None), "{text}");
         }
     }
 }

@@ -78,7 +78,7 @@ impl Session {
         if self.stage == SessionStage::Online {
             self.fail_protocol(ReasonCode::ProtocolError, detail);
         } else {
-            self.refuse_connect(DisconnectReason::TcpClosed, ReasonCode::ProtocolError, Some(detail));
+            self.refuse_invalid_connect(DisconnectReason::TcpClosed, ReasonCode::ProtocolError, Some(detail));
         }
     }
 }

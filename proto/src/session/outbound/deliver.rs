@@ -18,14 +18,14 @@ impl Session {
         if delivery.message.is_expired(now) {
             return DeliveryOutcome::Dropped(DropReason::Expired);
         }
-        if self.outbound.max_packet_bytes().is_some_and(|limit| !self.fits(&delivery, limit, now)) {
+        if self.outbound.max_packet_bytes().is_some_and(|limit| !self.fits_packet_limit(&delivery, limit, now)) {
             return DeliveryOutcome::Dropped(DropReason::TooLarge);
         }
         if delivery.qos == QoS::AtMostOnce {
             if self.outbound.congested {
                 return DeliveryOutcome::Dropped(DropReason::Congested);
             }
-            self.write(delivery, None, now);
+            self.emit_publish(delivery, None, now);
             return DeliveryOutcome::Sent;
         }
         if self.has_inbox {
@@ -33,7 +33,7 @@ impl Session {
             return DeliveryOutcome::Dropped(DropReason::Offline);
         }
         if self.outbound.queue.is_empty() && self.outbound.can_send() {
-            self.transmit(delivery, now);
+            self.send_with_new_id(delivery, now);
             return DeliveryOutcome::Sent;
         }
         self.enqueue(delivery)
@@ -47,15 +47,15 @@ impl Session {
 
     /// Returns whether queuing this message would overflow the outbound queue.
     pub fn is_full_for(&self, delivery: &Delivery) -> bool {
-        self.is_queue_full_for(delivery.message.weight())
+        self.is_queue_full_for(delivery.message.memory_bytes())
     }
 
-    /// Returns whether a message of this weight would overflow the queue. An empty queue accepts any message, because
-    /// the largest packet weighs slightly more than the lowest allowed limit.
-    fn is_queue_full_for(&self, weight: usize) -> bool {
+    /// Returns whether a message of this size would overflow the queue. An empty queue accepts any message, because the
+    /// largest packet takes slightly more memory than the lowest allowed limit.
+    fn is_queue_full_for(&self, message_bytes: usize) -> bool {
         let OutboundState { queue, queue_bytes, .. } = &self.outbound;
-        let is_over =
-            queue.len() >= self.config.outbound_queue || queue_bytes + weight > self.config.outbound_queue_bytes;
+        let is_over = queue.len() >= self.config.max_queued_messages
+            || queue_bytes + message_bytes > self.config.max_queued_bytes;
         is_over && !queue.is_empty()
     }
 
@@ -80,11 +80,11 @@ impl Session {
         if !delivery.dup && delivery.message.is_expired(now) {
             return DeliveryOutcome::Dropped(DropReason::Expired);
         }
-        if self.outbound.max_packet_bytes().is_some_and(|limit| !self.fits(&delivery, limit, now)) {
+        if self.outbound.max_packet_bytes().is_some_and(|limit| !self.fits_packet_limit(&delivery, limit, now)) {
             return DeliveryOutcome::Dropped(DropReason::TooLarge);
         }
         self.outbound.track_external_id(id, OutboundSlot::awaiting(delivery.qos));
-        self.write(delivery, Some(id), now);
+        self.emit_publish(delivery, Some(id), now);
         DeliveryOutcome::Sent
     }
 
@@ -108,13 +108,14 @@ impl Session {
     }
 
     /// Returns whether the encoded message is within the client's maximum packet size [MQTT-3.1.2-24].
-    fn fits(&self, delivery: &Delivery, limit: usize, now: BootTime) -> bool {
+    fn fits_packet_limit(&self, delivery: &Delivery, limit: usize, now: BootTime) -> bool {
         let packet_id = (delivery.qos != QoS::AtMostOnce).then_some(PacketId::MIN);
         let outgoing = OutgoingPublish::new(delivery.clone(), packet_id, now);
         codec::publish_len(&outgoing.parts(), self.version).is_ok_and(|len| len <= limit)
     }
 
-    fn write(&mut self, delivery: Delivery, packet_id: Option<PacketId>, now: BootTime) {
+    /// Emits [`SessionAction::Deliver`] for a message, with a topic alias if one applies.
+    fn emit_publish(&mut self, delivery: Delivery, packet_id: Option<PacketId>, now: BootTime) {
         let version = self.version;
         let limit = self.outbound.max_packet_bytes().unwrap_or(usize::MAX);
         let mut outgoing = OutgoingPublish::new(delivery, packet_id, now);
@@ -127,22 +128,23 @@ impl Session {
     }
 
     /// Allocates a packet id for a QoS 1 or 2 message and sends it.
-    fn transmit(&mut self, delivery: Delivery, now: BootTime) {
+    fn send_with_new_id(&mut self, delivery: Delivery, now: BootTime) {
         let packet_id = self.outbound.allocate_id(OutboundSlot::awaiting(delivery.qos));
         if let Some(id) = packet_id
             && delivery.share.is_some()
             && delivery.qos == QoS::AtLeastOnce
         {
-            self.outbound.keep_shared(id, delivery.clone(), self.config.outbound_queue_bytes);
+            self.outbound.keep_shared(id, delivery.clone(), self.config.max_queued_bytes);
         }
-        self.write(delivery, packet_id, now);
+        self.emit_publish(delivery, packet_id, now);
     }
 
+    /// Queues a message behind the send window, and applies the overflow policy if the queue is full.
     fn enqueue(&mut self, delivery: Delivery) -> DeliveryOutcome {
-        let weight = delivery.message.weight();
-        while self.is_queue_full_for(weight) {
+        let message_bytes = delivery.message.memory_bytes();
+        while self.is_queue_full_for(message_bytes) {
             let oldest = match self.config.overflow {
-                OverflowPolicy::DropOldest if weight <= self.config.outbound_queue_bytes => self.outbound.pop(),
+                OverflowPolicy::DropOldest if message_bytes <= self.config.max_queued_bytes => self.outbound.pop(),
                 OverflowPolicy::DropOldest | OverflowPolicy::DropNewest => None,
                 OverflowPolicy::EndSession => {
                     self.disconnect_over_limit(
@@ -186,7 +188,7 @@ impl Session {
                 self.actions
                     .push_back(SessionAction::Dropped { message: delivery.message, reason: DropReason::Expired });
             } else {
-                self.transmit(delivery, now);
+                self.send_with_new_id(delivery, now);
             }
         }
     }

@@ -9,7 +9,7 @@ use crate::topic::{SHARE_PREFIX, TopicError, TopicFilter, is_event_topic, valida
 impl Session {
     pub(in crate::session) fn on_subscribe(&mut self, subscribe: Subscribe) {
         let Subscribe { packet_id, mut filters, properties } = subscribe;
-        let checked = filters.iter().map(|(filter, _)| Ok(self.check_filter(&TopicFilter::parse(filter)?)));
+        let checked = filters.iter().map(|(filter, _)| Ok(self.filter_rejection_code(&TopicFilter::parse(filter)?)));
         let Ok(decided) = checked.collect::<Result<Vec<_>, TopicError>>() else {
             return self.fail_protocol(ReasonCode::MalformedPacket, MALFORMED_FILTER_REASON);
         };
@@ -26,7 +26,7 @@ impl Session {
         }
         if self.register_request(packet_id, RequestKind::Subscribe, decided) {
             let subscription_id = properties.subscription_id;
-            let request = SubscribeRequest { packet_id, filters, subscription_id, user: properties.user };
+            let request = SubscribeRequest { packet_id, filters, subscription_id, user_properties: properties.user };
             self.actions.push_back(SessionAction::Subscribe(Box::new(request)));
         }
     }
@@ -97,11 +97,11 @@ impl Session {
     }
 
     /// Returns the error code for a filter that the listener's rules reject.
-    fn check_filter(&self, TopicFilter { group, filter }: &TopicFilter<'_>) -> Option<ReasonCode> {
+    fn filter_rejection_code(&self, TopicFilter { group, filter }: &TopicFilter<'_>) -> Option<ReasonCode> {
         if filter.split('/').count() > self.config.max_topic_levels {
             return Some(ReasonCode::TopicFilterInvalid);
         }
-        if group.is_some() && !self.config.shared_subscriptions {
+        if group.is_some() && !self.config.shared_subscriptions_available {
             return Some(ReasonCode::SharedSubscriptionsNotSupported);
         }
         // Events cannot be shared, because each subscriber reads the event log itself.

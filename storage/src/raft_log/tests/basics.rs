@@ -183,10 +183,10 @@ fn log_that_has_lost_durable_records_is_refused() {
     let tmp = tempfile::tempdir().unwrap();
     let open = || RaftLog::open(tmp.path(), RaftLogOptions { allow_shortened: false, ..small_options() });
     append(&open().unwrap(), 1, entries(0..60, 100)).unwrap();
-    let last = segments(tmp.path()).pop().unwrap();
+    let last = segment_files(tmp.path()).pop().unwrap();
     fs::File::options().write(true).open(&last).unwrap().set_len(500).unwrap();
     assert!(matches!(open(), Err(RaftLogError::Shortened { .. })));
-    for segment in segments(tmp.path()).into_iter().rev() {
+    for segment in segment_files(tmp.path()).into_iter().rev() {
         fs::remove_file(segment).unwrap();
         assert!(matches!(open(), Err(RaftLogError::Shortened { .. })));
     }
@@ -197,13 +197,13 @@ fn damaged_segment_is_detected_and_deleted_after_purge() {
     let tmp = tempfile::tempdir().unwrap();
     let log = RaftLog::open(tmp.path(), RaftLogOptions::default()).unwrap();
     append(&log, 1, entries(0..2, 3 << 20)).unwrap();
-    assert!(log.verify(1).unwrap() > 6 << 20);
-    let path = &segments(tmp.path())[0];
+    assert!(log.verify_segment(1).unwrap() > 6 << 20);
+    let path = &segment_files(tmp.path())[0];
     let mut bytes = fs::read(path).unwrap();
     bytes[4 << 20] ^= 4;
     fs::write(path, bytes).unwrap();
-    assert!(log.verify(1).is_err());
-    log.retire(1);
+    assert!(log.verify_segment(1).is_err());
+    log.retire_segment(1);
     assert!(log.has_retired_segment());
     log.purge(1, 1, Bytes::new()).unwrap();
     // The second write begins after the segments have been freed.
@@ -244,7 +244,7 @@ fn segment_size_out_of_range_is_refused() {
 fn segment_allocation_grows_with_use() {
     let tmp = tempfile::tempdir().unwrap();
     let log = RaftLog::open(tmp.path(), RaftLogOptions::default()).unwrap();
-    let size = || fs::metadata(&segments(tmp.path())[0]).unwrap().len();
+    let size = || fs::metadata(&segment_files(tmp.path())[0]).unwrap().len();
     assert_eq!((size(), log.stats().disk_bytes), (1 << 20, 1 << 20));
     append(&log, 1, entries(0..20, 100_000)).unwrap();
     assert_eq!((size(), log.stats().disk_bytes), (2 << 20, 2 << 20));

@@ -13,8 +13,8 @@ fn write_three_entries(dir: &Path) -> (PathBuf, Vec<usize>) {
         append(&log, 1, entries(index..index + 1, 60)).unwrap();
     }
     drop(log);
-    let path = segments(dir).remove(0);
-    let offsets = offsets(&path);
+    let path = segment_files(dir).remove(0);
+    let offsets = record_offsets(&path);
     (path, offsets)
 }
 
@@ -34,10 +34,7 @@ fn torn_tail_is_truncated_at_every_offset() {
             assert_eq!(read_all(&log, 1), entries(0..2, 60), "cut at {cut}");
             drop(log);
             let bytes = fs::read(&path).unwrap();
-            assert!(
-                bytes[offsets[2]..].iter().all(|&byte| byte == 0),
-                "cut at {cut}: something of the torn write stayed"
-            );
+            assert!(bytes[offsets[2]..].iter().all(|&byte| byte == 0), "cut at {cut}: the torn write was not zeroed");
             assert_eq!(bytes.len(), torn.len());
         }
     }
@@ -57,7 +54,7 @@ fn flipped_bit_before_the_last_write_is_refused_with_file_and_offset() {
             Some(RaftLogError::Corrupt { path: named, offset }) => assert_eq!((&named, offset), (&path, record as u64)),
             other => panic!("bit {bit}: {other:?}"),
         }
-        assert_eq!(fs::read(&path).unwrap(), bad, "a refused file was changed");
+        assert_eq!(fs::read(&path).unwrap(), bad, "a rejected file was modified");
     }
 }
 
@@ -80,9 +77,9 @@ fn damage_in_any_but_the_last_segment_is_refused() {
     let log = RaftLog::open(tmp.path(), small_options()).unwrap();
     append(&log, 1, entries(0..20, 500)).unwrap();
     drop(log);
-    let path = segments(tmp.path()).remove(0);
+    let path = segment_files(tmp.path()).remove(0);
     let good = fs::read(&path).unwrap();
-    let last = offsets(&path)[6];
+    let last = record_offsets(&path)[6];
     for bad in [good[..good.len() - 1].to_vec(), good[..last].to_vec()] {
         fs::write(&path, &bad).unwrap();
         let error = RaftLog::open(tmp.path(), small_options()).err().unwrap();
@@ -97,8 +94,8 @@ fn write_with_missing_middle_is_truncated_at_the_hole() {
     append(&log, 1, entries(0..2, 60)).unwrap();
     append(&log, 1, entries(2..8, 60)).unwrap();
     drop(log);
-    let path = segments(tmp.path()).remove(0);
-    let offsets = offsets(&path);
+    let path = segment_files(tmp.path()).remove(0);
+    let offsets = record_offsets(&path);
     let mut bytes = fs::read(&path).unwrap();
     bytes[offsets[3]..offsets[4]].fill(0);
     fs::write(&path, &bytes).unwrap();
@@ -147,8 +144,8 @@ proptest! {
         }
         drop(log);
         copy_dir(tmp.path(), crashed.path());
-        let before = segments(crashed.path()).pop().unwrap();
-        let end = *offsets(&before).last().unwrap();
+        let before = segment_files(crashed.path()).pop().unwrap();
+        let end = *record_offsets(&before).last().unwrap();
 
         let log = RaftLog::open(tmp.path(), small_options()).unwrap();
         let unacknowledged = entries(next[0]..next[0] + in_flight.0, in_flight.1);

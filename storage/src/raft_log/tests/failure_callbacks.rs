@@ -83,8 +83,8 @@ fn reading_damaged_record_fails_whole_log() {
     let (log, _) = open_uncached(tmp.path());
     append(&log, 1, entries(0..3, 60)).unwrap();
     append(&log, 2, entries(0..3, 60)).unwrap();
-    let path = segments(tmp.path()).remove(0);
-    let offsets = offsets(&path);
+    let path = segment_files(tmp.path()).remove(0);
+    let offsets = record_offsets(&path);
     drop(log);
     let good = fs::read(&path).unwrap();
     for at in offsets[1]..offsets[2] {
@@ -114,7 +114,7 @@ fn log_marked_failed_rejects_writes() {
     assert_failure_reported(&log, &failures, "the node's disk failed while reading a snapshot (Input/output error");
     drop(log);
     let (log, _) = open_uncached(tmp.path());
-    assert_eq!((log.failure_reason(), read_all(&log, 1)), (None, entries(0..3, 60)), "it was not the log's fault");
+    assert_eq!((log.failure_reason(), read_all(&log, 1)), (None, entries(0..3, 60)), "the files are intact");
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn reading_missing_record_fails_whole_log() {
     let (log, _) = open_uncached(tmp.path());
     append(&log, 1, entries(0..3, 60)).unwrap();
     let failures = subscribe_to_failure(&log);
-    let path = segments(tmp.path()).remove(0);
+    let path = segment_files(tmp.path()).remove(0);
     fs::OpenOptions::new().write(true).open(&path).unwrap().set_len(100).unwrap();
     log.read(1, 1..2, u64::MAX).unwrap_err();
     assert_failure_reported(&log, &failures, "reading an entry back");
@@ -134,8 +134,8 @@ fn queued_operations_fail_in_order_after_read_error() {
     let tmp = tempfile::tempdir().unwrap();
     let (log, _) = open_uncached(tmp.path());
     append(&log, 1, entries(0..3, 60)).unwrap();
-    let path = segments(tmp.path()).remove(0);
-    flip_bit(&path, offsets(&path)[0] + RECORD_HEADER_BYTES);
+    let path = segment_files(tmp.path()).remove(0);
+    flip_bit(&path, record_offsets(&path)[0] + RECORD_HEADER_BYTES);
     let (started, writing) = mpsc::channel();
     let (release, held) = mpsc::channel::<()>();
     log.append(1, entries(3..4, 8), move |_| {

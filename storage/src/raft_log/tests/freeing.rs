@@ -3,7 +3,7 @@
 use super::*;
 
 /// Appends entries of `group` one by one until the log has `count` segments. Returns the next index.
-fn fill(log: &RaftLog, group: u32, mut next: u64, count: u64) -> u64 {
+fn fill_segments(log: &RaftLog, group: u32, mut next: u64, count: u64) -> u64 {
     while log.stats().segments < count {
         append(log, group, entries(next..next + 1, 500)).unwrap();
         next += 1;
@@ -25,10 +25,10 @@ fn purged_segments_are_deleted_and_votes_carried_forward() {
     vote(&log, 2, b"vote of 2").unwrap();
     log.purge(2, 77, Bytes::from_static(b"purged in 2")).unwrap();
     log.save_committed(2, Bytes::from_static(b"committed in 2")).unwrap();
-    let next = fill(&log, 1, 0, 5);
+    let next = fill_segments(&log, 1, 0, 5);
     log.purge(1, next - 1, Bytes::from_static(b"purged in 1")).unwrap();
     wait_for_writer(&log);
-    assert_eq!(segments(tmp.path()).len(), 1);
+    assert_eq!(segment_files(tmp.path()).len(), 1);
     let states = [log.group_state(1), log.group_state(2)];
     assert_eq!(states[0].purged, Some((next - 1, Bytes::from_static(b"purged in 1"))));
     drop(log);
@@ -43,19 +43,19 @@ fn purged_segments_are_deleted_and_votes_carried_forward() {
 fn group_pinning_oldest_segment_is_reported() {
     let tmp = tempfile::tempdir().unwrap();
     let log = RaftLog::open(tmp.path(), small_options()).unwrap();
-    assert_eq!(log.oldest_pin(), None);
+    assert_eq!(log.oldest_segment_pin(), None);
     append(&log, 7, entries(0..3, 10)).unwrap();
-    let next = fill(&log, 1, 0, 4);
+    let next = fill_segments(&log, 1, 0, 4);
     log.purge(1, next - 1, Bytes::new()).unwrap();
     wait_for_writer(&log);
-    assert_eq!(segments(tmp.path()).len(), 4);
-    assert_eq!(log.oldest_pin(), Some(SegmentPin { group: 7, up_to: 2 }));
+    assert_eq!(segment_files(tmp.path()).len(), 4);
+    assert_eq!(log.oldest_segment_pin(), Some(SegmentPin { group: 7, up_to: 2 }));
     log.purge(7, 1, Bytes::new()).unwrap();
     wait_for_writer(&log);
-    assert_eq!(log.oldest_pin(), Some(SegmentPin { group: 7, up_to: 2 }));
+    assert_eq!(log.oldest_segment_pin(), Some(SegmentPin { group: 7, up_to: 2 }));
     log.purge(7, 2, Bytes::new()).unwrap();
     wait_for_writer(&log);
-    assert_eq!((segments(tmp.path()).len(), log.oldest_pin()), (1, None));
+    assert_eq!((segment_files(tmp.path()).len(), log.oldest_segment_pin()), (1, None));
 }
 
 #[test]
@@ -64,8 +64,8 @@ fn removed_group_pins_nothing_and_can_restart() {
     let log = RaftLog::open(tmp.path(), small_options()).unwrap();
     vote(&log, 7, b"vote of 7").unwrap();
     append(&log, 7, entries(5..8, 10)).unwrap();
-    fill(&log, 1, 0, 3);
-    assert_eq!(log.oldest_pin().map(|pin| pin.group), Some(1));
+    fill_segments(&log, 1, 0, 3);
+    assert_eq!(log.oldest_segment_pin().map(|pin| pin.group), Some(1));
     let (tx, rx) = mpsc::channel();
     log.purge(1, 3, Bytes::new()).unwrap();
     log.remove_group(7, move |result| tx.send(result).unwrap());
@@ -100,9 +100,9 @@ fn later_purge_covers_entries_in_deleted_segments() {
 fn missing_segment_is_reported_with_path() {
     let tmp = tempfile::tempdir().unwrap();
     let log = RaftLog::open(tmp.path(), small_options()).unwrap();
-    fill(&log, 1, 0, 4);
+    fill_segments(&log, 1, 0, 4);
     drop(log);
-    let lost = segments(tmp.path()).remove(1);
+    let lost = segment_files(tmp.path()).remove(1);
     fs::remove_file(&lost).unwrap();
     let error = RaftLog::open(tmp.path(), small_options()).err().unwrap();
     assert!(matches!(&error, RaftLogError::SegmentMissing { path } if *path == lost), "{error}");
@@ -112,11 +112,11 @@ fn missing_segment_is_reported_with_path() {
 fn gap_after_purge_point_is_rejected() {
     let tmp = tempfile::tempdir().unwrap();
     let log = RaftLog::open(tmp.path(), small_options()).unwrap();
-    let next = fill(&log, 1, 0, 3);
+    let next = fill_segments(&log, 1, 0, 3);
     log.purge(1, 2, Bytes::new()).unwrap();
-    fill(&log, 1, next, 4);
+    fill_segments(&log, 1, next, 4);
     drop(log);
-    fs::remove_file(segments(tmp.path()).remove(0)).unwrap();
+    fs::remove_file(segment_files(tmp.path()).remove(0)).unwrap();
     let error = RaftLog::open(tmp.path(), small_options()).err().unwrap();
     assert!(matches!(error, RaftLogError::EntriesMissing { group: 1, purged: 2, .. }), "{error}");
 }
@@ -135,7 +135,7 @@ fn half_created_segment_is_removed() {
 fn newer_format_is_rejected_without_changes() {
     let tmp = tempfile::tempdir().unwrap();
     drop(RaftLog::open(tmp.path(), small_options()).unwrap());
-    let path = segments(tmp.path()).remove(0);
+    let path = segment_files(tmp.path()).remove(0);
     let mut bytes = fs::read(&path).unwrap();
     bytes[8] = 2;
     fs::write(&path, &bytes).unwrap();

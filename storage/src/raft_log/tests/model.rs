@@ -19,7 +19,7 @@ enum LogOp {
     Reopen,
 }
 
-fn step() -> impl Strategy<Value = LogOp> {
+fn any_op() -> impl Strategy<Value = LogOp> {
     let group = 0..GROUP_COUNT;
     let bytes = prop::collection::vec(any::<u8>(), 0..40);
     prop_oneof![
@@ -54,7 +54,7 @@ impl GroupModel {
         batch
     }
 
-    fn truncate(&mut self, after: Option<u64>) {
+    fn truncate_after(&mut self, after: Option<u64>) {
         let purged = self.state.purged.as_ref().map_or(0, |purged| purged.0 + 1);
         let from = after.map_or(0, |after| after + 1).max(purged);
         self.entries.split_off(&from);
@@ -105,7 +105,7 @@ fn apply(step: LogOp, log: &RaftLog, models: &mut [GroupModel]) {
         LogOp::Truncate { group, back } => {
             let model = &mut models[group as usize];
             let after = back.and_then(|back| model.next.checked_sub(back + 1));
-            model.truncate(after);
+            model.truncate_after(after);
             log.truncate_after(group, after).unwrap();
         }
         LogOp::RemoveGroup { group } => {
@@ -130,7 +130,7 @@ proptest! {
 
     #[test]
     fn any_sequence_of_operations_and_restarts_equals_the_model(
-        steps in prop::collection::vec(step(), 1..80),
+        steps in prop::collection::vec(any_op(), 1..80),
         cache_bytes in prop_oneof![Just(0u64), Just(1500), Just(1 << 20)],
     ) {
         let tmp = tempfile::tempdir().unwrap();
@@ -148,6 +148,6 @@ proptest! {
         drop(log);
         let log = RaftLog::open(tmp.path(), options()).unwrap();
         assert_matches_model(&log, &models)?;
-        prop_assert!(segments(tmp.path()).len() as u64 == log.stats().segments);
+        prop_assert!(segment_files(tmp.path()).len() as u64 == log.stats().segments);
     }
 }

@@ -3,8 +3,8 @@
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
-    let port = arguments.next().expect("a port");
-    let in_flight = arguments.next().expect("a window");
+    let port = arguments.next().expect("missing argument PORT");
+    let in_flight = arguments.next().expect("missing argument IN_FLIGHT");
     let config = format!(
         "id = 0\n\
          [router]\nid = 0\nmax_connections = 20010\nmax_outgoing_packet_count = 200\n\
@@ -13,6 +13,6 @@ fn main() {
          [v4.1.connections]\nconnection_timeout_ms = 60000\nmax_payload_size = 262144\n\
          max_inflight_count = {in_flight}\ndynamic_filters = true\n"
     );
-    let config = toml::from_str(&config).expect("its configuration is understood");
-    rumqttd::Broker::new(config).start().expect("it runs");
+    let config = toml::from_str(&config).expect("failed to parse the configuration");
+    rumqttd::Broker::new(config).start().expect("failed to run rumqttd");
 }

@@ -10,8 +10,9 @@ const LABEL_WIDTH: f64 = 290.0;
 const BAR_HEIGHT: f64 = 13.0;
 /// The space between the bars of two workloads.
 const GROUP_GAP: f64 = 14.0;
-/// The value at which the axis starts, and how many powers of ten it covers.
+/// The value at which the logarithmic axis starts.
 const AXIS_MIN_US: f64 = 0.1;
+/// How many powers of ten the axis covers.
 const AXIS_DECADES: f64 = 4.0;
 /// A palette that is distinguishable with colour blindness.
 const BROKER_COLOURS: [&str; 8] =

@@ -106,9 +106,9 @@ const fn tcp_workload(name: &'static str, bench_args: &'static str, metrics: &'s
     Workload { name, bench_args, uses_tls: false, metrics }
 }
 
-/// Enough for the longest workload on the slowest broker.
+/// How long the load generator may take to print its report: enough for the longest workload on the slowest broker.
 const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// Lets the broker release the memory that it needed only for connecting.
+/// The pause before memory is measured, in which the broker releases what it needed only for connecting.
 const MEMORY_SETTLE_TIME: Duration = Duration::from_secs(1);
 /// How long the clients are idle before the idle CPU usage is measured.
 const IDLE_SETTLE_TIME: Duration = Duration::from_secs(15);

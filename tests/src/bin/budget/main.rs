@@ -36,7 +36,8 @@ struct BudgetArgs {
 
 /// How long the idle node is measured. Its cost per second is subtracted from every path.
 const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(2);
-/// Runs differ by about 3 %, and CPUs differ in the instructions that they use to copy memory.
+/// The factor by which a count may exceed its budget. Runs differ by about 3 %, and CPUs differ in the instructions
+/// that they use to copy memory.
 const BUDGET_TOLERANCE: f64 = 1.08;
 
 #[tokio::main]

@@ -74,7 +74,8 @@ pub struct PathClients {
 
 const TOPIC: &str = "site/12/device/7/state";
 const PAYLOAD: &[u8] = &[b'x'; 64];
-/// Allows for a busy machine, and for a node that valgrind slows down fifty times.
+/// How long a subscriber waits for a message. It allows for a busy machine, and for a node that valgrind slows down
+/// fifty times.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl BudgetedPath {

@@ -14,7 +14,7 @@ use rollcall_proto::packet::{Packet, PacketType, Version};
 use crate::mutate::{encode_to_vec, mutate, random_connect, random_packet, random_version};
 
 const MAX_PACKET_BYTES: usize = 4_096;
-/// A few kilobytes take microseconds to decode, so this much means a hang.
+/// An input that takes longer than this counts as a hang. A few kilobytes take microseconds to decode.
 const HANG_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// The packets decoded from an input, and the error that ended it, if any.

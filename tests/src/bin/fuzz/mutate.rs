@@ -17,7 +17,7 @@ use rollcall_proto::reason::ReasonCode;
 
 /// Values at which lengths and identifiers change their meaning.
 const BOUNDARY_BYTES: [u8; 10] = [0x00, 0x01, 0x7F, 0x80, 0x81, 0xFE, 0xFF, b'#', b'+', b'$'];
-/// Few client ids, so that sessions are taken over and resumed.
+/// The number of distinct client ids. It is small, so that sessions are taken over and resumed.
 const CLIENT_ID_COUNT: u32 = 32;
 
 pub fn random_version(rng: &mut SmallRng) -> Version {

@@ -37,6 +37,7 @@ impl RoundRobinBalancer {
         Self { url, state }
     }
 
+    /// Sets the base URLs of the nodes. Until then, every request gets status 502.
     pub fn set_nodes(&self, nodes: Vec<String>) {
         self.state.nodes.set(nodes).expect("nodes are set only once");
     }

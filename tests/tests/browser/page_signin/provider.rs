@@ -22,6 +22,7 @@ pub const CLIENT_SECRET: &str = "between-us:+%";
 /// The password of every user.
 pub const USER_PASSWORD: &str = "open sesame";
 
+/// The parameters of a query string or form, by name.
 type Parameters = HashMap<String, String>;
 
 /// A defect to inject into the ID tokens.
@@ -103,6 +104,7 @@ impl MockOidcProvider {
         *lock(&self.0.fault) = fault;
     }
 
+    /// Signs the ID token for an authorization request, with the injected fault if there is one.
     fn id_token(&self, auth_request: &Parameters) -> String {
         let fault = *lock(&self.0.fault);
         let signer = lock(&self.0.signer);
@@ -131,12 +133,12 @@ impl MockOidcProvider {
 }
 
 async fn discovery_document(State(MockOidcProvider(state)): State<MockOidcProvider>) -> Json<Value> {
-    let at = |page: &str| format!("{}/{page}", state.issuer);
+    let endpoint = |page: &str| format!("{}/{page}", state.issuer);
     Json(json!({
         "issuer": state.issuer,
-        "authorization_endpoint": at("authorize"),
-        "token_endpoint": at("token"),
-        "jwks_uri": at("keys"),
+        "authorization_endpoint": endpoint("authorize"),
+        "token_endpoint": endpoint("token"),
+        "jwks_uri": endpoint("keys"),
         "response_types_supported": ["code"],
         "subject_types_supported": ["public"],
         "id_token_signing_alg_values_supported": ["ES256"],
@@ -179,29 +181,31 @@ async fn login_form(Query(auth_request): Query<Parameters>) -> Response {
     Html(form).into_response()
 }
 
+/// Handles the login form: redirects to the callback with a code, or with `access_denied` for the user `nobody`.
 async fn sign_in(
     State(MockOidcProvider(state)): State<MockOidcProvider>,
     Query(mut auth_request): Query<Parameters>,
-    Form(given): Form<Parameters>,
+    Form(form): Form<Parameters>,
 ) -> Response {
-    if first_invalid_parameter(&auth_request).is_some() || given["password"] != USER_PASSWORD {
+    if first_invalid_parameter(&auth_request).is_some() || form["password"] != USER_PASSWORD {
         return StatusCode::FORBIDDEN.into_response();
     }
     let callback_url = format!("{}?state={}&session_state=1", auth_request["redirect_uri"], auth_request["state"]);
-    if given["username"] == "nobody" {
+    if form["username"] == "nobody" {
         return Redirect::to(&format!("{callback_url}&error=access_denied&error_description=You+%3Cb%3Eleft%3C/b%3E"))
             .into_response();
     }
     let code = format!("{:032x}", rand::random::<u128>());
-    auth_request.extend(given);
+    auth_request.extend(form);
     lock(&state.codes).insert(code.clone(), auth_request);
     Redirect::to(&format!("{callback_url}&code={code}")).into_response()
 }
 
+/// Handles the token endpoint: checks the client secret and the PKCE verifier, and returns the ID token.
 async fn exchange_code(
     State(provider): State<MockOidcProvider>,
     headers: HeaderMap,
-    Form(given): Form<Parameters>,
+    Form(form): Form<Parameters>,
 ) -> Response {
     let refuse = |error: &str| (StatusCode::BAD_REQUEST, Json(json!({ "error": error }))).into_response();
     let expected = format!("Basic {}", BASE64_STANDARD.encode(format!("{CLIENT_ID}:between-us%3A%2B%25")));
@@ -209,12 +213,12 @@ async fn exchange_code(
         return refuse("invalid_client");
     }
     // A code can be used only once.
-    let Some(auth_request) = given.get("code").and_then(|code| lock(&provider.0.codes).remove(code)) else {
+    let Some(auth_request) = form.get("code").and_then(|code| lock(&provider.0.codes).remove(code)) else {
         return refuse("invalid_grant");
     };
-    let verifier = given.get("code_verifier").map(String::as_str).unwrap_or_default();
+    let verifier = form.get("code_verifier").map(String::as_str).unwrap_or_default();
     let challenge = BASE64_URL.encode(digest(&SHA256, verifier.as_bytes()));
-    if auth_request["code_challenge"] != challenge || given.get("redirect_uri") != auth_request.get("redirect_uri") {
+    if auth_request["code_challenge"] != challenge || form.get("redirect_uri") != auth_request.get("redirect_uri") {
         return refuse("invalid_grant");
     }
     let id_token = provider.id_token(&auth_request);

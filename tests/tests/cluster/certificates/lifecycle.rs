@@ -42,6 +42,7 @@ pub async fn start_with_certificate_registry(server: &IssuedCertificate) -> (Tes
     (cluster, addresses)
 }
 
+/// Sends a POST for `/api/v1/{path}` to the first node, and returns the status and JSON body.
 pub async fn post(cluster: &TestCluster, path: &str, body: Value) -> (StatusCode, Value) {
     let path = format!("/api/v1/{path}");
     let response = cluster.nodes[0].api().request(Method::POST, &path, Some(&body)).await.expect("HTTP request failed");
@@ -66,11 +67,12 @@ pub async fn register_ca(
         "verification_certificate": prove(code["code"].as_str().expect("missing code")),
         "automatic_activation": automatic_activation,
     });
-    let (status, made) = post(cluster, "ca-certificates", body).await;
-    assert_eq!(status, StatusCode::CREATED, "{made}");
-    made["sn"].as_str().expect("missing serial number").to_owned()
+    let (status, created) = post(cluster, "ca-certificates", body).await;
+    assert_eq!(status, StatusCode::CREATED, "{created}");
+    created["sn"].as_str().expect("missing serial number").to_owned()
 }
 
+/// Connects over TLS with the device's certificate. Fails if the handshake or the CONNECT is refused.
 pub async fn try_connect_device(
     address: SocketAddr,
     device: &Arc<ClientConfig>,
@@ -103,7 +105,7 @@ pub async fn check_certificate_lifecycle(
     }
     // Reuse one configuration per TLS version, so that TLS sessions are resumed if the server allows it.
     let client = server.client_config(&TLS13, Some(device));
-    let older = server.client_config(&TLS12, Some(device));
+    let tls12_client = server.client_config(&TLS12, Some(device));
     let sn = serial_number(&device.cert);
 
     assert!(try_connect_device(addresses[0], &client, "device").await.is_err());
@@ -137,14 +139,18 @@ pub async fn check_certificate_lifecycle(
         });
         assert_eq!(event, expected);
     }
-    assert!(try_connect_device(addresses[0], &older, "device").await.is_err(), "the certificate is not activated yet");
+    assert!(
+        try_connect_device(addresses[0], &tls12_client, "device").await.is_err(),
+        "the certificate is not activated yet"
+    );
     assert_eq!(next_certificate_event(&mut watcher).await.1["status"], "pending_activation");
 
     let activate = format!("device-certificates/{sn}/activate");
     assert_eq!(post(cluster, &activate, json!({})).await.0, StatusCode::NO_CONTENT);
     assert_eq!(next_certificate_event(&mut watcher).await.1["status"], "active");
     let mut online = try_connect_device(addresses[1], &client, "device").await.expect("active certificate was refused");
-    let mut second = try_connect_device(addresses[1], &older, "older").await.expect("active certificate was refused");
+    let mut second =
+        try_connect_device(addresses[1], &tls12_client, "older").await.expect("active certificate was refused");
     let revoke = format!("device-certificates/{sn}/revoke");
     assert_eq!(post(cluster, &revoke, json!({})).await.0, StatusCode::NO_CONTENT);
     assert_eq!(
@@ -154,7 +160,7 @@ pub async fn check_certificate_lifecycle(
     second.wait_for_close(PROFILE.revocation_deadline()).await;
     assert_eq!(wait_for_disconnect_event(cluster, "device").await["reason"], "not_authenticated");
     assert_eq!(next_certificate_event(&mut watcher).await.1["status"], "revoked");
-    for config in [&client, &older] {
+    for config in [&client, &tls12_client] {
         assert!(
             try_connect_device(addresses[1], config, "device").await.is_err(),
             "a resumed TLS session is refused too"

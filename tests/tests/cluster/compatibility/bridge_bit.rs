@@ -11,6 +11,8 @@ async fn next_payload_and_retain(client: &mut RawClient) -> (String, bool) {
     (String::from_utf8_lossy(&message.payload).into_owned(), message.retain)
 }
 
+/// Checks that a bridge client gets the RETAIN flag as published and none of its own messages, while an ordinary client
+/// is unaffected.
 async fn check_bridge_semantics(cluster: &TestCluster, version: Version, clean_start: bool, qos: QoS) {
     let name = format!("{version:?}-{clean_start}-{}", qos as u8);
     let connect = Connect { is_bridge: true, clean_start, ..ClientOptions::new(version, &name).to_packet() };

@@ -65,11 +65,11 @@ impl EmqxApiClient {
 
 /// Waits until a client with these options is accepted, or refused if `expected` is false.
 async fn wait_for_connect_result(cluster: &TestCluster, options: ClientOptions, expected: bool) {
-    let trying = async || {
+    let check_connect = async || {
         let (_, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &options).await.expect("no CONNACK received");
         (ack.reason.is_error() != expected).then_some(()).ok_or(format!("{ack:?}"))
     };
-    until(&options.client_id, HANG_TIMEOUT, trying).await;
+    until(&options.client_id, HANG_TIMEOUT, check_connect).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -150,9 +150,11 @@ async fn check_publish_routes(cluster: &TestCluster) {
     assert_eq!((&received.payload[..], received.qos), (&[0, 255][..], QoS::AtMostOnce));
     assert_eq!(received.properties.expect("missing properties").user.len(), 1);
 
-    let on = |topic: &str, payload: &str| json!({ "topic": topic, "payload": payload, "qos": 1 });
-    sender.post("v5/publish/bulk", json!([on("news", "never"), on("#", "")]), 400).await;
-    let results = sender.post("v5/publish/bulk", json!([on("news", "1"), on("void", ""), on("news", "2")]), 202).await;
+    let message = |topic: &str, payload: &str| json!({ "topic": topic, "payload": payload, "qos": 1 });
+    sender.post("v5/publish/bulk", json!([message("news", "never"), message("#", "")]), 400).await;
+    let results = sender
+        .post("v5/publish/bulk", json!([message("news", "1"), message("void", ""), message("news", "2")]), 202)
+        .await;
     assert_eq!(results[1], json!({ "reason_code": 16, "message": "no_matching_subscribers" }));
     for payload in ["1", "2"] {
         assert_eq!(reader.next_message(HANG_TIMEOUT).await.payload, payload);
@@ -212,10 +214,10 @@ async fn check_roles(cluster: &TestCluster) {
 }
 
 async fn check_login(cluster: &TestCluster, file: &Path) {
-    let nobody = EmqxApiClient::new(cluster, 0, "nothing");
+    let unauthenticated = EmqxApiClient::new(cluster, 0, "nothing");
     let admin = EmqxApiClient::new(cluster, 2, "adm1n");
-    nobody.post("v5/login", json!({ "username": "reader", "password": "wrong" }), 401).await;
-    let response = nobody.post("v5/login", json!({ "username": "reader", "password": "r3ad" }), 200).await;
+    unauthenticated.post("v5/login", json!({ "username": "reader", "password": "wrong" }), 401).await;
+    let response = unauthenticated.post("v5/login", json!({ "username": "reader", "password": "r3ad" }), 200).await;
     let reader = EmqxApiClient::new(cluster, 2, response["token"].as_str().expect("missing token"));
     reader.delete("v5/clients/nobody", 403).await;
     reader.get("v1/sessions", 401).await;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::PROFILE;
 
-const ALL_SYSTEM_TOPICS: [&str; 4] = [
+const SYSTEM_TOPIC_SETTINGS: [&str; 4] = [
     "system_topics.emqx=true",
     "system_topics.emqx_connected=true",
     "system_topics.emqx_disconnected=true",
@@ -25,7 +25,7 @@ async fn connect_subscriber(cluster: &TestCluster, node: usize, options: ClientO
     client
 }
 
-/// Reads until these topics below `$SYS` have these values.
+/// Receives messages until these topics below `$SYS` have these values.
 async fn wait_for_values(client: &mut RawClient, expected: &[(&str, &str)]) {
     let mut seen = BTreeMap::new();
     let started = Instant::now();
@@ -61,7 +61,7 @@ async fn default_sys_topics_have_mosquitto_counters_and_no_client_events() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sys_topics_cover_whole_cluster_and_follow_node_failure() {
-    let mut cluster = PROFILE.start_with(3, &[&ALL_SYSTEM_TOPICS[..], &SHORT_LEASES].concat()).await;
+    let mut cluster = PROFILE.start_with(3, &[&SYSTEM_TOPIC_SETTINGS[..], &SHORT_LEASES].concat()).await;
     let victim = cluster.follower().await;
     let node = format!("node-{victim}");
     let others = cluster.others(victim);

@@ -21,14 +21,14 @@ use tokio::net::TcpListener;
 
 const IMPORT_COMMAND: &str = "rollcall import mosquitto mosquitto.conf --write out";
 
-async fn serve(router: Router) -> SocketAddr {
+async fn spawn_http_server(router: Router) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
     let address = listener.local_addr().expect("failed to get local address");
     tokio::spawn(async move { axum::serve(listener, router).await });
     address
 }
 
-/// [`PASSWORD`] as the tool `pw` of mosquitto-go-auth hashes it.
+/// Returns [`PASSWORD`] as the `pw` tool of mosquitto-go-auth hashes it.
 fn go_auth_hash() -> String {
     let mut hash = [0; 64];
     derive(
@@ -90,7 +90,7 @@ async fn users_of_both_go_auth_backends_can_connect() {
             StatusCode::UNAUTHORIZED
         }
     });
-    let server = serve(Router::new().route("/login", login).route("/acl", post(async || ()))).await;
+    let server = spawn_http_server(Router::new().route("/login", login).route("/acl", post(async || ()))).await;
     let machine = LegacyHost::new();
     let address = free_address();
     machine.write("pw", &format!("local:{}", go_auth_hash()));
@@ -173,7 +173,7 @@ async fn revoked_permission_applies_immediately_when_emqx_cache_is_disabled() {
     let decide = move || async move {
         Json(json!({ "result": if is_allowed.load(Ordering::SeqCst) { "allow" } else { "deny" } }))
     };
-    let server = serve(Router::new().route("/acl", post(decide))).await;
+    let server = spawn_http_server(Router::new().route("/acl", post(decide))).await;
     let machine = LegacyHost::new();
     let address = free_address();
     let settings = format!(

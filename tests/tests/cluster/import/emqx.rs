@@ -67,9 +67,9 @@ async fn skipped_authenticator_that_could_deny_is_listed_as_allowing_more() {
         {mechanism = password_based, backend = ldap}]"#;
     machine.write("etc/emqx.conf", chain);
     let printed = machine.run(IMPORT_COMMAND).await;
-    let wider = section_under(&printed, "ALLOWS MORE");
-    assert_contains_all(wider, &["cinfo", "redis"]);
-    assert!(!wider.contains("ldap"), "{wider}");
+    let allows_more = section_under(&printed, "ALLOWS MORE");
+    assert_contains_all(allows_more, &["cinfo", "redis"]);
+    assert!(!allows_more.contains("ldap"), "{allows_more}");
 }
 
 #[tokio::test]

@@ -78,7 +78,7 @@ async fn every_documented_directive_has_a_report_row() {
         machine.write("mosquitto.conf", &lines);
         let output =
             machine.command("rollcall import mosquitto mosquitto.conf").output().await.expect("failed to run process");
-        // A directive that needs a file or another value is known too.
+        // The import may fail for a known directive, because `1` is not a file or a valid value for it.
         if output.status.success() {
             let printed = String::from_utf8_lossy(&output.stdout);
             assert_contains_all(&printed, &[&format!("mosquitto.conf:5 {directive}")]);

@@ -15,6 +15,7 @@ use tempfile::TempDir;
 
 use super::ReloadFixture;
 
+/// Checks that `access.forbidden=drop` accepts a client whose will topic is forbidden.
 pub(super) async fn check_forbidden_will_key(fixture: &mut ReloadFixture) {
     let policy = json!({ "effect": "deny", "actions": ["pub"], "resources": ["closed"] });
     assert_eq!(put(&fixture.cluster, "policies/closed", policy).await, StatusCode::CREATED);
@@ -28,6 +29,7 @@ pub(super) async fn check_forbidden_will_key(fixture: &mut ReloadFixture) {
     assert!(delete(&fixture.cluster, "policies/closed").await.is_success());
 }
 
+/// Checks that the keys in `http.api_keys_file` can log in once it is set.
 pub(super) async fn check_api_keys_file_key(fixture: &mut ReloadFixture) {
     let file = fixture.file.with_extension("keys");
     let api = fixture.cluster.nodes[0].api();
@@ -44,6 +46,7 @@ pub(super) async fn check_api_keys_file_key(fixture: &mut ReloadFixture) {
     fixture.api = api;
 }
 
+/// Checks the listener's keys that refuse clients without a known username.
 pub(super) async fn check_anonymous_access_keys(fixture: &mut ReloadFixture) {
     for (key, value, options) in [
         ("listeners.tcp.anonymous", "false", ClientOptions::v5("nameless")),
@@ -79,22 +82,24 @@ impl MutualTlsListener {
             "anonymous=false".to_owned(),
             format!("tls.cert={}", self.identity.cert.display()),
             format!("tls.key={}", self.identity.key.display()),
-            format!("tls.client_ca={}", self.authority.certificate_path("ca").display()),
+            format!("tls.client_ca={}", self.authority.ca_certificate_path("ca").display()),
             "tls.client_auth=required".to_owned(),
         ]
         .map(|setting| format!("listeners.mutual.{setting}"))
     }
 
-    async fn tunnel(&self) -> SocketAddr {
+    /// Returns a local address that forwards plain TCP to this listener over TLS, with a valid client certificate.
+    async fn open_tunnel(&self) -> SocketAddr {
         tunnel::tls(self.address, self.authority.client_config(&TLS13, Some(&self.identity))).await
     }
 }
 
+/// Checks the keys that take the username from a client certificate and let it authenticate the client.
 pub(super) async fn check_client_certificate_keys(fixture: &mut ReloadFixture, mutual: &MutualTlsListener) {
     fixture.set(&[("listeners.mutual.tls.username_from", "\"common_name\"")]).await;
-    let client = RawClient::connect(mutual.tunnel().await, &ClientOptions::v5("certified")).await;
+    let client = RawClient::connect(mutual.open_tunnel().await, &ClientOptions::v5("certified")).await;
     assert_eq!(fixture.api.session("certified").await.expect("session not found")["username"], "pump");
     client.disconnect().await;
     fixture.set(&[("listeners.mutual.tls.client_cert_authenticates", "false")]).await;
-    assert!(!can_connect(mutual.tunnel().await, &ClientOptions::v5("certified")).await);
+    assert!(!can_connect(mutual.open_tunnel().await, &ClientOptions::v5("certified")).await);
 }

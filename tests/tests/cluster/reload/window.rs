@@ -7,6 +7,7 @@ use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack};
 
 use super::ReloadFixture;
 
+/// Checks that `session.max_inflight` holds back a second message until the first is acknowledged.
 pub(super) async fn check_max_inflight_key(fixture: &mut ReloadFixture) {
     fixture.set(&[("session.max_inflight", "1")]).await;
     let mut subscriber = fixture.connect_client().await;

@@ -15,17 +15,19 @@ use rollcall_tests::import::{LegacyHost, section_under};
 use super::mosquitto::start_mosquitto;
 use super::pki::OpensslPki;
 use generate::ImportScenario;
-use observe::{Observation, observe};
+use observe::{Observation, observe_clients};
 
 const SCENARIO_COUNT: u64 = 200;
 const CONCURRENT_SCENARIOS: usize = 6;
-/// All clients come from one address, and many have wrong passwords.
+/// Raises the limit on failed logins, because all clients come from one address and many have wrong passwords.
 const NODE_SETTINGS: &[&str] = &["access.wrong_burst=1000"];
 
+/// How Mosquitto and Rollcall compared in one scenario.
 #[derive(Default)]
 struct ComparisonResult {
     /// How many observations of each kind hold on both brokers, and how many differ as reported.
     counts: BTreeMap<&'static str, usize>,
+    /// The differences that the import report does not explain, with the files to reproduce them.
     failure: Option<String>,
 }
 
@@ -64,35 +66,38 @@ async fn imported_configurations_behave_like_mosquitto_or_report_difference() {
     }
 }
 
+/// Runs the scenario of `seed` on Mosquitto, imports it, runs it on Rollcall, and compares the observations.
 async fn compare_brokers(seed: u64, pki: &OpensslPki, passwords: &LegacyHost) -> ComparisonResult {
     let machine = LegacyHost::new();
     let scenario = ImportScenario::generate(seed, &machine, pki, passwords);
 
     let remote = scenario.start_remote_broker(&machine).await;
     let mut mosquitto = start_mosquitto(&machine, "mosquitto.conf", &scenario.addresses()).await;
-    let expected = observe(&scenario, pki).await;
+    let expected = observe_clients(&scenario, pki).await;
     for process in remote.into_iter().collect::<Vec<_>>().iter_mut().chain([&mut mosquitto]) {
         process.kill().await.expect("failed to wait for exit");
     }
 
-    let table = machine.run("rollcall import mosquitto mosquitto.conf --write out").await;
+    let report = machine.run("rollcall import mosquitto mosquitto.conf --write out").await;
     let _far = scenario.start_remote_broker(&machine).await;
     let _node = machine.start_in_place(NODE_SETTINGS).await;
-    let actual = observe(&scenario, pki).await;
+    let actual = observe_clients(&scenario, pki).await;
 
     let mut outcome = ComparisonResult::default();
     let mut unreported = Vec::new();
-    for fact in expected.union(&actual) {
-        let kind = match (expected.contains(fact), actual.contains(fact)) {
-            (true, true) => fact.kind,
+    for observation in expected.union(&actual) {
+        let kind = match (expected.contains(observation), actual.contains(observation)) {
+            (true, true) => observation.kind,
             // The opposite observation, that the client connects, is compared instead.
-            _ if fact.kind == "is refused" => continue,
-            (_, is_new) if is_reported(&scenario, fact, is_new, &table) => "differs as reported",
-            (_, is_new) => {
+            _ if observation.kind == "is refused" => continue,
+            (_, only_in_rollcall) if is_reported(&scenario, observation, only_in_rollcall, &report) => {
+                "differs as reported"
+            }
+            (_, only_in_rollcall) => {
                 unreported.push(format!(
                     "only {}: {}",
-                    if is_new { "Rollcall" } else { "Mosquitto" },
-                    fact.describe(&scenario)
+                    if only_in_rollcall { "Rollcall" } else { "Mosquitto" },
+                    observation.describe(&scenario)
                 ));
                 continue;
             }
@@ -103,22 +108,21 @@ async fn compare_brokers(seed: u64, pki: &OpensslPki, passwords: &LegacyHost) ->
         unreported.truncate(8);
         let files = ["mosquitto.conf", "acl-0", "acl-1"].map(|file| format!("--- {file}\n{}", machine.read(file)));
         outcome.failure =
-            Some(format!("ROLLCALL_SEED={seed}\n{}\n{}\n{table}", unreported.join("\n"), files.join("\n")));
+            Some(format!("ROLLCALL_SEED={seed}\n{}\n{}\n{report}", unreported.join("\n"), files.join("\n")));
     }
     outcome
 }
 
-/// Returns whether a row under the right heading of the report explains the difference.
-///
-/// `is_new` means that only Rollcall allows the behaviour.
-fn is_reported(scenario: &ImportScenario, fact: &Observation, is_new: bool, table: &str) -> bool {
-    let rows = section_under(table, if is_new { "ALLOWS MORE" } else { "DIFFERENT" });
-    fact.clients.iter().map(|index| &scenario.clients[*index]).any(|client| {
+/// Returns whether a row under the right heading of the import report explains why only one broker has this
+/// observation.
+fn is_reported(scenario: &ImportScenario, observation: &Observation, only_in_rollcall: bool, report: &str) -> bool {
+    let rows = section_under(report, if only_in_rollcall { "ALLOWS MORE" } else { "DIFFERENT" });
+    observation.clients.iter().map(|index| &scenario.clients[*index]).any(|client| {
         let listener = &scenario.listeners[client.listener];
         let reasons = [
-            (is_new && client.uses_tls12 && listener.requires_tls13, "tls_version"),
-            (is_new && !client.id.starts_with("device"), "clientid_prefixes"),
-            (!is_new && client.id.contains('/'), "contains a /"),
+            (only_in_rollcall && client.uses_tls12 && listener.requires_tls13, "tls_version"),
+            (only_in_rollcall && !client.id.starts_with("device"), "clientid_prefixes"),
+            (!only_in_rollcall && client.id.contains('/'), "contains a /"),
         ];
         reasons.iter().any(|(applies, row)| *applies && rows.contains(row))
     })

@@ -152,7 +152,7 @@ async fn reconnect_and_collect(nodes: &[SocketAddr]) -> Vec<String> {
     for team in ["team/ann", "team/bob"] {
         hub.publish(team, b"end", AtLeastOnce).await;
     }
-    let visit = async |number: usize| {
+    let collect_from_device = async |number: usize| {
         let connected = RawClient::try_connect(nodes[number % nodes.len()], &device_options(number)).await;
         let (mut client, connack) = connected.expect("no CONNACK received");
         assert!(connack.session_present, "device-{number}: {connack:?}");
@@ -163,7 +163,7 @@ async fn reconnect_and_collect(nodes: &[SocketAddr]) -> Vec<String> {
         received
     };
     for first in (0..SESSION_COUNT).step_by(10) {
-        all.extend(join_all((first..first + 10).map(&visit)).await.concat());
+        all.extend(join_all((first..first + 10).map(&collect_from_device)).await.concat());
     }
     for invalid in [
         ClientOptions::v5("x"),
@@ -276,8 +276,8 @@ async fn assert_import_never_overwrites_or_truncates(cluster: &TestCluster) {
 }
 
 /// Builds a dynamic security configuration of clients, groups and roles. All clients have the password of the one in
-/// `made`.
-fn dynamic_security_config(made: &Value) -> Value {
+/// `initial_config`.
+fn dynamic_security_config(initial_config: &Value) -> Value {
     let rule =
         |kind, topic, priority, allow| json!({ "acltype": kind, "topic": topic, "priority": priority, "allow": allow });
     let mut clients = [
@@ -288,7 +288,7 @@ fn dynamic_security_config(made: &Value) -> Value {
         json!({ "username": "amy", "roles": [] }),
         json!({ "username": "off", "roles": [{ "rolename": "all" }], "disabled": true }),
     ];
-    for (field, value) in made["clients"][0].as_object().expect("failed to create client") {
+    for (field, value) in initial_config["clients"][0].as_object().expect("expected a JSON object") {
         clients
             .iter_mut()
             .filter(|client| client.get(field).is_none())
@@ -296,7 +296,7 @@ fn dynamic_security_config(made: &Value) -> Value {
     }
     let group = |name, priority| json!({ "groupname": name, "roles": [{ "rolename": name }], "clients": [{ "username": "bob", "priority": priority }] });
     json!({
-        "defaultACLAccess": made["defaultACLAccess"], "clients": clients, "anonymousGroup": "careful",
+        "defaultACLAccess": initial_config["defaultACLAccess"], "clients": clients, "anonymousGroup": "careful",
         "groups": [group("all", 1), group("careful", 2)],
         "roles": [
             { "rolename": "all", "acls": [rule("publishClientSend", "#", 0, true), rule("subscribePattern", "#", 0, true)] },
@@ -349,8 +349,8 @@ async fn dynamic_security_clients_keep_their_permissions() {
     let (machine, address) =
         install_config(&format!("allow_anonymous true\nplugin {plugin}\nplugin_opt_config_file ROOT/roles.json"));
     machine.run("mosquitto_ctrl dynsec init roles.json hub hub-secret").await;
-    let made = serde_json::from_str(&machine.read("roles.json")).expect("invalid JSON");
-    machine.write("roles.json", &format!("{:#}", dynamic_security_config(&made)));
+    let initial_config = serde_json::from_str(&machine.read("roles.json")).expect("invalid JSON");
+    machine.write("roles.json", &format!("{:#}", dynamic_security_config(&initial_config)));
     let _mosquitto = start_packaged_mosquitto(&machine, address).await;
     let expected = observe_permissions(address).await;
     assert_contains_all(

@@ -21,7 +21,9 @@ const CA_SETTINGS: &str = "[ca]\ndefault_ca = own\n[own]\ndatabase = index.txt\n
 pub struct OpensslPki(LegacyHost);
 
 impl OpensslPki {
-    /// | name | issuer | |
+    /// Creates these certificates with their keys:
+    ///
+    /// | name | issuer | notes |
     /// |---|---|---|
     /// | `root`, `other-root` | itself | both have the same subject |
     /// | `issuer` | `root` | an intermediate |
@@ -33,7 +35,7 @@ impl OpensslPki {
     pub async fn new() -> Self {
         let pki = OpensslPki(LegacyHost::new());
         for root in ["root", "other-root"] {
-            pki.self_signed(root, "/CN=root").await;
+            pki.issue_self_signed(root, "/CN=root").await;
         }
         pki.issue("issuer", "/CN=issuer", "root", "basicConstraints=critical,CA:TRUE").await;
         pki.issue("server", "/CN=server", "issuer", "subjectAltName=DNS:localhost,IP:127.0.0.1").await;
@@ -47,7 +49,7 @@ impl OpensslPki {
         pki.0.write("index.txt", "");
         let expire = "-batch -notext -in expired.csr -out expired.crt -startdate 200101000000Z -enddate 210101000000Z";
         for action in [expire, "-revoke revoked.crt", "-gencrl -out root.crl"] {
-            pki.openssl(&format!("ca -config ca.cnf -cert root.crt -keyfile root.key {action}"), &[]).await;
+            pki.run_openssl(&format!("ca -config ca.cnf -cert root.crt -keyfile root.key {action}"), &[]).await;
         }
         pki.0.write("fullchain.crt", &(pki.0.read("server.crt") + &pki.0.read("issuer.crt")));
         pki.0.write("bundle.crt", &(pki.0.read("root.crt") + &pki.0.read("issuer.crt")));
@@ -60,43 +62,47 @@ impl OpensslPki {
 
     /// Runs `openssl` and returns its output. `line` is split at spaces, and the arguments in `more` are passed
     /// unchanged.
-    pub async fn openssl(&self, line: &str, more: &[&str]) -> String {
+    pub async fn run_openssl(&self, line: &str, more: &[&str]) -> String {
         let mut openssl = command("openssl", &line.split(' ').chain(more.iter().copied()).collect::<Vec<_>>());
         openssl.current_dir(self.0.path(""));
         String::from_utf8(run_successfully(openssl).await.stdout).expect("invalid UTF-8")
     }
 
-    pub async fn self_signed(&self, name: &str, subject: &str) {
-        self.openssl(&format!("req -x509 {NEW_KEY_ARGS} -keyout {name}.key -out {name}.crt -subj"), &[subject]).await;
+    pub async fn issue_self_signed(&self, name: &str, subject: &str) {
+        self.run_openssl(&format!("req -x509 {NEW_KEY_ARGS} -keyout {name}.key -out {name}.crt -subj"), &[subject])
+            .await;
     }
 
-    /// Without extensions, the certificate is of version 1.
+    /// Creates `NAME.key` and `NAME.crt`, signed by `issuer`. Without extensions, the certificate is of version 1.
     pub async fn issue(&self, name: &str, subject: &str, issuer: &str, extensions: &str) {
         let request = format!("req {NEW_KEY_ARGS} -utf8 -multivalue-rdn -keyout {name}.key -out {name}.csr -subj");
-        self.openssl(&request, &[subject]).await;
+        self.run_openssl(&request, &[subject]).await;
         self.0.write("extensions", extensions);
         let more: &[&str] = if extensions.is_empty() { &[] } else { &["-extfile", "extensions"] };
-        self.openssl(&format!("x509 -req -in {name}.csr -CA {issuer}.crt -CAkey {issuer}.key -out {name}.crt"), more)
-            .await;
-        let der = self.certificate(name);
+        self.run_openssl(
+            &format!("x509 -req -in {name}.csr -CA {issuer}.crt -CAkey {issuer}.key -out {name}.crt"),
+            more,
+        )
+        .await;
+        let der = self.read_certificate(name);
         let version = X509Certificate::from_der(&der).expect("failed to parse certificate").1.version();
         assert_eq!(version == X509Version::V1, extensions.is_empty(), "this needs an OpenSSL before 3.2");
     }
 
-    pub fn certificate(&self, name: &str) -> CertificateDer<'static> {
+    pub fn read_certificate(&self, name: &str) -> CertificateDer<'static> {
         CertificateDer::from_pem_slice(&fs::read(self.path(&format!("{name}.crt"))).expect("failed to read file"))
             .expect("failed to read PEM")
     }
 
     /// Builds a client configuration that trusts only `root`. `identity` names a certificate and a key, which need not
     /// match.
-    pub fn client(
+    pub fn client_config(
         &self,
         version: &'static SupportedProtocolVersion,
         identity: Option<(&str, &str)>,
     ) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
-        roots.add(self.certificate("root")).expect("failed to add root certificate");
+        roots.add(self.read_certificate("root")).expect("failed to add root certificate");
         let chain = ChainVerifier::new(roots, RevocationLists::default(), CertificateProfile::Legacy);
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
         let builder = builder.with_protocol_versions(&[version]).expect("unsupported protocol version").dangerous();
@@ -105,7 +111,7 @@ impl OpensslPki {
         let Some((certificate, key)) = identity else { return Arc::new(builder.with_no_client_auth()) };
         let key = PrivateKeyDer::from_pem_file(self.path(&format!("{key}.key"))).expect("failed to read key");
         let certified = CertifiedKey::new(
-            vec![self.certificate(certificate)],
+            vec![self.read_certificate(certificate)],
             ring::sign::any_supported_type(&key).expect("unsupported key type"),
         );
         Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified))))

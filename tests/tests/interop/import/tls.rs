@@ -20,7 +20,8 @@ use super::pki::OpensslPki;
 
 const IMPORT_COMMAND: &str = "rollcall import mosquitto mosquitto.conf --write out";
 
-/// Imports one TLS listener. `PKI/` in the lines stands for the directory of the certificates.
+/// Imports one TLS listener, and returns the host, the listener's address and the import report. `PKI/` in the lines
+/// stands for the directory of the certificates.
 async fn import_tls_listener(pki: &OpensslPki, lines: &str) -> (LegacyHost, SocketAddr, String) {
     let machine = LegacyHost::new();
     let address = free_address();
@@ -75,9 +76,10 @@ async fn chain_in_cafile_is_served_and_renewed() {
     for (from, to) in [("cert.pem", "renewed.crt"), ("privkey.pem", "renewed.key"), ("chain.pem", "next-issuer.crt")] {
         link(from, to);
     }
-    let expected = [pki.certificate("renewed"), pki.certificate("next-issuer")];
+    let expected = [pki.read_certificate("renewed"), pki.read_certificate("next-issuer")];
     until("the new chain is served", HANG_TIMEOUT, || async {
-        let stream = tunnel::connect_tls(address, pki.client(&TLS13, None)).await.map_err(|error| error.to_string())?;
+        let stream =
+            tunnel::connect_tls(address, pki.client_config(&TLS13, None)).await.map_err(|error| error.to_string())?;
         if stream.get_ref().1.peer_certificates() == Some(&expected) { Ok(()) } else { Err("the old chain is served") }
     })
     .await;
@@ -96,7 +98,7 @@ async fn v1_device_certificates_are_accepted_but_still_verified() {
         import_tls_listener(&pki, &format!("{MUTUAL_TLS_CONFIG}allow_anonymous true\ncrlfile PKI/root.crl")).await;
     assert_contains_all(&printed, &["listeners.tls.tls.legacy_certificates = true"]);
     let accepts = async |version, identity| {
-        can_connect(tunnel::tls(address, pki.client(version, identity)).await, &ClientOptions::v5("c")).await
+        can_connect(tunnel::tls(address, pki.client_config(version, identity)).await, &ClientOptions::v5("c")).await
     };
 
     let node = machine.start_in_place(&[]).await;
@@ -121,16 +123,16 @@ async fn v1_device_certificates_are_accepted_but_still_verified() {
 #[tokio::test]
 async fn tampered_v1_certificate_is_refused() {
     let pki = OpensslPki::new().await;
-    let mut der = pki.certificate("ann").to_vec();
+    let mut der = pki.read_certificate("ann").to_vec();
     let name = der.windows(5).position(|bytes| bytes == b"\x0c\x03ann").expect("common name not found");
     der[name + 2..name + 5].copy_from_slice(b"bob");
     fs::write(pki.path("changed.der"), der).expect("failed to write file");
-    pki.openssl("x509 -inform der -in changed.der -out changed.crt", &[]).await;
+    pki.run_openssl("x509 -inform der -in changed.der -out changed.crt", &[]).await;
     let (machine, address, _) =
         import_tls_listener(&pki, &format!("{MUTUAL_TLS_CONFIG}use_identity_as_username true")).await;
     let _node = machine.start_in_place(&[]).await;
     for (name, is_accepted) in [("ann", true), ("changed", false)] {
-        let tunnel = tunnel::tls(address, pki.client(&TLS13, Some((name, "ann")))).await;
+        let tunnel = tunnel::tls(address, pki.client_config(&TLS13, Some((name, "ann")))).await;
         assert_eq!(can_connect(tunnel, &ClientOptions::v5("c")).await, is_accepted, "{name}");
     }
 }
@@ -144,7 +146,7 @@ async fn certificate_name_is_substituted_in_acl_patterns() {
         let (machine, address, _) =
             import_tls_listener(&pki, &format!("{MUTUAL_TLS_CONFIG}acl_file acl\n{setting} true")).await;
         let _node = machine.start_in_place(&[]).await;
-        let tunnel = tunnel::tls(address, pki.client(&TLS13, Some(("pump", "pump")))).await;
+        let tunnel = tunnel::tls(address, pki.client_config(&TLS13, Some(("pump", "pump")))).await;
         let mut client = RawClient::connect(tunnel, &ClientOptions::v5("c").username("ann")).await;
         assert!(may_publish(&mut client, &format!("of/{name}")).await, "{setting}");
         assert!(!may_publish(&mut client, "of/ann").await, "{setting}");
@@ -160,15 +162,17 @@ async fn subject_format_matches_openssl() {
         "/CN=#1 \"quoted\" back\\\\slash /title= t/GN=g/SN=s/street=a=b",
     ] {
         pki.issue("named", subject, "root", "").await;
-        let printed = pki.openssl("x509 -in named.crt -noout -subject -nameopt RFC2253", &[]).await;
-        let der = pki.certificate("named");
+        let printed = pki.run_openssl("x509 -in named.crt -noout -subject -nameopt RFC2253", &[]).await;
+        let der = pki.read_certificate("named");
         let (_, parsed) = X509Certificate::from_der(&der).expect("failed to parse certificate");
         assert_eq!(format!("subject={}\n", rollcall_x509::distinguished_name(parsed.subject())), printed);
     }
 }
 
-/// rustls ends a handshake whose server name is neither a DNS name nor an IP address before it asks for a certificate. If the
-/// second half of this test fails, it no longer does: remove the limit from docs/migration.md and from the import's table.
+/// Checks that a TLS handshake succeeds with any server name that is a DNS name or an IP address, and with no other.
+///
+/// rustls aborts the others before it asks for a certificate. If that half of this test fails, it no longer does:
+/// remove the limitation from `docs/migration.md` and from the import report.
 #[tokio::test]
 async fn every_server_name_that_rustls_parses_gets_the_certificate() {
     let pki = OpensslPki::new().await;
@@ -204,7 +208,7 @@ async fn bridge_accepts_same_certificates_as_mosquitto() {
     pki.issue("by-address", "/CN=127.0.0.1", "root", "").await;
     pki.issue("only-cn", "/CN=127.0.0.1", "root", "basicConstraints=CA:FALSE").await;
     pki.issue("other-name", "/CN=127.0.0.1", "root", "subjectAltName=DNS:solar.example.org").await;
-    pki.self_signed("alone", "/CN=127.0.0.1").await;
+    pki.issue_self_signed("alone", "/CN=127.0.0.1").await;
     let cases = [
         ("by-address", "root", "", None),
         ("only-cn", "root", "", None),

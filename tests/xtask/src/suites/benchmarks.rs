@@ -16,7 +16,8 @@ pub const SUITE: Suite = Suite {
 };
 
 const BROKER: BuildTarget = BuildTarget::Broker(BuildProfile::Release);
-const WRITE_DOCS: &str = "--write=docs/performance.md";
+/// The flag that makes a benchmark write its results into the documentation.
+const WRITE_DOCS_FLAG: &str = "--write=docs/performance.md";
 /// Brokers from Debian: the name in the benchmark, and the package. FlashMQ takes part if `flashmq` is installed.
 const DEBIAN_BROKERS: [(&str, &str); 3] =
     [("mosquitto", "mosquitto"), ("NATS", "nats-server"), ("RabbitMQ", "rabbitmq-server")];
@@ -39,7 +40,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
 
     let forwarding = Step::new("forwarding", CpuLoad::Full, forwarding_cost).installs(&KafkaBroker::requirements());
     steps.push(
-        Step::new("brokers", CpuLoad::Full, compare)
+        Step::new("brokers", CpuLoad::Full, compare_brokers)
             .builds(&[BROKER, BuildTarget::Tool("bench", BuildProfile::Release)]),
     );
     steps.push(forwarding.builds(&[BROKER, BuildTarget::Tool("forwarding_cost", BuildProfile::Release)]));
@@ -59,16 +60,16 @@ fn timing(context: &StepContext<'_>) -> Result {
 }
 
 /// Installs the other brokers that take part, and runs the same load against each.
-fn compare(context: &StepContext<'_>) -> Result {
+fn compare_brokers(context: &StepContext<'_>) -> Result {
     let takes_part = |broker: &str| is_selected(broker, &context.options.step_arguments);
     let packages = DEBIAN_BROKERS.into_iter().filter(|(broker, _)| takes_part(broker)).map(|(_, package)| package);
-    install::debian(&context.workspace.root, context.log, &packages.collect::<Vec<_>>())?;
+    install::install_debian_packages(&context.workspace.root, context.log, &packages.collect::<Vec<_>>())?;
     if RUST_BROKERS.into_iter().any(takes_part) {
         let mut cargo = context.command("cargo");
         cargo.args(["build", "--release", "--locked", "--manifest-path=tests/peers/Cargo.toml"]);
         context.run(cargo.arg("--target-dir=tests/peers/target"))?;
     }
-    context.run_main(context.command(context.binary("bench", BuildProfile::Release)?).arg(WRITE_DOCS))
+    context.run_main(context.command(context.binary("bench", BuildProfile::Release)?).arg(WRITE_DOCS_FLAG))
 }
 
 /// Returns whether the benchmark's `--only` option, a list of name prefixes, is absent or selects `broker`.
@@ -83,7 +84,7 @@ fn is_selected(broker: &str, arguments: &[String]) -> bool {
 fn forwarding_cost(context: &StepContext<'_>) -> Result {
     let kafka = KafkaBroker::start(context)?;
     let mut tool = context.command(context.binary("forwarding_cost", BuildProfile::Release)?);
-    context.run_main(tool.envs(kafka.environment()).arg(WRITE_DOCS))
+    context.run_main(tool.envs(kafka.environment()).arg(WRITE_DOCS_FLAG))
 }
 
 #[cfg(test)]

@@ -31,7 +31,8 @@ fn steps(form: SuiteForm) -> Vec<Step> {
     steps
 }
 
-/// mdBook publishes everything below one directory, so the pages are first copied out of the repository.
+/// Builds the manual with mdBook. That publishes everything below one directory, so the pages are first copied out of
+/// the repository.
 fn build_book(context: &StepContext<'_>) -> Result {
     let project = context.output_path("book-project");
     let source_dir = project.join("src");

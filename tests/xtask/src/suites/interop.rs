@@ -13,7 +13,7 @@ pub const SUITE: Suite = Suite {
     steps,
 };
 
-/// Erlang writes the tables of an EMQX export.
+/// The Debian packages that the tests need. Erlang writes the tables of an EMQX export.
 const PACKAGES: &[&str] =
     &["erlang-base", "erlang-crypto", "erlang-mnesia", "mosquitto", "mosquitto-clients", "openssl"];
 

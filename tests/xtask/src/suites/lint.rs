@@ -23,7 +23,7 @@ const FEATURE_SETS: [&str; 5] = ["", "kafka", "postgres", "s3", "tui"];
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = vec![
-        Step::new("format", CpuLoad::Background, format),
+        Step::new("format", CpuLoad::Background, check_formatting),
         Step::new("licences", CpuLoad::Background, licences::check),
         Step::new("page", CpuLoad::Background, type_check_page).installs(&[clients::NPM]),
     ];
@@ -36,7 +36,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
     steps
 }
 
-fn format(context: &StepContext<'_>) -> Result {
+fn check_formatting(context: &StepContext<'_>) -> Result {
     context.run_main(context.cargo().args(["fmt", "--all", "--check"]))
 }
 
@@ -62,6 +62,6 @@ fn type_check_page(context: &StepContext<'_>) -> Result {
     let sources =
         ["src", "package.json", "package-lock.json", "tsconfig.json"].map(|name| format!("{PAGE_DIR}/{name}"));
     context.run(context.command("cp").arg("-R").args(sources).arg(&copy))?;
-    install::npm(&copy, context.log)?;
+    install::install_npm_packages(&copy, context.log)?;
     context.run_main(context.command("tests/clients/node_modules/.bin/tsc").arg("--project").arg(copy))
 }

@@ -25,8 +25,10 @@ const NAMESPACES: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-ch
 fn steps(form: SuiteForm) -> Vec<Step> {
     let broker = [BuildTarget::Broker(form.profile())];
     vec![
-        Step::new("image", CpuLoad::Heavy, image).installs(&[Requirement::Debian(IMAGE_PACKAGES)]).builds(&broker),
-        Step::new("deb", CpuLoad::Light, deb).installs(&[Requirement::Debian(DEB_PACKAGES)]).builds(&broker),
+        Step::new("image", CpuLoad::Heavy, check_image)
+            .installs(&[Requirement::Debian(IMAGE_PACKAGES)])
+            .builds(&broker),
+        Step::new("deb", CpuLoad::Light, check_deb).installs(&[Requirement::Debian(DEB_PACKAGES)]).builds(&broker),
     ]
 }
 
@@ -37,14 +39,14 @@ pub fn build_deb(context: &StepContext<'_>, name: &str) -> Result<PathBuf> {
     Ok(package)
 }
 
-fn image(context: &StepContext<'_>) -> Result {
+fn check_image(context: &StepContext<'_>) -> Result {
     let architecture = context.log.capture(context.command("dpkg").arg("--print-architecture"))?;
     let sbom = context.output_path("rollcall.cdx.json");
     context.run(context.command("packaging/sbom").arg(architecture.trim()).arg(&sbom))?;
     context.run(context.command_as(RunAs::Root, "python3").args([CHECKS, "image"]).arg(context.broker()?).arg(sbom))
 }
 
-fn deb(context: &StepContext<'_>) -> Result {
+fn check_deb(context: &StepContext<'_>) -> Result {
     let package = build_deb(context, "packaging.deb")?;
     context.run(context.command("python3").args([CHECKS, "deb"]).arg(&package))?;
     let mut guide = context.command_as(RunAs::Root, "unshare");

@@ -15,7 +15,7 @@ pub const SUITE: Suite = Suite {
 };
 
 fn steps(form: SuiteForm) -> Vec<Step> {
-    let machines = Step::new("machines", CpuLoad::Light, move |context| machines(context, form));
+    let machines = Step::new("machines", CpuLoad::Light, move |context| test_on_machines(context, form));
     let kubernetes = Step::new("kubernetes", CpuLoad::Heavy, move |context| {
         helm::run_script(context, RunAs::Root, "test_recovery.py", form.pick(&["majority"], &[]))
     });
@@ -24,7 +24,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
     vec![machines.installs(&[packages]).builds(&broker), kubernetes.installs(helm::REQUIREMENTS).builds(&broker)]
 }
 
-fn machines(context: &StepContext<'_>, form: SuiteForm) -> Result {
+fn test_on_machines(context: &StepContext<'_>, form: SuiteForm) -> Result {
     let package = packaging::build_deb(context, "recovery.deb")?;
     let mut python = context.command_as(RunAs::Root, "python3");
     python.arg("tests/recovery_machines.py").arg(package);

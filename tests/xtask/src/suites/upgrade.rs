@@ -16,12 +16,14 @@ pub const SUITE: Suite = Suite {
     steps,
 };
 
-/// A released version. Its feature level must be lower than the current one, because the test waits for it to rise.
+/// The released version from which the upgrade starts unless `--from` is given. Its feature level must be lower than
+/// the current one, because the test waits for it to rise.
 const DEFAULT_OLD_COMMIT: &str = "070479c";
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let broker = BuildTarget::Broker(BuildProfile::Dev);
-    let mut steps = vec![Step::new("data", CpuLoad::Light, old_data).builds(&[broker, BuildTarget::Test("cluster")])];
+    let mut steps =
+        vec![Step::new("data", CpuLoad::Light, test_old_data_formats).builds(&[broker, BuildTarget::Test("cluster")])];
     if form == SuiteForm::Long {
         let targets = [broker, BuildTarget::Tool("upgrade", BuildProfile::Dev)];
         steps.push(Step::new("rolling", CpuLoad::Heavy, rolling_upgrade).builds(&targets));
@@ -29,7 +31,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
     steps
 }
 
-fn old_data(context: &StepContext<'_>) -> Result {
+fn test_old_data_formats(context: &StepContext<'_>) -> Result {
     context.run_main(&mut context.integration_test(RunAs::Current, "cluster", &["old_formats::"])?)
 }
 

@@ -27,11 +27,11 @@ pub enum ClientFieldsError {
 }
 
 /// Returns whether the response of a mosquitto-go-auth server allows the request.
-pub fn parse_go_auth_response(reply: &AuthServerResponse, response: GoAuthResponseMode) -> Result<bool, ResponseError> {
+pub fn parse_go_auth_response(reply: &AuthServerResponse, mode: GoAuthResponseMode) -> Result<bool, ResponseError> {
     if !(200..300).contains(&reply.status) {
         return Ok(false);
     }
-    Ok(match response {
+    Ok(match mode {
         GoAuthResponseMode::Status => true,
         GoAuthResponseMode::Text => reply.body == b"ok",
         // Go matches JSON field names case-insensitively, and many of these servers write `Ok`.
@@ -111,7 +111,7 @@ pub fn build_proof(fields: ResponseFields) -> Result<Proof, ClientFieldsError> {
             .filter_map(|(name, value)| Some((format!("Claim.{name}"), value.as_str()?.to_owned())))
             .collect(),
         policies: policies.into(),
-        expires_at: allowed.expire_at.map(|seconds| seconds.min(u32::MAX.into()) * 1_000),
+        expires_at_ms: allowed.expire_at.map(|seconds| seconds.min(u32::MAX.into()) * 1_000),
         ..Proof::of_bearer()
     })
 }

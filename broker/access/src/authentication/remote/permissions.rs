@@ -151,7 +151,7 @@ impl ClientAuthorizer for HttpClientAuthorizer {
         Box::pin(self.request_decision(request))
     }
 
-    /// Two connections are equivalent if they would send the same requests to the server.
+    /// Returns whether `newer` would send the same requests to the server.
     fn is_equivalent(&self, newer: &dyn ClientAuthorizer) -> bool {
         (newer as &dyn Any).downcast_ref::<Self>().is_some_and(|newer| newer.placeholders == self.placeholders)
     }

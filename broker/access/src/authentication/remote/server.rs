@@ -16,7 +16,8 @@ use crate::Refusal;
 
 /// The number of consecutive failures that opens the circuit breaker.
 pub const MAX_CONSECUTIVE_FAILURES: u32 = 5;
-/// Servers and proxies commonly refuse request lines and headers from about this size on.
+/// The size above which a failed request is blamed on the client's input. Servers and proxies commonly refuse request
+/// lines and headers from about this size on.
 const MAX_ORDINARY_REQUEST_BYTES: usize = 4 << 10;
 /// Errors that a client can cause are logged at most this often.
 const CLIENT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -106,7 +107,7 @@ impl AuthServerClient {
             return Err(Refusal::Busy);
         };
         let agent = self.agent.clone();
-        let is_unusual = is_unusual(&request);
+        let has_unusual_input = has_unusual_input(&request);
         let result = match spawn_blocking(move || send_blocking(&agent, config_key, request)).await {
             Ok(Ok(AuthServerResponse { status: 429, .. })) => {
                 self.log_client_error(config_key, &AuthServerError::Response(ResponseError::Status(429)));
@@ -123,7 +124,7 @@ impl AuthServerClient {
             }
             // An unauthenticated client must not be able to open the circuit breaker for everyone by sending input that
             // the server cannot handle.
-            Err(error) if is_unusual => {
+            Err(error) if has_unusual_input => {
                 self.log_client_error(config_key, &error);
                 Err(Refusal::Busy)
             }
@@ -161,7 +162,7 @@ impl AuthServerClient {
 }
 
 /// Returns whether a client's values make the request very large, or put control characters or invalid UTF-8 into it.
-fn is_unusual(request: &Request<Vec<u8>>) -> bool {
+fn has_unusual_input(request: &Request<Vec<u8>>) -> bool {
     let uri = request.uri().to_string();
     let headers = request.headers().values().map(HeaderValue::as_bytes);
     let parts: Vec<&[u8]> = [uri.as_bytes(), request.body()].into_iter().chain(headers).collect();

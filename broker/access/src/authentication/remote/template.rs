@@ -82,7 +82,7 @@ impl RequestTemplate {
         }
         let mut template =
             RequestTemplate { config_key, url: url.to_owned(), method, headers, fields, token: token.cloned() };
-        if token.is_some() && !template.uses("token") && template.header(&AUTHORIZATION).is_none() {
+        if token.is_some() && !template.uses_placeholder("token") && template.header(&AUTHORIZATION).is_none() {
             template.headers.push((AUTHORIZATION, "Bearer ${token}".into()));
         }
         if method == HttpMethod::Post && template.header(&CONTENT_TYPE).is_none() {
@@ -99,7 +99,7 @@ impl RequestTemplate {
                     .iter()
                     .any(|candidate| *candidate == name || candidate.ends_with('.') && name.starts_with(candidate))
         };
-        for segment in self.texts().flat_map(|text| segments(text)) {
+        for segment in self.template_strings().flat_map(|text| segments(text)) {
             if let Ok(Segment::Variable(name)) = segment
                 && !is_known(name)
             {
@@ -113,7 +113,8 @@ impl RequestTemplate {
         self.render(&|_| Some("x")).map(drop).ok_or(RequestTemplateError::InvalidRequest)
     }
 
-    fn texts(&self) -> impl Iterator<Item = &String> {
+    /// Iterates over all strings that may contain placeholders: header values, body fields and the URL.
+    fn template_strings(&self) -> impl Iterator<Item = &String> {
         let fields = self.fields.iter().flat_map(|(name, value)| [name, value]);
         self.headers.iter().map(|(_, value)| value).chain(fields).chain([&self.url])
     }
@@ -123,9 +124,9 @@ impl RequestTemplate {
     }
 
     /// Returns whether the placeholder appears anywhere in the request.
-    pub fn uses(&self, placeholder: &str) -> bool {
+    pub fn uses_placeholder(&self, placeholder: &str) -> bool {
         let written = format!("${{{placeholder}}}");
-        self.texts().any(|text| text.contains(&written))
+        self.template_strings().any(|text| text.contains(&written))
     }
 
     /// Builds the request, with the empty string for placeholders without a value.
@@ -176,7 +177,7 @@ impl RequestTemplate {
 mod tests {
     use super::*;
 
-    fn template(url: &str, header: &str) -> Result<RequestTemplate, HttpAuthConfigError> {
+    fn parse_template(url: &str, header: &str) -> Result<RequestTemplate, HttpAuthConfigError> {
         let headers = &[header.to_owned()];
         let body = &["name=${username}".to_owned()];
         RequestTemplate::new(RequestTemplateConfig {
@@ -193,8 +194,8 @@ mod tests {
 
     #[test]
     fn client_values_cannot_escape_their_placeholder() {
-        let template =
-            template("http://localhost/users/${username}?v=1", "x-user: ${username}").expect("input should be valid");
+        let template = parse_template("http://localhost/users/${username}?v=1", "x-user: ${username}")
+            .expect("input should be valid");
         let url = |name: &'static str| template.render(&|_| Some(name)).map(|request| request.uri().to_string());
         assert_eq!(url("a/b&c=").as_deref(), Some("http://localhost/users/a%2Fb%26c%3D?v=1&name=a%2Fb%26c%3D"));
         assert_eq!([url(".."), url("a\r\nb")], [None, None]);
@@ -208,7 +209,7 @@ mod tests {
             ("localhost", "a"),
             ("localhost", "a: ${username"),
         ] {
-            assert!(template(&format!("http://{url}"), header).is_err(), "{url} {header}");
+            assert!(parse_template(&format!("http://{url}"), header).is_err(), "{url} {header}");
         }
     }
 }

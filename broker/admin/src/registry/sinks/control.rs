@@ -19,7 +19,7 @@ use crate::registry::{decode_entry, encode_entry, find_entry};
 use crate::responses::{BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NotFound};
 use crate::state::AdminState;
 
-/// How often a replay is attempted if the sink concurrently stores a newer position.
+/// The maximum number of attempts to write a replay's position, which fail if the sink concurrently stores a newer one.
 const MAX_REPLAY_ATTEMPTS: u32 = 5;
 
 /// Pauses a sink. Its events and messages are kept until it is resumed.
@@ -63,7 +63,7 @@ pub(super) async fn update_sink_entry(
     let before = find_entry(state, SINKS_SECTION, name)?;
     let mut entry: SinkEntry = decode_entry(name, &before)?;
     change(&mut entry);
-    state.cluster()?.compare_and_swap(SINKS_SECTION, name, Some(before), encode_entry(&entry)?).await?;
+    state.cluster()?.compare_and_swap_registry_entry(SINKS_SECTION, name, Some(before), encode_entry(&entry)?).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -165,7 +165,7 @@ pub async fn replay_sink(
         };
         let mut stored = before.as_ref().map(|value| decode_entry(&name, value)).transpose()?.unwrap_or_else(new);
         stored.position = replay.rewind(cluster, &sink, stored.position).map_err(Problem::invalid)?;
-        match cluster.compare_and_swap(POSITIONS_SECTION, &name, before, encode_entry(&stored)?).await {
+        match cluster.compare_and_swap_registry_entry(POSITIONS_SECTION, &name, before, encode_entry(&stored)?).await {
             Ok(_) => break,
             Err(OperationError::Rejected(_)) if attempt < MAX_REPLAY_ATTEMPTS => {}
             Err(error) => return Err(error.into()),

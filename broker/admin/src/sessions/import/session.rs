@@ -84,6 +84,7 @@ impl ImportedSubscription {
 }
 
 impl ImportedSession {
+    /// Checks the session's names, subscriptions and messages, and that the messages fit into an inbox.
     pub(super) fn validate(self, cluster: &Cluster) -> Result<ValidatedSession, Problem> {
         let Self { client_id, username, session_expiry, expires_at, subscriptions, messages } = self;
         let is_name = |name: &str| name.len() <= u16::MAX.into() && !name.contains(char::is_control);
@@ -179,7 +180,7 @@ impl ValidatedSession {
             if cluster.shards().is_low_on_disk(shard) {
                 return Err(ClusterError::DiskFull);
             }
-            pending_commands.push(cluster.enqueue_for(shard, &self.client_id, incarnation, delivery, None));
+            pending_commands.push(cluster.enqueue_for_session(shard, &self.client_id, incarnation, delivery, None));
         }
         // Record that nothing was sent yet. Otherwise the client would receive all messages with the DUP flag.
         let nothing_sent = Acknowledge {

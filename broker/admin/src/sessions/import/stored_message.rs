@@ -90,9 +90,9 @@ pub(super) async fn retain_if_absent(cluster: Cluster, delivery: Delivery) -> Re
         return Ok(ImportItemOutcome::Expired);
     }
     let shard = cluster.shard_of(&message.topic);
-    let mark = cluster.retained_read_point(shard).await?;
+    let read_point = cluster.retained_read_point(shard).await?;
     let found = cluster
-        .read_retained_page(shard, &message.topic, None, ReadLimit { messages: 1, bytes: usize::MAX }, mark)
+        .read_retained_page(shard, &message.topic, None, ReadLimit { messages: 1, bytes: usize::MAX }, read_point)
         .await?;
     if let Some(present) = found.messages.first() {
         return Ok(if present.payload == message.payload {

@@ -150,7 +150,7 @@ pub async fn set_campaign(
         None => (CampaignStage::Running, wall_ms()),
     };
     let value = encode_entry(&CampaignEntry { campaign, stage, created_at })?;
-    state.cluster()?.compare_and_swap(CAMPAIGNS_SECTION, &name, before, value).await?;
+    state.cluster()?.compare_and_swap_registry_entry(CAMPAIGNS_SECTION, &name, before, value).await?;
     Ok(if existing.is_some() { StatusCode::NO_CONTENT } else { StatusCode::CREATED })
 }
 
@@ -194,7 +194,12 @@ pub async fn change_campaign(
     };
     state
         .cluster()?
-        .compare_and_swap(CAMPAIGNS_SECTION, &name, Some(before), encode_entry(&CampaignEntry { stage, ..entry })?)
+        .compare_and_swap_registry_entry(
+            CAMPAIGNS_SECTION,
+            &name,
+            Some(before),
+            encode_entry(&CampaignEntry { stage, ..entry })?,
+        )
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }

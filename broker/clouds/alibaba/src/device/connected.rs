@@ -36,7 +36,7 @@ impl ConnectedDevice {
         }
     }
 
-    /// Returns `None` for a device that another crate has authenticated.
+    /// Downcasts a connection's device identity. Returns `None` for a device that another crate has authenticated.
     pub fn downcast(device: &dyn rollcall_access::DeviceIdentity) -> Option<&Self> {
         (device as &dyn Any).downcast_ref()
     }
@@ -53,11 +53,11 @@ impl ConnectedDevice {
         self.is_gateway.load(Ordering::Relaxed)
     }
 
-    /// Logs in all of the sub-devices, or none.
+    /// Records already authenticated sub-devices as logged in through this gateway: all of them, or none.
     ///
     /// # Errors
     /// If one of them is blocked, or there are too many.
-    pub fn log_in_sub_devices(&self, sub_devices: Vec<VerifiedDevice>) -> Result<(), SubDeviceError> {
+    pub fn add_verified_sub_devices(&self, sub_devices: Vec<VerifiedDevice>) -> Result<(), SubDeviceError> {
         sub_devices.iter().try_for_each(|sub_device| self.check_sub_device(sub_device, AccessRequest::Connect))?;
         for id in self.sub_devices.lock().insert_all(sub_devices)? {
             self.devices.index.add_gateway(&id, self.id());
@@ -150,13 +150,13 @@ impl rollcall_access::DeviceIdentity for ConnectedDevice {
         if let Some((sub_device, _)) = self.sub_devices.lock().to_gateway_topic(topic, self.id()) {
             return !self.may_act_for(sub_device, request);
         }
-        is_common_to_all_devices(topic)
-            && split_at_device(topic).is_none_or(|(_, name, _)| name != self.id().to_string())
+        is_shared_ext_topic(topic) && split_at_device(topic).is_none_or(|(_, name, _)| name != self.id().to_string())
     }
 }
 
-/// Returns whether every device may subscribe to the topic, because such topics need not name a device.
-fn is_common_to_all_devices(topic: &str) -> bool {
+/// Returns whether the topic is one of those under `/ext/` that the built-in policies allow to every device, although
+/// they need not name a device.
+fn is_shared_ext_topic(topic: &str) -> bool {
     let second_level = topic.strip_prefix("/ext/").and_then(|rest| rest.split('/').next());
     matches!(second_level, Some("rrpc" | "auth" | "register" | "regnwl" | "notify"))
 }

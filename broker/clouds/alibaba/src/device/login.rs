@@ -12,12 +12,13 @@ use crate::device::{DeviceDirectory, PRODUCTS_SECTION};
 /// The policy variables for a device's product key and name.
 const POLICY_VARIABLES: [&str; 2] = ["Device.ProductKey", "Device.Name"];
 
-/// The usernames of devices that have a certificate, but do not know their own names.
-const NAMELESS_USERNAMES: [&str; 2] = ["", "&"];
-/// The client id of a device that does not know its names: the platform's SDKs join the two empty names with a dot.
-const NAMELESS_CLIENT_ID: &str = ".";
-/// The topic on which a device that logs in with a certificate receives its names.
-const IDENTITY_TOPIC: &str = "/ext/auth/identity/response";
+/// The usernames that a device sends if it has a certificate, but does not know its product key and device name.
+const PLACEHOLDER_USERNAMES: [&str; 2] = ["", "&"];
+/// The client id that a device sends if it does not know its product key and device name. The platform's SDKs join the
+/// two empty names with a dot.
+const PLACEHOLDER_CLIENT_ID: &str = ".";
+/// The topic on which the broker sends a device its product key and device name, after a login with a certificate.
+const IDENTITY_RESPONSE_TOPIC: &str = "/ext/auth/identity/response";
 
 /// The policies that apply to every device.
 static DEVICE_POLICIES: LazyLock<Arc<[Policy]>> = LazyLock::new(|| {
@@ -52,7 +53,7 @@ static DEVICE_POLICIES: LazyLock<Arc<[Policy]>> = LazyLock::new(|| {
                 "/shadow/get/PK/DN",
                 "/ota/device/upgrade/PK/DN",
                 "/ext/error/PK/DN",
-                IDENTITY_TOPIC,
+                IDENTITY_RESPONSE_TOPIC,
                 "/ext/register",
                 "/ext/regnwl",
                 "/ext/notify",
@@ -84,7 +85,7 @@ impl DeviceDirectory {
         // Verify even for an unknown device, so that the timing does not reveal which devices exist.
         let secret = device.as_ref().map_or("", |device| &device.device_secret);
         let is_signed = method.verify_signature(secret, content, sign);
-        let device = device.filter(|_| is_signed).ok_or(Refusal::Device)?;
+        let device = device.filter(|_| is_signed).ok_or(Refusal::InvalidDeviceCredentials)?;
         VerifiedDevice::new(id, device)
     }
 
@@ -95,7 +96,7 @@ impl DeviceDirectory {
     pub fn revalidate(&self, identity: &VerifiedDevice) -> Result<(), Refusal> {
         let device = self.device(&identity.id).ok_or(Refusal::Removed)?;
         if device.device_secret != *identity.secret {
-            return Err(Refusal::Device);
+            return Err(Refusal::InvalidDeviceCredentials);
         }
         VerifiedDevice::new(identity.id.clone(), device).map(drop)
     }
@@ -114,8 +115,8 @@ impl DeviceDirectory {
         let username = request.username.as_deref();
         let password = request.password.as_deref();
         let password = password.and_then(|password| std::str::from_utf8(password).ok());
-        let (username, password) = username.zip(password).ok_or(Refusal::Malformed)?;
-        let id_from_username = || DeviceId::from_username(username).ok_or(Refusal::Malformed);
+        let (username, password) = username.zip(password).ok_or(Refusal::MalformedDeviceLogin)?;
+        let id_from_username = || DeviceId::from_username(username).ok_or(Refusal::MalformedDeviceLogin);
         let identity = match (parameters.get("authType"), parameters.get("securemode")) {
             (Some("register" | "regnwl"), _) => {
                 self.refuse_takeover(&request.client_id)?;
@@ -133,10 +134,11 @@ impl DeviceDirectory {
             (_, _) => self.login_with_signature(&request.client_id, id_from_username()?, &parameters, password)?,
         };
         self.check_host(host, &identity.id.product_key)?;
-        Ok(self.proof_of(identity, login))
+        Ok(self.build_proof(identity, login))
     }
 
-    fn proof_of(&self, identity: VerifiedDevice, login: Login<'_>) -> Proof {
+    /// Builds the result of a successful login: the device's username, policies and per-connection state.
+    fn build_proof(&self, identity: VerifiedDevice, login: Login<'_>) -> Proof {
         let (attributes, policies) = device_grants(&identity.id);
         Proof {
             username: Some(identity.id.username()),
@@ -150,21 +152,22 @@ impl DeviceDirectory {
     /// Returns the device that a certificate identifies. The registry must have a client with the device's username
     /// that is bound to this certificate.
     fn device_for_certificate(&self, certificate: &PeerCertificate, username: Option<&str>) -> Option<DeviceId> {
-        let claimed_name = username.filter(|name| !NAMELESS_USERNAMES.contains(name)).map(str::to_owned);
+        let claimed_name = username.filter(|name| !PLACEHOLDER_USERNAMES.contains(name)).map(str::to_owned);
         let name = claimed_name.or_else(|| self.directory.client_with_thumbprint(&certificate.fingerprint));
         let entry = self.directory.authenticate_client(name.as_deref(), Some(certificate), false).ok().flatten()?;
         DeviceId::from_username(&entry.name)
     }
 
-    /// Logs in a device by its certificate alone, ignoring the password. The device's first message contains its names.
+    /// Logs in a device by its certificate alone, ignoring the password. The first message that it receives contains
+    /// its product key and device name.
     fn login_with_certificate(&self, id: DeviceId, client_id: &str, login: Login<'_>) -> Result<Proof, Refusal> {
-        let device = self.device(&id).ok_or(Refusal::Device)?;
+        let device = self.device(&id).ok_or(Refusal::InvalidDeviceCredentials)?;
         let DeviceId { product_key, device_name } = &id;
         let identity = json!({ "productKey": &**product_key, "deviceName": &**device_name });
         // Assign the client id that the device would use if it knew its names.
-        let client_id = (client_id == NAMELESS_CLIENT_ID).then(|| format!("{product_key}.{device_name}"));
-        let first_word = Some((IDENTITY_TOPIC, identity.to_string().into()));
-        Ok(Proof { client_id, first_word, ..self.proof_of(VerifiedDevice::new(id, device)?, login) })
+        let client_id = (client_id == PLACEHOLDER_CLIENT_ID).then(|| format!("{product_key}.{device_name}"));
+        let initial_message = Some((IDENTITY_RESPONSE_TOPIC, identity.to_string().into()));
+        Ok(Proof { client_id, initial_message, ..self.build_proof(VerifiedDevice::new(id, device)?, login) })
     }
 
     /// Rejects a registration whose client id already has a session. All devices of a product know its secret, so that
@@ -172,9 +175,10 @@ impl DeviceDirectory {
     fn refuse_takeover(&self, client_id: &str) -> Result<(), Refusal> {
         let cluster = self.directory.cluster().ok_or(Refusal::Busy)?;
         let is_taken = cluster.roster().session(client_id).is_some();
-        if is_taken { Err(Refusal::Device) } else { Ok(()) }
+        if is_taken { Err(Refusal::InvalidDeviceCredentials) } else { Ok(()) }
     }
 
+    /// Logs in a device whose password is an HMAC of its client id, its names and an optional timestamp.
     fn login_with_signature(
         &self,
         client_id: &str,
@@ -182,7 +186,7 @@ impl DeviceDirectory {
         parameters: &ClientIdParameters<'_>,
         sign: &str,
     ) -> Result<VerifiedDevice, Refusal> {
-        let method = SignMethod::parse(parameters.get("signmethod")).ok_or(Refusal::Malformed)?;
+        let method = SignMethod::parse(parameters.get("signmethod")).ok_or(Refusal::MalformedDeviceLogin)?;
         let DeviceId { product_key, device_name } = &id;
         let mut content = format!("clientId{client_id}deviceName{device_name}productKey{product_key}");
         if let Some(timestamp) = parameters.get("timestamp") {
@@ -194,17 +198,17 @@ impl DeviceDirectory {
 
     /// Logs in a device that was created by dynamic registration. Its token is the device secret itself.
     fn login_with_token(&self, id: DeviceId, token: &str) -> Result<VerifiedDevice, Refusal> {
-        let device = self.device(&id).ok_or(Refusal::Device)?;
+        let device = self.device(&id).ok_or(Refusal::InvalidDeviceCredentials)?;
         let is_valid = bool::from(subtle::ConstantTimeEq::ct_eq(device.device_secret.as_bytes(), token.as_bytes()));
-        if is_valid { VerifiedDevice::new(id, device) } else { Err(Refusal::Device) }
+        if is_valid { VerifiedDevice::new(id, device) } else { Err(Refusal::InvalidDeviceCredentials) }
     }
 
     /// Logs in a device with the credentials from `POST /auth/devicename`.
     fn login_with_ticket(&self, iot_id: &str, iot_token: &str) -> Result<VerifiedDevice, Refusal> {
-        let id = self.device_by_iot_id(iot_id).ok_or(Refusal::Ticket)?;
-        let device = self.device(&id).ok_or(Refusal::Ticket)?;
+        let id = self.device_by_iot_id(iot_id).ok_or(Refusal::InvalidDeviceToken)?;
+        let device = self.device(&id).ok_or(Refusal::InvalidDeviceToken)?;
         let is_valid = ticket::is_valid(iot_token, iot_id, &device.device_secret);
-        if is_valid { VerifiedDevice::new(id, device) } else { Err(Refusal::Ticket) }
+        if is_valid { VerifiedDevice::new(id, device) } else { Err(Refusal::InvalidDeviceToken) }
     }
 
     /// Rejects a device that connects to another product's host name, `PRODUCT.…`.
@@ -231,7 +235,7 @@ impl DeviceDirectory {
 impl Authenticator for DeviceDirectory {
     fn authenticate<'a>(&'a self, login: Login<'a>) -> BoxFuture<'a, Result<Option<Proof>, Refusal>> {
         Box::pin(async move {
-            let Some(parameters) = &login.request.parameters else { return Ok(None) };
+            let Some(parameters) = &login.request.client_id_parameters else { return Ok(None) };
             self.authenticate_connect(login, parameters).await.map(Some)
         })
     }

@@ -28,7 +28,7 @@ pub enum RegistrationError {
     Unavailable,
 }
 
-/// The permissions of a device that connects to register: it may do nothing else.
+/// The policies of a device that connects in order to register. They allow the CONNECT and nothing else.
 static CONNECT_ONLY_POLICIES: LazyLock<Arc<[Policy]>> =
     LazyLock::new(|| [Policy::allowing(&[PolicyAction::Connect], Vec::new())].into());
 
@@ -45,7 +45,7 @@ impl DeviceEntry {
     /// Writes the device's registry entry if the current one is still `before`. Returns whether an entry existed.
     ///
     /// # Errors
-    /// As [`Cluster::compare_and_swap`].
+    /// As [`Cluster::compare_and_swap_registry_entry`].
     pub async fn compare_and_store(
         &self,
         cluster: &Cluster,
@@ -54,7 +54,7 @@ impl DeviceEntry {
     ) -> Result<bool, rollcall_cluster::OperationError> {
         // Serializing strings and numbers cannot fail.
         let value = serde_json::to_vec(self).ok().map(Into::into);
-        cluster.compare_and_swap(DEVICES_SECTION, &id.to_string(), before, value).await
+        cluster.compare_and_swap_registry_entry(DEVICES_SECTION, &id.to_string(), before, value).await
     }
 }
 
@@ -91,8 +91,8 @@ impl DeviceDirectory {
         }
     }
 
-    /// Activates, in the background, those of the devices that have connected for the first time.
-    pub fn activate_new<'a>(&self, connected: impl IntoIterator<Item = &'a VerifiedDevice>) {
+    /// Records the activation time of those devices in `connected` that have never connected before, in the background.
+    pub fn activate_new_devices<'a>(&self, connected: impl IntoIterator<Item = &'a VerifiedDevice>) {
         let new = connected.into_iter().filter(|device| device.is_new);
         let ids: Vec<DeviceId> = new.map(|device| device.id.clone()).collect();
         if ids.is_empty() {
@@ -133,16 +133,16 @@ pub(super) async fn register_via_connect(
     is_private: bool,
 ) -> Result<Proof, Refusal> {
     if !is_private {
-        return Err(Refusal::NotPrivate);
+        return Err(Refusal::TlsRequired);
     }
-    let method = SignMethod::parse(parameters.get("signmethod")).ok_or(Refusal::Malformed)?;
-    let random = parameters.get("random").ok_or(Refusal::Malformed)?;
+    let method = SignMethod::parse(parameters.get("signmethod")).ok_or(Refusal::MalformedDeviceLogin)?;
+    let random = parameters.get("random").ok_or(Refusal::MalformedDeviceLogin)?;
     let secret = devices.register_device(&id, method, random, sign).await.map_err(|error| match error {
         RegistrationError::Unavailable => Refusal::Busy,
         RegistrationError::BadSignature
         | RegistrationError::Disabled
         | RegistrationError::UnknownDevice
-        | RegistrationError::AlreadyActivated => Refusal::Device,
+        | RegistrationError::AlreadyActivated => Refusal::InvalidDeviceCredentials,
     })?;
     let pk = &*id.product_key;
     let dn = &*id.device_name;
@@ -156,7 +156,7 @@ pub(super) async fn register_via_connect(
     Ok(Proof {
         username: Some(id.username()),
         policies: CONNECT_ONLY_POLICIES.clone(),
-        first_word: initial_message,
+        initial_message,
         ..Proof::of_bearer()
     })
 }

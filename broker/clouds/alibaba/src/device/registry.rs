@@ -26,7 +26,7 @@ pub struct DeviceDirectory {
 }
 
 impl DeviceDirectory {
-    /// `index` must be the directory's [`DeviceRegistry`].
+    /// Creates a device directory. `index` must be the [`DeviceRegistry`] of `directory`.
     pub fn new(directory: Arc<AccessDirectory>, index: Arc<DeviceIndex>) -> Self {
         DeviceDirectory { directory, index }
     }
@@ -42,21 +42,21 @@ impl DeviceDirectory {
     /// Returns the device with this `iotId`. The first call builds the index.
     pub(super) fn device_by_iot_id(&self, iot_id: &str) -> Option<DeviceId> {
         let cluster = self.directory.cluster()?;
-        let mut tickets = self.index.tickets.lock();
-        let tickets = tickets.get_or_insert_with(|| {
+        let mut iot_ids = self.index.iot_ids.lock();
+        let iot_ids = iot_ids.get_or_insert_with(|| {
             // Clone the roster, which is cheap, so that its lock is not held while the index is built.
             let roster = cluster.roster().clone();
             IotIdIndex::new(&roster)
         });
-        tickets.device(iot_id)
+        iot_ids.device(iot_id)
     }
 }
 
 /// This node's indexes over devices, which must be updated when their entries change.
 #[derive(Default)]
 pub struct DeviceIndex {
-    /// `None` until the first login with a ticket.
-    tickets: Mutex<Option<IotIdIndex>>,
+    /// Finds devices by `iotId`. `None` until the first login with a ticket.
+    iot_ids: Mutex<Option<IotIdIndex>>,
     /// The gateways of each sub-device that is logged in on this node. A gateway may be listed twice while it
     /// reconnects.
     gateways: Mutex<HashMap<DeviceId, Vec<DeviceId>>>,
@@ -84,8 +84,8 @@ impl DeviceRegistry for DeviceIndex {
         if &*change.section != DEVICES_SECTION {
             return None;
         }
-        if let Some(tickets) = &mut *self.tickets.lock() {
-            tickets.update(&change.name, change.after.is_some());
+        if let Some(iot_ids) = &mut *self.iot_ids.lock() {
+            iot_ids.update(&change.name, change.after.is_some());
         }
         // Only the secret and the state affect an open connection.
         let credentials = |value: &Option<Bytes>| {
@@ -98,7 +98,7 @@ impl DeviceRegistry for DeviceIndex {
     }
 
     fn on_registry_replaced(&self) {
-        *self.tickets.lock() = None;
+        *self.iot_ids.lock() = None;
     }
 
     fn gateways_of(&self, username: &str) -> Vec<String> {

@@ -52,14 +52,14 @@ pub(super) fn report_missing_login(client: &mut ClientHandle<'_>, gateway: &Conn
     // So also infer it from the topic or its subscriptions.
     let is_gateway = gateway.is_gateway() || message.topic.starts_with("/sys/") || client.is_subscribed(&topic);
     if is_gateway && gateway.sub_device_of(&message.topic).is_none() {
-        client.send(topic, alink::sub_device_error(&sub_device, SubDeviceError::NotLoggedIn, &message.payload));
+        client.send(topic, alink::sub_device_error_payload(&sub_device, SubDeviceError::NotLoggedIn, &message.payload));
     }
 }
 
 /// Ends the logins of sub-devices that were disabled, blocked or removed, and notifies the gateway.
 pub(super) fn revoke_invalid_logins(client: &mut ClientHandle<'_>, gateway: &ConnectedDevice) {
     for (sub_device, reason) in gateway.revoke_invalid_logins() {
-        client.send(error_topic(gateway), alink::sub_device_error(&sub_device, reason, b""));
+        client.send(error_topic(gateway), alink::sub_device_error_payload(&sub_device, reason, b""));
     }
 }
 
@@ -88,8 +88,8 @@ fn log_in(
 ) -> Result<Vec<DeviceId>, SubDeviceError> {
     let verified = sub_devices.iter().map(|entry| devices.authenticate_sub_device(entry, sign_method));
     let verified = verified.collect::<Result<Vec<_>, _>>()?;
-    gateway.log_in_sub_devices(verified.clone())?;
-    devices.activate_new(&verified);
+    gateway.add_verified_sub_devices(verified.clone())?;
+    devices.activate_new_devices(&verified);
     Ok(verified.into_iter().map(|device| device.id).collect())
 }
 

@@ -122,8 +122,9 @@ pub fn gateway_reply(request: &Value, result: &Result<Vec<DeviceId>, SubDeviceEr
     }
 }
 
-/// Builds the message on `/ext/error/…` about a sub-device. `request` is the payload that caused the error, if any.
-pub fn sub_device_error(sub_device: &DeviceId, reason: SubDeviceError, request: &[u8]) -> Bytes {
+/// Builds the payload that reports an error about a sub-device on `/ext/error/…`. It repeats the `id` in `request`,
+/// which is the payload that caused the error, or empty.
+pub fn sub_device_error_payload(sub_device: &DeviceId, reason: SubDeviceError, request: &[u8]) -> Bytes {
     let id = serde_json::from_slice(request).map_or(Value::Null, |posted: PostEnvelope| posted.id);
     render_reply(reason as u16, &device_to_json(sub_device), &id, &reason.to_string(), &Value::Null)
 }
@@ -142,7 +143,7 @@ fn render_reply(code: u16, data: &Value, id: &Value, message: &str, method: &Val
 mod tests {
     use super::*;
 
-    fn value(reply: Option<Bytes>) -> Value {
+    fn parse_reply(reply: Option<Bytes>) -> Value {
         serde_json::from_slice(&reply.expect("expected a reply")).expect("invalid JSON")
     }
 
@@ -170,16 +171,17 @@ mod tests {
 
     #[test]
     fn post_is_acknowledged_unless_ack_is_zero() {
-        let reply =
-            value(post_reply(br#"{"id":"7","method":"thing.event.property.post","params":{"a":1},"version":"1.0"}"#));
+        let reply = parse_reply(post_reply(
+            br#"{"id":"7","method":"thing.event.property.post","params":{"a":1},"version":"1.0"}"#,
+        ));
         let expected = json!({ "code": 200, "data": {}, "id": "7", "message": "success", "version": "1.0", "method": "thing.event.property.post" });
         assert_eq!(reply, expected);
-        assert_eq!(value(post_reply(br#"{"id":7,"sys":{"ack":1}}"#))["id"], "7");
+        assert_eq!(parse_reply(post_reply(br#"{"id":7,"sys":{"ack":1}}"#))["id"], "7");
         assert_eq!(post_reply(br#"{"id":"7","sys":{"ack":0}}"#), None);
-        assert_eq!(value(post_reply(b"\x01\x02"))["code"], 6207);
+        assert_eq!(parse_reply(post_reply(b"\x01\x02"))["code"], 6207);
         assert!(
             time_reply(b"{}").is_none()
-                && value(time_reply(br#"{"deviceSendTime":"1"}"#))["serverSendTime"].is_string()
+                && parse_reply(time_reply(br#"{"deviceSendTime":"1"}"#))["serverSendTime"].is_string()
         );
     }
 }

@@ -26,7 +26,7 @@ const CALLER_MAILBOX_BIT: u64 = 1 << 63;
 /// How many low bits of a call id hold the mailbox number. The next 16 hold the node's tag. The top bit stays clear,
 /// because devices parse the id as a signed 64-bit number.
 const MAILBOX_NUMBER_BITS: u32 = 47;
-/// Enough room for the single response.
+/// The limits of a caller's mailbox, which only has to hold one response.
 const CALLER_MAILBOX_LIMITS: MailboxLimits = MailboxLimits { max_messages: 4, max_bytes: 1 << 20 };
 
 /// Why an RRPC call got no response.
@@ -80,7 +80,7 @@ fn forward_response(cluster: &Cluster, router: &Router, call: u64, message: &Arc
 
 impl DevicePlatform {
     /// Forwards the message to the caller if it is an RRPC response. Returns whether it was one.
-    pub fn take_response(&self, device: &DeviceId, message: &Arc<Message>) -> bool {
+    pub fn forward_if_rrpc_response(&self, device: &DeviceId, message: &Arc<Message>) -> bool {
         let Some(call) = response_call_id(&message.topic, device) else { return false };
         forward_response(&self.cluster, &self.router, call, message);
         true

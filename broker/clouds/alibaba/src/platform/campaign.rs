@@ -40,6 +40,7 @@ fn default_percent() -> u8 {
     100
 }
 
+/// The default of [`Campaign::rate`], in devices per second.
 fn default_rate() -> u32 {
     50
 }
@@ -137,7 +138,8 @@ impl Campaign {
             && self.is_in_rollout_percentage(name, device)
     }
 
-    /// Selects devices by a hash, so that the selection is stable and only grows with `percent`.
+    /// Returns whether the device is among the `percent` of devices that the campaign `name` upgrades. The selection
+    /// uses a hash, so it is stable and only grows with `percent`.
     fn is_in_rollout_percentage(&self, name: &str, device: &DeviceId) -> bool {
         let digest = Sha256::digest(format!("{name}/{device}"));
         let number = digest.first_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes));
@@ -156,7 +158,7 @@ impl DeviceUpgrade {
 
     /// Returns the state after a progress report, or `None` if the report is not worth a registry write.
     pub fn with_progress(&self, step: i32, detail: &str) -> Option<Self> {
-        /// In percent. Devices may report every single percent.
+        /// The smallest change of progress that is stored, in percent. Devices may report every single percent.
         const MIN_STORED_PROGRESS_DELTA: i32 = 10;
         let is_significant = !(0..100).contains(&step)
             || self.step.is_none_or(|stored_step| (step - stored_step).abs() >= MIN_STORED_PROGRESS_DELTA);
@@ -198,10 +200,12 @@ pub struct UpgradeCounts {
     failed: u64,
 }
 
+/// Returns the name of a device's entry in [`UPGRADES_SECTION`].
 pub fn upgrade_entry_name(campaign: &str, device: &DeviceId) -> String {
     format!("{campaign}/{device}")
 }
 
+/// Returns the name of a device's or module's entry in [`VERSIONS_SECTION`].
 pub fn version_entry_name(device: &DeviceId, module: Option<&str>) -> String {
     module.map_or_else(|| device.to_string(), |module| format!("{device}/{module}"))
 }
@@ -255,7 +259,7 @@ impl UpgradeCounts {
 mod tests {
     use super::*;
 
-    fn campaign(percent: u8) -> Campaign {
+    fn campaign_with_percent(percent: u8) -> Campaign {
         let product_key = "pk".into();
         let version = "2".into();
         Campaign { product_key, version, percent, rate: 50, from: Vec::new() }
@@ -265,14 +269,17 @@ mod tests {
     fn rollout_selection_is_stable_and_grows_with_the_percentage() {
         let devices: Vec<_> = (0..1_000).filter_map(|n| DeviceId::new("pk", &format!("d{n}"))).collect();
         let chosen = |percent| -> Vec<_> {
-            devices.iter().filter(|device| campaign(percent).targets("c", device, "1")).collect()
+            devices.iter().filter(|device| campaign_with_percent(percent).targets("c", device, "1")).collect()
         };
         let few = chosen(10);
         let more = chosen(30);
         assert!((50..200).contains(&few.len()) && few.iter().all(|device| more.contains(device)));
         assert_eq!(chosen(100).len(), 1_000);
-        assert!(!campaign(100).targets("c", &devices[0], "2"), "the device already runs the target version");
-        let restricted = Campaign { from: vec!["1.5".into()], ..campaign(100) };
+        assert!(
+            !campaign_with_percent(100).targets("c", &devices[0], "2"),
+            "the device already runs the target version"
+        );
+        let restricted = Campaign { from: vec!["1.5".into()], ..campaign_with_percent(100) };
         assert!(!restricted.targets("c", &devices[0], "1") && restricted.targets("c", &devices[0], "1.5"));
     }
 

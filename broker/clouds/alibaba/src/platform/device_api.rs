@@ -28,7 +28,8 @@ use super::notification::url_signature;
 use crate::device::registration::RegistrationError;
 use crate::device::{DeviceDirectory, DeviceId, SignMethod, ticket};
 
-/// Requests are not authenticated before they are parsed, and a parsed form takes many times its size.
+/// The size limit of a request body. It is small because requests are parsed before they are authenticated, and a
+/// parsed form takes many times its size.
 const MAX_BODY_BYTES: usize = 16 << 10;
 
 /// The state of the HTTPS endpoints for devices.
@@ -97,8 +98,8 @@ impl DeviceApi {
     }
 }
 
-/// Returns the MQTT endpoint for devices: `device_http.mqtt`, or else this node's first Alibaba listener, or else its
-/// first listener.
+/// Returns the MQTT endpoint for devices: `device_http.advertise_mqtt`, or else this node's first Alibaba listener, or
+/// else its first listener.
 fn mqtt_address(config: &Config) -> (String, u16) {
     let configured = config.device_http.advertise_mqtt.as_deref().and_then(|address| address.rsplit_once(':'));
     if let Some((host, port)) = configured.and_then(|(host, port)| Some((host, port.parse().ok()?))) {

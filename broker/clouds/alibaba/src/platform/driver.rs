@@ -59,9 +59,9 @@ impl DevicePlatform {
     /// The background task that advances all running campaigns.
     pub(super) async fn drive_campaigns(self: Arc<Self>) {
         let mut scans = BTreeMap::<String, CampaignScan>::new();
-        let mut pace = self.cluster.replica().ticker(TICK_INTERVAL);
+        let mut ticker = self.cluster.replica().ticker(TICK_INTERVAL);
         loop {
-            pace.tick(!scans.is_empty()).await;
+            ticker.tick(!scans.is_empty()).await;
             let running = self.running_campaigns();
             scans.retain(|name, _| running.iter().any(|(running, _)| running == name));
             for (name, entry) in running {
@@ -140,6 +140,8 @@ impl DevicePlatform {
         (work, false)
     }
 
+    /// Decides what to do for a device that runs `version`. `started_at_ms` is when this node began to drive the
+    /// campaign.
     fn due_action(
         &self,
         roster: &Roster,

@@ -75,6 +75,7 @@ pub enum UploadError {
     Unavailable,
 }
 
+/// Returns the name of a firmware version's entry in [`FIRMWARE_SECTION`].
 pub fn firmware_entry_name(product_key: &str, version: &str) -> String {
     format!("{product_key}/{version}")
 }
@@ -220,11 +221,12 @@ impl DevicePlatform {
         // The registry is out of date: the file is new here, or it is gone because the disk was replaced or a backup
         // restored.
         let value = is_local.then(|| Bytes::from_static(b"{}"));
-        let register =
+        let command =
             SetRegistryEntry { section: FIRMWARE_COPIES_SECTION.into(), name, value, ..SetRegistryEntry::default() };
-        self.cluster.register(register).await.is_ok() && is_local
+        self.cluster.set_registry_entry(command).await.is_ok() && is_local
     }
 
+    /// Downloads a file from any other node that has it. Returns whether that succeeded.
     async fn fetch_copy(&self, sha256: &str, local_name: &str) -> bool {
         let holders = nodes_with_copy(&self.cluster.roster(), sha256);
         for node in holders.iter().filter(|node| *node != local_name) {

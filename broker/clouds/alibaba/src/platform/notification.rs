@@ -32,6 +32,7 @@ impl DevicePlatform {
         Some(format!("{}/firmware/{name}?expires={expires}&signature={signature}", self.firmware_base_url.as_ref()?))
     }
 
+    /// Returns whether this node has a base URL from which devices can download firmware.
     pub fn serves_firmware(&self) -> bool {
         self.firmware_base_url.is_some()
     }

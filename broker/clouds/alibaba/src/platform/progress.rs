@@ -100,6 +100,8 @@ impl DevicePlatform {
         }
     }
 
+    /// Handles a device's request for firmware. If a running campaign targets the device, it is recorded as notified
+    /// and gets the download URL.
     async fn on_firmware_requested(&self, device: &DeviceId, kind: OtaReportKind, body: &Value) {
         let params = &body["params"];
         let module = parse_module(params);

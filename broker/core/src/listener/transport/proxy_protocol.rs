@@ -144,12 +144,12 @@ fn parse_v2(version_and_command: u8, family: u8, rest: &[u8]) -> Result<Option<S
 mod tests {
     use super::*;
 
-    fn address(text: &str) -> Option<SocketAddr> {
+    fn some_address(text: &str) -> Option<SocketAddr> {
         Some(text.parse().unwrap())
     }
 
     /// Returns the parsed header and the number of bytes left unread.
-    async fn read_all(
+    async fn read_header(
         mut bytes: &[u8],
         version: ProxyProtocol,
     ) -> (Result<Option<SocketAddr>, ProxyHeaderError>, usize) {
@@ -157,7 +157,7 @@ mod tests {
         (read, bytes.len())
     }
 
-    fn v2(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
+    fn v2_header(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
         [&SIGNATURE_V2[..], &[command, family], &(rest.len() as u16).to_be_bytes(), rest].concat()
     }
 
@@ -167,34 +167,41 @@ mod tests {
     async fn v1_header_yields_source_and_leaves_following_bytes() {
         let line = b"PROXY TCP4 192.0.2.1 192.0.2.2 4660 1883\r\n\x10\x00";
         for version in [ProxyProtocol::V1, ProxyProtocol::Any] {
-            let (read, left) = read_all(line, version).await;
-            assert_eq!((read.unwrap(), left), (address("192.0.2.1:4660"), 2));
+            let (read, left) = read_header(line, version).await;
+            assert_eq!((read.unwrap(), left), (some_address("192.0.2.1:4660"), 2));
         }
-        assert!(read_all(line, ProxyProtocol::V2).await.0.is_err());
+        assert!(read_header(line, ProxyProtocol::V2).await.0.is_err());
         let ipv6 = b"PROXY TCP6 2001:db8::1 2001:db8::2 1 2\r\n";
-        assert_eq!(read_all(ipv6, ProxyProtocol::V1).await.0.unwrap(), address("[2001:db8::1]:1"));
-        assert_eq!(read_all(b"PROXY UNKNOWN whatever\r\n", ProxyProtocol::V1).await.0.unwrap(), None);
+        assert_eq!(read_header(ipv6, ProxyProtocol::V1).await.0.unwrap(), some_address("[2001:db8::1]:1"));
+        assert_eq!(read_header(b"PROXY UNKNOWN whatever\r\n", ProxyProtocol::V1).await.0.unwrap(), None);
     }
 
     #[tokio::test]
     async fn v2_header_yields_source_and_skips_tlvs() {
         let (read, left) =
-            read_all(&[&v2(0x21, 0x11, &IPV4_ADDRESSES), &b"\x10"[..]].concat(), ProxyProtocol::V2).await;
-        assert_eq!((read.unwrap(), left), (address("192.0.2.1:4660"), 1));
+            read_header(&[&v2_header(0x21, 0x11, &IPV4_ADDRESSES), &b"\x10"[..]].concat(), ProxyProtocol::V2).await;
+        assert_eq!((read.unwrap(), left), (some_address("192.0.2.1:4660"), 1));
         let fields = [&IPV4_ADDRESSES[..], &[0x04, 0, 2, 0, 0]].concat();
-        let (read, left) = read_all(&v2(0x21, 0x11, &fields), ProxyProtocol::Any).await;
-        assert_eq!((read.unwrap(), left), (address("192.0.2.1:4660"), 0));
+        let (read, left) = read_header(&v2_header(0x21, 0x11, &fields), ProxyProtocol::Any).await;
+        assert_eq!((read.unwrap(), left), (some_address("192.0.2.1:4660"), 0));
         let ipv6 = [&[0x20, 1, 0x0D, 0xB8][..], &[0; 11], &[1], &[0; 16], &[0, 7, 0, 8]].concat();
-        assert_eq!(read_all(&v2(0x21, 0x21, &ipv6), ProxyProtocol::V2).await.0.unwrap(), address("[2001:db8::1]:7"));
-        assert_eq!(read_all(&v2(0x20, 0, &[]), ProxyProtocol::V2).await.0.unwrap(), None, "LOCAL command");
-        assert_eq!(read_all(&v2(0x21, 0x31, &[0; 216]), ProxyProtocol::V2).await.0.unwrap(), None, "a UNIX socket");
+        assert_eq!(
+            read_header(&v2_header(0x21, 0x21, &ipv6), ProxyProtocol::V2).await.0.unwrap(),
+            some_address("[2001:db8::1]:7")
+        );
+        assert_eq!(read_header(&v2_header(0x20, 0, &[]), ProxyProtocol::V2).await.0.unwrap(), None, "LOCAL command");
+        assert_eq!(
+            read_header(&v2_header(0x21, 0x31, &[0; 216]), ProxyProtocol::V2).await.0.unwrap(),
+            None,
+            "a UNIX socket"
+        );
     }
 
     #[tokio::test]
     async fn malformed_or_truncated_header_is_rejected() {
         let long = [b"PROXY TCP4 ".to_vec(), vec![b'1'; 200]].concat();
-        let truncated = v2(0x21, 0x11, &IPV4_ADDRESSES[..11]);
-        let other_version = v2(0x31, 0x11, &IPV4_ADDRESSES);
+        let truncated = v2_header(0x21, 0x11, &IPV4_ADDRESSES[..11]);
+        let other_version = v2_header(0x31, 0x11, &IPV4_ADDRESSES);
         let too_long = [&SIGNATURE_V2[..], &[0x21, 0x11, 0xFF, 0xFF]].concat();
         let connect = b"\x10\x0C\x00\x04MQTT".to_vec();
         let invalid: [&[u8]; 9] = [
@@ -209,11 +216,11 @@ mod tests {
             b"PROXY UDP4 192.0.2.1 192.0.2.2 1 2\r\n",
         ];
         for bytes in invalid {
-            assert!(read_all(bytes, ProxyProtocol::Any).await.0.is_err(), "{bytes:?}");
+            assert!(read_header(bytes, ProxyProtocol::Any).await.0.is_err(), "{bytes:?}");
         }
-        for whole in [&v2(0x21, 0x11, &IPV4_ADDRESSES)[..], b"PROXY TCP4 192.0.2.1 192.0.2.2 4660 1883\r\n"] {
+        for whole in [&v2_header(0x21, 0x11, &IPV4_ADDRESSES)[..], b"PROXY TCP4 192.0.2.1 192.0.2.2 4660 1883\r\n"] {
             for length in 0..whole.len() {
-                assert!(read_all(&whole[..length], ProxyProtocol::Any).await.0.is_err(), "{length} bytes");
+                assert!(read_header(&whole[..length], ProxyProtocol::Any).await.0.is_err(), "{length} bytes");
             }
         }
     }

@@ -53,7 +53,7 @@ pub struct TlsIdentity {
 }
 
 impl fmt::Debug for TlsIdentity {
-    /// Omits the private key.
+    /// Shows the path of the certificate, and never the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the certificate in {}", self.files.cert.display())
     }
@@ -86,7 +86,7 @@ impl TlsIdentity {
     }
 
     /// Returns when the current certificate expires, in seconds since the Unix epoch.
-    pub fn expires_at(&self) -> Option<i64> {
+    pub fn expires_at_secs(&self) -> Option<i64> {
         chain_expiry_secs(&self.certified_key.load())
     }
 
@@ -118,7 +118,7 @@ impl TlsIdentity {
     /// `config_key`. Never returns.
     pub async fn reload_periodically(self: Arc<Self>, config_key: String, interval: Duration) {
         let expiry = table::CERT_EXPIRY.gauge(&[&config_key]);
-        let check = move || ReloadStatus { reloaded: self.reload(), expires_at_secs: self.expires_at() };
+        let check = move || ReloadStatus { reloaded: self.reload(), expires_at_secs: self.expires_at_secs() };
         reload_periodically(&config_key, interval, expiry, check).await;
     }
 }
@@ -167,17 +167,17 @@ pub async fn accept(acceptor: &TlsAcceptor, stream: TcpStream) -> (io::Result<Tl
 impl TrustSource {
     fn verify(
         &self,
-        device: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         issuers: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> (Result<(), rustls::Error>, Option<CertificateVerdict>) {
         match self {
             TrustSource::File(verifier) => {
-                let verified = verifier.load().verify_client(device, issuers, now);
-                let verdict = verdict_from_listener_ca(device, issuers, &verified);
+                let verified = verifier.load().verify_client(end_entity, issuers, now);
+                let verdict = verdict_from_listener_ca(end_entity, issuers, &verified);
                 (verified, verdict)
             }
-            TrustSource::Registry(directory) => directory.verify_certificate(device, issuers, now),
+            TrustSource::Registry(directory) => directory.verify_certificate(end_entity, issuers, now),
         }
     }
 }
@@ -193,8 +193,8 @@ impl ClientCertVerifier for ClientVerifier {
         self.auth == ClientAuth::Required
     }
 
-    /// Sends no hints, because they could not be updated when the CAs change. A client then offers whatever certificate
-    /// it has.
+    /// Returns no CA names as hints for the client, because they could not be updated when the CAs change. A client
+    /// then offers whatever certificate it has.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

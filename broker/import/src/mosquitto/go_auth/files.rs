@@ -12,13 +12,14 @@ use serde_json::{Value, json};
 use super::PluginOptions;
 use crate::error::ImportError;
 use crate::mosquitto::conf::ConfLine;
-use crate::mosquitto::security::{AccessFile, ensure_non_empty};
+use crate::mosquitto::security::{AccessFile, placeholder_if_empty};
 use crate::plan::{ImportPlan, exact_match, merge_objects, parse_policy};
 use crate::report::ImportOutcome::{Different, MorePermissive, Skipped};
 use crate::source::{self, PathResolver};
 
 const DENY_PRIORITY: u32 = 1_000;
 const ALLOW_PRIORITY: u32 = 1_001;
+/// The priority of the catch-all policy that denies what no rule allows.
 const DEFAULT_PRIORITY: u32 = 1_002;
 const ALL_ACTIONS: &[&str] = &["pub", "sub", "receive"];
 
@@ -51,7 +52,7 @@ pub(super) fn translate_users(
     let subject = format!("{line} (users: {})", accounts.len());
     Ok(Some(AccessFile {
         subject,
-        text: ensure_non_empty(text),
+        text: placeholder_if_empty(text),
         users: accounts.into_iter().collect(),
         policies: Vec::new(),
     }))
@@ -95,13 +96,13 @@ pub(super) fn translate_acl(
         None => Vec::new(),
     };
     for field in ["username", "client_id"].into_iter().filter(|_| fallback.denies_wildcard_names) {
-        policies.extend(
-            ["*+*", "*#*"]
-                .map(|names| merge_objects(&policy(DENY_PRIORITY, "deny", ALL_ACTIONS), &json!({ field: names }))),
-        );
+        policies
+            .extend(["*+*", "*#*"].map(|names| {
+                merge_objects(&policy_json(DENY_PRIORITY, "deny", ALL_ACTIONS), &json!({ field: names }))
+            }));
     }
     if !fallback.uses_http_backend {
-        policies.push(policy(DEFAULT_PRIORITY, "deny", ALL_ACTIONS));
+        policies.push(policy_json(DEFAULT_PRIORITY, "deny", ALL_ACTIONS));
     }
     let mut named = BTreeMap::new();
     for (index, policy) in policies.into_iter().enumerate() {
@@ -118,7 +119,7 @@ pub(super) fn translate_acl(
     Ok(AccessFile { subject, text, policies: named.into_iter().collect(), users: Vec::new() })
 }
 
-fn policy(priority: u32, effect: &str, actions: &[&str]) -> Value {
+fn policy_json(priority: u32, effect: &str, actions: &[&str]) -> Value {
     json!({ "priority": priority, "effect": effect, "actions": actions })
 }
 
@@ -157,11 +158,11 @@ fn parse_rules(
             _ => return Err(invalid_line()),
         };
         let rights = match access {
-            "deny" => merge_objects(&policy(DENY_PRIORITY, "deny", ALL_ACTIONS), &json!({ "match": "within" })),
-            "read" => policy(ALLOW_PRIORITY, "allow", &["sub", "receive"]),
-            "subscribe" => policy(ALLOW_PRIORITY, "allow", &["sub"]),
-            "write" => policy(ALLOW_PRIORITY, "allow", &["pub"]),
-            "readwrite" => policy(ALLOW_PRIORITY, "allow", ALL_ACTIONS),
+            "deny" => merge_objects(&policy_json(DENY_PRIORITY, "deny", ALL_ACTIONS), &json!({ "match": "within" })),
+            "read" => policy_json(ALLOW_PRIORITY, "allow", &["sub", "receive"]),
+            "subscribe" => policy_json(ALLOW_PRIORITY, "allow", &["sub"]),
+            "write" => policy_json(ALLOW_PRIORITY, "allow", &["pub"]),
+            "readwrite" => policy_json(ALLOW_PRIORITY, "allow", ALL_ACTIONS),
             _ => return Err(invalid_line()),
         };
         if (access, filter) == ("read", "#") {

@@ -5,21 +5,21 @@ use rollcall_proto::schema::shard::ShardOutcome;
 
 use super::*;
 
-fn kinds(outcomes: &[ShardOutcome]) -> Vec<shard_outcome::Kind> {
+fn outcome_kinds(outcomes: &[ShardOutcome]) -> Vec<shard_outcome::Kind> {
     outcomes.iter().map(|outcome| outcome.kind.unwrap()).collect()
 }
 
-fn put(payload: &str) -> shard_command::Kind {
+fn enqueue_command(payload: &str) -> shard_command::Kind {
     shard_command::Kind::Enqueue(enqueue(&["x"], payload))
 }
 
 #[test]
 fn retried_batch_is_idempotent_and_returns_same_outcomes() {
     let mut harness = ShardHarness::with_inboxes(&["x"]);
-    let batch = batch(2, Epoch(5), 1, [put("a"), open("y", Epoch(1), Epoch(1))]);
+    let batch = batch(2, Epoch(5), 1, [enqueue_command("a"), open("y", Epoch(1), Epoch(1))]);
     let first = harness.shard.apply(LogTime(harness.now), &batch);
     let again = harness.shard.apply(LogTime(harness.now), &batch);
-    assert_eq!(kinds(&first.outcomes), [done(1), opened(false)]);
+    assert_eq!(outcome_kinds(&first.outcomes), [done(1), opened_outcome(false)]);
     assert_eq!(again, ShardEffects { outcomes: first.outcomes.clone(), ..ShardEffects::default() });
     assert_eq!(harness.describe_inbox("x"), ["1:a"]);
     assert_eq!(harness.shard.last_outcomes(2), Some((5, 1, &*first.outcomes)));
@@ -28,10 +28,10 @@ fn retried_batch_is_idempotent_and_returns_same_outcomes() {
 #[test]
 fn older_batch_is_ignored_without_outcomes() {
     let mut harness = ShardHarness::with_inboxes(&["x"]);
-    harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), 10, [put("a")]));
+    harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), 10, [enqueue_command("a")]));
     for number in [0, 9] {
         assert_eq!(
-            harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), number, [put("b")])),
+            harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), number, [enqueue_command("b")])),
             ShardEffects::default()
         );
     }
@@ -41,13 +41,16 @@ fn older_batch_is_ignored_without_outcomes() {
 #[test]
 fn batch_numbers_restart_per_node_epoch_and_older_epoch_is_stale() {
     let mut harness = ShardHarness::with_inboxes(&["x"]);
-    harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), 7, [put("a")]));
+    harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), 7, [enqueue_command("a")]));
     assert_eq!(
-        kinds(&harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(2), 1, [put("b")])).outcomes),
+        outcome_kinds(
+            &harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(2), 1, [enqueue_command("b")])).outcomes
+        ),
         [done(1)]
     );
-    let late = harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), 8, [put("c"), put("d")]));
-    assert_eq!(kinds(&late.outcomes), [STALE, STALE]);
+    let late =
+        harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), 8, [enqueue_command("c"), enqueue_command("d")]));
+    assert_eq!(outcome_kinds(&late.outcomes), [STALE, STALE]);
     assert_eq!(harness.describe_inbox("x"), ["1:a", "2:b"]);
     assert_eq!(harness.shard.last_outcomes(2).unwrap().0, 2);
 }
@@ -57,7 +60,9 @@ fn batch_numbers_are_per_node() {
     let mut harness = ShardHarness::with_inboxes(&["x"]);
     for node in [2, 3] {
         assert_eq!(
-            kinds(&harness.shard.apply(LogTime(harness.now), &batch(node, Epoch(1), 1, [put("a")])).outcomes),
+            outcome_kinds(
+                &harness.shard.apply(LogTime(harness.now), &batch(node, Epoch(1), 1, [enqueue_command("a")])).outcomes
+            ),
             [done(1)]
         );
     }
@@ -67,9 +72,9 @@ fn batch_numbers_are_per_node() {
 #[test]
 fn unknown_command_keeps_outcomes_aligned() {
     let mut harness = ShardHarness::with_inboxes(&["x"]);
-    let mut batch = batch(2, Epoch(1), 1, [put("a"), put("b")]);
+    let mut batch = batch(2, Epoch(1), 1, [enqueue_command("a"), enqueue_command("b")]);
     batch.commands.insert(1, ShardCommand { kind: None });
-    assert_eq!(kinds(&harness.shard.apply(LogTime(harness.now), &batch).outcomes), [done(1), STALE, done(1)]);
+    assert_eq!(outcome_kinds(&harness.shard.apply(LogTime(harness.now), &batch).outcomes), [done(1), STALE, done(1)]);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use rollcall_proto::ids::Epoch;
 
 use super::*;
 
-fn ids(chosen: &[(u64, Bytes)]) -> Vec<u64> {
+fn body_ids(chosen: &[(u64, Bytes)]) -> Vec<u64> {
     chosen.iter().map(|(id, _)| *id).collect()
 }
 
@@ -16,14 +16,14 @@ fn oldest_bodies_are_spilled_first() {
     }
     let size = harness.shard.body_memory_bytes() / 4;
     let chosen = harness.shard.spill_candidates(size + 1);
-    assert_eq!(ids(&chosen), [1, 2]);
-    assert_eq!(ids(&harness.shard.spill_candidates(1)), [1], "bodies are returned again until marked as spilled");
+    assert_eq!(body_ids(&chosen), [1, 2]);
+    assert_eq!(body_ids(&harness.shard.spill_candidates(1)), [1], "bodies are returned again until marked as spilled");
     assert!(harness.shard.spill_candidates(0).is_empty());
-    assert!(harness.shard.mark_spilled(&ids(&chosen)).is_empty());
+    assert!(harness.shard.mark_spilled(&body_ids(&chosen)).is_empty());
     harness.shard.check_invariants();
     assert_eq!(harness.shard.body_memory_bytes(), 2 * size);
     assert_eq!(harness.describe_inbox("x"), ["1:spilled 1", "2:spilled 2", "3:0123456789", "4:0123456789"]);
-    assert_eq!(ids(&harness.shard.spill_candidates(u64::MAX)), [3, 4]);
+    assert_eq!(body_ids(&harness.shard.spill_candidates(u64::MAX)), [3, 4]);
 }
 
 #[test]
@@ -33,10 +33,10 @@ fn out_of_order_spill_does_not_skip_older_bodies() {
         harness.enqueue(&["x"], "m");
     }
     harness.shard.mark_spilled(&[2, 4]);
-    assert_eq!(ids(&harness.shard.spill_candidates(u64::MAX)), [1, 3]);
+    assert_eq!(body_ids(&harness.shard.spill_candidates(u64::MAX)), [1, 3]);
     harness.shard.mark_spilled(&[1, 3]);
     harness.enqueue(&["x"], "m");
-    assert_eq!(ids(&harness.shard.spill_candidates(u64::MAX)), [5]);
+    assert_eq!(body_ids(&harness.shard.spill_candidates(u64::MAX)), [5]);
 }
 
 #[test]
@@ -45,12 +45,15 @@ fn spilled_body_is_reported_freed_after_last_reference() {
     harness.enqueue(&["x", "y"], "a");
     harness.enqueue(&["x"], "b");
     harness.shard.mark_spilled(&[1]);
-    let done_by = |harness: &mut ShardHarness, client_id, positions: &[u64]| {
+    let freed_by_ack = |harness: &mut ShardHarness, client_id, positions: &[u64]| {
         let acknowledge = Acknowledge { completed: positions.into(), ..ack_command(client_id, Epoch(1), Epoch(1)) };
         harness.run(shard_command::Kind::Acknowledge(acknowledge)).1.freed_spilled_bodies
     };
-    assert!(done_by(&mut harness, "x", &[1, 2]).is_empty(), "y still has the one, the other was never spilled");
-    assert_eq!(done_by(&mut harness, "y", &[1]), [1]);
+    assert!(
+        freed_by_ack(&mut harness, "x", &[1, 2]).is_empty(),
+        "y still refers to body 1, and body 2 was never spilled"
+    );
+    assert_eq!(freed_by_ack(&mut harness, "y", &[1]), [1]);
 }
 
 #[test]
@@ -60,7 +63,7 @@ fn body_freed_during_spill_is_returned() {
     harness.enqueue(&["x"], "b");
     let chosen = harness.shard.spill_candidates(u64::MAX);
     harness.acknowledge("x", &[1], &[], 1);
-    assert_eq!(harness.shard.mark_spilled(&ids(&chosen)), [1]);
+    assert_eq!(harness.shard.mark_spilled(&body_ids(&chosen)), [1]);
 }
 
 #[test]

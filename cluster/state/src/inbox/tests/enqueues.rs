@@ -149,5 +149,5 @@ fn packet_ids_derive_from_positions_and_stay_in_inbox_range() {
     assert_eq!(packet_id(u64::MAX), packet_id(u64::MAX % MAX_INBOX_PACKET_ID));
     let mut window: Vec<u16> = (77_000..77_000 + MAX_INBOX_PACKET_ID).map(packet_id).collect();
     window.sort_unstable();
-    assert!(window.into_iter().eq(1..=32_767), "within the window no two are the same");
+    assert!(window.into_iter().eq(1..=32_767), "packet ids are unique within the window");
 }

@@ -13,7 +13,7 @@ use super::*;
 use naive::NaiveShard;
 use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::schema::shard::ShardOutcome;
-use strategies::{CLIENT_IDS, FILTERS, ModelStep, step, to_command};
+use strategies::{CLIENT_IDS, FILTERS, ModelStep, any_step, to_command};
 
 /// A replica of the shard, with a map as its spill store.
 struct TestReplica {
@@ -23,22 +23,22 @@ struct TestReplica {
 
 impl TestReplica {
     /// Reads a snapshot under a memory limit that forces spilling.
-    fn read(snapshot: &[u8]) -> TestReplica {
-        const MEMORY: u64 = 60;
+    fn from_snapshot(snapshot: &[u8]) -> TestReplica {
+        const MAX_MEMORY_BYTES: u64 = 60;
         let mut disk = BTreeMap::new();
         let mut spill = |bodies: &[(u64, Bytes)]| {
             disk.extend(bodies.iter().cloned());
             true
         };
-        let shard = Shard::read_spilling(&mut &*snapshot, MEMORY, &mut spill).unwrap();
-        assert!(shard.body_memory_bytes() <= MEMORY);
+        let shard = Shard::read_spilling(&mut &*snapshot, MAX_MEMORY_BYTES, &mut spill).unwrap();
+        assert!(shard.body_memory_bytes() <= MAX_MEMORY_BYTES);
         TestReplica { shard, disk }
     }
 
     fn apply(&mut self, now: u64, batch: &ShardBatch) -> ShardEffects {
         let effects = self.shard.apply(LogTime(now), batch);
         for id in &effects.freed_spilled_bodies {
-            assert!(self.disk.remove(id).is_some(), "{id} was not spilled, or is freed again");
+            assert!(self.disk.remove(id).is_some(), "{id} was not spilled, or was freed twice");
         }
         effects
     }
@@ -50,7 +50,7 @@ impl TestReplica {
         assert!(self.shard.mark_spilled(&ids).is_empty());
     }
 
-    fn bytes(&self) -> Vec<u8> {
+    fn to_snapshot(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.shard.write_to(&mut bytes, &|id| Ok(self.disk[&id].clone())).unwrap();
         bytes
@@ -68,7 +68,7 @@ struct LogBuilder {
 }
 
 impl LogBuilder {
-    fn write(&mut self, node: u64, kinds: Vec<shard_command::Kind>) -> ShardBatch {
+    fn next_batch(&mut self, node: u64, kinds: Vec<shard_command::Kind>) -> ShardBatch {
         let number = self.numbers.entry(node).or_default();
         *number += 1;
         batch(node, Epoch(*self.epochs.entry(node).or_insert(1)), *number, kinds)
@@ -82,7 +82,11 @@ impl LogBuilder {
 
 fn assert_matches_model(shard: &Shard, naive: &NaiveShard) {
     for id in CLIENT_IDS {
-        assert_eq!(naive::describe(shard, id), naive.inboxes.get(id).map(|inbox| inbox.describe(naive.time)), "{id}");
+        assert_eq!(
+            naive::describe_real_inbox(shard, id),
+            naive.inboxes.get(id).map(|inbox| inbox.describe(naive.time)),
+            "{id}"
+        );
     }
     assert_eq!(shard.inbox_count(), naive.inboxes.len());
     for filter in FILTERS {
@@ -118,7 +122,7 @@ fn run_steps(steps: &[ModelStep]) {
     let mut log_builder = LogBuilder { now: 1_000, ..LogBuilder::default() };
     for (at, step) in steps.iter().enumerate() {
         if at == steps.len() / 2 {
-            copy = Some(TestReplica::read(&spilling.bytes()));
+            copy = Some(TestReplica::from_snapshot(&spilling.to_snapshot()));
         }
         match step {
             ModelStep::Wait { millis } => log_builder.now += millis,
@@ -135,13 +139,16 @@ fn run_steps(steps: &[ModelStep]) {
             ModelStep::Batch { node, actions } => {
                 let kinds: Vec<_> = actions.iter().map(|action| to_command(&naive, action)).collect();
                 let expected = naive.apply(log_builder.now, &kinds);
-                let batch = log_builder.write(*node, kinds);
+                let batch = log_builder.next_batch(*node, kinds);
                 let effects = plain.apply(log_builder.now, &batch);
                 log_builder.log.push((batch.clone(), effects.outcomes.clone()));
                 expected.assert_matches(&effects);
                 assert_matches_model(&plain.shard, &naive);
                 for other in [Some(&mut spilling), copy.as_mut()].into_iter().flatten() {
-                    assert_eq!(other.apply(log_builder.now, &batch).without_freed(), effects.without_freed());
+                    assert_eq!(
+                        other.apply(log_builder.now, &batch).without_freed_bodies(),
+                        effects.without_freed_bodies()
+                    );
                 }
             }
         }
@@ -149,13 +156,13 @@ fn run_steps(steps: &[ModelStep]) {
     }
     spilling.shard.check_invariants();
     let expected = snapshot_bytes(&plain.shard);
-    assert!(expected == spilling.bytes(), "spilling changed the snapshot");
-    assert!(copy.is_none_or(|copy| copy.bytes() == expected), "the restored replica diverged");
+    assert!(expected == spilling.to_snapshot(), "spilling changed the snapshot");
+    assert!(copy.is_none_or(|copy| copy.to_snapshot() == expected), "the restored replica diverged");
     assert!(snapshot_bytes(&round_trip(&plain.shard)) == expected);
 }
 
 impl ShardEffects {
-    fn without_freed(&self) -> ShardEffects {
+    fn without_freed_bodies(&self) -> ShardEffects {
         ShardEffects {
             outcomes: self.outcomes.clone(),
             woken_inboxes: self.woken_inboxes.clone(),
@@ -173,7 +180,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn shard_matches_naive_model(steps in vec(step(), 1..80)) {
+    fn shard_matches_naive_model(steps in vec(any_step(), 1..80)) {
         run_steps(&steps);
     }
 }

@@ -15,7 +15,7 @@ fn resumed_session_keeps_inbox_with_new_epoch_and_limits() {
     harness.enqueue(&["x"], "a");
     let limits = inbox_limits(7, 70, Overflow::EndSession);
     let again = OpenInbox { limits: Some(limits), roster_index: 40, ..open_command("x", Epoch(1), Epoch(4)) };
-    assert_eq!(harness.run(shard_command::Kind::Open(again)).0, opened(true));
+    assert_eq!(harness.run(shard_command::Kind::Open(again)).0, opened_outcome(true));
     let inbox = harness.shard.inbox("x").unwrap();
     assert_eq!((inbox.incarnation(), inbox.epoch(), inbox.roster_index()), (Epoch(1), Epoch(4), 40));
     assert_eq!(inbox.limits(), limits);
@@ -43,7 +43,7 @@ fn unclean_reopen_marks_all_entries_as_sent() {
 #[test]
 fn same_connection_can_reopen() {
     let mut harness = ShardHarness::with_inboxes(&["x"]);
-    assert_eq!(harness.run(open("x", Epoch(1), Epoch(1))).0, opened(true));
+    assert_eq!(harness.run(open("x", Epoch(1), Epoch(1))).0, opened_outcome(true));
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn higher_incarnation_replaces_inbox() {
     let mut harness = ShardHarness::with_inboxes(&["x"]);
     harness.enqueue(&["x"], "a");
     harness.run(shard_command::Kind::ReceiveQos2(receive_command("x", 9, "b", &[])));
-    assert_eq!(harness.run(open("x", Epoch(3), Epoch(3))).0, opened(false));
+    assert_eq!(harness.run(open("x", Epoch(3), Epoch(3))).0, opened_outcome(false));
     let inbox = harness.shard.inbox("x").unwrap();
     assert_eq!((inbox.incarnation(), inbox.next_position(), inbox.inbound_qos2_count()), (Epoch(3), 1, 0));
     assert!(inbox.is_empty() && inbox.inbound_qos2_ids().is_empty());
@@ -76,7 +76,7 @@ fn close_removes_inbox_and_its_messages() {
     harness.enqueue(&["x", "y"], "b");
     assert_eq!(harness.run(close("x", Epoch(1), 1)).0, done(1));
     assert!(harness.shard.inbox("x").is_none());
-    assert_eq!(harness.shard.body_count(), 1, "what y still has to receive stays");
+    assert_eq!(harness.shard.body_count(), 1, "the body that y refers to is kept");
     assert_eq!(harness.enqueue(&["x"], "c").0, done(0));
 }
 

@@ -5,7 +5,7 @@ use rollcall_proto::ids::Epoch;
 use super::*;
 
 /// Returns the encoded size of a message with this payload.
-fn size(payload: &str) -> u64 {
+fn encoded_bytes(payload: &str) -> u64 {
     message("t", payload).len() as u64
 }
 
@@ -18,20 +18,21 @@ fn drop_newest_keeps_queued_messages() {
     let (outcome, effects) = harness.enqueue(&["x"], "c");
     assert_eq!((outcome, effects.dropped_messages, effects.woken_inboxes.len()), (done(0), 1, 0));
     assert_eq!(harness.describe_inbox("x"), ["1:a", "2:b"]);
-    assert_eq!(harness.shard.inbox("x").unwrap().dropped(), 1);
+    assert_eq!(harness.shard.inbox("x").unwrap().dropped_count(), 1);
     assert_eq!(harness.shard.body_count(), 2);
 }
 
 #[test]
 fn drop_oldest_enforces_count_and_byte_limits() {
-    let mut harness = ShardHarness::with_limited_inbox("x", inbox_limits(3, 2 * size("aaaa"), Overflow::DropOldest));
+    let mut harness =
+        ShardHarness::with_limited_inbox("x", inbox_limits(3, 2 * encoded_bytes("aaaa"), Overflow::DropOldest));
     for payload in ["aaaa", "bbbb", "cccc"] {
         harness.enqueue(&["x"], payload);
     }
     assert_eq!(harness.describe_inbox("x"), ["2:bbbb", "3:cccc"]);
-    let (_, effects) = harness.enqueue(&["x"], &"d".repeat(size("aaaa") as usize));
+    let (_, effects) = harness.enqueue(&["x"], &"d".repeat(encoded_bytes("aaaa") as usize));
     assert_eq!(effects.dropped_messages, 2, "one large message evicts two");
-    assert_eq!(harness.shard.inbox("x").unwrap().dropped(), 3);
+    assert_eq!(harness.shard.inbox("x").unwrap().dropped_count(), 3);
     let harness = {
         let mut harness = ShardHarness::with_limited_inbox("x", inbox_limits(2, 0, Overflow::DropOldest));
         for payload in ["a", "b", "c"] {
@@ -60,12 +61,13 @@ fn drop_oldest_prefers_unsent_messages() {
     );
     harness.acknowledge("x", &[], &[5, 6], 6);
     assert_eq!(harness.enqueue(&["x"], "g").0, done(0), "entries after PUBREC are never dropped");
-    assert_eq!(harness.shard.inbox("x").unwrap().dropped(), 3);
+    assert_eq!(harness.shard.inbox("x").unwrap().dropped_count(), 3);
 }
 
 #[test]
 fn message_larger_than_inbox_evicts_nothing() {
-    let mut harness = ShardHarness::with_limited_inbox("x", inbox_limits(0, size("aaaa"), Overflow::DropOldest));
+    let mut harness =
+        ShardHarness::with_limited_inbox("x", inbox_limits(0, encoded_bytes("aaaa"), Overflow::DropOldest));
     harness.enqueue(&["x"], "aaaa");
     assert_eq!(harness.enqueue(&["x"], "bbbbb").0, done(0));
     assert_eq!(harness.describe_inbox("x"), ["1:aaaa"]);
@@ -88,9 +90,9 @@ fn end_session_policy_empties_inbox_and_reports_overflow() {
     );
     let inbox = harness.shard.inbox("x").unwrap();
     assert!(inbox.is_overflowed() && inbox.is_empty());
-    assert_eq!((inbox.dropped(), inbox.inbound_qos2_ids(), harness.shard.body_count()), (4, &[5][..], 0));
+    assert_eq!((inbox.dropped_count(), inbox.inbound_qos2_ids(), harness.shard.body_count()), (4, &[5][..], 0));
     harness.run(open("x", Epoch(1), Epoch(2)));
-    assert_eq!(harness.enqueue(&["x"], "e").0, done(0), "until the session has ended");
+    assert_eq!(harness.enqueue(&["x"], "e").0, done(0), "the inbox refuses messages until the session ends");
     harness.run(open("x", Epoch(3), Epoch(3)));
     assert_eq!(harness.run(shard_command::Kind::Enqueue(enqueue(&["x"], "f"))).0, done(0));
     let targets = vec![InboxTarget { incarnation: 3, ..target("x") }];
@@ -113,7 +115,8 @@ fn expired_messages_are_dropped_before_overflow_policy_applies() {
 
 #[test]
 fn entry_after_pubrec_counts_as_message_but_not_as_bytes() {
-    let mut harness = ShardHarness::with_limited_inbox("x", inbox_limits(2, size("aaaa"), Overflow::DropNewest));
+    let mut harness =
+        ShardHarness::with_limited_inbox("x", inbox_limits(2, encoded_bytes("aaaa"), Overflow::DropNewest));
     harness.enqueue(&["x"], "aaaa");
     harness.acknowledge("x", &[], &[1], 1);
     assert_eq!(harness.enqueue(&["x"], "bbbb").0, done(1));

@@ -25,7 +25,7 @@ fn duplicate_packet_id_is_ignored_until_pubrel() {
     assert_eq!((outcome, effects.woken_inboxes.len(), effects.has_new_handoffs), (done(0), 0, false));
     assert_eq!(harness.shard.inbox("p").unwrap().inbound_qos2_ids(), [7]);
     assert_eq!(harness.run(complete(7)).0, done(0));
-    assert_eq!(harness.run(complete(7)).0, done(0), "a PUBREL may come again");
+    assert_eq!(harness.run(complete(7)).0, done(0), "a repeated PUBREL is accepted");
     assert!(harness.shard.inbox("p").unwrap().inbound_qos2_ids().is_empty());
     assert_eq!(harness.run(receive(7, "b", &[(THIS_SHARD.0, &["x"])])).0, done(1));
     assert_eq!(harness.describe_inbox("x"), ["1:a", "2:b"]);
@@ -71,7 +71,7 @@ fn handoffs_are_numbered_per_shard_and_removed_when_confirmed() {
     assert_eq!((handoff_numbers(&harness), harness.shard.body_count()), (vec![3], 1));
     harness.run(shard_command::Kind::ConfirmHandoffs(ConfirmHandoffs { up_to: 3 }));
     harness.run(receive(3, "d", &[(2, &["y"])]));
-    assert_eq!(handoff_numbers(&harness), [4], "a number is never used again");
+    assert_eq!(handoff_numbers(&harness), [4], "handoff numbers are not reused");
 }
 
 #[test]

@@ -33,7 +33,7 @@ fn snapshot_round_trips_whole_state() {
     let harness = populated_harness();
     let copy = round_trip(&harness.shard);
     assert_eq!(snapshot_bytes(&copy), snapshot_bytes(&harness.shard));
-    assert_eq!((copy.number(), copy.time()), (THIS_SHARD, LogTime(harness.now)));
+    assert_eq!((copy.group_id(), copy.time()), (THIS_SHARD, LogTime(harness.now)));
     assert_eq!(copy.inbox("y").unwrap().events_acked_up_to(), Some(0));
     assert_eq!(copy.last_outcomes(1), harness.shard.last_outcomes(1));
     assert_eq!(copy.expired_topics(LogTime(u64::MAX), 9), ["t/1"]);
@@ -43,16 +43,16 @@ fn snapshot_round_trips_whole_state() {
 fn spilling_does_not_change_snapshot() {
     let mut harness = populated_harness();
     let before = snapshot_bytes(&harness.shard);
-    let mut outline = Vec::new();
+    let mut without_bodies = Vec::new();
     let mut after = Vec::new();
-    let mut outline_after = Vec::new();
-    harness.shard.write_outline_to(&mut outline).unwrap();
+    let mut without_bodies_after = Vec::new();
+    harness.shard.write_without_bodies_to(&mut without_bodies).unwrap();
     let disk = harness.shard.spill_candidates(20);
     harness.shard.mark_spilled(&disk.iter().map(|(id, _)| *id).collect::<Vec<_>>());
     let fetch = |id| Ok(disk.iter().find(|(known, _)| *known == id).unwrap().1.clone());
     harness.shard.write_to(&mut after, &fetch).unwrap();
-    harness.shard.write_outline_to(&mut outline_after).unwrap();
-    assert!(before == after && outline == outline_after);
+    harness.shard.write_without_bodies_to(&mut without_bodies_after).unwrap();
+    assert!(before == after && without_bodies == without_bodies_after);
 }
 
 #[test]

@@ -23,7 +23,7 @@ fn sweep_removes_expired_messages_from_named_inboxes() {
     assert_eq!(harness.run(sweep(&["x", "unknown"])).0, done(1));
     assert_eq!(harness.describe_inbox("x"), ["2:b", "3:c"]);
     assert_eq!(harness.describe_inbox("y").len(), 3);
-    assert_eq!(harness.shard.inbox("x").unwrap().dropped(), 0, "expiry does not count as a drop");
+    assert_eq!(harness.shard.inbox("x").unwrap().dropped_count(), 0, "expiry does not count as a drop");
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn retried_claim_does_not_undo_later_takeover() {
     harness.apply(&claim);
     harness.claim_granted(B, clean_claim("x"));
     harness.apply(&claim);
-    assert_eq!(harness.roster.session("x").unwrap().owner.unwrap().node, B, "the retry must not take it back");
+    assert_eq!(harness.roster.session("x").unwrap().owner.unwrap().node, B, "the retry must not undo the takeover");
 }
 
 #[test]

@@ -12,11 +12,11 @@ use crate::roster::SessionOwner;
 fn first_claim_creates_session_and_emits_connected_event() {
     let mut harness = RosterHarness::new();
     let (outcome, effects) = harness.claim(A, clean_claim("x"));
-    assert_eq!(outcome, grant(Epoch(1), false, Epoch(1), false));
+    assert_eq!(outcome, granted_outcome(Epoch(1), false, Epoch(1), false));
     assert_eq!(describe_events(&effects), ["x 1 connected on node-1"]);
     let event = &effects.events[0];
     assert_eq!((event.seq, event.time_ms), (1, harness.now));
-    assert_eq!(event.node_address, address(A));
+    assert_eq!(event.node_address, mqtt_address_of(A));
     assert_eq!((event.username.as_deref(), event.peername.as_str()), (Some("ann"), "192.0.2.7:50000"));
     let Some(lifecycle_event::Body::Connected(connected)) = &event.body else { panic!("{event:?}") };
     assert_eq!((connected.clean_start, connected.keep_alive_secs, connected.protocol_level), (true, 60, 5));
@@ -33,7 +33,7 @@ fn takeover_emits_disconnect_naming_previous_node() {
     let mut harness = RosterHarness::new();
     harness.claim_granted(A, persistent_claim("x"));
     let (outcome, effects) = harness.claim(B, persistent_claim("x"));
-    assert_eq!(outcome, grant(Epoch(2), true, Epoch(1), true));
+    assert_eq!(outcome, granted_outcome(Epoch(2), true, Epoch(1), true));
     assert_eq!(describe_events(&effects), ["x 1 disconnected Takeovered on node-1", "x 2 connected on node-2"]);
     let lost = &effects.lost_connections[0];
     assert_eq!((&*lost.client_id, lost.owner.node, lost.epoch, lost.reason), ("x", A, Epoch(1), Reason::Takeovered));
@@ -60,7 +60,7 @@ fn resumed_session_keeps_subscriptions_and_moves_routes() {
     harness.subscribe(A, "x", epoch, &["a", "b"]);
     let (_, effects) = harness.claim(B, persistent_claim("x"));
     assert_eq!(describe_routes(&effects.route_changes), ["remove a 1", "remove b 1", "add a 2", "add b 2"]);
-    assert_eq!(harness.roster.session("x").unwrap().incarnation, Epoch(1), "the same session goes on");
+    assert_eq!(harness.roster.session("x").unwrap().incarnation, Epoch(1), "the incarnation is unchanged");
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn clean_start_begins_new_incarnation_without_subscriptions() {
     let epoch = harness.claim_granted(A, persistent_claim("x"));
     harness.subscribe(A, "x", epoch, &["a"]);
     let (outcome, effects) = harness.claim(B, Claim { clean_start: true, ..persistent_claim("x") });
-    assert_eq!(outcome, grant(Epoch(2), false, Epoch(2), true));
+    assert_eq!(outcome, granted_outcome(Epoch(2), false, Epoch(2), true));
     let session = harness.roster.session("x").unwrap();
     assert!(session.subscriptions.is_empty());
     assert_eq!(session.incarnation, Epoch(2));
@@ -82,7 +82,7 @@ fn session_with_zero_expiry_ends_on_takeover() {
     let epoch = harness.claim_granted(A, Claim { session_expiry_secs: 0, ..persistent_claim("x") });
     harness.subscribe(A, "x", epoch, &["a"]);
     let (outcome, _) = harness.claim(B, persistent_claim("x"));
-    assert_eq!(outcome, grant(Epoch(2), false, Epoch(2), true));
+    assert_eq!(outcome, granted_outcome(Epoch(2), false, Epoch(2), true));
     assert!(harness.roster.session("x").unwrap().subscriptions.is_empty());
 }
 
@@ -94,11 +94,11 @@ fn offline_session_can_be_resumed_until_expiry() {
         harness.release(A, "x", epoch);
         harness.now += later;
         let (outcome, effects) = harness.claim(B, persistent_claim("x"));
-        assert_eq!(outcome, grant(Epoch(2), present, if present { Epoch(1) } else { Epoch(2) }, true));
+        assert_eq!(outcome, granted_outcome(Epoch(2), present, if present { Epoch(1) } else { Epoch(2) }, true));
         assert_eq!(
             describe_events(&effects),
             ["x 2 connected on node-2"],
-            "nobody was connected: nobody is disconnected"
+            "an offline session emits no disconnected event"
         );
     }
 }
@@ -112,7 +112,7 @@ fn non_expiring_session_survives_a_century() {
     harness.now += 100 * 365 * 86_400_000;
     harness.run(A, roster_command::Kind::Expire(ExpireSessions { client_ids: vec!["x".into()] }));
     let (outcome, _) = harness.claim(B, persistent_claim("x"));
-    assert_eq!(outcome, grant(Epoch(2), true, Epoch(1), true));
+    assert_eq!(outcome, granted_outcome(Epoch(2), true, Epoch(1), true));
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn claim_on_draining_node_is_refused_with_go_away() {
         assert_eq!(outcome, roster_outcome::Kind::Refused(Reason::GoAway.into()));
         assert_eq!(describe_events(&effects), [format!("{client_id} 0 disconnected GoAway on node-1")]);
     }
-    assert!(harness.is_online("x"), "the refused claim took nothing away");
+    assert!(harness.is_online("x"), "a refused claim does not disconnect the owner");
     assert_eq!(harness.claim_granted(B, persistent_claim("x")), Epoch(2));
 }
 
@@ -138,7 +138,7 @@ fn client_epoch_increases_across_removed_sessions() {
         assert!(epoch > Epoch(last), "round {round}: {epoch} after {last}");
         last = epoch.0;
         harness.release(A, "x", epoch);
-        assert!(harness.roster.session("x").is_none(), "expiry 0: forgotten");
+        assert!(harness.roster.session("x").is_none(), "a session with expiry 0 is removed");
     }
 }
 

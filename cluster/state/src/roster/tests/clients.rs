@@ -30,7 +30,7 @@ fn per_client_session_limit_includes_offline_sessions() {
     assert_eq!(
         refusal_reason(&harness.claim(A, client_claim("ann", "4")).0),
         Some(Reason::TooManyConnection),
-        "as in the snapshot"
+        "the count survives a snapshot"
     );
     harness.now += 3_601_000;
     harness.run(A, roster_command::Kind::Expire(ExpireSessions { client_ids: vec!["1".into()] }));

@@ -6,18 +6,21 @@ use rollcall_proto::schema::roster::{Claim, ExpireSessions, KickSession, Unsubsc
 use super::*;
 
 fn durable_routes(harness: &RosterHarness) -> Vec<String> {
-    let changes: Vec<_> =
-        harness.roster.routes().filter(|change| matches!(change, RouteChange::AddDurable { .. })).collect();
+    let changes: Vec<_> = harness
+        .roster
+        .initial_route_changes()
+        .filter(|change| matches!(change, RouteChange::AddDurable { .. }))
+        .collect();
     describe_routes(&changes)
 }
 
 #[test]
 fn session_with_nonzero_expiry_is_durable() {
     let mut harness = RosterHarness::new();
-    assert_eq!(harness.claim(A, clean_claim("x")).0, grant(Epoch(1), false, Epoch(1), false));
+    assert_eq!(harness.claim(A, clean_claim("x")).0, granted_outcome(Epoch(1), false, Epoch(1), false));
     assert_eq!(
         harness.claim(A, Claim { session_expiry_secs: 1, ..clean_claim("y") }).0,
-        grant(Epoch(1), false, Epoch(1), true)
+        granted_outcome(Epoch(1), false, Epoch(1), true)
     );
 }
 
@@ -28,7 +31,7 @@ fn durable_session_resumed_with_zero_expiry_stays_durable() {
     harness.subscribe(A, "x", epoch, &["a"]);
     harness.release(A, "x", epoch);
     let (outcome, effects) = harness.claim(B, Claim { session_expiry_secs: 0, ..persistent_claim("x") });
-    assert_eq!(outcome, grant(Epoch(2), true, Epoch(1), true), "what was queued is still due");
+    assert_eq!(outcome, granted_outcome(Epoch(2), true, Epoch(1), true), "queued messages must still be delivered");
     assert_eq!(describe_routes(&effects.route_changes), ["add a 2"]);
     let (_, effects) = harness.release(B, "x", Epoch(2));
     assert_eq!(describe_routes(&effects.route_changes), ["remove a 2", "unkeep a"]);
@@ -66,7 +69,7 @@ fn durable_routes_survive_disconnect_and_takeover() {
     assert_eq!(durable_routes(&harness), ["keep a of 1"]);
     assert_eq!(describe_routes(&harness.claim(B, persistent_claim("x")).1.route_changes), ["add a 2"]);
     assert_eq!(describe_routes(&harness.claim(C, persistent_claim("x")).1.route_changes), ["remove a 2", "add a 3"]);
-    assert_eq!(durable_routes(&harness), ["keep a of 1"], "of the incarnation in which it began");
+    assert_eq!(durable_routes(&harness), ["keep a of 1"], "the route keeps its incarnation");
 }
 
 #[test]

@@ -69,7 +69,7 @@ fn node_limit_counts_only_that_node() {
     harness.claim_granted(B, clean_claim("y"));
     harness.claim_granted(A, clean_claim("x"));
     let (outcome, _) = harness.claim(A, clean_claim("y"));
-    assert_eq!(outcome, LIMIT_REACHED, "a takeover from another node needs a place on this one");
+    assert_eq!(outcome, LIMIT_REACHED, "a takeover from another node counts towards this node's limit");
     assert!(harness.is_online("y"));
 }
 
@@ -81,7 +81,11 @@ fn orphans_count_towards_cluster_limit_but_not_node_limit() {
     harness.claim_granted(B, persistent_claim("b"));
     harness.start_node(A, 78);
     assert_eq!(harness.claim(A, clean_claim("y")).0, LIMIT_REACHED, "the orphan still counts");
-    assert_eq!(harness.claim_granted(A, persistent_claim("x")), Epoch(2), "but its own client takes it over");
+    assert_eq!(
+        harness.claim_granted(A, persistent_claim("x")),
+        Epoch(2),
+        "taking over an orphan is exempt from the limit"
+    );
     assert_eq!(harness.roster.connections(), 2);
 }
 
@@ -104,7 +108,7 @@ fn lowered_limit_keeps_existing_connections_and_refuses_new_ones() {
     harness.run(B, roster_command::Kind::SetLimits(cluster_limit(1)));
     assert_eq!(harness.roster.connections(), 3);
     assert_eq!(harness.claim(B, clean_claim("new")).0, LIMIT_REACHED);
-    assert_eq!(harness.claim_granted(B, clean_claim("x")), Epoch(2), "a takeover is no new connection");
+    assert_eq!(harness.claim_granted(B, clean_claim("x")), Epoch(2), "a takeover is exempt from the limit");
     harness.release(A, "y", Epoch(1));
     harness.release(A, "z", Epoch(1));
     assert_eq!(harness.claim(B, clean_claim("new")).0, LIMIT_REACHED);
@@ -116,8 +120,8 @@ fn lowered_limit_keeps_existing_connections_and_refuses_new_ones() {
 fn second_init_does_not_change_limits() {
     let mut roster = Roster::default();
     for (node, max) in [(A, 7), (B, 8)] {
-        let found = InitCluster { cluster_id: node.0, limits: Some(cluster_limit(max)), ..InitCluster::default() };
-        roster.apply(LogTime(1), &batch(node, Epoch(0), 1, [roster_command::Kind::InitCluster(found)]));
+        let init = InitCluster { cluster_id: node.0, limits: Some(cluster_limit(max)), ..InitCluster::default() };
+        roster.apply(LogTime(1), &batch(node, Epoch(0), 1, [roster_command::Kind::InitCluster(init)]));
     }
     assert_eq!((roster.cluster_id(), roster.limits()), (A.0, cluster_limit(7)));
 }

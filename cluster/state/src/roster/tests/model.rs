@@ -20,12 +20,14 @@ use wills::WillTracker;
 const NODES: [NodeId; 3] = [A, B, C];
 const CLIENT_IDS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 const FILTERS: [&str; 5] = ["s/1", "s/2", "s/+", "#", "$events/#"];
-/// One less than the number of filters, so that the limit can be reached.
+/// The maximum number of subscriptions per session. It is one less than the number of filters, so that it can be
+/// reached.
 const MAX_FILTERS: u32 = 4;
 const TOPICS: [&str; 3] = ["s/1", "s/2", "t"];
 
-/// A command, relative to the current state. Ids, filters and nodes index the lists above, and `lag` is subtracted from
-/// the current epoch or incarnation.
+/// A generated roster command, which is resolved against the current state. Ids, filters and nodes index
+/// [`CLIENT_IDS`], [`FILTERS`] and [`NODES`], and `lag` is subtracted from the current epoch or incarnation to make the
+/// command stale.
 #[derive(Debug, Clone)]
 enum RosterAction {
     Claim { id: usize, clean_start: bool, expiry: u32, will: Option<(u32, bool)> },
@@ -68,7 +70,7 @@ enum ModelStep {
     },
 }
 
-fn action() -> impl Strategy<Value = RosterAction> {
+fn any_action() -> impl Strategy<Value = RosterAction> {
     let id = || 0..CLIENT_IDS.len();
     // Mostly use the session's current epoch.
     let lag = || prop_oneof![6 => Just(0_u64), 1 => 1..3_u64];
@@ -96,11 +98,11 @@ fn action() -> impl Strategy<Value = RosterAction> {
     ]
 }
 
-fn step() -> impl Strategy<Value = ModelStep> {
+fn any_step() -> impl Strategy<Value = ModelStep> {
     let node = || 0..NODES.len();
     let limit = || proptest::option::of(0..6_u64);
     prop_oneof![
-        16 => (node(), vec(action(), 1..6)).prop_map(|(node, actions)| ModelStep::Batch { node, actions }),
+        16 => (node(), vec(any_action(), 1..6)).prop_map(|(node, actions)| ModelStep::Batch { node, actions }),
         3 => (1..4_usize).prop_map(|back| ModelStep::Retry { back }),
         4 => (node(), 1..4_u64).prop_map(|(node, boot)| ModelStep::Up { node, boot }),
         1 => (limit(), limit()).prop_map(|(all, node)| ModelStep::Limits { all, node }),
@@ -130,7 +132,7 @@ struct LogBuilder {
 }
 
 impl LogBuilder {
-    fn write(&mut self, roster: &Roster, step: &ModelStep) -> Option<RosterBatch> {
+    fn batch_for_step(&mut self, roster: &Roster, step: &ModelStep) -> Option<RosterBatch> {
         match step {
             ModelStep::Batch { node, actions } => {
                 let node = roster.node(NODES[*node])?;
@@ -255,7 +257,7 @@ fn run_steps(steps: &[ModelStep]) {
         if at == ups.len() + steps.len() / 2 {
             copy = Some(Roster::read_from(&mut snapshot_bytes(&roster).as_slice()).unwrap());
         }
-        let Some(batch) = log_builder.write(&roster, step) else { continue };
+        let Some(batch) = log_builder.batch_for_step(&roster, step) else { continue };
         log_builder.log.push((log_builder.now, batch.clone()));
         let before = roster.clone();
         let effects = roster.apply(LogTime(log_builder.now), &batch);
@@ -281,7 +283,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn roster_invariants_hold_for_any_commands(steps in vec(step(), 1..80)) {
+    fn roster_invariants_hold_for_any_commands(steps in vec(any_step(), 1..80)) {
         run_steps(&steps);
     }
 }

@@ -12,7 +12,7 @@ use crate::roster::LostConnection;
 const DONE: roster_outcome::Kind = roster_outcome::Kind::Done(Done {});
 const STALE: roster_outcome::Kind = roster_outcome::Kind::Stale(Stale {});
 
-fn down(node: NodeId, epoch: Epoch) -> roster_command::Kind {
+fn node_down_command(node: NodeId, epoch: Epoch) -> roster_command::Kind {
     roster_command::Kind::NodeDown(NodeDown { node: node.0, epoch: epoch.0 })
 }
 
@@ -60,7 +60,7 @@ fn new_boot_ends_previous_epoch_and_orphans_its_sessions() {
     let (epoch, effects) = harness.start_node(A, 78);
     assert_eq!(epoch, 2);
     assert_eq!(effects.fenced_nodes, [(A, NodeEpoch(1))]);
-    assert!(effects.events.is_empty() && effects.lost_connections.is_empty(), "one entry, however many sessions");
+    assert!(effects.events.is_empty() && effects.lost_connections.is_empty(), "orphans are not reaped yet");
     assert_eq!((harness.roster.connections(), harness.roster.node(A).unwrap().connections), (3, 0));
     let orphans: Vec<_> = harness.roster.orphans().copied().collect();
     assert_eq!((orphans.len(), orphans[0].remaining, orphans[0].epoch), (1, 3, 1));
@@ -89,7 +89,7 @@ fn node_up_within_an_epoch_is_a_conflict() {
 fn node_down_emits_no_events_and_orphans_are_reaped_in_batches() {
     let mut harness = RosterHarness::new();
     connect_clients(&mut harness, A, 50);
-    let (outcome, effects) = harness.run(B, down(A, Epoch(1)));
+    let (outcome, effects) = harness.run(B, node_down_command(A, Epoch(1)));
     assert_eq!((outcome, effects.fenced_nodes.as_slice()), (DONE, [(A, NodeEpoch(1))].as_slice()));
     assert!(effects.events.is_empty() && effects.lost_connections.is_empty());
     assert_eq!(harness.roster.connections(), 50);
@@ -100,17 +100,17 @@ fn node_down_emits_no_events_and_orphans_are_reaped_in_batches() {
     assert_eq!(lost.len(), 50);
     assert!(lost.iter().all(|lost| lost.reason == Reason::ServerInternalError && lost.owner.node == A));
     assert_eq!(harness.roster.seq().0 + 1 - first, 50, "one event each");
-    assert_eq!((harness.roster.connections(), harness.roster.session_count()), (0, 50), "offline, to be resumed");
+    assert_eq!((harness.roster.connections(), harness.roster.session_count()), (0, 50), "the sessions remain, offline");
 }
 
 #[test]
 fn reap_events_name_the_reaping_node() {
     let mut harness = RosterHarness::new();
     harness.claim_granted(A, clean_claim("x"));
-    harness.run(B, down(A, Epoch(1)));
+    harness.run(B, node_down_command(A, Epoch(1)));
     let (_, effects) = harness.run(C, roster_command::Kind::Reap(ReapOrphans { node: A.0, epoch: 1, limit: 10 }));
     assert_eq!(describe_events(&effects), ["x 1 disconnected ServerInternalError on node-3"]);
-    assert_eq!(effects.events[0].node_address, address(C));
+    assert_eq!(effects.events[0].node_address, mqtt_address_of(C));
     assert!(harness.roster.session("x").is_none(), "expiry 0 ends with the connection");
 }
 
@@ -118,9 +118,9 @@ fn reap_events_name_the_reaping_node() {
 fn orphan_can_be_claimed_before_it_is_reaped() {
     let mut harness = RosterHarness::new();
     connect_clients(&mut harness, A, 3);
-    harness.run(B, down(A, Epoch(1)));
+    harness.run(B, node_down_command(A, Epoch(1)));
     let (outcome, effects) = harness.claim(B, persistent_claim("c1"));
-    assert_eq!(outcome, grant(Epoch(2), true, Epoch(1), true));
+    assert_eq!(outcome, granted_outcome(Epoch(2), true, Epoch(1), true));
     assert_eq!(
         describe_events(&effects),
         ["c1 1 disconnected ServerInternalError on node-2", "c1 2 connected on node-2"]
@@ -136,14 +136,14 @@ fn orphan_can_be_claimed_before_it_is_reaped() {
 fn claiming_or_kicking_last_orphan_leaves_nothing_to_reap() {
     let mut harness = RosterHarness::new();
     connect_clients(&mut harness, A, 2);
-    harness.run(B, down(A, Epoch(1)));
+    harness.run(B, node_down_command(A, Epoch(1)));
     harness.claim(B, persistent_claim("c0"));
     let kick = rollcall_proto::schema::roster::KickSession { client_id: "c1".into(), purge: false };
     let (_, effects) = harness.run(B, roster_command::Kind::Kick(kick));
     assert_eq!(
         describe_events(&effects),
         ["c1 1 disconnected ServerInternalError on node-2"],
-        "it ended by its node's death"
+        "the node's failure is the reason"
     );
     assert_eq!(harness.roster.orphans().count(), 0);
     assert_eq!(harness.run(B, roster_command::Kind::Reap(ReapOrphans { node: A.0, epoch: 1, limit: 1 })).0, STALE);
@@ -180,21 +180,21 @@ fn ended_epochs_of_one_node_are_reaped_separately() {
 fn only_the_current_epoch_can_go_down() {
     let mut harness = RosterHarness::new();
     harness.claim_granted(A, clean_claim("x"));
-    assert_eq!(harness.run(B, down(A, Epoch(2))).0, STALE);
+    assert_eq!(harness.run(B, node_down_command(A, Epoch(2))).0, STALE);
     harness.start_node(A, 78);
-    assert_eq!(harness.run(B, down(A, Epoch(1))).0, STALE);
-    assert_eq!(harness.run(B, down(NodeId(9), Epoch(1))).0, STALE);
+    assert_eq!(harness.run(B, node_down_command(A, Epoch(1))).0, STALE);
+    assert_eq!(harness.run(B, node_down_command(NodeId(9), Epoch(1))).0, STALE);
     assert!(harness.roster.is_current(A, NodeEpoch(2)));
 }
 
 #[test]
 fn node_gets_higher_epoch_after_down_even_in_same_boot() {
     let mut harness = RosterHarness::new();
-    harness.run(B, down(A, Epoch(1)));
+    harness.run(B, node_down_command(A, Epoch(1)));
     let refused = harness.apply(&batch(A, Epoch(1), 9, [roster_command::Kind::Claim(clean_claim("x"))]));
     assert_eq!(refused.outcomes[0].kind, Some(STALE));
     let (epoch, effects) = harness.start_node(A, 77);
-    assert_eq!((epoch, effects.fenced_nodes.len()), (2, 0), "what had ended is not ended again");
+    assert_eq!((epoch, effects.fenced_nodes.len()), (2, 0), "an ended epoch is not fenced twice");
     assert_eq!(harness.roster.node(A).unwrap().state(), NodeState::Up);
 }
 
@@ -242,11 +242,11 @@ fn node_up_returns_epoch() {
     assert_eq!(effects.outcomes[0].kind, Some(roster_outcome::Kind::NodeEpoch(NodeEpochGranted { epoch: 1 })));
 }
 
-fn leaving(node: NodeId) -> roster_command::Kind {
+fn node_leaving_command(node: NodeId) -> roster_command::Kind {
     roster_command::Kind::NodeLeaving(NodeLeaving { node: node.0 })
 }
 
-fn removed(node: NodeId) -> roster_command::Kind {
+fn node_removed_command(node: NodeId) -> roster_command::Kind {
     roster_command::Kind::NodeRemoved(NodeRemoved { node: node.0 })
 }
 
@@ -258,13 +258,13 @@ fn conflict_reason(outcome: &roster_outcome::Kind) -> &str {
 #[test]
 fn one_node_leaves_at_a_time_and_keeps_serving() {
     let mut harness = RosterHarness::new();
-    assert_eq!(harness.run(A, leaving(NodeId(77))).0, STALE, "unknown node");
-    assert_eq!(harness.run(A, leaving(B)).0, DONE);
-    assert_eq!(harness.run(A, leaving(B)).0, DONE, "asked twice");
-    assert!(conflict_reason(&harness.run(A, leaving(A)).0).contains("node-2 is leaving"));
+    assert_eq!(harness.run(A, node_leaving_command(NodeId(77))).0, STALE, "unknown node");
+    assert_eq!(harness.run(A, node_leaving_command(B)).0, DONE);
+    assert_eq!(harness.run(A, node_leaving_command(B)).0, DONE, "the command is idempotent");
+    assert!(conflict_reason(&harness.run(A, node_leaving_command(A)).0).contains("node-2 is leaving"));
     harness.claim_granted(B, clean_claim("x"));
-    assert!(conflict_reason(&harness.run(A, removed(B)).0).contains("still serves"));
-    assert_eq!(harness.start_node(B, 78).0, 2, "it may even start again");
+    assert!(conflict_reason(&harness.run(A, node_removed_command(B)).0).contains("still serves"));
+    assert_eq!(harness.start_node(B, 78).0, 2, "a leaving node can restart");
     assert!(harness.roster.node(B).unwrap().leaving);
 }
 
@@ -280,17 +280,17 @@ fn removed_node_cannot_return_and_its_name_is_reusable() {
             [roster_command::Kind::NodeUp(NodeUp { name: "node-2".into(), ..node_up_command(NodeId(9), 5) })],
         )
     };
-    harness.run(A, leaving(B));
-    harness.run(A, down(B, Epoch(1)));
+    harness.run(A, node_leaving_command(B));
+    harness.run(A, node_down_command(B, Epoch(1)));
     assert!(
-        conflict_reason(&harness.run(A, removed(B)).0).contains("still serves"),
+        conflict_reason(&harness.run(A, node_removed_command(B)).0).contains("still serves"),
         "its sessions are not released yet"
     );
     let effects = harness.apply(&newcomer());
     assert_eq!(effects.outcomes[0].kind, Some(roster_outcome::Kind::NodeEpoch(NodeEpochGranted { epoch: 1 })));
     assert_eq!(harness.roster.node_named("node-2").unwrap().id, 9);
     reap_all(&mut harness, A, B, Epoch(1), 100);
-    assert_eq!(harness.run(A, removed(B)).0, DONE);
+    assert_eq!(harness.run(A, node_removed_command(B)).0, DONE);
     assert!(harness.roster.node(B).is_none() && harness.roster.leaving_node().is_none());
     let again = harness.apply(&batch(B, Epoch(0), 6, [roster_command::Kind::NodeUp(node_up_command(B, 6))]));
     assert!(conflict_reason(again.outcomes[0].kind.as_ref().unwrap()).contains("was removed"));
@@ -298,14 +298,14 @@ fn removed_node_cannot_return_and_its_name_is_reusable() {
     harness.roster.write_to(&mut bytes).unwrap();
     let mut copy = Roster::read_from(&mut &bytes[..]).unwrap();
     let again = copy.apply(LogTime(1), &batch(B, Epoch(0), 6, [roster_command::Kind::NodeUp(node_up_command(B, 6))]));
-    assert!(matches!(again.outcomes[0].kind, Some(roster_outcome::Kind::Conflict(_))), "a snapshot remembers it");
+    assert!(matches!(again.outcomes[0].kind, Some(roster_outcome::Kind::Conflict(_))), "removal survives a snapshot");
 }
 
 #[test]
 fn recovery_keeps_one_node_and_its_shards() {
     let mut harness = RosterHarness::new();
     connect_clients(&mut harness, A, 3);
-    let found = roster_command::Kind::InitCluster(super::super::InitCluster {
+    let init = roster_command::Kind::InitCluster(super::super::InitCluster {
         shards: 2,
         replicas: 3,
         cluster_id: 1,
@@ -314,7 +314,7 @@ fn recovery_keeps_one_node_and_its_shards() {
     let recovered = || roster_command::Kind::Recovered(ClusterRecovered { node: 9, shards: vec![2], unique_ids: true });
     assert!(conflict_reason(&harness.run(A, recovered()).0).contains("at work"), "only the recovery tool may log it");
     let mut roster = Roster::default();
-    roster.apply(LogTime(1), &batch(A, Epoch(0), 1, [found, roster_command::Kind::NodeUp(node_up_command(A, 5))]));
+    roster.apply(LogTime(1), &batch(A, Epoch(0), 1, [init, roster_command::Kind::NodeUp(node_up_command(A, 5))]));
     let effects = roster.apply(LogTime(2), &batch(NodeId(9), Epoch(0), 1, [recovered()]));
     assert!(effects.placements_changed && effects.fenced_nodes == [(A, NodeEpoch(1))]);
     let placed: Vec<_> = roster.placements().iter().map(|p| (p.members.clone(), p.formed)).collect();

@@ -7,10 +7,10 @@ use super::*;
 use crate::roster::{SLOT_COUNT, slot_of};
 
 /// Returns a roster with nodes A, B and C, and that many shards.
-fn with_shards(shards: u32) -> RosterHarness {
+fn harness_with_shards(shards: u32) -> RosterHarness {
     let mut harness = RosterHarness { now: 1, ..RosterHarness::default() };
-    let found = InitCluster { cluster_id: 9, shards, replicas: 3, ..InitCluster::default() };
-    let effects = harness.apply(&batch(A, Epoch(0), 1, [roster_command::Kind::InitCluster(found)]));
+    let init = InitCluster { cluster_id: 9, shards, replicas: 3, ..InitCluster::default() };
+    let effects = harness.apply(&batch(A, Epoch(0), 1, [roster_command::Kind::InitCluster(init)]));
     assert_eq!(effects.placements_changed, shards > 0);
     for node in [A, B, C] {
         harness.start_node(node, 77);
@@ -22,40 +22,40 @@ fn placement(shard: GroupId, members: &[NodeId]) -> ShardPlacement {
     ShardPlacement { shard: shard.0, members: members.iter().map(|member| member.0).collect(), formed: false }
 }
 
-fn place(placements: &[ShardPlacement]) -> roster_command::Kind {
+fn place_command(placements: &[ShardPlacement]) -> roster_command::Kind {
     roster_command::Kind::PlaceShards(PlaceShards { placements: placements.to_vec() })
 }
 
 #[test]
 fn second_init_does_not_change_shards_or_replicas() {
-    let mut harness = with_shards(4);
+    let mut harness = harness_with_shards(4);
     let later = InitCluster { cluster_id: 8, shards: 7, replicas: 5, ..InitCluster::default() };
     assert!(!harness.run(A, roster_command::Kind::InitCluster(later)).1.placements_changed);
-    assert_eq!((harness.roster.shard_count(), harness.roster.replicas()), (4, 3));
+    assert_eq!((harness.roster.shard_count(), harness.roster.replicas_per_shard()), (4, 3));
     assert_eq!(harness.roster.placements().iter().map(|p| p.shard).collect::<Vec<_>>(), [1, 2, 3, 4]);
     assert!(harness.roster.placements().iter().all(|placement| placement.members.is_empty()));
 }
 
 #[test]
 fn place_shards_replaces_members_of_named_shards() {
-    let mut harness = with_shards(2);
-    let (outcome, effects) = harness.run(A, place(&[placement(GroupId(2), &[B, A])]));
+    let mut harness = harness_with_shards(2);
+    let (outcome, effects) = harness.run(A, place_command(&[placement(GroupId(2), &[B, A])]));
     assert_eq!((outcome, effects.placements_changed), (roster_outcome::Kind::Done(Done {}), true));
-    harness.run(A, place(&[placement(GroupId(1), &[C])]));
+    harness.run(A, place_command(&[placement(GroupId(1), &[C])]));
     assert_eq!(harness.roster.placements(), [placement(GroupId(1), &[C]), placement(GroupId(2), &[B, A])]);
 }
 
 #[test]
 fn formed_shard_stays_formed() {
-    let mut harness = with_shards(1);
-    harness.run(A, place(&[ShardPlacement { formed: true, ..placement(GroupId(1), &[A, B]) }]));
-    harness.run(A, place(&[placement(GroupId(1), &[A, C])]));
+    let mut harness = harness_with_shards(1);
+    harness.run(A, place_command(&[ShardPlacement { formed: true, ..placement(GroupId(1), &[A, B]) }]));
+    harness.run(A, place_command(&[placement(GroupId(1), &[A, C])]));
     assert_eq!(harness.roster.placements(), [ShardPlacement { formed: true, ..placement(GroupId(1), &[A, C]) }]);
 }
 
 #[test]
 fn invalid_placement_rejects_whole_command() {
-    let mut harness = with_shards(2);
+    let mut harness = harness_with_shards(2);
     let invalid = [
         placement(GroupId(0), &[A]),
         placement(GroupId(3), &[A]),
@@ -64,7 +64,7 @@ fn invalid_placement_rejects_whole_command() {
         placement(GroupId(2), &[A, NodeId(99)]),
     ];
     for invalid in invalid {
-        let (outcome, effects) = harness.run(A, place(&[placement(GroupId(1), &[A]), invalid.clone()]));
+        let (outcome, effects) = harness.run(A, place_command(&[placement(GroupId(1), &[A]), invalid.clone()]));
         assert!(matches!(outcome, roster_outcome::Kind::Conflict(_)), "{invalid:?}: {outcome:?}");
         assert!(!effects.placements_changed && harness.roster.placements()[0].members.is_empty());
     }
@@ -73,15 +73,15 @@ fn invalid_placement_rejects_whole_command() {
 #[test]
 fn slot_and_shard_of_key_are_stable() {
     assert_eq!(["", "a", "device/7", "ä"].map(slot_of), [805, 3212, 3897, 1410].map(Slot));
-    let roster = with_shards(3).roster;
+    let roster = harness_with_shards(3).roster;
     assert_eq!(["", "a", "device/7", "ä"].map(|key| roster.shard_of(key)), [1, 3, 3, 2].map(GroupId));
-    assert_eq!(with_shards(0).roster.shard_of("a"), GroupId(0));
+    assert_eq!(harness_with_shards(0).roster.shard_of("a"), GroupId(0));
 }
 
 #[test]
 fn slots_are_divided_evenly_among_shards() {
     for shards in [1, 2, 3, 16, 64, SLOT_COUNT] {
-        let roster = with_shards(shards).roster;
+        let roster = harness_with_shards(shards).roster;
         let mut slots = std::collections::BTreeMap::<u32, u32>::new();
         let mut seen = std::collections::BTreeSet::new();
         for number in 0..60_000 {
@@ -90,7 +90,7 @@ fn slots_are_divided_evenly_among_shards() {
                 *slots.entry(roster.shard_of(&key).0).or_default() += 1;
             }
         }
-        assert_eq!(seen.len(), SLOT_COUNT as usize, "every slot is met");
+        assert_eq!(seen.len(), SLOT_COUNT as usize, "every slot has a key");
         assert_eq!((slots.len(), slots.keys().min(), slots.keys().max()), (shards as usize, Some(&1), Some(&shards)));
         let even = SLOT_COUNT / shards;
         assert!(slots.values().all(|count| (even..=even + 1).contains(count)), "{slots:?}");
@@ -99,9 +99,9 @@ fn slots_are_divided_evenly_among_shards() {
 
 #[test]
 fn snapshot_keeps_placements() {
-    let mut harness = with_shards(2);
-    harness.run(A, place(&[ShardPlacement { formed: true, ..placement(GroupId(2), &[B, A]) }]));
+    let mut harness = harness_with_shards(2);
+    harness.run(A, place_command(&[ShardPlacement { formed: true, ..placement(GroupId(2), &[B, A]) }]));
     let copy = snapshot_round_trip(&harness.roster);
     assert_eq!(copy.placements(), harness.roster.placements());
-    assert_eq!((copy.replicas(), copy.shard_count()), (3, 2));
+    assert_eq!((copy.replicas_per_shard(), copy.shard_count()), (3, 2));
 }

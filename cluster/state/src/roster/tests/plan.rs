@@ -52,7 +52,7 @@ fn converge(nodes: &[NodeId], shards: u32, replicas: u32, current: &mut Vec<Shar
 }
 
 /// Returns the number of replicas and the number of leaderships of each node.
-fn spread(nodes: &[NodeId], current: &[ShardPlacement]) -> (Vec<usize>, Vec<usize>) {
+fn count_replicas_and_leaders(nodes: &[NodeId], current: &[ShardPlacement]) -> (Vec<usize>, Vec<usize>) {
     let count = |of: &dyn Fn(&ShardPlacement) -> Vec<NodeId>| {
         let mut counts: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
         for member in current.iter().flat_map(of) {
@@ -80,7 +80,7 @@ fn small_cluster_replicates_fully_and_balances_leaders() {
     for nodes in [nodes(7..8), nodes(7..9), nodes(7..10)] {
         let nodes = &nodes[..];
         let current = converged_placements(nodes, 6, 3);
-        let (loads, leads) = spread(nodes, &current);
+        let (loads, leads) = count_replicas_and_leaders(nodes, &current);
         assert_eq!(loads, vec![6; nodes.len()]);
         assert_eq!(leads, vec![6 / nodes.len(); nodes.len()]);
     }
@@ -110,7 +110,7 @@ fn plan_is_independent_of_node_order() {
 fn added_node_gets_its_share_with_minimal_moves() {
     let mut current = converged_placements(&nodes(1..4), 8, 3);
     assert_eq!(converge(&nodes(1..5), 8, 3, &mut current), 6, "24 replicas over 4 nodes");
-    let (loads, leads) = spread(&nodes(1..5), &current);
+    let (loads, leads) = count_replicas_and_leaders(&nodes(1..5), &current);
     assert_eq!((loads, leads), (vec![6; 4], vec![2; 4]));
 }
 
@@ -118,7 +118,7 @@ fn added_node_gets_its_share_with_minimal_moves() {
 fn only_replicas_of_leaving_node_move() {
     let mut current = converged_placements(&nodes(1..5), 8, 3);
     assert_eq!(converge(&nodes(1..4), 8, 3, &mut current), 6);
-    let (loads, leads) = spread(&nodes(1..4), &current);
+    let (loads, leads) = count_replicas_and_leaders(&nodes(1..4), &current);
     assert_eq!(loads, [8; 3]);
     assert!(imbalance(&leads) <= 1, "{leads:?}");
 }
@@ -129,7 +129,7 @@ fn growing_cluster_adds_one_member_per_step() {
     let changes = plan_placements(&nodes(1..4), 4, 3, &current);
     assert!(changes.iter().all(|placement| placement.members.len() == 2));
     converge(&nodes(1..4), 4, 3, &mut current);
-    assert_eq!(spread(&nodes(1..4), &current).0, vec![4; 3]);
+    assert_eq!(count_replicas_and_leaders(&nodes(1..4), &current).0, vec![4; 3]);
 }
 
 #[test]
@@ -162,8 +162,8 @@ proptest! {
             .map(|(shard, members)| ShardPlacement { shard, members: members.into_iter().collect(), formed: true })
             .collect();
         converge(&nodes, shards, replicas, &mut current);
-        let (loads, leads) = spread(&nodes, &current);
-        prop_assert_eq!(loads.len(), nodes.len(), "nobody else holds anything");
+        let (loads, leads) = count_replicas_and_leaders(&nodes, &current);
+        prop_assert_eq!(loads.len(), nodes.len(), "only eligible nodes hold replicas");
         let size = nodes.len().min(replicas as usize);
         prop_assert!(current.len() == shards as usize && current.iter().all(|p| p.members.len() == size));
         prop_assert!(imbalance(&loads) <= 1 && imbalance(&leads) <= 1, "{loads:?} {leads:?}");

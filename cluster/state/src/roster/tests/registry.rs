@@ -31,13 +31,13 @@ fn existed(existed: bool) -> roster_outcome::Kind {
     roster_outcome::Kind::RegistryUpdated(RegistryUpdated { existed })
 }
 
-fn with_registry() -> RosterHarness {
+fn harness_with_registry() -> RosterHarness {
     RosterHarness::at_level(REGISTRY)
 }
 
 #[test]
 fn entries_are_keyed_by_section_and_name_and_survive_snapshots() {
-    let mut harness = with_registry();
+    let mut harness = harness_with_registry();
     let (outcome, effects) = set_entry(&mut harness, "users", "b", Some("1"));
     let change = RegistryChange {
         section: "users".into(),
@@ -65,7 +65,7 @@ fn entries_are_keyed_by_section_and_name_and_survive_snapshots() {
 
 #[test]
 fn certificate_is_registered_once_and_each_change_emits_event() {
-    let mut harness = with_registry();
+    let mut harness = harness_with_registry();
     let mut set_entry = |step: CertificateStep, expected: Option<&'static str>, value: &'static str| {
         let certificate = CertificateEvent {
             step: step.into(),
@@ -88,7 +88,7 @@ fn certificate_is_registered_once_and_each_change_emits_event() {
     let (outcome, events) = set_entry(CertificateStep::Registered, None, "pending");
     assert_eq!((outcome, events.len(), &*events[0].peername), (existed(false), 1, "10.0.0.9:40000"));
     let (outcome, events) = set_entry(CertificateStep::Registered, None, "pending");
-    assert!(matches!(outcome, roster_outcome::Kind::Conflict(_)) && events.is_empty(), "another was first");
+    assert!(matches!(outcome, roster_outcome::Kind::Conflict(_)) && events.is_empty(), "the entry already exists");
     assert_eq!(set_entry(CertificateStep::Changed, Some("pending"), "active").1.len(), 1);
     assert_eq!(set_entry(CertificateStep::Changed, Some("active"), "active").1.len(), 0, "nothing has changed");
     assert!(matches!(
@@ -101,10 +101,13 @@ fn certificate_is_registered_once_and_each_change_emits_event() {
 fn rejected_certificate_only_emits_event() {
     let certificate = CertificateEvent { step: CertificateStep::Rejected.into(), ..CertificateEvent::default() };
     let rejected = CertificateRejected { certificate: Some(certificate), peername: "10.0.0.9:40000".into() };
-    let (_, effects) = with_registry().run(A, roster_command::Kind::CertificateRejected(rejected.clone()));
+    let (_, effects) = harness_with_registry().run(A, roster_command::Kind::CertificateRejected(rejected.clone()));
     assert_eq!(effects.events.len(), 1);
     let (outcome, effects) = RosterHarness::new().run(A, roster_command::Kind::CertificateRejected(rejected));
-    assert!(matches!(outcome, roster_outcome::Kind::Conflict(_)) && effects.events.is_empty(), "below its level");
+    assert!(
+        matches!(outcome, roster_outcome::Kind::Conflict(_)) && effects.events.is_empty(),
+        "below the feature level"
+    );
 }
 
 #[test]

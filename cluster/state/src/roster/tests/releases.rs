@@ -50,7 +50,7 @@ fn only_owning_connection_can_release() {
     assert!(harness.is_online("x"));
     assert_eq!(harness.release(A, "unknown", Epoch(1)).0, STALE);
     assert_eq!(harness.release(A, "x", epoch).0, DONE);
-    assert_eq!(harness.release(A, "x", epoch).0, STALE, "an offline session has nobody to release it");
+    assert_eq!(harness.release(A, "x", epoch).0, STALE, "an offline session cannot be released");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn disconnect_can_change_expiry() {
     assert!(harness.roster.session("x").is_none());
     let epoch = harness.claim_granted(A, persistent_claim("x"));
     harness.run(A, roster_command::Kind::Release(Release { session_expiry_secs: Some(0), ..release("x", epoch) }));
-    assert!(harness.roster.session("x").is_none(), "0 ends it with its connection");
+    assert!(harness.roster.session("x").is_none(), "expiry 0 ends the session with its connection");
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn expire_skips_online_and_unexpired_sessions() {
     let all = ["online", "offline", "unknown"].map(String::from).to_vec();
     let (outcome, effects) = harness.run(B, roster_command::Kind::Expire(ExpireSessions { client_ids: all }));
     assert_eq!(outcome, DONE);
-    assert!(effects.events.is_empty(), "it was disconnected long ago");
+    assert!(effects.events.is_empty(), "expiry emits no event");
     assert!(harness.roster.session("offline").is_none() && harness.is_online("online"));
 }
 

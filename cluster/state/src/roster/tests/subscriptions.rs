@@ -89,7 +89,7 @@ fn only_the_owner_may_change_the_subscriptions() {
     }
     harness.release(B, "x", epoch);
     assert_eq!(harness.subscribe(B, "x", epoch, &["b"]).0, roster_outcome::Kind::Stale(Stale {}), "offline");
-    assert_eq!(harness.roster.seq(), count.next(), "the disconnect alone is an event");
+    assert_eq!(harness.roster.seq(), count.next(), "only the disconnect emits an event");
     assert_eq!(harness.roster.session("x").unwrap().subscriptions.len(), 1);
 }
 
@@ -127,7 +127,7 @@ fn only_online_sessions_have_live_routes() {
         harness.subscribe(node, client_id, epoch, &["a"]);
     }
     harness.release(B, "off", Epoch(1));
-    let live = harness.roster.routes().filter(|change| matches!(change, RouteChange::AddLive { .. }));
+    let live = harness.roster.initial_route_changes().filter(|change| matches!(change, RouteChange::AddLive { .. }));
     assert_eq!(describe_routes(&live.collect::<Vec<_>>()), ["add a 1"]);
 }
 
@@ -152,9 +152,9 @@ fn subscribe_over_filter_limit_changes_nothing() {
     let (outcome, effects) = with(&["c", "d"], 3);
     assert_eq!(outcome, roster_outcome::Kind::TooManySubscriptions(TooManySubscriptions {}));
     assert!(effects.events.is_empty() && effects.route_changes.is_empty());
-    assert_eq!(with(&["a", "c", "c"], 3).1.events.len(), 2, "what is there already, or is named twice, counts once");
+    assert_eq!(with(&["a", "c", "c"], 3).1.events.len(), 2, "existing and repeated filters count once");
     assert_eq!(with(&["d"], 3).0, roster_outcome::Kind::TooManySubscriptions(TooManySubscriptions {}));
-    assert!(matches!(with(&["d"], 0).0, roster_outcome::Kind::Subscribed(_)), "0 is no bound");
+    assert!(matches!(with(&["d"], 0).0, roster_outcome::Kind::Subscribed(_)), "0 means no limit");
 }
 
 #[test]

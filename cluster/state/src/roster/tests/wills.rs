@@ -13,28 +13,28 @@ fn will(delay_secs: u32) -> SessionWill {
     SessionWill { message: "w".into(), delay_secs, ..SessionWill::default() }
 }
 
-fn with_will(delay: u32, claim: Claim) -> Claim {
-    Claim { will: Some(will(delay)), ..claim }
+fn with_will(delay_secs: u32, claim: Claim) -> Claim {
+    Claim { will: Some(will(delay_secs)), ..claim }
 }
 
-fn with_retained(delay: u32, claim: Claim) -> Claim {
-    Claim { will: Some(SessionWill { retain: true, ..will(delay) }), ..claim }
+fn with_retained_will(delay_secs: u32, claim: Claim) -> Claim {
+    Claim { will: Some(SessionWill { retain: true, ..will(delay_secs) }), ..claim }
 }
 
-fn id(client_id: &str, epoch: Epoch) -> WillId {
+fn will_id(client_id: &str, epoch: Epoch) -> WillId {
     WillId { client_id: client_id.into(), epoch: epoch.0, retained_index: 0 }
 }
 
-fn fire(ids: &[WillId]) -> roster_command::Kind {
+fn fire_command(ids: &[WillId]) -> roster_command::Kind {
     roster_command::Kind::FireWills(FireWills { wills: ids.to_vec() })
 }
 
 /// Returns the client id, epoch and number of each will that the batch published.
-fn published(effects: &RosterEffects) -> Vec<(String, u64, u64)> {
+fn published_wills(effects: &RosterEffects) -> Vec<(String, u64, u64)> {
     effects.published_wills.iter().map(|will| (will.client_id.to_string(), will.epoch.0, will.number)).collect()
 }
 
-fn nothing() -> Vec<(String, u64, u64)> {
+fn no_wills() -> Vec<(String, u64, u64)> {
     Vec::new()
 }
 
@@ -48,7 +48,7 @@ fn will_without_delay_is_published_on_release() {
     let mut harness = RosterHarness::new();
     let epoch = harness.claim_granted(A, with_will(0, persistent_claim("x")));
     let (_, effects) = harness.release(A, "x", epoch);
-    assert_eq!(published(&effects), [("x".into(), 1, 1)]);
+    assert_eq!(published_wills(&effects), [("x".into(), 1, 1)]);
     let matched: Vec<_> = harness.roster.matched_wills_after(0).cloned().collect();
     assert_eq!(matched, effects.published_wills);
     assert_eq!((matched[0].matched_at, &*matched[0].will), (LogTime(harness.now), &will(0)));
@@ -63,7 +63,7 @@ fn discarded_will_is_never_published() {
         let epoch = harness.claim_granted(A, with_will(delay, claim));
         let discarding = Release { discard_will: true, ..release(&client_id, epoch) };
         let (_, effects) = harness.run(A, roster_command::Kind::Release(discarding));
-        assert_eq!(published(&effects), nothing());
+        assert_eq!(published_wills(&effects), no_wills());
     }
     assert_eq!(count_by_state(&harness.roster), (0, 0, 0));
 }
@@ -72,19 +72,30 @@ fn discarded_will_is_never_published() {
 fn delayed_will_waits_until_due_in_log_time() {
     let mut harness = RosterHarness::new();
     let epoch = harness.claim_granted(A, with_will(60, persistent_claim("x")));
-    assert_eq!(published(&harness.release(A, "x", epoch).1), nothing());
+    assert_eq!(published_wills(&harness.release(A, "x", epoch).1), no_wills());
     harness.now += 59_999;
     assert!(harness.roster.due_wills(LogTime(harness.now), 10).is_empty());
-    assert_eq!(published(&harness.run(B, fire(&[id("x", Epoch(1))])).1), nothing(), "an early command has no effect");
-    harness.now += 1;
-    assert_eq!(harness.roster.due_wills(LogTime(harness.now), 10), [id("x", Epoch(1))]);
     assert_eq!(
-        published(&harness.run(B, fire(&[id("x", Epoch(2)), id("y", Epoch(1))])).1),
-        nothing(),
-        "of another connection"
+        published_wills(&harness.run(B, fire_command(&[will_id("x", Epoch(1))])).1),
+        no_wills(),
+        "an early command has no effect"
     );
-    assert_eq!(published(&harness.run(B, fire(&[id("x", Epoch(1)), id("x", Epoch(1))])).1), [("x".into(), 1, 1)]);
-    assert_eq!(published(&harness.run(C, fire(&[id("x", Epoch(1))])).1), nothing(), "once");
+    harness.now += 1;
+    assert_eq!(harness.roster.due_wills(LogTime(harness.now), 10), [will_id("x", Epoch(1))]);
+    assert_eq!(
+        published_wills(&harness.run(B, fire_command(&[will_id("x", Epoch(2)), will_id("y", Epoch(1))])).1),
+        no_wills(),
+        "the ids are those of other connections"
+    );
+    assert_eq!(
+        published_wills(&harness.run(B, fire_command(&[will_id("x", Epoch(1)), will_id("x", Epoch(1))])).1),
+        [("x".into(), 1, 1)]
+    );
+    assert_eq!(
+        published_wills(&harness.run(C, fire_command(&[will_id("x", Epoch(1))])).1),
+        no_wills(),
+        "a will fires once"
+    );
     assert_eq!(count_by_state(&harness.roster), (0, 0, 1));
 }
 
@@ -92,32 +103,32 @@ fn delayed_will_waits_until_due_in_log_time() {
 fn will_delay_is_capped_by_session_expiry() {
     let mut harness = RosterHarness::new();
     let epoch = harness.claim_granted(A, with_will(60, clean_claim("x")));
-    assert_eq!(published(&harness.release(A, "x", epoch).1), [("x".into(), 1, 1)]);
+    assert_eq!(published_wills(&harness.release(A, "x", epoch).1), [("x".into(), 1, 1)]);
     let epoch = harness.claim_granted(A, with_will(60, persistent_claim("y")));
     harness.run(A, roster_command::Kind::Release(Release { session_expiry_secs: Some(10), ..release("y", epoch) }));
     harness.now += 10_000;
-    assert_eq!(harness.roster.due_wills(LogTime(harness.now), 10), [id("y", epoch)]);
+    assert_eq!(harness.roster.due_wills(LogTime(harness.now), 10), [will_id("y", epoch)]);
     let (_, effects) = harness.run(B, roster_command::Kind::Expire(ExpireSessions { client_ids: vec!["y".into()] }));
-    assert_eq!(published(&effects), [("y".into(), epoch.0, 2)]);
+    assert_eq!(published_wills(&effects), [("y".into(), epoch.0, 2)]);
 }
 
-/// [MQTT-3.1.3-9]
+/// A will must not be published if the session is resumed before its delay has passed [MQTT-3.1.3-9].
 #[test]
 fn resuming_session_cancels_delayed_will() {
     let mut harness = RosterHarness::new();
     let epoch = harness.claim_granted(A, with_will(60, persistent_claim("x")));
     harness.release(A, "x", epoch);
-    assert_eq!(published(&harness.claim(B, persistent_claim("x")).1), nothing());
+    assert_eq!(published_wills(&harness.claim(B, persistent_claim("x")).1), no_wills());
     assert_eq!(count_by_state(&harness.roster), (0, 0, 0));
     harness.now += 60_000;
     assert!(harness.roster.due_wills(LogTime(harness.now), 10).is_empty());
-    assert_eq!(published(&harness.run(B, fire(&[id("x", Epoch(1))])).1), nothing());
+    assert_eq!(published_wills(&harness.run(B, fire_command(&[will_id("x", Epoch(1))])).1), no_wills());
 }
 
 #[test]
 fn resuming_session_does_not_cancel_firing_will() {
     let mut harness = RosterHarness::new();
-    let epoch = harness.claim_granted(A, with_retained(0, persistent_claim("x")));
+    let epoch = harness.claim_granted(A, with_retained_will(0, persistent_claim("x")));
     harness.release(A, "x", epoch);
     harness.claim_granted(B, persistent_claim("x"));
     assert_eq!(count_by_state(&harness.roster), (0, 1, 0));
@@ -134,7 +145,7 @@ fn session_end_publishes_delayed_will() {
         let epoch = harness.claim_granted(A, with_will(7_200, persistent_claim("x")));
         harness.release(A, "x", epoch);
         harness.now += later;
-        assert_eq!(published(&harness.run(B, end).1), [("x".into(), 1, 1)]);
+        assert_eq!(published_wills(&harness.run(B, end).1), [("x".into(), 1, 1)]);
         assert_eq!(count_by_state(&harness.roster), (0, 0, 1));
     }
 }
@@ -162,7 +173,7 @@ fn each_connection_has_its_own_will() {
     let mut harness = RosterHarness::new();
     let first = harness.claim_granted(A, with_will(0, persistent_claim("x")));
     let second = harness.claim_granted(B, persistent_claim("x"));
-    assert_eq!(published(&harness.release(B, "x", second).1), nothing(), "the second has none");
+    assert_eq!(published_wills(&harness.release(B, "x", second).1), no_wills(), "the second connection has no will");
     let third = harness.claim_granted(B, with_will(0, persistent_claim("x")));
     harness.release(B, "x", third);
     let left: Vec<_> = harness.roster.matched_wills_after(0).map(|will| (will.epoch, will.number)).collect();
@@ -174,12 +185,12 @@ fn kick_and_drain_publish_will() {
     let mut harness = RosterHarness::new();
     harness.claim_granted(A, with_will(0, persistent_claim("x")));
     let kick = KickSession { client_id: "x".into(), purge: false };
-    assert_eq!(published(&harness.run(B, roster_command::Kind::Kick(kick)).1), [("x".into(), 1, 1)]);
+    assert_eq!(published_wills(&harness.run(B, roster_command::Kind::Kick(kick)).1), [("x".into(), 1, 1)]);
     harness.claim_granted(A, with_will(0, persistent_claim("y")));
     harness.run(A, roster_command::Kind::NodeDraining(NodeDraining {}));
-    assert_eq!(published(&harness.run(A, roster_command::Kind::NodeStopped(NodeStopped {})).1), nothing());
+    assert_eq!(published_wills(&harness.run(A, roster_command::Kind::NodeStopped(NodeStopped {})).1), no_wills());
     let (_, effects) = harness.run(B, roster_command::Kind::Reap(ReapOrphans { node: A.0, epoch: 1, limit: 10 }));
-    assert_eq!(published(&effects), [("y".into(), 1, 2)]);
+    assert_eq!(published_wills(&effects), [("y".into(), 1, 2)]);
 }
 
 #[test]
@@ -191,15 +202,15 @@ fn wills_of_dead_node_are_scheduled_when_reaped() {
     harness.claim_granted(A, with_will(60, clean_claim("ended")));
     harness.now += 10_000;
     harness.run(B, roster_command::Kind::NodeDown(NodeDown { node: A.0, epoch: 1 }));
-    assert_eq!(count_by_state(&harness.roster), (0, 0, 0), "one entry, however many sessions");
+    assert_eq!(count_by_state(&harness.roster), (0, 0, 0), "orphans are not reaped yet");
     let (_, effects) = harness.run(B, roster_command::Kind::Reap(ReapOrphans { node: A.0, epoch: 1, limit: 10 }));
     let mut ids: Vec<_> = effects.published_wills.iter().map(|will| &*will.client_id).collect();
     ids.sort_unstable();
     assert_eq!(ids, ["ended", "now"]);
     assert_eq!(
         harness.roster.due_wills(LogTime(harness.now + 60_000), 10),
-        [id("later", Epoch(1))],
-        "it counts from there"
+        [will_id("later", Epoch(1))],
+        "the delay starts when the session is reaped"
     );
     harness.claim_granted(C, persistent_claim("later"));
     assert_eq!(harness.roster.waiting_will_count(), 0);
@@ -208,27 +219,37 @@ fn wills_of_dead_node_are_scheduled_when_reaped() {
 #[test]
 fn retained_will_is_matched_after_shard_commit() {
     let mut harness = RosterHarness::new();
-    let epoch = harness.claim_granted(A, with_retained(0, clean_claim("x")));
-    assert_eq!(published(&harness.release(A, "x", epoch).1), nothing());
-    assert_eq!(harness.roster.firing_wills().map(|will| will.id()).collect::<Vec<_>>(), [id("x", Epoch(1))]);
+    let epoch = harness.claim_granted(A, with_retained_will(0, clean_claim("x")));
+    assert_eq!(published_wills(&harness.release(A, "x", epoch).1), no_wills());
+    assert_eq!(harness.roster.firing_wills().map(|will| will.id()).collect::<Vec<_>>(), [will_id("x", Epoch(1))]);
     let committed = |ids: &[WillId]| roster_command::Kind::MatchWills(MatchWills { wills: ids.to_vec() });
-    assert_eq!(published(&harness.run(B, committed(&[id("x", Epoch(2)), id("y", Epoch(1))])).1), nothing());
-    assert_eq!(published(&harness.run(B, committed(&[id("x", Epoch(1)), id("x", Epoch(1))])).1), [("x".into(), 1, 1)]);
-    assert_eq!(published(&harness.run(B, committed(&[id("x", Epoch(1))])).1), nothing(), "once");
+    assert_eq!(
+        published_wills(&harness.run(B, committed(&[will_id("x", Epoch(2)), will_id("y", Epoch(1))])).1),
+        no_wills()
+    );
+    assert_eq!(
+        published_wills(&harness.run(B, committed(&[will_id("x", Epoch(1)), will_id("x", Epoch(1))])).1),
+        [("x".into(), 1, 1)]
+    );
+    assert_eq!(
+        published_wills(&harness.run(B, committed(&[will_id("x", Epoch(1))])).1),
+        no_wills(),
+        "a will is published once"
+    );
     assert_eq!(count_by_state(&harness.roster), (0, 0, 1));
 }
 
 #[test]
 fn only_a_waiting_will_fires_and_only_a_firing_one_is_matched() {
     let mut harness = RosterHarness::new();
-    let waiting = harness.claim_granted(A, with_retained(60, persistent_claim("x")));
+    let waiting = harness.claim_granted(A, with_retained_will(60, persistent_claim("x")));
     harness.release(A, "x", waiting);
-    let committed = roster_command::Kind::MatchWills(MatchWills { wills: vec![id("x", waiting)] });
-    assert_eq!(published(&harness.run(B, committed).1), nothing());
+    let committed = roster_command::Kind::MatchWills(MatchWills { wills: vec![will_id("x", waiting)] });
+    assert_eq!(published_wills(&harness.run(B, committed).1), no_wills());
     harness.now += 60_000;
-    assert_eq!(published(&harness.run(B, fire(&[id("x", waiting)])).1), nothing());
+    assert_eq!(published_wills(&harness.run(B, fire_command(&[will_id("x", waiting)])).1), no_wills());
     assert_eq!(count_by_state(&harness.roster), (0, 1, 0));
-    harness.run(B, fire(&[id("x", waiting)]));
+    harness.run(B, fire_command(&[will_id("x", waiting)]));
     assert_eq!(count_by_state(&harness.roster), (0, 1, 0));
 }
 
@@ -269,7 +290,7 @@ fn snapshot_keeps_wills_in_every_state() {
     let mut harness = RosterHarness::new();
     for (client_id, claim) in [
         ("waiting", with_will(60, persistent_claim("waiting"))),
-        ("firing", with_retained(0, persistent_claim("firing"))),
+        ("firing", with_retained_will(0, persistent_claim("firing"))),
         ("matched", with_will(0, persistent_claim("matched"))),
     ] {
         let epoch = harness.claim_granted(A, claim);
@@ -279,5 +300,8 @@ fn snapshot_keeps_wills_in_every_state() {
     assert_eq!(count_by_state(&copy.roster), (1, 1, 1));
     assert_eq!(copy.roster.last_will_number(), 1);
     copy.now += 60_000;
-    assert_eq!(published(&copy.run(A, fire(&[id("waiting", Epoch(1))])).1), [("waiting".into(), 1, 2)]);
+    assert_eq!(
+        published_wills(&copy.run(A, fire_command(&[will_id("waiting", Epoch(1))])).1),
+        [("waiting".into(), 1, 2)]
+    );
 }

@@ -53,7 +53,7 @@ impl Roster {
         effects: &mut RosterEffects,
     ) {
         if resumed {
-            // [MQTT-3.1.3-9]
+            // A will is not published if the session is resumed before its delay has passed [MQTT-3.1.3-9].
             self.wills.take_waiting(client_id);
         }
         if let Some(will) = will.filter(|will| !resumed || will.delay_secs == 0) {
@@ -68,18 +68,19 @@ impl Roster {
         }
     }
 
-    /// Moves a due will on: to firing if it is retained, and otherwise straight to matched.
+    /// Handles a will that is due. A retained one must first be committed by its shard, and any other is published at
+    /// once.
     fn fire_will(&mut self, will: Arc<PendingWill>, effects: &mut RosterEffects) {
         effects.wills_fired = true;
         if will.will.retain {
             self.wills.add_firing(will);
         } else {
-            self.match_will(will, 0, effects);
+            self.publish_will(will, 0, effects);
         }
     }
 
-    /// Numbers a will and publishes it.
-    fn match_will(&mut self, mut will: Arc<PendingWill>, retained_index: u64, effects: &mut RosterEffects) {
+    /// Numbers a will, moves it to the matched state, and adds it to the effects, from which every node delivers it.
+    fn publish_will(&mut self, mut will: Arc<PendingWill>, retained_index: u64, effects: &mut RosterEffects) {
         self.wills.last_number += 1;
         let matched = Arc::make_mut(&mut will);
         matched.number = self.wills.last_number;
@@ -105,20 +106,20 @@ impl Roster {
     }
 
     /// Publishes the listed firing wills, which their shards have now committed as retained messages.
-    pub(in crate::roster) fn match_wills(
+    pub(in crate::roster) fn publish_committed_wills(
         &mut self,
         committed: &MatchWills,
         effects: &mut RosterEffects,
     ) -> roster_outcome::Kind {
         for id in &committed.wills {
             if let Some(will) = self.wills.take_firing(&id.client_id, id.epoch()) {
-                self.match_will(will, id.retained_index, effects);
+                self.publish_will(will, id.retained_index, effects);
             }
         }
         done()
     }
 
-    /// Removes matched wills that have reached all subscribers.
+    /// Removes published wills that have reached all subscribers.
     pub(in crate::roster) fn drop_wills(&mut self, command: &DropWills) -> roster_outcome::Kind {
         for number in &command.numbers {
             self.wills.remove_matched(*number);
@@ -126,8 +127,8 @@ impl Roster {
         done()
     }
 
-    /// Records how far matched wills have been added to inboxes.
-    pub(in crate::roster) fn delivered_wills(&mut self, delivered: &DeliveredWills) -> roster_outcome::Kind {
+    /// Records the number up to which published wills have been added to inboxes.
+    pub(in crate::roster) fn mark_wills_delivered(&mut self, delivered: &DeliveredWills) -> roster_outcome::Kind {
         if self.level() < level::ORDERED_TAKEOVER {
             return unknown_command();
         }
@@ -136,7 +137,7 @@ impl Roster {
     }
 
     /// Returns whether the wills of the client's connections before `epoch` have reached all inboxes. Returns `None` if
-    /// no such will is firing or matched.
+    /// none of them is due or published.
     pub fn earlier_will_delivered(&self, client_id: &str, epoch: Epoch) -> Option<bool> {
         let WillStore { firing, matched_numbers, delivered_up_to, .. } = &self.wills;
         if firing.is_empty() && matched_numbers.is_empty() {
@@ -150,8 +151,8 @@ impl Roster {
         if is_firing { Some(false) } else { last.map(|number| number <= *delivered_up_to) }
     }
 
-    /// Returns the number up to which all matched wills are in their subscribers' inboxes.
-    pub fn wills_delivered(&self) -> u64 {
+    /// Returns the number up to which all published wills are in their subscribers' inboxes.
+    pub fn wills_delivered_up_to(&self) -> u64 {
         self.wills.delivered_up_to
     }
 
@@ -179,12 +180,12 @@ impl Roster {
         self.wills.firing.iter().map(|(_, will)| will)
     }
 
-    /// Iterates in order over the matched wills after `number` that have not been dropped.
+    /// Iterates in order over the published wills after `number` that have not been dropped.
     pub fn matched_wills_after(&self, number: u64) -> impl Iterator<Item = &Arc<PendingWill>> {
         self.wills.matched.range_from(Bound::Excluded(&number)).map(|(_, will)| will)
     }
 
-    /// Returns the total message size of all firing and matched wills.
+    /// Returns the total message size of the wills that are due or published, and have not been dropped.
     pub fn will_bytes(&self) -> u64 {
         self.wills.bytes
     }
@@ -194,7 +195,7 @@ impl Roster {
         self.wills.waiting.len()
     }
 
-    /// Returns the number of the last matched will.
+    /// Returns the number of the last published will.
     pub fn last_will_number(&self) -> u64 {
         self.wills.last_number
     }

@@ -25,27 +25,35 @@ const CREDENTIALS: [(Option<&str>, Option<&str>); 8] = [
     (Some("eve"), Some("eve")),
 ];
 
+/// A listener of the generated configuration.
 pub struct ListenerSpec {
     pub address: SocketAddr,
     pub is_tls: bool,
     pub is_websocket: bool,
     pub requires_tls13: bool,
-    /// `use_identity_as_username` or `use_subject_as_username`.
+    /// The directive that takes the username from the client certificate, if any: `use_identity_as_username` or
+    /// `use_subject_as_username`.
     name_setting: Option<&'static str>,
+    /// Whether the username replaces the client id.
     replaces_client_id: bool,
 }
 
+/// How one client of a scenario connects.
 #[derive(Debug)]
 pub struct ClientSpec {
+    /// The index of its listener in the scenario.
     pub listener: usize,
     pub id: String,
     pub username: Option<&'static str>,
     pub password: Option<&'static str>,
+    /// The name of its certificate in [`OpensslPki`].
     pub certificate: Option<&'static str>,
     pub uses_tls12: bool,
+    /// The URL path, if its listener uses WebSocket.
     pub path: &'static str,
 }
 
+/// The listeners and bridge of a generated Mosquitto configuration, and the clients that exercise it.
 pub struct ImportScenario {
     pub listeners: Vec<ListenerSpec>,
     pub clients: Vec<ClientSpec>,
@@ -53,6 +61,7 @@ pub struct ImportScenario {
     pub remote_addresses: Option<[SocketAddr; 2]>,
 }
 
+/// Builds the lines of a random `mosquitto.conf`.
 struct ScenarioGenerator<'a> {
     random: StdRng,
     pki: &'a OpensslPki,
@@ -60,7 +69,8 @@ struct ScenarioGenerator<'a> {
 }
 
 impl ImportScenario {
-    /// Writes the files into `machine`. `passwords` has the password files `first` and `second`.
+    /// Generates the scenario of `seed`, and writes its files into `machine`. `passwords` has the password files
+    /// `first` and `second`.
     pub fn generate(seed: u64, machine: &LegacyHost, pki: &OpensslPki, passwords: &LegacyHost) -> Self {
         let mut generator =
             ScenarioGenerator { random: StdRng::seed_from_u64(seed), pki, lines: vec!["user root".into()] };
@@ -79,6 +89,7 @@ impl ImportScenario {
         self.listeners.iter().map(|listener| listener.address).collect()
     }
 
+    /// Starts the Mosquitto at the far end of the bridge, if the scenario has one.
     pub async fn start_remote_broker(&self, machine: &LegacyHost) -> Option<Child> {
         Some(start_mosquitto(machine, "far.conf", &self.remote_addresses?).await)
     }
@@ -129,6 +140,7 @@ impl ScenarioGenerator<'_> {
         text.replace("deny #", "deny secret")
     }
 
+    /// Adds random directives for anonymous access, a password file and an ACL file.
     fn add_security(&mut self) {
         self.add_one_of(&["allow_anonymous true", "allow_anonymous true", "allow_anonymous false", ""]);
         self.add_one_of(&["password_file ROOT/passwords-0", "password_file ROOT/passwords-1", ""]);
@@ -174,7 +186,8 @@ impl ScenarioGenerator<'_> {
             "certfile PKI/fullchain.crt\nkeyfile PKI/server.key\ncafile PKI/root.crt",
             "certfile PKI/server.crt\nkeyfile PKI/server.key\ncafile PKI/bundle.crt",
         ]);
-        // libwebsockets makes the TLS context of a WebSocket listener, and is not given the version or the list.
+        // libwebsockets creates the TLS context of a WebSocket listener, and is not given the TLS version or the
+        // revocation list.
         listener.requires_tls13 = !listener.is_websocket && self.maybe_add(0.15, "tls_version tlsv1.3");
         if self.maybe_add(0.6, "require_certificate true") {
             if !listener.is_websocket {

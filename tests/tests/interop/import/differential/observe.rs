@@ -27,7 +27,8 @@ impl Observation {
         Observation { kind, clients: vec![client], topic: topic.into() }
     }
 
-    /// The payload of a message is the index of its publisher, unless it comes from the remote broker.
+    /// Creates the observation that a message was delivered. Its payload is the index of its publisher, unless it comes
+    /// from the remote broker.
     fn from_message(kind: &'static str, receiver: Option<usize>, message: &Publish) -> Self {
         let publisher = String::from_utf8_lossy(&message.payload).parse().ok();
         Observation { kind, clients: receiver.into_iter().chain(publisher).collect(), topic: message.topic.to_string() }
@@ -39,16 +40,17 @@ impl Observation {
     }
 }
 
-pub async fn observe(scenario: &ImportScenario, pki: &OpensslPki) -> BTreeSet<Observation> {
-    let mut facts = BTreeSet::new();
+/// Lets every client of the scenario connect, subscribe and publish, and returns what succeeded and what was delivered.
+pub async fn observe_clients(scenario: &ImportScenario, pki: &OpensslPki) -> BTreeSet<Observation> {
+    let mut observations = BTreeSet::new();
     let mut connected = Vec::new();
     for (index, client) in scenario.clients.iter().enumerate() {
         let connection = connect(scenario, client, pki).await;
-        facts.insert(Observation::new(if connection.is_some() { "connects" } else { "is refused" }, index, ""));
+        observations.insert(Observation::new(if connection.is_some() { "connects" } else { "is refused" }, index, ""));
         connected.extend(connection.map(|connection| (index, connection)));
     }
     if connected.is_empty() {
-        return facts;
+        return observations;
     }
     let mut remote = None;
     if let Some([plain, _]) = scenario.remote_addresses {
@@ -68,29 +70,29 @@ pub async fn observe(scenario: &ImportScenario, pki: &OpensslPki) -> BTreeSet<Ob
             remote.publish(&format!("site/{topic}"), b"far", AtLeastOnce).await;
         }
         remote.publish("sync/in", b"end", AtLeastOnce).await;
-        record_deliveries("is bridged", &mut connected, &mut facts).await;
+        record_deliveries("is bridged", &mut connected, &mut observations).await;
         remote.subscribe("#", AtMostOnce).await;
     }
     for (index, client) in &mut connected {
         let own = [format!("clients/{}", scenario.clients[*index].id), "clients/ann".to_owned()];
         for topic in TOPICS.into_iter().chain(own.iter().map(String::as_str)) {
             if !client.publish_with(new_publish(topic, index.to_string(), AtLeastOnce)).await.is_error() {
-                facts.insert(Observation::new("publishes", *index, topic));
+                observations.insert(Observation::new("publishes", *index, topic));
             }
         }
     }
     connected[0].1.publish("sync/out", b"end", AtLeastOnce).await;
-    record_deliveries("receives", &mut connected, &mut facts).await;
+    record_deliveries("receives", &mut connected, &mut observations).await;
     if let Some(remote) = &mut remote {
         let messages = remote.messages_before(b"end").await;
-        facts.extend(
+        observations.extend(
             messages
                 .iter()
                 .filter(|message| !is_sync_message(message))
                 .map(|message| Observation::from_message("is bridged", None, message)),
         );
     }
-    facts
+    observations
 }
 
 fn is_sync_message(message: &Publish) -> bool {
@@ -100,11 +102,11 @@ fn is_sync_message(message: &Publish) -> bool {
 async fn record_deliveries(
     kind: &'static str,
     connected: &mut [(usize, RawClient)],
-    facts: &mut BTreeSet<Observation>,
+    observations: &mut BTreeSet<Observation>,
 ) {
     for (index, client) in connected {
         let messages = client.messages_before(b"end").await;
-        facts.extend(
+        observations.extend(
             messages
                 .iter()
                 .filter(|message| !is_sync_message(message))
@@ -116,7 +118,7 @@ async fn record_deliveries(
 async fn connect(scenario: &ImportScenario, client: &ClientSpec, pki: &OpensslPki) -> Option<RawClient> {
     let listener = &scenario.listeners[client.listener];
     let version = if client.uses_tls12 { &TLS12 } else { &TLS13 };
-    let tls = listener.is_tls.then(|| pki.client(version, client.certificate.map(|name| (name, name))));
+    let tls = listener.is_tls.then(|| pki.client_config(version, client.certificate.map(|name| (name, name))));
     let address = match (listener.is_websocket, tls) {
         (true, tls) => tunnel::websocket(listener.address, client.path, tls).await,
         (false, Some(tls)) => tunnel::tls(listener.address, tls).await,

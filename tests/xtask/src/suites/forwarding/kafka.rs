@@ -13,7 +13,7 @@ use crate::install::Requirement;
 use crate::process::{JobLog, KillOnDrop};
 
 const ADDRESS_VARIABLE: &str = "KAFKA";
-/// A fixed port is safe here, because long forms run one step at a time.
+/// The address on which Tansu listens. A fixed port is safe here, because long forms run one step at a time.
 const TANSU_ADDRESS: &str = "127.0.0.1:19092";
 const LIBRDKAFKA_PREFIX: &str = "tests/clients/.librdkafka";
 const START_TIMEOUT: Duration = Duration::from_secs(60);

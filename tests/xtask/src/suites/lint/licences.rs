@@ -20,9 +20,11 @@ pub fn check(context: &StepContext<'_>) -> Result {
     let metadata: Value = serde_json::from_str(&context.log.capture(&mut cargo)?)?;
 
     let packages: Vec<Value> = serde_json::from_value(metadata["packages"].clone())?;
-    context.log.line(&format!("checking {} packages", packages.len()));
-    let violations: Vec<_> =
-        packages.iter().flat_map(|package| violations(&policy, package, &dependents(&metadata, package))).collect();
+    context.log.write_line(&format!("checking {} packages", packages.len()));
+    let violations: Vec<_> = packages
+        .iter()
+        .flat_map(|package| package_violations(&policy, package, &dependents(&metadata, package)))
+        .collect();
     if violations.is_empty() { Ok(()) } else { Err(Error::DeniedDependencies(violations)) }
 }
 
@@ -34,7 +36,8 @@ fn dependents<'a>(metadata: &'a Value, package: &Value) -> Vec<&'a str> {
     packages.filter_map(|other| other["name"].as_str()).collect()
 }
 
-fn violations(policy: &Value, package: &Value, dependents: &[&str]) -> Vec<String> {
+/// Returns how one package violates `deny.toml`: by its licence, by a ban, or by its source.
+fn package_violations(policy: &Value, package: &Value, dependents: &[&str]) -> Vec<String> {
     let name = package["name"].as_str().unwrap_or_default();
     let version = package["version"].as_str().unwrap_or_default();
     let licence = package["license"].as_str().unwrap_or("none");
@@ -133,7 +136,7 @@ mod tests {
             "bans": { "deny": [{ "crate": "banned" }] },
         });
         let count = |name, licence, source| {
-            violations(
+            package_violations(
                 &policy,
                 &json!({ "name": name, "version": "1.0.0", "license": licence, "source": source }),
                 &["user"],
@@ -150,7 +153,7 @@ mod tests {
     fn only_its_wrappers_may_depend_on_a_banned_crate() {
         let policy = json!({ "licenses": { "allow": ["MIT"] }, "bans": { "deny": [{ "crate": "banned", "wrappers": ["one"] }] } });
         let package = json!({ "name": "banned", "license": "MIT" });
-        assert_eq!(violations(&policy, &package, &["one"]).len(), 0);
-        assert_eq!(violations(&policy, &package, &["one", "other"]).len(), 1);
+        assert_eq!(package_violations(&policy, &package, &["one"]).len(), 0);
+        assert_eq!(package_violations(&policy, &package, &["one", "other"]).len(), 1);
     }
 }

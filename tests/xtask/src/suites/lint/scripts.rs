@@ -58,58 +58,58 @@ impl Language {
 
 pub fn steps() -> [Step; 4] {
     let steps = [
-        Step::new("python", CpuLoad::Background, python),
-        Step::new("javascript", CpuLoad::Background, javascript),
-        Step::new("shell", CpuLoad::Background, shell),
-        Step::new("workflows", CpuLoad::Background, workflows),
+        Step::new("python", CpuLoad::Background, lint_python),
+        Step::new("javascript", CpuLoad::Background, lint_javascript),
+        Step::new("shell", CpuLoad::Background, lint_shell),
+        Step::new("workflows", CpuLoad::Background, lint_workflows),
     ];
     steps.map(|step| step.installs(&[TOOLS]))
 }
 
-fn python(context: &StepContext<'_>) -> Result {
-    let files = files(context, Language::Python)?;
+fn lint_python(context: &StepContext<'_>) -> Result {
+    let files = files_to_lint(context, Language::Python)?;
     let ruff_options = ["--no-cache", "--config=tests/lint/ruff.toml"];
-    run_on(context, tool(context, "ruff").arg("check").args(ruff_options), &files)?;
-    run_on(context, tool(context, "ruff").args(["format", "--diff"]).args(ruff_options), &files)?;
+    run_on(context, linter_command(context, "ruff").arg("check").args(ruff_options), &files)?;
+    run_on(context, linter_command(context, "ruff").args(["format", "--diff"]).args(ruff_options), &files)?;
     // One call for each file, because scripts in different directories may have the same module name.
     for file in files.iter().filter(|file| !file.starts_with("tests/")) {
-        let mut mypy = tool(context, "mypy");
+        let mut mypy = linter_command(context, "mypy");
         mypy.args(["--strict", "--follow-imports=silent", "--cache-dir"]).arg(context.output_path("mypy"));
         context.run(mypy.arg(file))?;
     }
     Ok(())
 }
 
-fn javascript(context: &StepContext<'_>) -> Result {
-    let mut biome = tool(context, "biome");
+fn lint_javascript(context: &StepContext<'_>) -> Result {
+    let mut biome = linter_command(context, "biome");
     biome.args(["lint", "--error-on-warnings", "--colors=off", "--config-path=tests/lint/biome.json"]);
-    run_on(context, &mut biome, &files(context, Language::JavaScript)?)
+    run_on(context, &mut biome, &files_to_lint(context, Language::JavaScript)?)
 }
 
-fn shell(context: &StepContext<'_>) -> Result {
-    run_on(context, &mut tool(context, "shellcheck"), &files(context, Language::Shell)?)
+fn lint_shell(context: &StepContext<'_>) -> Result {
+    run_on(context, &mut linter_command(context, "shellcheck"), &files_to_lint(context, Language::Shell)?)
 }
 
-fn workflows(context: &StepContext<'_>) -> Result {
+fn lint_workflows(context: &StepContext<'_>) -> Result {
     let shellcheck = context.path(TOOLS_PREFIX).join("bin/shellcheck");
-    context.run(tool(context, "actionlint").arg("-shellcheck").arg(shellcheck))
+    context.run(linter_command(context, "actionlint").arg("-shellcheck").arg(shellcheck))
 }
 
-fn tool(context: &StepContext<'_>, name: &str) -> Command {
+fn linter_command(context: &StepContext<'_>, name: &str) -> Command {
     context.command(context.path(TOOLS_PREFIX).join("bin").join(name))
 }
 
 /// Runs a linter on `files`. Without arguments it would lint the whole directory, so it is not run for an empty list.
 fn run_on(context: &StepContext<'_>, linter: &mut Command, files: &[String]) -> Result {
     if files.is_empty() {
-        context.log.line("no files to lint: all files in this language are exempt");
+        context.log.write_line("no files to lint: all files in this language are exempt");
         return Ok(());
     }
     context.run(linter.args(files))
 }
 
 /// Lists the tracked and untracked files in `language` that are not exempt.
-fn files(context: &StepContext<'_>, language: Language) -> Result<Vec<String>> {
+fn files_to_lint(context: &StepContext<'_>, language: Language) -> Result<Vec<String>> {
     let exempt_path = context.path(EXEMPT_LIST);
     let exempt = fs::read_to_string(&exempt_path).with_path(&exempt_path)?;
     let exempt: BTreeSet<_> = exempt.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();

@@ -98,7 +98,7 @@ impl TlsStream {
                 }
                 Ok(ConnectionState::EncodeTlsData(mut data)) => {
                     if let Err(EncodeError::InsufficientSize(needed)) = data.encode(&mut []) {
-                        append_with(&mut self.outgoing, needed.required_size, |room| data.encode(room))?;
+                        append_with(&mut self.outgoing, needed.required_size, |out| data.encode(out))?;
                     }
                 }
                 // Acknowledging the transmission early is safe, because `outgoing` is sent in order.
@@ -109,12 +109,12 @@ impl TlsStream {
                     match operation {
                         TlsOperation::Read => {}
                         TlsOperation::Write(plaintext) => {
-                            let room =
+                            let max_bytes =
                                 plaintext.len() + MAX_RECORD_OVERHEAD_BYTES * (1 + plaintext.len() / MAX_RECORD_BYTES);
-                            append_with(&mut self.outgoing, room, |room| traffic.encrypt(plaintext, room))?;
+                            append_with(&mut self.outgoing, max_bytes, |out| traffic.encrypt(plaintext, out))?;
                         }
-                        TlsOperation::Close => append_with(&mut self.outgoing, MAX_RECORD_OVERHEAD_BYTES, |room| {
-                            traffic.queue_close_notify(room)
+                        TlsOperation::Close => append_with(&mut self.outgoing, MAX_RECORD_OVERHEAD_BYTES, |out| {
+                            traffic.queue_close_notify(out)
                         })?,
                     }
                 }
@@ -162,14 +162,14 @@ impl TlsStream {
     }
 }
 
-/// Lets `write` append at most `room` bytes to the buffer.
+/// Lets `write` append at most `max_bytes` to the buffer.
 fn append_with<E: Error + Send + Sync + 'static>(
     bytes: &mut BytesMut,
-    room: usize,
+    max_bytes: usize,
     write: impl FnOnce(&mut [u8]) -> Result<usize, E>,
 ) -> io::Result<()> {
     let start = bytes.len();
-    bytes.resize(start + room, 0);
+    bytes.resize(start + max_bytes, 0);
     let written = write(&mut bytes[start..]);
     bytes.truncate(start + written.as_ref().map_or(0, |count| *count));
     written.map(drop).map_err(io::Error::other)

@@ -16,28 +16,28 @@ struct NaiveEntry {
     message: Bytes,
     expires_at: u64,
     target: InboxTarget,
-    received: bool,
+    pubrec_received: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct NaiveInbox {
     open: OpenInbox,
     next_position: u64,
-    sent: u64,
+    sent_up_to: u64,
     items: Vec<NaiveEntry>,
     inbound_qos2_ids: BTreeSet<u32>,
     inbound_qos2_count: u64,
-    events: Option<u64>,
-    events_sent: u64,
+    events_acked_up_to: Option<u64>,
+    events_sent_up_to: u64,
     in_use: bool,
     unclean: bool,
     dropped: u64,
     overflowed: bool,
 }
 
-/// Origin kind, client id, incarnation, and whether the mark is for `SetRetained`.
+/// Identifies a handoff sequence: origin kind, client id, incarnation, and whether it is for `SetRetained`.
 type MarkKey = (i32, String, u64, bool);
-/// Number, payload, origin, and number of target shards.
+/// A pending handoff: its number, payload, origin, and number of target shards.
 type HandoffSummary = (u64, String, HandoffOrigin, usize);
 
 #[derive(Debug)]
@@ -55,7 +55,7 @@ pub(super) struct NaiveShard {
 #[derive(Debug, Default)]
 pub(super) struct ExpectedEffects {
     outcomes: Vec<shard_outcome::Kind>,
-    filled: BTreeSet<String>,
+    woken_inboxes: BTreeSet<String>,
     handoffs: bool,
     dropped: u64,
     overflowed: Vec<(String, Epoch)>,
@@ -65,7 +65,7 @@ impl ExpectedEffects {
     pub fn assert_matches(&self, effects: &ShardEffects) {
         let outcomes: Vec<_> = effects.outcomes.iter().map(|outcome| outcome.kind.unwrap()).collect();
         assert_eq!(outcomes, self.outcomes);
-        assert_eq!(effects.woken_inboxes.iter().map(|id| id.to_string()).collect::<BTreeSet<_>>(), self.filled);
+        assert_eq!(effects.woken_inboxes.iter().map(|id| id.to_string()).collect::<BTreeSet<_>>(), self.woken_inboxes);
         let overflowed: Vec<_> = effects.overflowed_sessions.iter().map(|(id, at)| (id.to_string(), *at)).collect();
         assert_eq!(
             (effects.has_new_handoffs, effects.dropped_messages, overflowed),
@@ -81,14 +81,16 @@ fn is_expired(expires_at: u64, now: u64) -> bool {
 impl NaiveInbox {
     fn is_full(&self, len: usize) -> bool {
         let limits = self.open.limits.unwrap();
-        let bytes: usize = self.items.iter().filter(|item| !item.received).map(|item| item.message.len()).sum();
+        let bytes: usize = self.items.iter().filter(|item| !item.pubrec_received).map(|item| item.message.len()).sum();
         (limits.max_messages > 0 && self.items.len() as u64 >= limits.max_messages)
             || (limits.max_bytes > 0 && (bytes + len) as u64 > limits.max_bytes)
     }
 
     fn drop_expired(&mut self, now: u64) -> u64 {
         let before = self.items.len();
-        self.items.retain(|item| item.received || item.position <= self.sent || !is_expired(item.expires_at, now));
+        self.items.retain(|item| {
+            item.pubrec_received || item.position <= self.sent_up_to || !is_expired(item.expires_at, now)
+        });
         (before - self.items.len()) as u64
     }
 
@@ -113,8 +115,8 @@ impl NaiveInbox {
             if limits.overflow != Overflow::DropOldest as i32 || too_large {
                 return (false, 1);
             }
-            let unsent = self.items.iter().position(|item| !item.received && item.position > self.sent);
-            let Some(victim) = unsent.or_else(|| self.items.iter().position(|item| !item.received)) else {
+            let unsent = self.items.iter().position(|item| !item.pubrec_received && item.position > self.sent_up_to);
+            let Some(victim) = unsent.or_else(|| self.items.iter().position(|item| !item.pubrec_received)) else {
                 return (false, dropped + 1);
             };
             self.items.remove(victim);
@@ -124,7 +126,7 @@ impl NaiveInbox {
         self.next_position += 1;
         let message = message.clone();
         let target = target.clone();
-        self.items.push(NaiveEntry { position, message, expires_at, target, received: false });
+        self.items.push(NaiveEntry { position, message, expires_at, target, pubrec_received: false });
         (true, dropped)
     }
 
@@ -132,30 +134,31 @@ impl NaiveInbox {
     pub fn describe(&self, now: u64) -> String {
         let item = |item: &NaiveEntry| {
             let (payload, expires_at) =
-                if item.received { ("-".into(), 0) } else { (payload(&item.message), item.expires_at) };
+                if item.pubrec_received { ("-".into(), 0) } else { (decode_payload(&item.message), item.expires_at) };
             let InboxTarget { qos, retain, subscription_ids, .. } = &item.target;
             format!("{}:{payload} {expires_at} {qos} {retain} {subscription_ids:?}", item.position)
         };
         let items: Vec<_> = self.items.iter().map(item).collect();
-        let has_expired =
-            |item: &NaiveEntry| !item.received && item.position > self.sent && is_expired(item.expires_at, now);
+        let has_expired = |item: &NaiveEntry| {
+            !item.pubrec_received && item.position > self.sent_up_to && is_expired(item.expires_at, now)
+        };
         let has_expired = self.items.iter().any(has_expired);
         format!(
             "{:?} {:?} {} {} {} {:?} {} {} {has_expired}",
             self.open,
             items,
             self.next_position,
-            self.sent,
+            self.sent_up_to,
             self.inbound_qos2_count,
             self.inbound_qos2_ids,
             self.dropped,
             self.overflowed
-        ) + &format!("{:?} {} {}", self.events, self.events_sent, self.unclean)
+        ) + &format!("{:?} {} {}", self.events_acked_up_to, self.events_sent_up_to, self.unclean)
     }
 }
 
 /// Describes an inbox of the real shard in the format of [`NaiveInbox::describe`].
-pub(super) fn describe(shard: &Shard, client_id: &str) -> Option<String> {
+pub(super) fn describe_real_inbox(shard: &Shard, client_id: &str) -> Option<String> {
     let inbox = shard.inbox(client_id)?;
     let open = OpenInbox {
         client_id: client_id.into(),
@@ -173,11 +176,11 @@ pub(super) fn describe(shard: &Shard, client_id: &str) -> Option<String> {
     };
     let items: Vec<_> = shard.read_inbox(client_id, inbox.incarnation(), 0, 1000).iter().map(item).collect();
     let inbound_qos2_ids: BTreeSet<u32> = inbox.inbound_qos2_ids().iter().copied().map(u32::from).collect();
-    let has_expired = shard.has_expired(inbox, shard.time());
+    let has_expired = shard.has_expired_messages(inbox, shard.time());
     let next = inbox.next_position();
     let sent = inbox.sent_up_to();
     let inbound_qos2_count = inbox.inbound_qos2_count();
-    let dropped = inbox.dropped();
+    let dropped = inbox.dropped_count();
     Some(
         format!(
             "{open:?} {items:?} {next} {sent} {inbound_qos2_count} {inbound_qos2_ids:?} {dropped} {} {has_expired}",
@@ -219,7 +222,7 @@ impl NaiveShard {
     pub fn retained(&self, filter: &str) -> Vec<(String, String)> {
         let live = self.retained.iter().filter(|(_, (_, expires_at))| !is_expired(*expires_at, self.time));
         let matching = live.filter(|(topic, _)| matches(filter, topic));
-        matching.map(|(topic, (message, _))| (topic.clone(), payload(message))).collect()
+        matching.map(|(topic, (message, _))| (topic.clone(), decode_payload(message))).collect()
     }
 
     pub fn marks(&self) -> BTreeSet<(i32, String, u64, u64, u64)> {
@@ -232,13 +235,13 @@ impl NaiveShard {
     pub fn apply(&mut self, now: u64, kinds: &[shard_command::Kind]) -> ExpectedEffects {
         self.time = self.time.max(now);
         for kind in kinds {
-            let outcome = self.command(kind);
+            let outcome = self.apply_command(kind);
             self.effects.outcomes.push(outcome);
         }
         std::mem::take(&mut self.effects)
     }
 
-    fn command(&mut self, kind: &shard_command::Kind) -> shard_outcome::Kind {
+    fn apply_command(&mut self, kind: &shard_command::Kind) -> shard_outcome::Kind {
         use shard_command::Kind;
         match kind {
             Kind::Open(open) => self.open(open),
@@ -290,10 +293,10 @@ impl NaiveShard {
         inbox.unclean = inbox.in_use;
         inbox.in_use = true;
         if inbox.unclean {
-            inbox.sent = inbox.next_position - 1;
+            inbox.sent_up_to = inbox.next_position - 1;
         }
         inbox.open = open.clone();
-        opened(existed)
+        opened_outcome(existed)
     }
 
     fn expiry(&self, expires_in: Option<u64>) -> u64 {
@@ -320,10 +323,10 @@ impl NaiveShard {
         if !self.is_new(enqueue.origin.as_ref(), false) {
             return done(0);
         }
-        done(self.put(&enqueue.message, self.expiry(enqueue.expires_in_ms), &enqueue.targets))
+        done(self.enqueue_for_targets(&enqueue.message, self.expiry(enqueue.expires_in_ms), &enqueue.targets))
     }
 
-    fn put(&mut self, message: &Bytes, expires_at: u64, targets: &[InboxTarget]) -> u64 {
+    fn enqueue_for_targets(&mut self, message: &Bytes, expires_at: u64, targets: &[InboxTarget]) -> u64 {
         let mut count = 0;
         for target in targets {
             let Some(inbox) = self.inboxes.get_mut(&target.client_id) else { continue };
@@ -338,7 +341,7 @@ impl NaiveShard {
                 self.effects.overflowed.push((target.client_id.clone(), Epoch(target.incarnation)));
             }
             if taken {
-                self.effects.filled.insert(target.client_id.clone());
+                self.effects.woken_inboxes.insert(target.client_id.clone());
                 count += 1;
             }
         }
@@ -365,11 +368,11 @@ impl NaiveShard {
         let Some(inbox) = self.inbox_opened_by(client_id, Epoch(*incarnation), Epoch(*epoch)) else { return STALE };
         inbox.items.retain(|item| !completed.contains(&item.position));
         for item in inbox.items.iter_mut().filter(|item| pubrec_received.contains(&item.position)) {
-            item.received |= item.target.qos == 2;
+            item.pubrec_received |= item.target.qos == 2;
         }
-        inbox.sent = inbox.sent.max(*sent_up_to.min(&(inbox.next_position - 1)));
-        inbox.events = inbox.events.max(*events_acked_up_to);
-        inbox.events_sent = inbox.events_sent.max(*events_sent_up_to);
+        inbox.sent_up_to = inbox.sent_up_to.max(*sent_up_to.min(&(inbox.next_position - 1)));
+        inbox.events_acked_up_to = inbox.events_acked_up_to.max(*events_acked_up_to);
+        inbox.events_sent_up_to = inbox.events_sent_up_to.max(*events_sent_up_to);
         inbox.in_use &= !closed;
         done(0)
     }
@@ -388,10 +391,10 @@ impl NaiveShard {
         let (here, others): (Vec<_>, Vec<_>) =
             receive.targets.iter().partition(|targets| targets.shard() == THIS_SHARD);
         for targets in here {
-            self.put(&receive.message, expires_at, &targets.targets);
+            self.enqueue_for_targets(&receive.message, expires_at, &targets.targets);
         }
         if !others.is_empty() {
-            self.handoffs.push((self.next_handoff_number, payload(&receive.message), origin, others.len()));
+            self.handoffs.push((self.next_handoff_number, decode_payload(&receive.message), origin, others.len()));
             self.next_handoff_number += 1;
             self.effects.handoffs = true;
         }

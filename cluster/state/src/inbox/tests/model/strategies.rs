@@ -12,8 +12,8 @@ pub(super) const CLIENT_IDS: [&str; 4] = ["a", "b", "c", "d"];
 const TOPICS: [&str; 5] = ["s", "s/1", "s/2", "s-1/1", "$s/1"];
 pub(super) const FILTERS: [&str; 6] = ["#", "s/#", "+/1", "s/+", "s-1/1", "$s/+"];
 
-/// A command, relative to the current state. `id` and `topic` index the lists above, and `lag` is subtracted from the
-/// current epoch or incarnation.
+/// A generated shard command, which is resolved against the current state. `id` indexes [`CLIENT_IDS`], `topic` indexes
+/// [`TOPICS`], and `lag` is subtracted from the current epoch or incarnation to make the command stale.
 #[derive(Debug, Clone)]
 pub(super) enum ShardAction {
     Open {
@@ -92,7 +92,7 @@ pub(super) enum ModelStep {
     },
 }
 
-fn action() -> impl Strategy<Value = ShardAction> {
+fn any_action() -> impl Strategy<Value = ShardAction> {
     let id = || 0..CLIENT_IDS.len();
     let lag = || prop_oneof![9 => Just(0_u64), 1 => 1..3_u64];
     let expires_in_ms = || prop_oneof![3 => Just(None), 2 => (0..3000_u64).prop_map(Some)];
@@ -120,10 +120,10 @@ fn action() -> impl Strategy<Value = ShardAction> {
     ]
 }
 
-pub(super) fn step() -> impl Strategy<Value = ModelStep> {
+pub(super) fn any_step() -> impl Strategy<Value = ModelStep> {
     let node = || 1..3_u64;
     prop_oneof![
-        16 => (node(), vec(action(), 1..6)).prop_map(|(node, actions)| ModelStep::Batch { node, actions }),
+        16 => (node(), vec(any_action(), 1..6)).prop_map(|(node, actions)| ModelStep::Batch { node, actions }),
         3 => (0..4_usize).prop_map(|back| ModelStep::Retry { back }),
         1 => node().prop_map(|node| ModelStep::NextEpoch { node }),
         3 => (0..1500_u64).prop_map(|millis| ModelStep::Wait { millis }),
@@ -146,7 +146,7 @@ fn to_origin(from: Option<(usize, u64)>) -> Option<HandoffOrigin> {
     from.map(|(id, number)| HandoffOrigin { kind: (id % 2) as i32, ..origin(CLIENT_IDS[id], Epoch(1), number) })
 }
 
-fn letters(len: usize) -> String {
+fn payload_of_len(len: usize) -> String {
     "m".repeat(len)
 }
 
@@ -164,7 +164,7 @@ pub(super) fn to_command(naive: &NaiveShard, action: &ShardAction) -> shard_comm
         }
         ShardAction::Enqueue { targets: to, len, expires_in_ms, origin } => Kind::Enqueue(Enqueue {
             copy_as_of: 0,
-            message: message("t", &letters(len)),
+            message: message("t", &payload_of_len(len)),
             targets: targets(naive, to),
             expires_in_ms,
             origin: to_origin(origin),
@@ -202,7 +202,7 @@ pub(super) fn to_command(naive: &NaiveShard, action: &ShardAction) -> shard_comm
         }),
         ShardAction::ConfirmHandoffs { up_to } => Kind::ConfirmHandoffs(ConfirmHandoffs { up_to }),
         ShardAction::Retain { topic, len, expires_in_ms, origin } => Kind::Retain(SetRetained {
-            message: message(TOPICS[topic], &letters(len)),
+            message: message(TOPICS[topic], &payload_of_len(len)),
             expires_in_ms,
             origin: to_origin(origin),
             limits: None,

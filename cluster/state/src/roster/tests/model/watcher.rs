@@ -16,7 +16,7 @@ struct ClientPresence {
     last: u64,
 }
 
-/// By filter and client id.
+/// The live routes, by filter and client id.
 type LiveRoutes = BTreeMap<(Arc<str>, Arc<str>), (SessionOwner, bool, SubscriptionOptions)>;
 type DurableRoutes = BTreeMap<(Arc<str>, Arc<str>), (u64, SubscriptionOptions)>;
 
@@ -25,7 +25,7 @@ pub(super) struct EffectsWatcher {
     seq: u64,
     clients: BTreeMap<String, ClientPresence>,
     live: LiveRoutes,
-    kept: DurableRoutes,
+    durable: DurableRoutes,
     routes: Vec<RouteTable>,
 }
 
@@ -35,7 +35,7 @@ impl EffectsWatcher {
             seq: 0,
             clients: BTreeMap::new(),
             live: LiveRoutes::new(),
-            kept: DurableRoutes::new(),
+            durable: DurableRoutes::new(),
             routes: NODES.iter().map(|node| RouteTable::new(*node)).collect(),
         }
     }
@@ -57,17 +57,17 @@ impl EffectsWatcher {
         let ends: Vec<_> = ends.map(|event| (event.client_id.clone(), event.epoch())).collect();
         let lost: Vec<_> =
             effects.lost_connections.iter().map(|lost| (lost.client_id.to_string(), lost.epoch)).collect();
-        assert_eq!(ends, lost, "each lost connection is one event, and the other way round");
+        assert_eq!(ends, lost, "disconnected events and lost connections differ");
     }
 
     fn observe_event(&mut self, event: &LifecycleEvent) {
-        assert_eq!(event.seq, self.seq + 1, "a gap");
+        assert_eq!(event.seq, self.seq + 1, "gap in event sequence numbers");
         self.seq = event.seq;
         let client = self.clients.entry(event.client_id.clone()).or_default();
         match event.body.as_ref().unwrap() {
             lifecycle_event::Body::Connected(_) => {
                 assert_eq!(client.online, None, "connected twice: {event:?}");
-                assert!(event.epoch > client.last, "epochs rise: {event:?} after {client:?}");
+                assert!(event.epoch > client.last, "epoch did not increase: {event:?} after {client:?}");
                 *client = ClientPresence { online: Some(event.epoch), last: event.epoch };
             }
             lifecycle_event::Body::Disconnected(_) if event.epoch == 0 => {}
@@ -94,12 +94,15 @@ impl EffectsWatcher {
                 assert_eq!(known, Some((owner, durable, options)), "{change:?}");
             }
             RouteChange::AddDurable { filter, client_id, incarnation, options } => {
-                let known = self.kept.insert((filter, client_id), (incarnation.0, options));
-                assert!(known.is_none_or(|known| known.0 == incarnation.0), "{change:?} without an end");
+                let known = self.durable.insert((filter, client_id), (incarnation.0, options));
+                assert!(
+                    known.is_none_or(|known| known.0 == incarnation.0),
+                    "{change:?} replaces the route of another incarnation"
+                );
                 assert_ne!(known, Some((incarnation.0, options)), "{change:?} changes nothing");
             }
             RouteChange::RemoveDurable { filter, client_id } => {
-                assert!(self.kept.remove(&(filter, client_id)).is_some(), "{change:?}");
+                assert!(self.durable.remove(&(filter, client_id)).is_some(), "{change:?}");
             }
         }
     }
@@ -107,7 +110,7 @@ impl EffectsWatcher {
     pub(super) fn assert_matches(&self, roster: &Roster) {
         assert_eq!(roster.seq(), Seq(self.seq));
         let mut live = LiveRoutes::new();
-        let mut kept = DurableRoutes::new();
+        let mut durable = DurableRoutes::new();
         for id in CLIENT_IDS {
             let session = roster.session(id);
             let online = session.filter(|session| session.owner.is_some()).map(|session| session.epoch.0);
@@ -121,18 +124,18 @@ impl EffectsWatcher {
                     live.insert(key.clone(), (owner, session.durable, *options));
                 }
                 if session.durable {
-                    kept.insert(key, (session.incarnation.0, *options));
+                    durable.insert(key, (session.incarnation.0, *options));
                 }
             }
         }
         assert_eq!(self.live, live);
-        assert_eq!(self.kept, kept);
+        assert_eq!(self.durable, durable);
     }
 
     pub(super) fn assert_routes_match(&self, roster: &Roster) {
         for (routes, node) in self.routes.iter().zip(NODES) {
             let mut rebuilt = RouteTable::new(node);
-            for change in roster.routes() {
+            for change in roster.initial_route_changes() {
                 rebuilt.change(&change);
             }
             for topic in TOPICS {

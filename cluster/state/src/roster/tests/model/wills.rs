@@ -28,7 +28,7 @@ pub(super) struct WillTracker {
     granted: BTreeSet<WillKey>,
     wills: BTreeMap<WillKey, TrackedWill>,
     /// The number of the last published will.
-    number: u64,
+    last_number: u64,
     dropped: u64,
 }
 
@@ -40,11 +40,11 @@ impl WillTracker {
             if let (Some(roster_command::Kind::Claim(claim)), Some(roster_outcome::Kind::Granted(granted))) =
                 (&command.kind, &outcome.kind)
             {
-                grants.extend(self.grant(claim, granted));
+                grants.extend(self.observe_grant(claim, granted));
             }
         }
-        self.end(effects);
-        self.publish(effects);
+        self.observe_disconnects(effects);
+        self.observe_published_wills(effects);
         let firing: BTreeSet<WillKey> =
             roster.firing_wills().map(|will| (will.client_id.to_string(), will.epoch.0)).collect();
         for (id, tracked) in &mut self.wills {
@@ -54,7 +54,7 @@ impl WillTracker {
             }
         }
         for (client_id, epoch) in grants {
-            self.resume(&client_id, Epoch(epoch));
+            self.observe_resume(&client_id, Epoch(epoch));
         }
         for (command, outcome) in results {
             if let (Some(roster_command::Kind::Release(release)), Some(roster_outcome::Kind::Done(_))) =
@@ -69,7 +69,7 @@ impl WillTracker {
     }
 
     /// Records a granted claim. Returns its key if it resumed a session, unless it is the repeated outcome of a retry.
-    fn grant(&mut self, claim: &Claim, granted: &ClaimGranted) -> Option<WillKey> {
+    fn observe_grant(&mut self, claim: &Claim, granted: &ClaimGranted) -> Option<WillKey> {
         let id = (claim.client_id.clone(), granted.epoch);
         if !self.granted.insert(id.clone()) {
             return None;
@@ -87,7 +87,7 @@ impl WillTracker {
         granted.session_present.then_some(id)
     }
 
-    fn end(&mut self, effects: &RosterEffects) {
+    fn observe_disconnects(&mut self, effects: &RosterEffects) {
         for event in &effects.events {
             if let Some(lifecycle_event::Body::Disconnected(_)) = event.body
                 && let Some(tracked) = self.wills.get_mut(&(event.client_id.clone(), event.epoch))
@@ -97,10 +97,10 @@ impl WillTracker {
         }
     }
 
-    fn publish(&mut self, effects: &RosterEffects) {
+    fn observe_published_wills(&mut self, effects: &RosterEffects) {
         for will in &effects.published_wills {
-            self.number += 1;
-            assert_eq!(will.number, self.number, "a gap");
+            self.last_number += 1;
+            assert_eq!(will.number, self.last_number, "gap in will numbers");
             let tracked = self.wills.get_mut(&(will.client_id.to_string(), will.epoch.0)).unwrap();
             assert!(!tracked.published && !tracked.cancelled && tracked.ended_at_ms.is_some(), "{will:?} {tracked:?}");
             tracked.published = true;
@@ -108,7 +108,7 @@ impl WillTracker {
     }
 
     /// Cancels the client's earlier delayed wills that have not fired.
-    fn resume(&mut self, client_id: &str, epoch: Epoch) {
+    fn observe_resume(&mut self, client_id: &str, epoch: Epoch) {
         for ((of, left_by), tracked) in &mut self.wills {
             if of == client_id && *left_by < epoch.0 && !tracked.fired && tracked.delay_secs > 0 {
                 tracked.cancelled = true;
@@ -131,8 +131,8 @@ impl WillTracker {
         let known = |id: &WillKey| self.wills.contains_key(id);
         assert!(waiting.iter().all(known) && firing.iter().all(known));
         let matched: Vec<u64> = roster.matched_wills_after(0).map(|will| will.number).collect();
-        self.dropped = matched.first().map_or(self.number, |first| first - 1);
-        assert_eq!(matched, (self.dropped + 1..=self.number).collect::<Vec<_>>());
+        self.dropped = matched.first().map_or(self.last_number, |first| first - 1);
+        assert_eq!(matched, (self.dropped + 1..=self.last_number).collect::<Vec<_>>());
     }
 }
 

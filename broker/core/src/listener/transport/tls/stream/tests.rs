@@ -10,7 +10,7 @@ use tokio_rustls::TlsConnector;
 use super::*;
 
 /// Returns a server configuration, and a client configuration that trusts it.
-fn configs(version: &'static SupportedProtocolVersion) -> (Arc<ServerConfig>, Arc<ClientConfig>) {
+fn build_tls_configs(version: &'static SupportedProtocolVersion) -> (Arc<ServerConfig>, Arc<ClientConfig>) {
     let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let cert: CertificateDer<'static> = generated.cert.into();
     let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der()).unwrap();
@@ -23,7 +23,7 @@ fn configs(version: &'static SupportedProtocolVersion) -> (Arc<ServerConfig>, Ar
     (Arc::new(server), Arc::new(client.with_root_certificates(roots).with_no_client_auth()))
 }
 
-async fn sockets() -> (TcpStream, TcpStream) {
+async fn connected_socket_pair() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     (listener.accept().await.unwrap().0, client)
@@ -37,8 +37,8 @@ fn buffer_capacity(stream: &TlsStream) -> usize {
 async fn megabyte_round_trip_leaves_no_buffers_allocated() {
     let sent: Vec<u8> = (0..1_000_000_u32).map(|number| (number % 251) as u8).collect();
     for version in [&TLS12, &TLS13] {
-        let (server, client) = configs(version);
-        let (socket, other) = sockets().await;
+        let (server, client) = build_tls_configs(version);
+        let (socket, other) = connected_socket_pair().await;
         let bytes = sent.clone();
         let client = tokio::spawn(async move {
             let name = ServerName::try_from("localhost").unwrap();
@@ -66,8 +66,8 @@ async fn megabyte_round_trip_leaves_no_buffers_allocated() {
 
 #[tokio::test]
 async fn plaintext_client_receives_an_alert() {
-    let (server, _) = configs(&TLS13);
-    let (socket, mut client) = sockets().await;
+    let (server, _) = build_tls_configs(&TLS13);
+    let (socket, mut client) = connected_socket_pair().await;
     client.write_all(b"\x10\x0e\x00\x04MQTT\x04\x02\x00\x3c\x00\x02ab").await.unwrap();
     let refused = TlsStream::accept(server, socket).await.err().unwrap();
     assert_eq!(refused.kind(), io::ErrorKind::InvalidData);
@@ -78,8 +78,8 @@ async fn plaintext_client_receives_an_alert() {
 
 #[tokio::test]
 async fn eof_without_close_notify_is_an_error() {
-    let (server, client) = configs(&TLS13);
-    let (socket, other) = sockets().await;
+    let (server, client) = build_tls_configs(&TLS13);
+    let (socket, other) = connected_socket_pair().await;
     let client = tokio::spawn(async move {
         let name = ServerName::try_from("localhost").unwrap();
         let mut stream = TlsConnector::from(client).connect(name, other).await.unwrap();
@@ -97,8 +97,8 @@ async fn eof_without_close_notify_is_an_error() {
 #[tokio::test]
 async fn corrupt_record_fails_with_one_alert_after_earlier_data() {
     for version in [&TLS12, &TLS13] {
-        let (server, client) = configs(version);
-        let (socket, other) = sockets().await;
+        let (server, client) = build_tls_configs(version);
+        let (socket, other) = connected_socket_pair().await;
         let connecting = TlsConnector::from(client).connect(ServerName::try_from("localhost").unwrap(), other);
         let (stream, client) = tokio::join!(TlsStream::accept(server, socket), connecting);
         let mut stream = stream.unwrap();
