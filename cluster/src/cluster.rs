@@ -65,7 +65,7 @@ pub enum ClusterStartError {
     Disk(#[from] DiskError),
     #[error("{key} {address} cannot be bound: {source}; free the port, or set {key} to another")]
     Bind { key: &'static str, address: String, source: io::Error },
-    #[error("cluster.heartbeat and cluster.election do not fit together: {0}")]
+    #[error("cluster.heartbeat_interval and cluster.election_timeout do not fit together: {0}")]
     InvalidTiming(String),
     #[error(transparent)]
     Group(#[from] GroupError),

@@ -21,7 +21,7 @@ const MAX_RECORD_BYTES: usize = 64 << 20;
 pub enum BackupError {
     #[error("it cannot be read: {0}")]
     Io(io::Error),
-    #[error("it is no backup of Rollcall")]
+    #[error("it is not a Rollcall backup")]
     NotABackup,
     #[error("it has format {found}, this program knows formats up to {known}: use the newer program")]
     NewerFormat { found: u32, known: u32 },

@@ -87,7 +87,7 @@ pub enum HashError {
     IncompleteArgon2,
     #[error("m is at most {MAX_ARGON2_MEMORY_KIB} (KiB) and t at most {MAX_ARGON2_PASSES}: each login costs as much")]
     Argon2TooExpensive,
-    #[error("the hash function is none of md5, sha1, sha224, sha256, sha384 and sha512")]
+    #[error("the hash function is not one of md5, sha1, sha224, sha256, sha384 and sha512")]
     UnknownFunction,
     #[error("the salt or the hash is cut off, or is not base64")]
     InvalidBase64,

@@ -32,7 +32,7 @@ pub enum LineErrorKind {
     InvalidHash(#[from] HashError),
     #[error("write user NAME, topic [ACCESS] TOPIC or pattern [ACCESS] TOPIC")]
     UnknownDirective,
-    #[error("{0:?} is none of read, write, readwrite and deny")]
+    #[error("{0:?} is not one of read, write, readwrite and deny")]
     UnknownAccessKeyword(String),
     #[error("{filter:?}: {source}")]
     InvalidFilter { filter: String, source: TopicError },

@@ -120,7 +120,7 @@ const ATTRIBUTE_PREFIXES: [&str; 4] = ["Certificate.Subject.", "Claim.", "client
 pub enum PolicyError {
     #[error("actions: give at least one of connect, pub, sub and receive")]
     NoActions,
-    #[error("qos: {0} is none of 0, 1 and 2")]
+    #[error("qos: {0} is not one of 0, 1 and 2")]
     InvalidQos(u8),
     #[error("listeners: {0:?} is not the name of a listener")]
     InvalidListenerName(String),
@@ -134,7 +134,7 @@ pub enum PolicyError {
 #[derive(Debug, thiserror::Error)]
 pub enum ResourceError {
     #[error(
-        "{resource:?} has a variable that is none of ${{{USERNAME_VARIABLE}}}, ${{{CLIENT_ID_VARIABLE}}}, \
+        "{resource:?} has a variable that is not one of ${{{USERNAME_VARIABLE}}}, ${{{CLIENT_ID_VARIABLE}}}, \
          ${{Certificate.Subject.…}}, ${{Claim.…}}, ${{client.…}} and ${{Device.…}}"
     )]
     UnknownVariable { resource: String },

@@ -115,7 +115,7 @@ fn summarize_warnings(about: WarningKind, count: usize) -> String {
         (WarningKind::CertificateExpired, _) => "Serving, but a certificate has expired".into(),
         (WarningKind::SinkFailing, 1) => "Serving, but a sink accepts nothing".into(),
         (WarningKind::SinkFailing, count) => format!("Serving, but {count} sinks accept nothing"),
-        (WarningKind::AccessFile, _) => "A file of users or permissions is not in force".into(),
+        (WarningKind::AccessFile, _) => "A users or ACL file is not active".into(),
         (WarningKind::OpenListener, _) => "Serving, and open to everybody".into(),
     }
 }

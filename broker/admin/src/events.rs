@@ -143,7 +143,7 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
 fn events_gone(after: u64, oldest: u64) -> Problem {
     Problem::events_gone(format!(
         "after={after}: the oldest event that is still stored is {oldest}; list the sessions again and continue from the \
-         list's seq, or raise events.retention"
+         list's seq, or raise events.max_stored"
     ))
 }
 

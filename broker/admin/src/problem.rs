@@ -142,7 +142,7 @@ impl Problem {
     /// 503: the node has reached its limit of `max` event streams.
     pub fn too_many_event_streams(max: usize) -> Self {
         let detail =
-            format!("this node already has {max} event streams; ask another node, or raise http.max_followers");
+            format!("this node already has {max} event streams; ask another node, or raise http.max_event_streams");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "too-many-followers", "Too many event streams", detail)
     }
 

@@ -212,7 +212,7 @@ fn settle_response(SettleResult { succeeded, failed }: SettleResult) -> Response
         let (code, message) = match failure {
             SettleFailure::LockLost => ("TokenLost", "the token is unknown, or its lock has expired"),
             SettleFailure::DeadLettersFull => {
-                ("DeadLettersFull", "there is no room for another dead letter (sinks.dead_letters)")
+                ("DeadLettersFull", "there is no room for another dead letter (sinks.max_dead_letters)")
             }
         };
         json!({ "lockToken": token, "error": { "code": code, "message": message } })

@@ -31,7 +31,7 @@ pub enum SecretsKeyError {
 /// A sink's secrets cannot be decrypted with this node's key.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "its secrets are encrypted by another key than this node has (node.secrets_key): give all nodes the same, or enter the sink anew"
+    "its secrets are encrypted by another key than this node has (node.secrets_key): give all nodes the same, or recreate the sink"
 )]
 pub struct DecryptionError;
 

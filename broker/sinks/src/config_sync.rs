@@ -40,7 +40,7 @@ enum SinksFileError {
     Io(#[from] io::Error),
     #[error("line {line}: {message}")]
     Syntax { line: usize, message: String },
-    #[error("{0:?} is no name: it has 1 to 64 of the characters a-z A-Z 0-9 . _ -")]
+    #[error("{0:?} is not a valid name: use 1 to 64 of the characters a-z A-Z 0-9 . _ -")]
     InvalidName(String),
     #[error("{name}: {source}")]
     InvalidSink { name: String, source: SinkDefinitionError },

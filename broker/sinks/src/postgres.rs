@@ -42,7 +42,7 @@ pub enum PostgresDefinitionError {
     InvalidScheme,
     #[error("url: {}", describe_error(.0))]
     InvalidUrl(Error),
-    #[error("url: give the password as the secret, where nobody sees it again")]
+    #[error("url: give the password as the secret, where it is redacted")]
     PasswordInUrl,
     #[error(transparent)]
     Tls(#[from] ServerSettingsError),

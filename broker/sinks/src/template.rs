@@ -19,7 +19,7 @@ const KNOWN_VARIABLES: &str = "${Id}, ${Position}, ${Time}, ${ClientId}, ${Key},
 pub enum RecordTemplateError {
     #[error("{template:?} lacks a closing brace")]
     UnclosedVariable { template: String },
-    #[error("${{{name}}} is none of {KNOWN_VARIABLES}")]
+    #[error("${{{name}}} is not one of {KNOWN_VARIABLES}")]
     UnknownVariable { name: String },
 }
 

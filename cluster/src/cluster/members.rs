@@ -207,7 +207,7 @@ fn reason_to_refuse_removal(roster: &Roster, voters: &BTreeSet<NodeId>, node: No
         let voters_up = members.iter().filter(|id| is_up(id)).count() + usize::from(has_substitute);
         (voters_up * 2 <= size).then(|| {
             format!(
-                "{name} would be left with {voters_up} of {size} voters up, which is no majority: start the others first"
+                "{name} would be left with {voters_up} of {size} voters up, which is not a majority: start the others first"
             )
         })
     };

@@ -112,7 +112,7 @@ impl Node for NodeService {
     async fn survey(&self, request: Request<wire::SurveyRequest>) -> Result<Response<wire::SurveyReply>, Status> {
         let request = request.into_inner();
         if request.cluster != self.config.cluster_name || request.node() == self.replica.node_id() {
-            return Err(Status::failed_precondition("the caller is no other node of this cluster"));
+            return Err(Status::failed_precondition("the caller is not another node of this cluster"));
         }
         Ok(Response::new(survey::handle_survey(&self.context, request).await))
     }

@@ -110,7 +110,7 @@ impl ClusterBootstrap {
         let Some(host_id) = self.config.host_id.clone() else { return true };
         let data_dir = self.config.data_dir.clone();
         let written = run_blocking(move || rollcall_storage::record_location(&data_dir, &host_id)).await.flatten();
-        written.inspect_err(|error| tracing::warn!(%error, "failed to record node.place in data directory")).is_ok()
+        written.inspect_err(|error| tracing::warn!(%error, "failed to record node.host_id in data directory")).is_ok()
     }
 
     /// Handles this node's removal. If `node.host_id` has changed, it discards its data and shuts down, to join as a
@@ -121,7 +121,7 @@ impl ClusterBootstrap {
         match run_blocking(move || rollcall_storage::discard_if_relocated(&data_dir, &host_id)).await.flatten() {
             Ok(true) => {
                 tracing::warn!(
-                    "removed node has a new node.place; discarding its data and exiting to join as a new node"
+                    "removed node has a new node.host_id; discarding its data and exiting to join as a new node"
                 );
                 self.drain_requested.send_replace(true);
             }

@@ -138,7 +138,7 @@ async fn write_events(context: &NodeContext, until: Seq, output: &mut BackupOutp
         let Some((first, _)) = events.first() else { break };
         let first_seq = *first;
         if has_started && first_seq != after.next().0 {
-            return Err(io::Error::other("events were deleted while they were read: raise events.retention"));
+            return Err(io::Error::other("events were deleted while they were read: raise events.max_stored"));
         }
         has_started = true;
         after = Seq(first_seq + events.len() as u64 - 1);

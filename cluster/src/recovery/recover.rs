@@ -57,7 +57,7 @@ pub enum RecoverError {
     Log(#[from] RaftLogError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotStoreError),
-    #[error("what is on the disk cannot be read, or nothing can be written to it: {0}")]
+    #[error("failed to read or write the data directory: {0}")]
     Disk(#[from] io::Error),
     #[error("{0} holds no cluster: an empty node is simply started")]
     Empty(PathBuf),

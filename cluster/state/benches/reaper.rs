@@ -18,7 +18,7 @@ use rustix::time::{ClockId, clock_gettime};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const SESSION_COUNT: usize = 1_000_000;
-/// The number of sessions that one command reaps. It is the default of `cluster.reap_batch`.
+/// The number of sessions that one command reaps. It is the default of `cluster.reap_batch_size`.
 const REAP_BATCH_SIZE: u32 = 1_000;
 const FAILED_NODE: u64 = 1;
 const SURVIVING_NODE: u64 = 2;

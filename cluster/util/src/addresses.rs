@@ -9,7 +9,7 @@ use super::glob;
 
 /// The text of an [`AddressMatcher`] is not an address, a network or a pattern.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no address, no network like 10.0.0.0/8 and no pattern like 10.0.*")]
+#[error("{text:?} is not an address, a network like 10.0.0.0/8 or a pattern like 10.0.*")]
 pub struct InvalidAddressMatcher {
     /// The text as it was written.
     pub text: String,

@@ -22,7 +22,7 @@ use crate::text::{TextEncodingError, decode};
 pub enum PemError {
     #[error("{path}: {source}", path = .path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("{path} is no PEM file with what is needed: {source}", path = .path.display())]
+    #[error("{path} is not a PEM file with the required content: {source}", path = .path.display())]
     Pem { path: PathBuf, source: pem::Error },
     #[error("{path}: {source}", path = .path.display())]
     NotText { path: PathBuf, source: TextEncodingError },
@@ -31,7 +31,7 @@ pub enum PemError {
     #[error("{path} begins {begun} certificates, and only {found} can be read: the file is damaged", path = .path.display())]
     Corrupt { path: PathBuf, begun: usize, found: usize },
     #[error(
-        "the key in {path} is encrypted, and nobody is there to ask for its password: write it without one, as `openssl pkey -in {path} \
+        "the key in {path} is encrypted, and a node cannot prompt for its password: remove the password, as `openssl pkey -in {path} \
          -out plain.pem` does", path = .path.display()
     )]
     Encrypted { path: PathBuf },

@@ -1,6 +1,6 @@
 //! Wipes the data directory of a removed node that is started in a new location, so that it can join as a new node.
 //!
-//! The location is the opaque `node.place` setting. In the location where it was a member, a removed node stays
+//! The location is the opaque `node.host_id` setting. In the location where it was a member, a removed node stays
 //! removed.
 
 use std::io;

@@ -45,7 +45,7 @@ pub enum DataDirError {
     #[error("{path} is damaged; restore this node from a backup, or let it rejoin with an empty directory", path = .path.display())]
     Damaged { path: PathBuf },
     /// An existing data directory was expected, but there is no meta file.
-    #[error("{path} is no data directory of a node; correct node.data_dir", path = .path.display())]
+    #[error("{path} is not a node's data directory; correct node.data_dir", path = .path.display())]
     Missing { path: PathBuf },
     /// An empty directory was expected, but it holds a node's data.
     #[error("{path} holds a node's data already; empty it, or name another directory", path = .path.display())]

@@ -296,7 +296,7 @@ async fn invalid_restore_is_refused_and_leaves_directory_empty() {
         (half, "before it is complete"),
         (&good[..good.len() - 1], "before it is complete"),
         (&newer, "use the newer program"),
-        (b"something else", "no backup of Rollcall"),
+        (b"something else", "not a Rollcall backup"),
     ];
     for (bytes, expected_error) in cases {
         std::fs::write(&bad, bytes).expect("failed to write file");

@@ -84,7 +84,7 @@ async fn events_are_replayed_and_invalid_definitions_are_rejected() {
     for (sink, expected_error) in [
         (json!({ "type": "kafka", "url": "127.0.0.1:1", "topic": "t" }), "kafka://HOST:PORT"),
         (json!({ "type": "kafka", "url": "kafka://127.0.0.1:1", "topic": "a/b" }), "name of a Kafka topic"),
-        (json!({ "type": "kafka", "url": "kafka://127.0.0.1:1", "topic": "${Level}" }), "is none of"),
+        (json!({ "type": "kafka", "url": "kafka://127.0.0.1:1", "topic": "${Level}" }), "is not one of"),
         (json!({ "type": "kafka", "url": "kafka://127.0.0.1:1", "topic": "t", "secret": "hunter2" }), "give sasl"),
         (
             json!({ "type": "kafka_source", "url": "kafka://127.0.0.1:1", "topic": "$SYS/a", "topics": ["t"] }),

@@ -138,9 +138,9 @@ pub fn file_warnings(roster: &Roster) -> Vec<String> {
             }
             _ if generation == 0 => None,
             Some(report) => (report.version != Some(version)).then(|| {
-                format!("{key} of {node} differs from the one in force, which came from {origin}: give all nodes the same file")
+                format!("{key} of {node} differs from the active one, which came from {origin}: give all nodes the same file")
             }),
-            None => Some(format!("{key} is not set on {node}, but the file of {origin} is in force there too")),
+            None => Some(format!("{key} is not set on {node}, but the file of {origin} is active there too")),
         }));
     }
     warnings

@@ -60,7 +60,7 @@ pub enum OidcError {
     #[error(
         "{user}, you are in more groups than fit into a token, so the provider has left out the claim {claim} (Entra ID calls this a \
          group overage). An administrator can send only the groups that are assigned to this application, or use app roles with \
-         http.oidc.claim = \"roles\""
+         http.oidc.role_claim = \"roles\""
     )]
     GroupOverage { user: String, claim: String },
 }

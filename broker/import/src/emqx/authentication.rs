@@ -227,7 +227,7 @@ fn translate_jwt(jwt: &mut HoconSection, public_key: Option<String>, plan: &mut 
     }
     claims.into_iter().for_each(|(subject, key, value)| plan.set(subject, &key, value));
     jwt.translate_setting("from", "access.jwt.from", ValueFormat::Text, "", plan);
-    plan.note(Different, &jwt, "the username comes from the claim access.jwt.username, not from the CONNECT");
+    plan.note(Different, &jwt, "the username comes from the claim access.jwt.username_claim, not from the CONNECT");
     plan.note(
         MorePermissive,
         jwt.take_section("acl_claim_name"),

@@ -34,7 +34,7 @@ pub enum SinkDefinitionError {
     PullNotStructured,
     #[error("{field}: a sink of type {} does not have this field", serde_json::json!(kind))]
     UnsupportedField { field: &'static str, kind: SinkKind },
-    #[error("url: give names and passwords in headers (authorization), where nobody sees them again")]
+    #[error("url: give names and passwords in headers (authorization), where they are redacted")]
     CredentialsInUrl,
     #[error("secret: this is the placeholder for a hidden secret: enter the secret itself")]
     PlaceholderAsSecret,
@@ -46,7 +46,7 @@ pub enum SinkDefinitionError {
     FileModeNotJson,
     #[error("origin: it is the name of a host, such as eventgrid.azure.net")]
     InvalidOrigin,
-    #[error("types: {0:?} is none of {types}", types = EVENT_TYPES.join(", "))]
+    #[error("types: {0:?} is not one of {types}", types = EVENT_TYPES.join(", "))]
     UnknownEventType(String),
     #[error("ca: not a PEM certificate")]
     InvalidCa,
@@ -58,7 +58,7 @@ pub enum SinkDefinitionError {
     InvalidMessageFilter { filter: String, source: TopicError },
     #[error("messages: {filter:?}: to receive events, omit messages")]
     MessageFilterMatchesEvents { filter: String },
-    #[error("enrichments: {name:?}: a name has only a-z and 0-9, and is none of {}", RESERVED_ATTRIBUTES.join(", "))]
+    #[error("enrichments: {name:?}: a name has only a-z and 0-9, and is not one of {}", RESERVED_ATTRIBUTES.join(", "))]
     InvalidEnrichment { name: String },
     #[error("headers: {name:?} is not a valid header, or is set by the broker")]
     InvalidHeader { name: String },

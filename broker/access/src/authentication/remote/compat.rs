@@ -18,9 +18,9 @@ pub enum ClientFieldsError {
     Json(#[from] serde_json::Error),
     #[error("acl: qos: {0} is not a list of 0, 1 and 2")]
     InvalidQos(Value),
-    #[error("acl: retain: {0} is none of true, false and \"all\"")]
+    #[error("acl: retain: {0} is not one of true, false and \"all\"")]
     InvalidRetain(Value),
-    #[error("acl: {0:?} is none of publish, subscribe and all")]
+    #[error("acl: {0:?} is not one of publish, subscribe and all")]
     UnknownAction(String),
     #[error(transparent)]
     Policy(#[from] PolicyError),

@@ -95,7 +95,7 @@ struct PostEnvelope {
 /// Builds the acknowledgement of a post. Returns `None` if the device opted out with `sys.ack = 0`.
 pub fn post_reply(payload: &[u8]) -> Option<Bytes> {
     let Ok(PostEnvelope { id, method, sys }) = serde_json::from_slice(payload) else {
-        return Some(render_reply(CODE_INVALID_JSON, &json!({}), &json!(""), "it is no JSON object", &Value::Null));
+        return Some(render_reply(CODE_INVALID_JSON, &json!({}), &json!(""), "it is not a JSON object", &Value::Null));
     };
     (sys["ack"] != 0).then(|| render_reply(CODE_SUCCESS, &json!({}), &id, "success", &method))
 }

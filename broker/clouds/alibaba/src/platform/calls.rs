@@ -36,7 +36,7 @@ pub enum CallError {
     Offline,
     #[error("the device has not answered in time")]
     Timeout,
-    #[error("too many calls are in progress (devices.calls)")]
+    #[error("too many calls are in progress (devices.max_pending_calls)")]
     TooManyCalls,
     #[error(transparent)]
     Unavailable(#[from] ClusterError),

@@ -59,7 +59,7 @@ pub struct ExpectedFile {
 /// Why a firmware upload failed.
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
-    #[error("the file exceeds the limit of {0} bytes (devices.firmware_size)")]
+    #[error("the file exceeds the limit of {0} bytes (devices.max_firmware_size)")]
     TooLarge(u64),
     #[error("the file does not match the declared size or checksum: its {0}")]
     Mismatch(String),
