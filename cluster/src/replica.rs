@@ -241,7 +241,7 @@ impl RosterReplica {
         }
         let mut routes = self.routes.write();
         for change in &effects.route_changes {
-            routes.change(change);
+            routes.apply_change(change);
         }
         self.routes_generation.fetch_add(1, Ordering::AcqRel);
         self.route_index.store(index.0, Ordering::Release);
@@ -306,7 +306,7 @@ impl RosterReplica {
         let mut routes = self.routes.write();
         *routes = RouteTable::new(self.me);
         for change in roster.initial_route_changes() {
-            routes.change(&change);
+            routes.apply_change(&change);
         }
         drop(routes);
         self.routes_generation.fetch_add(1, Ordering::AcqRel);

@@ -86,7 +86,7 @@ pub enum RegistrationSource {
 /// A device certificate. It is stored in the registry under its serial number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(feature = "openapi", schema(as = InvalidDeviceCredentials))]
+#[cfg_attr(feature = "openapi", schema(as = Device))]
 pub struct DeviceCertificateEntry {
     /// SHA-256 of the certificate, in hexadecimal.
     pub fingerprint: String,

@@ -102,7 +102,7 @@ const REASON_EXPLANATIONS: &[ReasonExplanation] = &[
         "CONNACK 0x97, 0x9F; 3. While connected: 0x97; closed",
         "a limit was reached: connections of the cluster or the node, new connections per second, or sessions of one client; \
          with `session overflow`, messages that wait for the client; or the client published too fast",
-        "see `rollcall ctl limits`, and the keys `connect_rate`, `publish_excess` and `inbox.overflow`",
+        "see `rollcall ctl limits`, and the keys `connect_rate`, `rate_limit_action` and `inbox.overflow`",
     ),
     explanation(
         R::GoAway,

@@ -35,20 +35,20 @@ pub struct TargetBroker {
     pub tls: Option<Arc<ClientConfig>>,
     /// Counts the clients, to give each the next address.
     #[arg(skip)]
-    turn: AtomicUsize,
+    next_address_index: AtomicUsize,
 }
 
 impl TargetBroker {
     /// Returns the address for the next client, in round-robin order.
     pub fn next_address(&self) -> &str {
-        let index = self.turn.fetch_add(1, Ordering::Relaxed);
+        let index = self.next_address_index.fetch_add(1, Ordering::Relaxed);
         &self.to[index % self.to.len()]
     }
 
     /// Restarts the round robin, shifted by one, so that the n-th client of the second round uses another node than the
     /// n-th client of the first.
     pub fn start_second_round(&self) {
-        self.turn.store(1, Ordering::Relaxed);
+        self.next_address_index.store(1, Ordering::Relaxed);
     }
 
     /// Reads the file of `--ca`. Call it before the first client connects.

@@ -27,7 +27,7 @@ pub enum CtlError {
     DryRunUnsupported,
     #[error("the cluster is not ready: {0}")]
     ClusterNotReady(String),
-    #[error("the event stream ended: {0}; to continue, use --after with the last seq that you have seen")]
+    #[error("the stream ended: {0}; `events` can continue with --after and the last seq that you have seen")]
     StreamEnded(std::io::Error),
     #[error("{name}: {cause}")]
     Io { name: String, cause: std::io::Error },

@@ -144,7 +144,7 @@ impl RouteTable {
     }
 
     /// Applies one change from the roster. Filters for lifecycle events are ignored.
-    pub fn change(&mut self, change: &RouteChange) {
+    pub fn apply_change(&mut self, change: &RouteChange) {
         let (RouteChange::AddLive { filter, .. }
         | RouteChange::RemoveLive { filter, .. }
         | RouteChange::AddDurable { filter, .. }
@@ -157,12 +157,12 @@ impl RouteTable {
         let route = self.trie.get_or_insert_with(key, FilterRoute::default);
         if group.is_some() {
             let group = route.shared.entry(filter.clone()).or_default();
-            group.change(change);
+            group.apply_change(change);
             if group.0.is_empty() {
                 route.shared.remove(filter);
             }
         } else {
-            route.change(self.this_node, change);
+            route.apply_change(self.this_node, change);
         }
         if route.is_empty() {
             self.trie.remove(key);
@@ -189,7 +189,7 @@ impl ShareGroup {
         }
     }
 
-    fn change(&mut self, change: &RouteChange) {
+    fn apply_change(&mut self, change: &RouteChange) {
         match change {
             RouteChange::AddLive { client_id, owner, options, .. } => {
                 let member = self.0.entry(client_id.clone()).or_default();
@@ -223,7 +223,7 @@ impl FilterRoute {
         self.local.is_empty() && self.remote.is_empty() && self.durable.is_empty() && self.shared.is_empty()
     }
 
-    fn change(&mut self, this_node: NodeId, change: &RouteChange) {
+    fn apply_change(&mut self, this_node: NodeId, change: &RouteChange) {
         match change {
             RouteChange::AddLive { client_id, owner, options, durable, before, .. } => {
                 if owner.node == this_node {

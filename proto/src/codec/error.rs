@@ -9,7 +9,7 @@ use crate::reason::ReasonCode;
 pub enum DecodeError {
     /// The packet exceeds the size limit. Both sizes are in bytes and include the fixed header.
     #[error(
-        "the packet has {size} bytes, {limit} are allowed: send smaller packets or raise the listener's max_packet"
+        "the packet has {size} bytes, {limit} are allowed: send smaller packets or raise the listener's max_packet_size"
     )]
     PacketTooLarge { size: usize, limit: usize },
     #[error("the first packet is {0}: a connection begins with CONNECT")]

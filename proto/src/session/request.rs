@@ -31,7 +31,8 @@ enum RequestKind {
     Unsubscribe,
 }
 
-const TOO_MANY_FILTERS_REASON: &str = "more subscriptions than the listener's max_filters or max_filter_bytes allows";
+const TOO_MANY_FILTERS_REASON: &str =
+    "more subscriptions than the listener's max_subscriptions or max_subscription_bytes allows";
 const MALFORMED_FILTER_REASON: &str = "a malformed topic filter [MQTT-4.13.1-1]";
 
 impl SubscriptionRequests {

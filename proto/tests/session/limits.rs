@@ -24,7 +24,7 @@ fn exceed_quotas(maximum: Option<u32>, request_problem_information: Option<bool>
 #[test]
 fn refused_subscribe_or_publish_names_the_limit() {
     let [suback, pubrec] = exceed_quotas(None, None).map(|actions| reason_string(&actions).unwrap());
-    assert!(suback.contains("max_filters"), "{suback}");
+    assert!(suback.contains("max_subscriptions"), "{suback}");
     assert!(pubrec.contains("disk.reserve") && pubrec.contains("retained.max_messages"), "{pubrec}");
 }
 
@@ -46,7 +46,7 @@ fn disconnect_names_the_exceeded_limit() {
         .session
         .handle_decode_error(&DecodeError::PacketTooLarge { size: 3_000_000, limit: 1_000 }, Some(Version::V5));
     let reason = reason_string(&harness.actions()).unwrap();
-    assert!(reason.contains("3000000 bytes") && reason.contains("max_packet"), "{reason}");
+    assert!(reason.contains("3000000 bytes") && reason.contains("max_packet_size"), "{reason}");
 
     let mut harness = SessionHarness::online(Version::V5, test_config());
     harness.session.disconnect_over_limit("the limit");

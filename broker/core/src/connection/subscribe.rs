@@ -157,7 +157,7 @@ pub(super) fn log_limit_reached(client_id: &str, limits: SubscriptionLimits) {
         client_id,
         max_filters = limits.max_filters,
         max_filter_bytes = limits.max_bytes,
-        "subscription limit reached; raise the listener's max_filters or max_filter_bytes"
+        "subscription limit reached; raise the listener's max_subscriptions or max_subscription_bytes"
     );
 }
 

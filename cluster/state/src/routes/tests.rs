@@ -81,21 +81,21 @@ fn remote_counts(routes: &RouteTable, topic: &str) -> (usize, usize) {
 fn remote_node_is_routed_until_its_last_subscription_is_removed() {
     let mut routes = RouteTable::new(THIS_NODE);
     for change in [add("a/+", "x", NodeId(2)), add("a/+", "y", NodeId(2)), add("a/b", "z", THIS_NODE)] {
-        routes.change(&change);
+        routes.apply_change(&change);
     }
     assert_eq!(local_and_remote_matches(&routes, "a/b"), (vec!["z".into()], vec![NodeId(2)]));
-    routes.change(&remove("a/+", "x", NodeId(2)));
+    routes.apply_change(&remove("a/+", "x", NodeId(2)));
     assert_eq!(local_and_remote_matches(&routes, "a/b").1, vec![NodeId(2)]);
-    routes.change(&remove("a/+", "y", NodeId(2)));
+    routes.apply_change(&remove("a/+", "y", NodeId(2)));
     assert_eq!(local_and_remote_matches(&routes, "a/b"), (vec!["z".into()], vec![]));
 }
 
 #[test]
 fn changed_options_do_not_add_a_subscription() {
     let mut routes = RouteTable::new(THIS_NODE);
-    routes.change(&add("a", "x", NodeId(2)));
-    routes.change(&add_live("a", "x", NodeId(2), false, 0, Some(options_with_qos(1))));
-    routes.change(&remove_live("a", "x", NodeId(2), false, 0));
+    routes.apply_change(&add("a", "x", NodeId(2)));
+    routes.apply_change(&add_live("a", "x", NodeId(2), false, 0, Some(options_with_qos(1))));
+    routes.apply_change(&remove_live("a", "x", NodeId(2), false, 0));
     assert_eq!(local_and_remote_matches(&routes, "a"), (vec![], vec![]));
     assert!(routes.is_empty());
 }
@@ -103,45 +103,45 @@ fn changed_options_do_not_add_a_subscription() {
 #[test]
 fn events_are_not_routed() {
     let mut routes = RouteTable::new(THIS_NODE);
-    routes.change(&add("$events/#", "x", THIS_NODE));
-    routes.change(&add_durable("$events/#", "x", Epoch(1), 1));
+    routes.apply_change(&add("$events/#", "x", THIS_NODE));
+    routes.apply_change(&add_durable("$events/#", "x", Epoch(1), 1));
     assert!(routes.is_empty());
-    routes.change(&remove_durable("$events/#", "x"));
+    routes.apply_change(&remove_durable("$events/#", "x"));
     assert_eq!(local_and_remote_matches(&routes, "$events/client_connected"), (vec![], vec![]));
 }
 
 #[test]
 fn live_only_counts_subscriptions_without_inbox_delivery() {
     let mut routes = RouteTable::new(THIS_NODE);
-    routes.change(&add_live("a", "kept", NodeId(2), true, 1, None));
+    routes.apply_change(&add_live("a", "kept", NodeId(2), true, 1, None));
     assert_eq!(remote_counts(&routes, "a"), (1, 0));
-    routes.change(&add_live("a", "kept-at-0", NodeId(2), true, 0, None));
-    routes.change(&add_live("a", "clean", NodeId(2), false, 2, None));
+    routes.apply_change(&add_live("a", "kept-at-0", NodeId(2), true, 0, None));
+    routes.apply_change(&add_live("a", "clean", NodeId(2), false, 2, None));
     assert_eq!(remote_counts(&routes, "a"), (3, 2));
-    routes.change(&add_live("a", "kept", NodeId(2), true, 0, Some(options_with_qos(1))));
-    routes.change(&add_live("a", "kept-at-0", NodeId(2), true, 2, Some(options_with_qos(0))));
+    routes.apply_change(&add_live("a", "kept", NodeId(2), true, 0, Some(options_with_qos(1))));
+    routes.apply_change(&add_live("a", "kept-at-0", NodeId(2), true, 2, Some(options_with_qos(0))));
     assert_eq!(remote_counts(&routes, "a"), (3, 2));
-    routes.change(&remove_live("a", "kept", NodeId(2), true, 0));
-    routes.change(&remove_live("a", "clean", NodeId(2), false, 2));
+    routes.apply_change(&remove_live("a", "kept", NodeId(2), true, 0));
+    routes.apply_change(&remove_live("a", "clean", NodeId(2), false, 2));
     assert_eq!(remote_counts(&routes, "a"), (1, 0));
-    routes.change(&remove_live("a", "kept-at-0", NodeId(2), true, 2));
+    routes.apply_change(&remove_live("a", "kept-at-0", NodeId(2), true, 2));
     assert!(routes.is_empty());
 }
 
 #[test]
 fn durable_route_is_independent_of_owner() {
     let mut routes = RouteTable::new(THIS_NODE);
-    routes.change(&add_durable("a", "x", Epoch(3), 1));
-    routes.change(&add_live("a", "x", THIS_NODE, true, 1, None));
-    routes.change(&add_durable("a", "x", Epoch(3), 2));
-    routes.change(&remove_live("a", "x", THIS_NODE, true, 1));
+    routes.apply_change(&add_durable("a", "x", Epoch(3), 1));
+    routes.apply_change(&add_live("a", "x", THIS_NODE, true, 1, None));
+    routes.apply_change(&add_durable("a", "x", Epoch(3), 2));
+    routes.apply_change(&remove_live("a", "x", THIS_NODE, true, 1));
     let mut kept = Vec::new();
     routes.for_each_match("a", |route| {
         assert!(route.local.is_empty() && route.remote.is_empty());
         kept.extend(route.durable.iter().map(|(id, (incarnation, options))| (id.clone(), *incarnation, options.qos)));
     });
     assert_eq!(kept, [("x".into(), Epoch(3), 2)]);
-    routes.change(&remove_durable("a", "x"));
+    routes.apply_change(&remove_durable("a", "x"));
     assert!(routes.is_empty());
 }
 
@@ -149,7 +149,7 @@ fn durable_route_is_independent_of_owner() {
 fn local_subscription_reports_whether_it_is_live_only() {
     let mut routes = RouteTable::new(THIS_NODE);
     for (filter, durable, qos, live_only) in [("a", true, 1, false), ("b", true, 0, true), ("c", false, 2, true)] {
-        routes.change(&add_live(filter, "x", THIS_NODE, durable, qos, None));
+        routes.apply_change(&add_live(filter, "x", THIS_NODE, durable, qos, None));
         routes.for_each_match(filter, |route| assert_eq!(route.local["x"].is_live_only(), live_only, "{filter}"));
     }
 }
@@ -171,17 +171,17 @@ fn share_members(routes: &RouteTable, topic: &str) -> (Vec<String>, Vec<String>)
 fn share_group_lists_local_remote_and_offline_members() {
     const SHARE: &str = "$share/g/a/+";
     let mut routes = RouteTable::new(THIS_NODE);
-    routes.change(&add(SHARE, "here", THIS_NODE));
-    routes.change(&add(SHARE, "there", NodeId(2)));
-    routes.change(&add_durable(SHARE, "kept", Epoch(3), 1));
+    routes.apply_change(&add(SHARE, "here", THIS_NODE));
+    routes.apply_change(&add(SHARE, "there", NodeId(2)));
+    routes.apply_change(&add_durable(SHARE, "kept", Epoch(3), 1));
     assert_eq!(share_members(&routes, "a/b"), (vec!["here".into(), "there".into()], vec!["kept".into()]));
     assert_eq!(share_members(&routes, SHARE), (vec![], vec![]), "the share prefix is not part of the topic");
-    routes.change(&add_live(SHARE, "kept", NodeId(2), true, 1, None));
-    routes.change(&remove(SHARE, "here", THIS_NODE));
+    routes.apply_change(&add_live(SHARE, "kept", NodeId(2), true, 1, None));
+    routes.apply_change(&remove(SHARE, "here", THIS_NODE));
     assert_eq!(share_members(&routes, "a/b"), (vec!["kept".into(), "there".into()], vec![]));
-    routes.change(&remove_live(SHARE, "kept", NodeId(2), true, 1));
-    routes.change(&remove_durable(SHARE, "kept"));
-    routes.change(&remove(SHARE, "there", NodeId(2)));
+    routes.apply_change(&remove_live(SHARE, "kept", NodeId(2), true, 1));
+    routes.apply_change(&remove_durable(SHARE, "kept"));
+    routes.apply_change(&remove(SHARE, "there", NodeId(2)));
     assert!(routes.is_empty());
 }
 
@@ -189,7 +189,7 @@ fn share_group_lists_local_remote_and_offline_members() {
 fn share_groups_are_distinct_by_name_and_filter() {
     let mut routes = RouteTable::new(THIS_NODE);
     for share in ["$share/g/a", "$share/h/a", "$share/g/+"] {
-        routes.change(&add(share, "x", THIS_NODE));
+        routes.apply_change(&add(share, "x", THIS_NODE));
     }
     assert_eq!(share_members(&routes, "a").0.len(), 3);
     assert_eq!(share_members(&routes, "b").0.len(), 1);

@@ -229,7 +229,7 @@ impl Session {
     }
 }
 
-const PACKET_TOO_LARGE_REASON: &str = "larger than the listener's max_packet";
+const PACKET_TOO_LARGE_REASON: &str = "larger than the listener's max_packet_size";
 const STORAGE_FULL_REASON: &str =
     "no room to store it: disk.reserve, retained.max_messages or retained.max_bytes is reached";
 

@@ -47,7 +47,7 @@ impl EffectsWatcher {
         for change in &effects.route_changes {
             self.observe_route_change(change);
             for routes in &mut self.routes {
-                routes.change(change);
+                routes.apply_change(change);
             }
         }
         let ends = effects
@@ -136,7 +136,7 @@ impl EffectsWatcher {
         for (routes, node) in self.routes.iter().zip(NODES) {
             let mut rebuilt = RouteTable::new(node);
             for change in roster.initial_route_changes() {
-                rebuilt.change(&change);
+                rebuilt.apply_change(&change);
             }
             for topic in TOPICS {
                 assert_eq!(matching_routes(routes, topic), matching_routes(&rebuilt, topic), "{topic} on {node}");
