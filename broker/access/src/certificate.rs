@@ -5,6 +5,8 @@
 //! - `ocsp`: checks for revocation with the CA's OCSP responder
 
 pub mod ocsp;
+#[cfg(test)]
+mod tests;
 pub mod trust;
 pub mod verification;
 
@@ -23,6 +25,10 @@ use x509_parser::prelude::{
 };
 
 use super::policy::ClientAttributes;
+
+/// How many of the certificates that a client sends after its own are searched for issuers. This bounds the signature
+/// checks of one handshake, and exceeds the six intermediates that webpki allows in a path.
+const MAX_INTERMEDIATES: usize = 16;
 
 /// The name of the attribute that holds a certificate's full subject.
 pub const SUBJECT_ATTRIBUTE: &str = "Certificate.Subject.DN";
@@ -207,6 +213,12 @@ pub fn parse_revoked_serials(crl: &str, authority: &X509Certificate<'_>) -> Resu
     Ok(list.iter_revoked_certificates().map(|revoked| hex_serial(revoked.raw_serial())).collect())
 }
 
+/// Returns whether `certificate` names `issuer` and was signed with its key.
+fn is_signed_by(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> bool {
+    certificate.issuer().as_raw() == issuer.subject().as_raw()
+        && certificate.verify_signature(Some(issuer.public_key())).is_ok()
+}
+
 impl PeerCertificate {
     /// Parses the chain that a client sent: its own certificate as DER, and those of its issuers.
     ///
@@ -264,10 +276,9 @@ fn find_ocsp_responder(
         }
         _ => None,
     })?;
-    let is_issuer = |der: &&CertificateDer<'_>| {
-        parse(der).is_ok_and(|issuer| issuer.subject().as_raw() == certificate.issuer().as_raw())
-    };
-    let issuer = issuers.iter().find(is_issuer).map(|der| der.to_vec());
+    // The client chooses what it sends, so a matching name alone would let it choose the key that signs the response.
+    let is_issuer = |der: &&CertificateDer<'_>| parse(der).is_ok_and(|issuer| is_signed_by(certificate, &issuer));
+    let issuer = issuers.iter().take(MAX_INTERMEDIATES).find(is_issuer).map(|der| der.to_vec());
     Some(Box::new(OcspResponder { url, issuer }))
 }
 

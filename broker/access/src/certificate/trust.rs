@@ -1,6 +1,6 @@
 //! The trust store that is built from the certificate authorities in the registry.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use rollcall_state::roster::Roster;
@@ -9,9 +9,11 @@ use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use x509_parser::prelude::X509Certificate;
 
 use super::{
-    CaCertificateEntry, CertificateError, CertificateStatus, CrlError, from_pem, parse, parse_revoked_serials,
+    CaCertificateEntry, CertificateError, CertificateStatus, CrlError, MAX_INTERMEDIATES, from_pem, is_signed_by,
+    parse, parse_revoked_serials,
 };
 use crate::CA_CERTIFICATES_SECTION;
 use crate::registry::parse_section;
@@ -69,18 +71,24 @@ impl TrustStore {
         trust
     }
 
-    /// Finds the authority that signed the device's certificate or one of the intermediates sent with it, and returns
-    /// it with its serial number.
+    /// Returns the nearest authority above the device's certificate, with its serial number.
+    ///
+    /// It follows signatures upwards from the device, because a client can also send certificates that are not part of
+    /// its chain, in order to be checked against another authority's revocation list.
     pub fn issuer_of(&self, device: &[u8], issuers: &[CertificateDer<'_>]) -> Option<(&String, &TrustedAuthority)> {
-        let chain = std::iter::once(device).chain(issuers.iter().map(AsRef::as_ref));
-        let chain: Vec<_> = chain.filter_map(|der| parse(der).ok()).collect();
-        self.by_sn.iter().find(|(_, trusted)| {
-            let Ok(authority) = parse(&trusted.certificate) else { return false };
-            chain.iter().any(|issued| {
-                issued.issuer().as_raw() == authority.subject().as_raw()
-                    && issued.verify_signature(Some(authority.public_key())).is_ok()
-            })
-        })
+        let sent = issuers.iter().take(MAX_INTERMEDIATES).filter_map(|der| parse(der).ok());
+        let mut intermediates: Vec<_> = sent.filter(X509Certificate::is_ca).collect();
+        let mut path = VecDeque::from([parse(device).ok()?]);
+        while let Some(certificate) = path.pop_front() {
+            let is_issuer = |(_, trusted): &(&String, &TrustedAuthority)| {
+                parse(&trusted.certificate).is_ok_and(|authority| is_signed_by(&certificate, &authority))
+            };
+            if let Some(found) = self.by_sn.iter().find(is_issuer) {
+                return Some(found);
+            }
+            path.extend(intermediates.extract_if(.., |issuer| is_signed_by(&certificate, issuer)));
+        }
+        None
     }
 }
 
