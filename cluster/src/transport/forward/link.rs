@@ -45,8 +45,8 @@ pub struct NodeLink {
     freed: Notify,
     /// Set when the other node's epoch has ended. It is written while the window is locked.
     has_ended: AtomicBool,
-    /// The boot time of the last acknowledgement, or of the link's creation.
-    last_ack_ns: AtomicU64,
+    /// The boot time from which silence is measured: the last acknowledgement, or the first message after an idle period.
+    waiting_since_ns: AtomicU64,
     /// The maximum number of unacknowledged messages.
     max_messages: usize,
     /// The maximum total size of the unacknowledged messages.
@@ -84,7 +84,7 @@ impl NodeLink {
             has_outgoing: Notify::new(),
             freed: Notify::new(),
             has_ended: AtomicBool::new(false),
-            last_ack_ns: AtomicU64::new(boottime().as_nanos()),
+            waiting_since_ns: AtomicU64::new(boottime().as_nanos()),
             max_messages: config.link_window,
             max_bytes: config.link_window_bytes,
             silence_timeout: config.route_lease,
@@ -118,6 +118,10 @@ impl NodeLink {
         let number = window.first + window.unacked.len() as u64;
         if self.has_ended() {
             return number;
+        }
+        if window.unacked.is_empty() {
+            // An idle link gets no acknowledgements, so the time before this message does not count as silence.
+            self.waiting_since_ns.store(boottime().as_nanos(), Ordering::Relaxed);
         }
         window.bytes += message.size_bytes();
         window.unacked.push_back(UnackedMessage { message, publisher: None });
@@ -180,7 +184,7 @@ impl NodeLink {
     }
 
     fn silent_at(&self) -> BootTime {
-        BootTime::from_nanos(self.last_ack_ns.load(Ordering::Relaxed)) + self.silence_timeout
+        BootTime::from_nanos(self.waiting_since_ns.load(Ordering::Relaxed)) + self.silence_timeout
     }
 
     /// Returns whether no acknowledgement has arrived for a whole route lease.
@@ -191,7 +195,7 @@ impl NodeLink {
     /// Removes the messages up to the number `received` from the window, and wakes their publishers.
     pub(super) fn acknowledge(&self, received: u64) {
         let now = boottime();
-        self.last_ack_ns.store(now.as_nanos(), Ordering::Relaxed);
+        self.waiting_since_ns.store(now.as_nanos(), Ordering::Relaxed);
         let mut publishers = Vec::new();
         let mut window = self.window.lock();
         while window.first <= received {

@@ -151,6 +151,20 @@ async fn silent_link_releases_publisher_and_keeps_message() {
 }
 
 #[tokio::test]
+async fn first_message_after_an_idle_period_waits_for_its_ack() {
+    let silence_timeout = Duration::from_millis(30);
+    let link = link(silence_timeout);
+    wait_until(silence_timeout, || link.is_silent()).await;
+    let sent_at = boottime();
+    let number = link.send(link_message("a"));
+    tokio::select! {
+        () = link.wait_for_ack(number) => {}
+        () = link.wake_publishers_on_silence() => {}
+    }
+    assert!(boottime().since(sent_at) >= silence_timeout, "the publisher was released before the timeout");
+}
+
+#[tokio::test]
 async fn ended_link_wakes_all_waiters() {
     let link = link_without_timeout();
     for _ in 0..TEST_LINK_WINDOW {
