@@ -15,6 +15,9 @@ const MAX_OUTAGE: Duration = Duration::from_secs(5);
 /// Checks the outages of the healthy nodes during every fault that must be contained.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P14 one sick node");
+    for finding in history.findings.iter().filter(|finding| finding.starts_with("P14")) {
+        verdict.add_violations(1, || finding.clone());
+    }
     let nodes: BTreeSet<usize> = history.probes.iter().map(|probe| probe.node).collect();
     for span in history.spans.iter().filter(|span| span.fault.must_be_contained()) {
         for node in nodes.iter().filter(|node| !span.nodes.contains(node)) {

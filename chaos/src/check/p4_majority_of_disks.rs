@@ -22,7 +22,7 @@ pub fn check(history: &RunHistory) -> Verdict {
         });
     }
     for finding in
-        history.findings.iter().filter(|finding| !["P6", "P8"].iter().any(|other| finding.starts_with(other)))
+        history.findings.iter().filter(|finding| !["P6", "P8", "P14"].iter().any(|other| finding.starts_with(other)))
     {
         verdict.add_violations(1, || finding.clone());
     }

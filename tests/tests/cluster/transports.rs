@@ -75,7 +75,7 @@ async fn tls_1_2_and_1_3_clients_exchange_messages_with_plain_client() {
             assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, large);
         }
         client.disconnect().await;
-        assert_eq!(string_field(&wait_for_disconnected_event(&cluster, "encrypted").await, "reason"), "normal");
+        assert_eq!(string_field(&wait_for_disconnected_event(&cluster, client_id).await, "reason"), "normal");
     }
     let stranger = TestCa::new(dir.path(), "stranger");
     let refused = tunnel::connect_tls(tls, stranger.client_config(&TLS13, None)).await;

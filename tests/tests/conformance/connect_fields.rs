@@ -134,7 +134,7 @@ async fn connect_fields_are_read_in_order(broker: Broker) {
         // A client with the same id takes the session over, which shows that the first field was read as the id.
         let same = Connect { client_id: id.into(), ..broker.clean_v5("") };
         let second = broker.connect(same).await;
-        client.is_closed_within(HANG_TIMEOUT).await;
+        assert!(client.is_closed_within(HANG_TIMEOUT).await, "the first connection was not taken over");
         assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload, "the payload");
         second.disconnect().await;
     }

@@ -47,7 +47,7 @@ const IMPURE_NAMES: &[&str] = &[
 
 /// Returns the code of a file without comments and without the test module at its end.
 fn production_code(text: &str) -> String {
-    let before_tests = text.split("#[cfg(test)]").next().unwrap_or_default();
+    let before_tests = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     before_tests.lines().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>().join("\n")
 }
 

@@ -15,8 +15,8 @@ const AXIS_MIN_US: f64 = 0.1;
 /// How many powers of ten the axis covers.
 const AXIS_DECADES: f64 = 4.0;
 /// A palette that is distinguishable with colour blindness.
-const BROKER_COLOURS: [&str; 8] =
-    ["#999999", "#0072b2", "#003f66", "#e69f00", "#d55e00", "#56b4e9", "#cc79a7", "#7a3f61"];
+const BROKER_COLOURS: [&str; 9] =
+    ["#999999", "#0072b2", "#003f66", "#e69f00", "#d55e00", "#56b4e9", "#cc79a7", "#7a3f61", "#009e73"];
 
 /// Renders one group of bars for each CPU row, with one bar per broker.
 pub fn render(brokers: &[&str], rows: &[ComparisonRow]) -> String {
