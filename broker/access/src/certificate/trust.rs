@@ -9,7 +9,6 @@ use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use x509_parser::prelude::X509Certificate;
 
 use super::{
     CaCertificateEntry, CertificateError, CertificateStatus, CrlError, MAX_INTERMEDIATES, from_pem, is_signed_by,
@@ -77,7 +76,7 @@ impl TrustStore {
     /// its chain, in order to be checked against another authority's revocation list.
     pub fn issuer_of(&self, device: &[u8], issuers: &[CertificateDer<'_>]) -> Option<(&String, &TrustedAuthority)> {
         let sent = issuers.iter().take(MAX_INTERMEDIATES).filter_map(|der| parse(der).ok());
-        let mut intermediates: Vec<_> = sent.filter(X509Certificate::is_ca).collect();
+        let mut intermediates: Vec<_> = sent.filter(|issuer| issuer.is_ca()).collect();
         let mut path = VecDeque::from([parse(device).ok()?]);
         while let Some(certificate) = path.pop_front() {
             let is_issuer = |(_, trusted): &(&String, &TrustedAuthority)| {
