@@ -62,9 +62,9 @@ async fn tls_1_2_and_1_3_clients_exchange_messages_with_plain_client() {
     let mut plain = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v311("plain")).await;
     plain.subscribe("from/tls", QoS::AtLeastOnce).await;
     let large = vec![b'x'; 200 << 10];
-    for version in [&TLS12, &TLS13] {
+    for (client_id, version) in [("tls12", &TLS12), ("tls13", &TLS13)] {
         let tunnel_address = tunnel::tls(tls, authority.client_config(version, None)).await;
-        let mut client = RawClient::connect(tunnel_address, &ClientOptions::v5("encrypted")).await;
+        let mut client = RawClient::connect(tunnel_address, &ClientOptions::v5(client_id)).await;
         client.subscribe("from/plain", QoS::AtLeastOnce).await;
         client.publish("from/tls", &large, QoS::AtLeastOnce).await;
         assert_eq!(plain.next_message(HANG_TIMEOUT).await.payload, large);
