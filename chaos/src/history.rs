@@ -89,7 +89,7 @@ pub struct SessionResumption {
 
 /// A will that a client registered, and how its connection ended (P7).
 #[derive(Debug, Clone)]
-pub struct WillRecord {
+pub struct RegisteredWill {
     /// The will's unique payload.
     pub token: String,
     pub client_id: String,
@@ -190,7 +190,7 @@ pub struct RunHistory {
     /// The tests of whether a published message reaches a subscriber (P3).
     pub rounds: Vec<DeliveryRound>,
     pub durable: Option<DurableHistory>,
-    pub wills: Vec<WillRecord>,
+    pub wills: Vec<RegisteredWill>,
     pub resumptions: Vec<SessionResumption>,
     /// The payloads of the received wills, in order of arrival.
     pub will_arrivals: Vec<String>,

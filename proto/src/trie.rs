@@ -50,7 +50,7 @@ impl<T> TrieNode<T> {
         self.plus.map(NonZero::get)
     }
 
-    /// Returns the child for one level of a filter.
+    /// Returns the child for a literal or `+` level of a filter. `#` has no child.
     fn child(&self, level: &str) -> Option<NodeIndex> {
         if level == "+" { self.plus() } else { self.children.get(level) }
     }

@@ -271,7 +271,7 @@ impl RaftLog {
         state.check_not_failed()?;
         let Some(group_log) = state.groups.get(&group) else { return Ok(Vec::new()) };
         let mut found = Vec::new();
-        for (index, source) in group_log.sources(range, max_bytes) {
+        for (index, source) in group_log.locate_entries(range, max_bytes) {
             let file = match &source {
                 EntrySource::Memory(_) => None,
                 EntrySource::Disk { segment, .. } => state.segments.get(segment).cloned(),

@@ -235,7 +235,7 @@ async fn a_case(broker: Broker) {
     }
 
     #[test]
-    fn untested_doubly_covered_and_unknown_clauses_are_errors() {
+    fn clause_must_be_known_and_either_tested_or_exempt() {
         let clause = |id: &str, exemption: &str| Clause {
             id: id.into(),
             applies_to: "server".into(),

@@ -67,7 +67,7 @@ impl ScramClient {
 mod tests {
     use super::*;
 
-    /// RFC 7677 §3.
+    /// The client reproduces the example exchange of RFC 7677 §3.
     #[test]
     fn exchange_matches_the_rfc_7677_example() {
         let client = ScramClient::with_nonce("user", "pencil", "rOprNGfwEbeRWgbNEkqO");

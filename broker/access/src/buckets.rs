@@ -44,7 +44,7 @@ impl TokenBucket {
         self.millitokens >= 1000
     }
 
-    fn take(&mut self) {
+    fn subtract_token(&mut self) {
         self.millitokens -= 1000;
     }
 
@@ -107,9 +107,9 @@ impl SourceRateLimiter {
         }
         let admitted = bucket.has_token() && node.as_ref().is_none_or(|node| node.has_token());
         if admitted {
-            bucket.take();
+            bucket.subtract_token();
             if let Some(node) = &mut node {
-                node.take();
+                node.subtract_token();
             }
         }
         admitted

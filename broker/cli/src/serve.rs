@@ -73,7 +73,7 @@ fn stop_signal(exit_with_parent: bool) -> io::Result<watch::Receiver<bool>> {
     let (sender, stop) = watch::channel(false);
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let parent = if exit_with_parent { Some(watch_parent()?) } else { None };
+    let parent = if exit_with_parent { Some(spawn_stdin_eof_watcher()?) } else { None };
     tokio::spawn(async move {
         let reason = tokio::select! {
             _ = interrupt.recv() => "SIGINT",
@@ -105,7 +105,7 @@ async fn wait_for_parent_exit(parent: Option<oneshot::Receiver<()>>) {
 
 /// Returns a channel that closes at the end of standard input. A dedicated thread reads it, because the runtime cannot
 /// shut down during a blocking read.
-fn watch_parent() -> io::Result<oneshot::Receiver<()>> {
+fn spawn_stdin_eof_watcher() -> io::Result<oneshot::Receiver<()>> {
     let (alive, closed) = oneshot::channel();
     std::thread::Builder::new().name("parent".into()).spawn(move || {
         let mut ignored = [0; 64];

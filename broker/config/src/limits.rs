@@ -31,7 +31,7 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
     },
     LimitEffect {
         keys: &["node.publish_rate", "listeners.NAME.publish_rate", "listeners.NAME.client_publish_rate"],
-        effect: "The client is throttled, or disconnected with 0x97 (`listeners.NAME.rate_limit_action`).",
+        effect: "The client is throttled. At its own limit, `listeners.NAME.rate_limit_action` can disconnect it (0x97).",
         signals: "on disconnect, an event with the reason `too_many_connection`",
     },
     LimitEffect {

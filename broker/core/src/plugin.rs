@@ -72,7 +72,7 @@ pub trait Dialect: Send + Sync + 'static {
     }
 }
 
-/// What happens to a publish after [`Dialect::on_publish`].
+/// Whether a publish is routed now, routed after a wait, or only acknowledged, as [`Dialect::on_publish`] decides.
 pub enum PublishAction {
     /// Route the message normally.
     Route,

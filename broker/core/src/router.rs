@@ -147,7 +147,7 @@ impl Router {
     pub async fn watch_registry(self: Arc<Self>) {
         loop {
             let changes = self.directory.next_changes().await;
-            for mailbox in self.affected_mailboxes(&changes) {
+            for mailbox in self.mailboxes_affected_by_access_changes(&changes) {
                 mailbox.request_reauthorization();
             }
         }
@@ -159,7 +159,7 @@ impl Router {
     }
 
     /// Returns the mailboxes of the local connections whose certificate, client, device or user has changed.
-    fn affected_mailboxes(&self, changes: &AccessChanges) -> Vec<Arc<Mailbox>> {
+    fn mailboxes_affected_by_access_changes(&self, changes: &AccessChanges) -> Vec<Arc<Mailbox>> {
         let Some(cluster) = self.cluster.get().filter(|_| !changes.affects_all_clients()) else {
             return self.mailboxes();
         };

@@ -151,7 +151,7 @@ enum CtlCommand {
     /// Publish a message to a topic, or to a single client
     Publish(publish::PublishArgs),
     /// Stream messages from all nodes as they are published
-    Messages(messages::MessagesArgs),
+    Messages(messages::WatchMessagesArgs),
     /// List or clear retained messages
     Retained {
         #[command(subcommand)]

@@ -13,7 +13,7 @@ use super::error::CtlError;
 use super::retained::with_payload_preview;
 
 #[derive(Debug, Args)]
-pub(super) struct MessagesArgs {
+pub(super) struct WatchMessagesArgs {
     /// Topics, or filters such as 'plant/7/#'
     #[arg(required = true, value_name = "FILTER")]
     filters: Vec<String>,
@@ -26,7 +26,7 @@ pub(super) struct MessagesArgs {
 }
 
 impl AdminClient<'_> {
-    pub(super) fn stream_messages(&self, args: &MessagesArgs) -> Result<(), CtlError> {
+    pub(super) fn stream_messages(&self, args: &WatchMessagesArgs) -> Result<(), CtlError> {
         let filters: String =
             args.filters.iter().map(|filter| format!("&filter={}", percent::encode(filter))).collect();
         let path = format!("messages?retained={}{filters}", args.retained);

@@ -29,7 +29,7 @@ impl PemText {
 
     /// Wraps PEM text that comes from a setting or from several files.
     pub fn inline(text: &str) -> Self {
-        PemText { text: source::normalize_whitespace(text), path: None }
+        PemText { text: source::trim_line_ends(text), path: None }
     }
 
     pub fn certificate_count(&self) -> usize {

@@ -31,13 +31,13 @@ impl PathResolver {
 }
 
 /// Normalizes line endings and removes trailing whitespace, so that the result does not depend on the editor.
-pub fn normalize_whitespace(text: &str) -> String {
+pub fn trim_line_ends(text: &str) -> String {
     text.trim_end().lines().flat_map(|line| [line.trim_end(), "\n"]).collect()
 }
 
 /// Reads a text file, and normalizes its whitespace.
 pub fn read(path: &Path) -> Result<String, ImportError> {
-    text::read(path).map(|text| normalize_whitespace(&text)).map_err(|cause| read_error(path, &cause))
+    text::read(path).map(|text| trim_line_ends(&text)).map_err(|cause| read_error(path, &cause))
 }
 
 /// Builds the error for an unreadable file, with advice for the common causes.

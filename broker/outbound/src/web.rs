@@ -62,7 +62,7 @@ pub fn agent(timeout: Duration) -> Agent {
     custom_agent(timeout, None, MAX_REDIRECTS)
 }
 
-/// Creates a TLS configuration that trusts only the certificates in `ca_pem`, or the system's root certificates if it
+/// Creates an HTTP client's TLS settings. It trusts only the certificates in `ca_pem`, or the system's root certificates if it
 /// is `None`.
 pub fn tls_config(ca_pem: Option<&str>) -> TlsConfig {
     /// [`SYSTEM_ROOT_CERTIFICATES`], converted once into ureq's type.

@@ -42,7 +42,7 @@ pub struct BrokerMeters {
     pub subscribe_seconds: Histogram,
 }
 
-/// The counters of `rollcall_messages_dropped_total`, one for each reason.
+/// The counters of `rollcall_messages_dropped_total` for each reason except `inbox_full`, which the shards count.
 pub struct DropCounters {
     pub link_full: Counter,
     pub mailbox_full: Counter,

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
     use crate::table::DELIVER_SECONDS;
 
-    fn message() -> Arc<Message> {
+    fn test_message() -> Arc<Message> {
         let topic = "t".into();
         let payload = "p".into();
         let publisher = "".into();
@@ -127,7 +127,7 @@ mod tests {
         let probe = LatencyProbe::new(histograms);
         MESSAGES_UNTIL_SAMPLE.set(0);
         for _ in 0..2 * MESSAGES_PER_SAMPLE {
-            let message = message();
+            let message = test_message();
             probe.on_arrival(&message, ArrivalPath::Node);
             probe.on_delivery(&message);
             probe.on_delivery(&message);
@@ -140,8 +140,8 @@ mod tests {
     #[test]
     fn undelivered_message_is_replaced_after_timeout() {
         let probe = LatencyProbe::new([Histogram::noop(), Histogram::noop()]);
-        let lost = message();
-        let next = message();
+        let lost = test_message();
+        let next = test_message();
         probe.start_tracking(&lost, ArrivalPath::Client);
         probe.start_tracking(&next, ArrivalPath::Client);
         assert_eq!(probe.address.load(Ordering::Relaxed), address(&lost));

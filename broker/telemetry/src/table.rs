@@ -175,7 +175,7 @@ table! {
     SINK_LAG: "rollcall_sink_lag_events", Gauge, "events", [SINK_LABEL],
         "Events or messages that the sink has not reached yet. Identical on every node.";
     SINK_LAG_SECONDS: "rollcall_sink_lag_seconds", Gauge, "seconds", [SINK_LABEL],
-        "How long the oldest event or message not yet reached has waited. Identical on every node.";
+        "Age of the oldest event or message that the sink has not reached. Identical on every node.";
     SINK_QUEUE: "rollcall_sink_queue_ratio", Gauge, "", [SINK_LABEL],
         "Used fraction of `sinks.max_messages` or `sinks.max_bytes`, from 0 to 1. Identical on every node.";
     SINK_PAUSED: "rollcall_sink_paused", Gauge, "", [SINK_LABEL],

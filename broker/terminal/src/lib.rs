@@ -124,7 +124,7 @@ pub fn print_scalar_fields(value: &Value) {
     fields.for_each(|(name, value)| println!("{name}: {}", format_field(name, value)));
 }
 
-/// Prints all fields of an object, including arrays and multi-line strings.
+/// Prints all fields of an object, including multi-line strings, and arrays as comma-separated lists.
 pub fn print_all_fields(value: &Value) {
     for (name, value) in value.as_object().into_iter().flatten() {
         match value.as_str().filter(|text| text.contains('\n')) {

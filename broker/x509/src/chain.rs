@@ -27,7 +27,7 @@ impl CertificateProfile {
         if legacy_certificates { CertificateProfile::Legacy } else { CertificateProfile::Strict }
     }
 
-    pub(crate) fn algorithms() -> WebPkiSupportedAlgorithms {
+    pub(crate) fn default_algorithms() -> WebPkiSupportedAlgorithms {
         ring::default_provider().signature_verification_algorithms
     }
 }
@@ -78,7 +78,13 @@ impl ChainVerifier {
         now: UnixTime,
         usage: KeyUsage,
     ) -> Result<(), Error> {
-        self.verify_with_algorithms(certificate, intermediates, now, usage, CertificateProfile::algorithms().all)
+        self.verify_with_algorithms(
+            certificate,
+            intermediates,
+            now,
+            usage,
+            CertificateProfile::default_algorithms().all,
+        )
     }
 
     /// Verifies the chain of a re-encoded legacy certificate.
@@ -89,8 +95,11 @@ impl ChainVerifier {
         now: UnixTime,
         usage: KeyUsage,
     ) -> Result<(), Error> {
-        let wrapped: Vec<_> =
-            CertificateProfile::algorithms().all.iter().map(|inner| certificate.wrap_algorithm(*inner)).collect();
+        let wrapped: Vec<_> = CertificateProfile::default_algorithms()
+            .all
+            .iter()
+            .map(|inner| certificate.wrap_algorithm(*inner))
+            .collect();
         let algorithms: Vec<_> =
             wrapped.iter().map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm).collect();
         self.verify_with_algorithms(&certificate.der, intermediates, now, usage, &algorithms)

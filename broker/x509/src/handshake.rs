@@ -19,7 +19,7 @@ impl CertificateProfile {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, &self.to_parsable(certificate)?, signature, &Self::algorithms())
+        verify_tls12_signature(message, &self.to_parsable(certificate)?, signature, &Self::default_algorithms())
     }
 
     /// Verifies a TLS 1.3 handshake signature.
@@ -32,11 +32,11 @@ impl CertificateProfile {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, &self.to_parsable(certificate)?, signature, &Self::algorithms())
+        verify_tls13_signature(message, &self.to_parsable(certificate)?, signature, &Self::default_algorithms())
     }
 
     pub fn signature_schemes() -> Vec<SignatureScheme> {
-        Self::algorithms().supported_schemes()
+        Self::default_algorithms().supported_schemes()
     }
 
     /// Returns a certificate with the same key, in a form that rustls can parse.

@@ -42,13 +42,13 @@ pub fn check(history: &RunHistory) -> Verdict {
 mod tests {
     use super::*;
     use crate::check::fixtures::{event, secs};
-    use crate::history::{LoggedEvent, WillRecord};
+    use crate::history::{LoggedEvent, RegisteredWill};
 
-    fn violations(disposition: WillDisposition, reason: &str, arrivals: usize) -> u64 {
+    fn count_violations_for_one_will(disposition: WillDisposition, reason: &str, arrivals: usize) -> u64 {
         let token = "w".to_owned();
         let client_id = "a".to_owned();
         let peer = "a".to_owned();
-        let wills = vec![WillRecord { token, client_id, peer, disposition, ended_at: secs(1) }];
+        let wills = vec![RegisteredWill { token, client_id, peer, disposition, ended_at: secs(1) }];
         let will_arrivals = vec!["w".to_owned(); arrivals];
         let events = vec![LoggedEvent { reason: reason.into(), ..event(1, LoggedEventKind::Disconnected, "a", 1) }];
         check(&RunHistory { wills, will_arrivals, events, ..RunHistory::default() }).violations
@@ -56,28 +56,28 @@ mod tests {
 
     #[test]
     fn one_will_per_ungraceful_end_passes() {
-        assert_eq!(violations(WillDisposition::Ungraceful, "tcp_closed", 1), 0);
-        assert_eq!(violations(WillDisposition::Withdrawn, "normal", 0), 0);
+        assert_eq!(count_violations_for_one_will(WillDisposition::Ungraceful, "tcp_closed", 1), 0);
+        assert_eq!(count_violations_for_one_will(WillDisposition::Withdrawn, "normal", 0), 0);
         assert_eq!(
-            violations(WillDisposition::Withdrawn, "server_internal_error", 1),
+            count_violations_for_one_will(WillDisposition::Withdrawn, "server_internal_error", 1),
             0,
             "its DISCONNECT did not arrive"
         );
-        assert_eq!(violations(WillDisposition::Resumed, "tcp_closed", 0), 0);
+        assert_eq!(count_violations_for_one_will(WillDisposition::Resumed, "tcp_closed", 0), 0);
         assert_eq!(
-            violations(WillDisposition::Unknown, "tcp_closed", 0)
-                + violations(WillDisposition::Unknown, "tcp_closed", 1),
+            count_violations_for_one_will(WillDisposition::Unknown, "tcp_closed", 0)
+                + count_violations_for_one_will(WillDisposition::Unknown, "tcp_closed", 1),
             0
         );
     }
 
     #[test]
     fn missing_duplicate_or_withdrawn_will_is_a_violation() {
-        assert_eq!(violations(WillDisposition::Ungraceful, "tcp_closed", 0), 1);
-        assert_eq!(violations(WillDisposition::Ungraceful, "tcp_closed", 2), 1);
-        assert_eq!(violations(WillDisposition::Withdrawn, "normal", 1), 1);
-        assert_eq!(violations(WillDisposition::Resumed, "tcp_closed", 1), 1);
-        assert_eq!(violations(WillDisposition::Unknown, "tcp_closed", 2), 1);
+        assert_eq!(count_violations_for_one_will(WillDisposition::Ungraceful, "tcp_closed", 0), 1);
+        assert_eq!(count_violations_for_one_will(WillDisposition::Ungraceful, "tcp_closed", 2), 1);
+        assert_eq!(count_violations_for_one_will(WillDisposition::Withdrawn, "normal", 1), 1);
+        assert_eq!(count_violations_for_one_will(WillDisposition::Resumed, "tcp_closed", 1), 1);
+        assert_eq!(count_violations_for_one_will(WillDisposition::Unknown, "tcp_closed", 2), 1);
         let will_arrivals = vec!["nobody's".into()];
         assert_eq!(check(&RunHistory { will_arrivals, ..RunHistory::default() }).violations, 1);
     }

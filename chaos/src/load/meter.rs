@@ -22,7 +22,7 @@ const PAUSE_AFTER_MOVE_MS: std::ops::Range<u64> = 500..9_000;
 /// The two Session Expiry Intervals from which each connection picks one at random.
 const SESSION_EXPIRY_SECS: [u32; 2] = [0, 3_600];
 
-/// Runs one meter until the workload stops.
+/// Runs one simulated meter, a device that publishes retained readings, until the workload stops.
 pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
     let mut writer = ValueWriter::new(&context, format!("{VALUE_TOPIC_PREFIX}meter-{number}"));
     let mut reading = 0u64;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::history::{RunTime, SessionResumption, WillDisposition, WillRecord};
+use crate::history::{RegisteredWill, RunTime, SessionResumption, WillDisposition};
 use crate::load::LoadContext;
 use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::wire::{self, ConnectPacket, MqttVersion};
@@ -120,6 +120,6 @@ impl WillClient<'_> {
         let client_id = self.connect_packet().client_id;
         self.context
             .recorder
-            .update(|history| history.wills.push(WillRecord { token, client_id, peer, disposition, ended_at }));
+            .update(|history| history.wills.push(RegisteredWill { token, client_id, peer, disposition, ended_at }));
     }
 }

@@ -14,7 +14,7 @@ use crate::run::schedule::{FaultKind, PlannedFault};
 /// How long the leader stays partitioned to force an election: longer than an election takes.
 const ELECTION_WAIT: Duration = Duration::from_millis(1_500);
 /// How many elections are forced at most to make a node the leader. Each may choose another node.
-const MAX_ELECTIONS: usize = 4;
+const MAX_FORCED_ELECTIONS: usize = 4;
 
 impl ChaosInjector {
     /// Sets three offsets in turn, and finally corrects the clock, as a late response from a time server would.
@@ -45,7 +45,7 @@ impl ChaosInjector {
     /// Partitions the leader until `node` is elected. Each partition is recorded as a separate fault, because the
     /// checkers excuse nothing for a clock jump.
     async fn make_leader(&self, cluster: &mut ChaosCluster, node: usize) -> anyhow::Result<()> {
-        for _ in 0..MAX_ELECTIONS {
+        for _ in 0..MAX_FORCED_ELECTIONS {
             let current_leader = leader_or_first_node(cluster).await?;
             if current_leader == node {
                 self.set_status(format!("node-{node} leads"));

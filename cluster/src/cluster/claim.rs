@@ -61,7 +61,12 @@ impl Cluster {
         for attempt in 1.. {
             let replaced = self.roster().connections_to_take_over(&claim, self.node_id());
             if !replaced.is_empty() {
-                Box::pin(self.close_replaced_connections(&mut claim, replaced, attempt < MAX_TAKEOVER_ATTEMPTS)).await;
+                Box::pin(self.close_previous_connections_before_claim(
+                    &mut claim,
+                    replaced,
+                    attempt < MAX_TAKEOVER_ATTEMPTS,
+                ))
+                .await;
             }
             let command = Box::new(RosterCommand { kind: Some(roster_command::Kind::Claim(claim.clone())) });
             let response = self.inner.proposals.propose_boxed(command).await?;
@@ -91,7 +96,7 @@ impl Cluster {
     /// Closes the connections that the claim replaces, and adds their releases to the claim.
     ///
     /// Without `is_graceful`, the connections are not contacted and are simply recorded as taken over.
-    async fn close_replaced_connections(
+    async fn close_previous_connections_before_claim(
         &self,
         claim: &mut Claim,
         replaced: Vec<ReplacedConnection>,

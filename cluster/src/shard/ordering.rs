@@ -17,13 +17,14 @@ use tokio::sync::watch;
 #[derive(Debug, Default)]
 pub(super) struct OrderingPermits {
     /// The permits that are held, by batch number and position in the batch.
-    active: Mutex<BTreeMap<(u64, u32), ActivePermit>>,
+    active: Mutex<BTreeMap<(u64, u32), DeliveryInProgress>>,
     /// The node epoch and the number of the last committed batch.
     last_committed: watch::Sender<(NodeEpoch, u64)>,
 }
 
+/// A retained message that is being delivered, which later messages on its topic wait for.
 #[derive(Debug)]
-struct ActivePermit {
+struct DeliveryInProgress {
     connection: u64,
     /// Waiters subscribe to this, and are woken when it is dropped.
     released: watch::Sender<()>,
@@ -61,7 +62,7 @@ impl OrderingPermits {
         index: LogIndex,
         connection: u64,
     ) -> OrderingPermit {
-        self.active.lock().insert((number, at), ActivePermit { connection, released: watch::Sender::new(()) });
+        self.active.lock().insert((number, at), DeliveryInProgress { connection, released: watch::Sender::new(()) });
         OrderingPermit { permits: Arc::downgrade(self), key: (number, at), index }
     }
 
@@ -79,7 +80,7 @@ impl OrderingPermits {
         if self.last_committed.subscribe().wait_for(is_known).await.is_ok_and(|last| last.0 != position.node_epoch()) {
             return;
         }
-        let waited_for = |permit: &ActivePermit| permit.connection == 0 || Some(permit.connection) != connection;
+        let waited_for = |permit: &DeliveryInProgress| permit.connection == 0 || Some(permit.connection) != connection;
         let waiting = {
             let active = self.active.lock();
             active

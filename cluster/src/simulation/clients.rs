@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use rollcall_chaos::durable::plan::{self, StreamId};
-use rollcall_chaos::history::{DeliveryExpectation, DeliveryRound, SessionResumption, WillDisposition, WillRecord};
+use rollcall_chaos::history::{DeliveryExpectation, DeliveryRound, RegisteredWill, SessionResumption, WillDisposition};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use tokio::time::timeout;
@@ -318,7 +318,7 @@ pub(super) async fn run_will_client(context: ClientContext, seed: u64) {
         let ended_at = context.recorder.now();
         context
             .recorder
-            .update(|history| history.wills.push(WillRecord { token, client_id, peer, disposition, ended_at }));
+            .update(|history| history.wills.push(RegisteredWill { token, client_id, peer, disposition, ended_at }));
     }
 }
 

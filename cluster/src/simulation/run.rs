@@ -37,8 +37,8 @@ const RAFT_GROUPS: [u32; 2] = [0, 1];
 const MAX_CONNECTIONS: u64 = 12;
 /// The simulated time that passes in one step.
 const TICK_INTERVAL: Duration = Duration::from_millis(3);
-/// The longest delay of a message between nodes.
-const MAX_LATENCY: Duration = Duration::from_millis(3);
+/// The longest delay of a message between nodes while no network fault is injected.
+const MAX_HEALTHY_LINK_LATENCY: Duration = Duration::from_millis(3);
 const MIN_LATENCY: Duration = Duration::from_micros(100);
 /// The longest round trip when the nodes are far apart.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(250);
@@ -128,7 +128,7 @@ impl<'a> Simulation<'a> {
             .epoch(UNIX_EPOCH + Duration::from_secs(START_UNIX_SECS))
             .tick_duration(TICK_INTERVAL)
             .min_message_latency(MIN_LATENCY)
-            .max_message_latency(MAX_LATENCY)
+            .max_message_latency(MAX_HEALTHY_LINK_LATENCY)
             .tcp_capacity(4_096)
             .simulation_duration(Duration::from_secs(3_600))
             .enable_random_order()
@@ -376,7 +376,7 @@ impl<'a> Simulation<'a> {
         self.advance(duration)?;
         for (one, other) in pairs {
             self.sim.set_link_latency(one.clone(), other.clone(), MIN_LATENCY);
-            self.sim.set_link_max_message_latency(one, other, MAX_LATENCY);
+            self.sim.set_link_max_message_latency(one, other, MAX_HEALTHY_LINK_LATENCY);
         }
         Ok(())
     }
@@ -438,7 +438,7 @@ impl<'a> Simulation<'a> {
                 self.sim.set_link_max_message_latency(node_name(from), node_name(to), SLOW_LINK_MAX_LATENCY)
             }
             (FaultKind::Slow, false) => {
-                self.sim.set_link_max_message_latency(node_name(from), node_name(to), MAX_LATENCY)
+                self.sim.set_link_max_message_latency(node_name(from), node_name(to), MAX_HEALTHY_LINK_LATENCY)
             }
             (_, true) => gates::block_traffic(from_ip, to_ip),
             (_, false) => gates::unblock_traffic(from_ip, to_ip),

@@ -37,7 +37,7 @@ impl From<String> for AddressMatcher {
     fn from(text: String) -> Self {
         let kind = match parse_network(text.trim()) {
             Some(network) => MatcherKind::Network(network),
-            None if is_pattern(text.trim()) => MatcherKind::Pattern,
+            None if is_valid_address_pattern(text.trim()) => MatcherKind::Pattern,
             None => MatcherKind::Invalid,
         };
         AddressMatcher { text, kind }
@@ -82,7 +82,7 @@ fn parse_network(text: &str) -> Option<IpNet> {
 }
 
 /// Returns whether `text` is a wildcard pattern that can match some address.
-fn is_pattern(text: &str) -> bool {
+fn is_valid_address_pattern(text: &str) -> bool {
     if !glob::has_wildcard(text) {
         return false;
     }

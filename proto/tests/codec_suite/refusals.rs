@@ -252,7 +252,7 @@ fn publish_with_invalid_topic_or_flags_is_rejected() {
 
 /// A packet identifier must not be 0 [MQTT-2.2.1-3].
 #[test]
-fn packet_id_0_is_rejected_in_every_packet_type() {
+fn packet_id_0_is_rejected_in_control_packets() {
     for first in [0x40, 0x50, 0x62, 0x70, 0x90, 0xB0] {
         assert_rejected(V311, first, b"\x00\x00", DecodeError::PacketIdZero);
     }
@@ -404,7 +404,7 @@ fn decode_with_properties(location: PropertyLocation, properties: &[u8]) -> Resu
 }
 
 /// Returns the authentication method property if the packet would be invalid without it.
-fn required_auth_method(location: PropertyLocation, property: &[u8]) -> &'static [u8] {
+fn auth_method_property_if_required(location: PropertyLocation, property: &[u8]) -> &'static [u8] {
     match property[0] {
         0x15 => b"",
         0x16 if matches!(location, PropertyLocation::Connect | PropertyLocation::ConnAck) => b"\x15\x00\x01x",
@@ -417,7 +417,7 @@ fn required_auth_method(location: PropertyLocation, property: &[u8]) -> &'static
 fn property_is_accepted_only_in_its_packet_types() {
     for &location in ALL_LOCATIONS {
         for &(property, locations) in PROPERTY_SAMPLES {
-            let method = required_auth_method(location, property);
+            let method = auth_method_property_if_required(location, property);
             let outcome = decode_with_properties(location, &[property, method].concat());
             if locations.contains(&location) {
                 assert!(outcome.is_ok(), "{location:?} {property:?} {outcome:?}");
@@ -440,7 +440,7 @@ fn property_is_accepted_only_in_its_packet_types() {
 fn only_user_properties_and_publish_subscription_ids_may_repeat() {
     for &(property, locations) in PROPERTY_SAMPLES {
         for &location in locations {
-            let method = required_auth_method(location, property);
+            let method = auth_method_property_if_required(location, property);
             let outcome = decode_with_properties(location, &[property, property, method].concat());
             if property[0] == 0x26 || property[0] == 0x0B && location == PropertyLocation::Publish {
                 assert!(outcome.is_ok(), "{location:?} {property:?}");

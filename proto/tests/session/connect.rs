@@ -233,7 +233,7 @@ fn second_connect_is_a_protocol_error() {
 }
 
 #[test]
-fn packet_handled_during_claim_closes_the_connection() {
+fn any_packet_during_claim_closes_the_connection() {
     let mut harness = SessionHarness::new(test_config());
     harness.claim(connect_packet(Version::V5, "c"));
     let actions = harness.handle(Packet::PingReq);

@@ -37,7 +37,7 @@ impl RepairMarker {
     /// # Errors
     /// If the disk fails.
     pub fn set(&self) -> io::Result<()> {
-        self.create_marker(REPAIRING_FILE)
+        self.create_empty_file(REPAIRING_FILE)
     }
 
     /// Durably removes the marker, if it is set.
@@ -54,7 +54,7 @@ impl RepairMarker {
     /// # Errors
     /// If the disk fails.
     pub fn discard_replicated_data(&self) -> io::Result<()> {
-        self.create_marker(DISCARDING_FILE)?;
+        self.create_empty_file(DISCARDING_FILE)?;
         self.finish_discarding()
     }
 
@@ -71,7 +71,7 @@ impl RepairMarker {
         remove_file(&self.dir.join(DISCARDING_FILE))
     }
 
-    fn create_marker(&self, name: &str) -> io::Result<()> {
+    fn create_empty_file(&self, name: &str) -> io::Result<()> {
         DiskFile::create(&self.dir.join(name))?.sync_all()?;
         sync_dir(&self.dir)
     }

@@ -207,7 +207,7 @@ impl GroupLog {
     }
 
     /// Returns where to read the entries within `range`: as many as fit in `max_bytes`, but at least one.
-    pub(crate) fn sources(&self, range: Range<u64>, max_bytes: u64) -> Vec<(u64, EntrySource)> {
+    pub(crate) fn locate_entries(&self, range: Range<u64>, max_bytes: u64) -> Vec<(u64, EntrySource)> {
         let uncached = self.slots.len() - self.cached.len();
         let mut total = 0;
         let mut found = Vec::new();
@@ -244,9 +244,11 @@ mod tests {
         // The writer only now reports where the first entry was written.
         group.mark_written(5, 1, 1, 40);
         assert_eq!(group.evict(100), 0);
-        assert!(matches!(&group.sources(5..6, 100)[..], [(5, EntrySource::Memory(payload))] if payload == "valid"));
+        assert!(
+            matches!(&group.locate_entries(5..6, 100)[..], [(5, EntrySource::Memory(payload))] if payload == "valid")
+        );
         group.mark_written(5, 2, 1, 80);
         assert_eq!(group.evict(100), 5);
-        assert!(matches!(group.sources(5..6, 100)[..], [(5, EntrySource::Disk { offset: 80, .. })]));
+        assert!(matches!(group.locate_entries(5..6, 100)[..], [(5, EntrySource::Disk { offset: 80, .. })]));
     }
 }

@@ -15,7 +15,7 @@ fn postgres_sink(postgres: &TestPostgres, table: &str) -> Value {
     json!({ "type": "postgres", "url": postgres.url(), "secret": TestPostgres::PASSWORD, "table": table, "messages": ["m"] })
 }
 
-async fn wait_for_rows(postgres: &TestPostgres, query: &str, expected: &[&str]) {
+async fn wait_for_query_result(postgres: &TestPostgres, query: &str, expected: &[&str]) {
     until(&format!("{query} gives {expected:?}"), SINK_TIMEOUT, || async {
         let rows = postgres.sql(query).await;
         (rows == expected).then_some(()).ok_or(format!("{rows:?}"))
@@ -31,7 +31,8 @@ async fn write_tagged_rows(cluster: &TestCluster, postgres: &TestPostgres, tag: 
     client.publish("m", tag.as_bytes(), QoS::AtLeastOnce).await;
     drop(client);
     for table in ["messages", "events"] {
-        wait_for_rows(postgres, &format!("SELECT count(*) FROM {table} WHERE client_id = '{tag}'"), &["2"]).await;
+        wait_for_query_result(postgres, &format!("SELECT count(*) FROM {table} WHERE client_id = '{tag}'"), &["2"])
+            .await;
     }
 }
 
@@ -76,7 +77,7 @@ async fn bad_row_is_isolated_for_any_sqlstate_and_table_wide_error_drops_nothing
     set_sink(&cluster, "db", postgres_sink(&postgres, "places")).await;
     let rows = "SELECT payload FROM places ORDER BY n";
     publish(&cluster, &[("m", b"a.one"), ("m", b"a.secret"), ("m", b"a.two"), ("m", b"a..syntax")]).await;
-    wait_for_rows(&postgres, rows, &["a.one", "a.two"]).await;
+    wait_for_query_result(&postgres, rows, &["a.one", "a.two"]).await;
     wait_for_sink(&cluster, "db", |sink| sink["dead_letters"] == 2 && sink["position"]["failing_since"].is_null())
         .await;
 
@@ -93,7 +94,7 @@ async fn bad_row_is_isolated_for_any_sqlstate_and_table_wide_error_drops_nothing
     })
     .await;
     postgres.sql("DELETE FROM forbidden").await;
-    wait_for_rows(&postgres, rows, &["a.one", "a.two", "a.three", "a.four"]).await;
+    wait_for_query_result(&postgres, rows, &["a.one", "a.two", "a.three", "a.four"]).await;
     wait_for_sink(&cluster, "db", |sink| sink["dead_letters"] == 2 && sink["position"]["delivered"] == 4).await;
 }
 
@@ -105,14 +106,14 @@ async fn values_follow_column_type_changes_and_sslmode_prefer_uses_tls() {
     set_sink(&cluster, "db", merge_json(&postgres_sink(&postgres, "meters"), json!({ "url": url }))).await;
     let rows = "SELECT payload FROM meters ORDER BY n";
     publish(&cluster, &[("m", b"1")]).await;
-    wait_for_rows(&postgres, rows, &["1"]).await;
+    wait_for_query_result(&postgres, rows, &["1"]).await;
     assert_eq!(postgres.sql("SELECT count(*) FROM pg_stat_ssl WHERE ssl").await, ["1"]);
     postgres.sql("ALTER TABLE meters ALTER payload TYPE numeric").await;
     publish(&cluster, &[("m", b"1234567.89")]).await;
-    wait_for_rows(&postgres, rows, &["1", "1234567.89"]).await;
+    wait_for_query_result(&postgres, rows, &["1", "1234567.89"]).await;
     postgres.sql("ALTER TABLE meters ALTER payload TYPE text").await;
     publish(&cluster, &[("m", b"no number")]).await;
-    wait_for_rows(&postgres, rows, &["1", "1234567.89", "no number"]).await;
+    wait_for_query_result(&postgres, rows, &["1", "1234567.89", "no number"]).await;
 }
 
 #[tokio::test]
@@ -128,8 +129,12 @@ async fn locked_table_leaks_no_connections_and_gets_each_row_once() {
         (failures >= 3.0).then_some(()).ok_or(failures.to_string())
     })
     .await;
-    wait_for_rows(&postgres, "SELECT count(*) <= 1 FROM pg_stat_activity WHERE application_name = 'rollcall'", &["t"])
-        .await;
+    wait_for_query_result(
+        &postgres,
+        "SELECT count(*) <= 1 FROM pg_stat_activity WHERE application_name = 'rollcall'",
+        &["t"],
+    )
+    .await;
     locker.batch_execute("COMMIT").await.expect("failed to release lock");
     wait_for_sink(&cluster, "db", |sink| sink["position"]["delivered"] == 1).await;
     assert_eq!(postgres.sql("SELECT payload FROM readings").await, ["once"]);

@@ -29,7 +29,7 @@ fn run_cargo(arguments: &[&str]) -> String {
 }
 
 /// Returns the names of all packages that a build of `package` alone links.
-fn dependencies(package: &str, flags: &[&str]) -> BTreeSet<String> {
+fn transitive_dependencies(package: &str, flags: &[&str]) -> BTreeSet<String> {
     let tree = run_cargo(&[&["tree", "--package", package, "--edges", "normal", "--prefix", "none"], flags].concat());
     tree.lines().skip(1).filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
 }
@@ -41,7 +41,7 @@ fn matches_pattern(pattern: &str, name: &str) -> bool {
 #[test]
 fn no_crate_depends_on_higher_layer() {
     for (package, patterns) in FORBIDDEN_DEPENDENCIES {
-        let all = dependencies(package, &[]);
+        let all = transitive_dependencies(package, &[]);
         assert!(!all.is_empty(), "{package}");
         let found: Vec<_> =
             all.iter().filter(|name| patterns.iter().any(|pattern| matches_pattern(pattern, name))).collect();
@@ -51,8 +51,8 @@ fn no_crate_depends_on_higher_layer() {
 
 #[test]
 fn optional_dependencies_come_only_with_default_features() {
-    let with_features = dependencies("rollcall", &[]);
-    let without_features = dependencies("rollcall", &["--no-default-features"]);
+    let with_features = transitive_dependencies("rollcall", &[]);
+    let without_features = transitive_dependencies("rollcall", &["--no-default-features"]);
     for name in ["ratatui", "rdkafka", "rusty-s3", "tokio-postgres"] {
         assert!(with_features.contains(name) && !without_features.contains(name), "{name}");
     }

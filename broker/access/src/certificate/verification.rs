@@ -62,7 +62,7 @@ impl PeerCertificate {
 
 impl AccessDirectory {
     /// Verifies a client certificate during the TLS handshake. Returns the result for the handshake, and the verdict to
-    /// pass to [`Self::complete_verification`].
+    /// pass to [`Self::register_and_check_ocsp`].
     ///
     /// An unregistered certificate from a trusted authority always passes the handshake, in which the device proves
     /// that it has the private key. It may be refused afterwards.
@@ -140,7 +140,7 @@ impl AccessDirectory {
     ///
     /// # Errors
     /// Returns the rejection, which the caller reports as an event.
-    pub async fn complete_verification(
+    pub async fn register_and_check_ocsp(
         &self,
         verdict: CertificateVerdict,
         peername: &str,

@@ -41,7 +41,7 @@ config_section! {
         /// Publishes a retained `1` on connect and `0` on disconnect, at both brokers.
         #[config(ValueType::Bool, default = "false")]
         pub notifications: bool,
-        /// The topic of `notifications`, which setting it enables. Unset: `$SYS/broker/connection/CLIENT_ID/state`.
+        /// Enables `notifications` on this topic. Unset: `$SYS/broker/connection/CLIENT_ID/state`.
         #[config(ValueType::OptionalText)]
         pub notification_topic: Option<String>,
         /// Publishes notifications in this cluster only.

@@ -85,7 +85,7 @@ config_section! {
         /// Sessions of a dead node that one command releases.
         #[config(integer(1, 65_536), default = "1000", formerly = "reap_batch")]
         pub reap_batch_size: u32,
-        /// How much the log grows between snapshots.
+        /// How much a log grows between snapshots, or the last snapshot's size if larger.
         #[config(size(64 * KIB, 64 * GIB), default = "64MiB", formerly = "snapshot_after")]
         pub snapshot_threshold: u64,
         /// Mutual TLS 1.3 between nodes, with certificates from one private CA. Set all three files or none. Without

@@ -14,7 +14,7 @@ config_section! {
         /// The address to listen on. Unset: the interface is disabled.
         #[config(ValueType::OptionalBind)]
         pub bind: Option<SocketAddr>,
-        /// Allows a non-loopback `bind` without TLS, for use behind a load balancer that terminates TLS.
+        /// Allows a non-loopback `device_http.bind` without TLS, for use behind a load balancer that terminates TLS.
         #[config(ValueType::Bool, default = "false")]
         pub plaintext: bool,
         /// The public URL of this interface, used in firmware URLs. Unset: derived from `bind`.

@@ -21,7 +21,7 @@ config_section! {
         #[config(duration(100, 600 * SECOND), default = "30s")]
         pub timeout: Duration,
         /// The delays before successive retries of an event, with up to 10% jitter added. The last one repeats. Only
-        /// events of the same client wait too, and all are sent immediately when a failed sink recovers.
+        /// that client's later events are held up. All are sent immediately when a failed sink recovers.
         #[config(ValueType::Durations { min: 1, max: DAY }, default = "10s,30s,1m,5m,10m,30m,1h", formerly = "retry")]
         pub retry_delays: Vec<Duration>,
         /// Attempts before an event becomes a dead letter. After status 400 or 413, it does so immediately.

@@ -36,6 +36,7 @@ config_section! {
 pub enum InboxOverflowAction {
     DropOldest,
     DropNewest,
+    /// Ends the subscriber's session, so that its client learns of the loss.
     EndSession,
 }
 
@@ -66,7 +67,7 @@ config_section! {
         #[config(size(KIB, GIB), default = "1MiB")]
         pub scrub_rate: u64,
         /// Whether a publish that must be stored is refused (0x97) or delayed while space is low. 3.x clients cannot be
-        /// notified, and always wait. A QoS 0 message only reaches online subscribers, and leaves its topic without a
+        /// notified, and always wait. A QoS 0 message only reaches online subscribers, and with RETAIN clears the
         /// retained message.
         #[config(choice(&["refuse", "hold"]), default = "refuse", formerly = "when_low")]
         pub low_space_action: LowSpaceAction,
@@ -77,6 +78,8 @@ config_section! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LowSpaceAction {
+    /// The publish fails.
     Refuse,
+    /// The publish waits until there is space.
     Hold,
 }

@@ -251,7 +251,7 @@ impl ListenerHandshake {
             (Ok(encrypted), None) => return Ok((encrypted, TlsClientInfo { certificate: None, host })),
             (Ok(encrypted), Some(verdict)) => (encrypted, verdict),
         };
-        let admitted = self.directory.complete_verification(verdict, &peername.to_string()).await;
+        let admitted = self.directory.register_and_check_ocsp(verdict, &peername.to_string()).await;
         let certificate = admitted.map_err(|rejected| HandshakeError::Certificate(rejected, peername))?;
         Ok((encrypted, TlsClientInfo { certificate: Some(Arc::new(certificate)), host }))
     }

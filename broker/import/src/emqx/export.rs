@@ -54,7 +54,7 @@ impl EmqxExport {
     fn take_hocon(&mut self, name: &str) -> Result<Option<Value>, ImportError> {
         let Some(bytes) = self.files.remove(name) else { return Ok(None) };
         let text = text::decode(&bytes).map_err(|reason| self.file_error(name, reason))?;
-        hocon::parse(&source::normalize_whitespace(&text)).map(Some).map_err(|reason| self.file_error(name, reason))
+        hocon::parse(&source::trim_line_ends(&text)).map(Some).map_err(|reason| self.file_error(name, reason))
     }
 
     /// Removes a Mnesia table from the export, and calls `read` with the fields of each record. `read` returns `None`

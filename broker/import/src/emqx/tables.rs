@@ -80,10 +80,10 @@ fn translate_ban(fields: &[ErlangTerm], plan: &mut ImportPlan) -> Option<()> {
 }
 
 fn parse_address(tuple: &ErlangTerm) -> Option<IpAddr> {
-    fn parts<T: TryFrom<i64>, const N: usize>(tuple: &ErlangTerm) -> Option<[T; N]> {
+    fn integer_array<T: TryFrom<i64>, const N: usize>(tuple: &ErlangTerm) -> Option<[T; N]> {
         tuple.tuple().iter().map(ErlangTerm::integer).collect::<Option<Vec<T>>>()?.try_into().ok()
     }
-    parts::<u8, 4>(tuple).map(IpAddr::from).or_else(|| parts::<u16, 8>(tuple).map(IpAddr::from))
+    integer_array::<u8, 4>(tuple).map(IpAddr::from).or_else(|| integer_array::<u16, 8>(tuple).map(IpAddr::from))
 }
 
 fn text_pair(pair: &ErlangTerm) -> Option<(&str, &str)> {

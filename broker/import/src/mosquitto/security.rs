@@ -102,7 +102,7 @@ impl ListenerAccess {
     }
 }
 
-/// Translates the security settings of all listeners. `shared` has the lines that apply to all of them, and `is_local`
+/// Translates the security settings of all listeners. `shared` has the lines that apply to all of them, and `has_no_listener`
 /// is true if the configuration declares no listener.
 pub fn translate(
     mut shared: ConfLines,

@@ -15,7 +15,7 @@ const RESERVED_ATTRIBUTES: [&str; 9] =
 const RESERVED_HEADERS: [&str; 6] =
     ["content-type", "content-length", "host", "webhook-id", "webhook-timestamp", "webhook-signature"];
 /// The upper limit of `keep`. A node that takes over a sink has to read all kept messages.
-const MAX_KEPT_MESSAGES: usize = 100_000;
+const MAX_REPLAY_MESSAGES: usize = 100_000;
 
 /// Why the definition of a sink is invalid. Kafka, PostgreSQL and bridges have further checks, with their own errors.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +52,7 @@ pub enum SinkDefinitionError {
     InvalidCa,
     #[error("keep and enrichments are for messages")]
     FieldRequiresMessages,
-    #[error("keep: at most {MAX_KEPT_MESSAGES} messages can be kept")]
+    #[error("keep: at most {MAX_REPLAY_MESSAGES} messages can be kept")]
     KeepTooLarge,
     #[error("messages: {filter:?}: {source}")]
     InvalidMessageFilter { filter: String, source: TopicError },
@@ -174,7 +174,7 @@ impl Sink {
         if self.receives_events() && (self.keep > 0 || !self.enrichments.is_empty()) {
             return Err(SinkDefinitionError::FieldRequiresMessages);
         }
-        if self.keep > MAX_KEPT_MESSAGES {
+        if self.keep > MAX_REPLAY_MESSAGES {
             return Err(SinkDefinitionError::KeepTooLarge);
         }
         for filter in &self.messages {

@@ -77,7 +77,7 @@ struct ProducerClient {
 }
 
 /// A record of the current attempt that Kafka has not acknowledged yet.
-struct UnsentRecord<'a> {
+struct UnacknowledgedRecord<'a> {
     record: &'a SinkRecord,
     topic: String,
     error: Option<RDKafkaErrorCode>,
@@ -136,7 +136,7 @@ impl KafkaDestination {
         for record in records {
             let topic = self.render_topic(record).map_err(SendOutcome::rejected)?;
             if !originates_from_topic(record, &topic) && !self.delivered_ids.lock().contains(&record.id) {
-                unsent.push(UnsentRecord { record, topic, error: None });
+                unsent.push(UnacknowledgedRecord { record, topic, error: None });
             }
         }
         let mut client = self.take_client().await?;
@@ -162,7 +162,8 @@ impl KafkaDestination {
         if !is_complete {
             let reason = status.last_error().unwrap_or_else(|| "it does not answer in time (sinks.timeout)".into());
             // Event Hubs closes the connection instead of refusing a large record, which the library would retry for ever.
-            let is_oversized = |entry: &UnsentRecord<'_>| entry.record.message.content_len() > MAX_BATCH_BYTES / 2;
+            let is_oversized =
+                |entry: &UnacknowledgedRecord<'_>| entry.record.message.content_len() > MAX_BATCH_BYTES / 2;
             if unsent.iter().any(|entry| is_oversized(entry) && client.pending.contains_key(&entry.record.id))
                 && status.last_error().is_some()
             {
@@ -214,7 +215,7 @@ impl KafkaDestination {
     fn enqueue(
         &self,
         client: &mut ProducerClient,
-        UnsentRecord { record, topic, .. }: &UnsentRecord<'_>,
+        UnacknowledgedRecord { record, topic, .. }: &UnacknowledgedRecord<'_>,
     ) -> Result<(), KafkaError> {
         if client.pending.contains_key(&record.id) {
             return Ok(());
@@ -232,7 +233,7 @@ impl KafkaDestination {
     }
 
     /// Waits for the delivery reports. If this future is dropped, unfinished deliveries stay pending.
-    async fn await_deliveries(&self, client: &mut ProducerClient, unsent: &mut [UnsentRecord<'_>]) {
+    async fn await_deliveries(&self, client: &mut ProducerClient, unsent: &mut [UnacknowledgedRecord<'_>]) {
         for entry in unsent {
             let Some(delivery) = client.pending.get_mut(&entry.record.id) else { continue };
             let report = delivery.await;
@@ -256,7 +257,7 @@ impl KafkaDestination {
     }
 
     /// Returns the outcome for the first failed record. Errors that only result from another failure count last.
-    fn first_failure(&self, unsent: &[UnsentRecord<'_>]) -> Option<SendOutcome> {
+    fn first_failure(&self, unsent: &[UnacknowledgedRecord<'_>]) -> Option<SendOutcome> {
         use RDKafkaErrorCode::{Fatal, OutOfOrderSequenceNumber, PurgeInflight, PurgeQueue};
         let mut failures = unsent.iter().filter_map(|entry| Some((entry, entry.error?)));
         let is_consequence = |code| matches!(code, Fatal | OutOfOrderSequenceNumber | PurgeInflight | PurgeQueue);

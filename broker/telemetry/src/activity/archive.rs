@@ -221,7 +221,7 @@ mod tests {
     }
 
     /// Adds a sample every 30 s during `times`, and applies the resulting writes to `file`.
-    fn add_samples(archive: &mut SampleArchive, file: &mut [u8], times: std::ops::Range<u64>) {
+    fn fill_archive(archive: &mut SampleArchive, file: &mut [u8], times: std::ops::Range<u64>) {
         for (number, at) in times.step_by(30_000).enumerate() {
             for (slot, record) in archive.add(&sample(at, 10 * (number as u64 % 2), number as u64)) {
                 file[slot as usize..][..RECORD_BYTES].copy_from_slice(&record);
@@ -237,7 +237,7 @@ mod tests {
     fn archive_keeps_one_day_of_minutes_and_30_days_of_ten_minutes() {
         let mut archive = SampleArchive::default();
         let mut file = vec![0; FILE_BYTES];
-        add_samples(&mut archive, &mut file, NOW_MS - 40 * DAY_MS..NOW_MS + MINUTE_MS);
+        fill_archive(&mut archive, &mut file, NOW_MS - 40 * DAY_MS..NOW_MS + MINUTE_MS);
         let minutes = archive.samples_after(0, MINUTE_MS, NOW_MS);
         let longer = archive.samples_after(0, 10 * MINUTE_MS, NOW_MS);
         assert_eq!((minutes.len(), longer.len()), (1_440, 4_320));
@@ -251,10 +251,10 @@ mod tests {
     fn samples_and_totals_survive_restart() {
         let mut archive = SampleArchive::default();
         let mut file = vec![0; FILE_BYTES];
-        add_samples(&mut archive, &mut file, NOW_MS - 60 * MINUTE_MS..NOW_MS - 30 * MINUTE_MS);
+        fill_archive(&mut archive, &mut file, NOW_MS - 60 * MINUTE_MS..NOW_MS - 30 * MINUTE_MS);
         let mut again = SampleArchive::parse(&file);
         assert_eq!(again.samples_after(0, MINUTE_MS, NOW_MS), archive.samples_after(0, MINUTE_MS, NOW_MS));
-        add_samples(&mut again, &mut file, NOW_MS - 20 * MINUTE_MS..NOW_MS);
+        fill_archive(&mut again, &mut file, NOW_MS - 20 * MINUTE_MS..NOW_MS);
         let all = again.samples_after(0, MINUTE_MS, NOW_MS);
         assert!(all.len() >= 48 && all.is_sorted_by_key(|sample| sample.messages_received), "{all:?}");
     }
@@ -263,7 +263,7 @@ mod tests {
     fn torn_write_loses_only_that_record() {
         let mut archive = SampleArchive::default();
         let mut file = vec![0; FILE_BYTES];
-        add_samples(&mut archive, &mut file, NOW_MS - 10 * MINUTE_MS..NOW_MS);
+        fill_archive(&mut archive, &mut file, NOW_MS - 10 * MINUTE_MS..NOW_MS);
         let torn = slot_index(0, NOW_MS - 5 * MINUTE_MS);
         let whole = ages_in_minutes(&archive.samples_after(0, MINUTE_MS, NOW_MS));
         file[torn * RECORD_BYTES + 20..][..RECORD_BYTES - 20].fill(0);
@@ -279,9 +279,9 @@ mod tests {
         for skewed_time in [NOW_MS - 400 * DAY_MS, NOW_MS + 400 * DAY_MS, NOW_MS + 3 * DAY_MS] {
             let mut archive = SampleArchive::default();
             let mut file = vec![0; FILE_BYTES];
-            add_samples(&mut archive, &mut file, NOW_MS - DAY_MS..NOW_MS - 20 * MINUTE_MS);
-            add_samples(&mut archive, &mut file, skewed_time..skewed_time + 10 * MINUTE_MS);
-            add_samples(&mut archive, &mut file, NOW_MS - 10 * MINUTE_MS..NOW_MS + MINUTE_MS);
+            fill_archive(&mut archive, &mut file, NOW_MS - DAY_MS..NOW_MS - 20 * MINUTE_MS);
+            fill_archive(&mut archive, &mut file, skewed_time..skewed_time + 10 * MINUTE_MS);
+            fill_archive(&mut archive, &mut file, NOW_MS - 10 * MINUTE_MS..NOW_MS + MINUTE_MS);
             let minutes = archive.samples_after(0, MINUTE_MS, NOW_MS);
             assert!(minutes.len() >= 1_440 - 22, "{}", minutes.len());
             assert!(minutes.iter().all(|sample| sample.time_ms <= NOW_MS && sample.time_ms > NOW_MS - DAY_MS));

@@ -26,7 +26,7 @@ use tokio::process::Child;
 
 const RETAINED_COUNT: usize = 1_000;
 const SESSION_COUNT: usize = 100;
-const MAIN_CONFIG: &str = "etc/mosquitto/mosquitto.conf";
+const MAIN_CONFIG_PATH: &str = "etc/mosquitto/mosquitto.conf";
 const LOCAL_CONFIG: &str = "etc/mosquitto/conf.d/local.conf";
 const DATABASE_FILE: &str = "var/lib/mosquitto/mosquitto.db";
 
@@ -34,8 +34,8 @@ const DATABASE_FILE: &str = "var/lib/mosquitto/mosquitto.db";
 fn install_config(lines: &str) -> (LegacyHost, SocketAddr) {
     let machine = LegacyHost::new();
     let port = ports::reserve_consecutive(1);
-    let packaged = fs::read_to_string(format!("/{MAIN_CONFIG}")).expect("mosquitto must be installed");
-    machine.write(MAIN_CONFIG, &packaged.replace(" /", " ROOT/"));
+    let packaged = fs::read_to_string(format!("/{MAIN_CONFIG_PATH}")).expect("mosquitto must be installed");
+    machine.write(MAIN_CONFIG_PATH, &packaged.replace(" /", " ROOT/"));
     for dir in ["etc/mosquitto/conf.d", "run/mosquitto", "var/lib/mosquitto", "var/log/mosquitto"] {
         machine.write(&format!("{dir}/README"), "Not a configuration.");
     }
@@ -44,7 +44,7 @@ fn install_config(lines: &str) -> (LegacyHost, SocketAddr) {
 }
 
 async fn start_packaged_mosquitto(machine: &LegacyHost, address: SocketAddr) -> Child {
-    start_mosquitto(machine, MAIN_CONFIG, &[address]).await
+    start_mosquitto(machine, MAIN_CONFIG_PATH, &[address]).await
 }
 
 /// Starts Mosquitto with a configuration file, and waits until it listens on all addresses.
@@ -219,7 +219,7 @@ async fn imported_mosquitto_delivers_same_messages_from_cluster() {
         .await
     );
 
-    machine.save_on_windows(&[MAIN_CONFIG, LOCAL_CONFIG, "passwd", "acl", "tls.crt", "tls.key"]);
+    machine.save_on_windows(&[MAIN_CONFIG_PATH, LOCAL_CONFIG, "passwd", "acl", "tls.crt", "tls.key"]);
     assert_eq!(machine.write_configuration("mosquitto").await, written);
     assert_import_is_idempotent(&machine, &cluster).await;
     assert_import_never_overwrites_or_truncates(&cluster).await;

@@ -152,7 +152,7 @@ pub async fn upload_firmware(
     Ok((StatusCode::CREATED, Json(firmware_view(&roster, &version, &value)?)))
 }
 
-/// Removes a firmware version that no running campaign uses.
+/// Removes a firmware version that no running or paused campaign uses.
 #[utoipa::path(
     delete, path = "/api/v1/products/{product_key}/firmware/{version}", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key"), ("version" = String, Path, description = "The firmware's version")),

@@ -73,7 +73,7 @@ fn convert_hash(hash: &str, has_text_salt: bool) -> String {
     format!("$pbkdf2-{function}${iterations}${salt}${digest}")
 }
 
-/// The behavior that applies in addition to the rules of an ACL file.
+/// Whether names with wildcards are denied, and whether the HTTP server decides when no rule of the ACL file matches.
 #[derive(Clone, Copy)]
 pub(super) struct AclFallback {
     /// `auth_plugin_deny_special_chars`: clients with `+` or `#` in their names may do nothing.
@@ -98,11 +98,11 @@ pub(super) fn translate_acl(
     for field in ["username", "client_id"].into_iter().filter(|_| fallback.denies_wildcard_names) {
         policies
             .extend(["*+*", "*#*"].map(|names| {
-                merge_objects(&policy_json(DENY_PRIORITY, "deny", ALL_ACTIONS), &json!({ field: names }))
+                merge_objects(&base_policy(DENY_PRIORITY, "deny", ALL_ACTIONS), &json!({ field: names }))
             }));
     }
     if !fallback.uses_http_backend {
-        policies.push(policy_json(DEFAULT_PRIORITY, "deny", ALL_ACTIONS));
+        policies.push(base_policy(DEFAULT_PRIORITY, "deny", ALL_ACTIONS));
     }
     let mut named = BTreeMap::new();
     for (index, policy) in policies.into_iter().enumerate() {
@@ -119,7 +119,7 @@ pub(super) fn translate_acl(
     Ok(AccessFile { subject, text, policies: named.into_iter().collect(), users: Vec::new() })
 }
 
-fn policy_json(priority: u32, effect: &str, actions: &[&str]) -> Value {
+fn base_policy(priority: u32, effect: &str, actions: &[&str]) -> Value {
     json!({ "priority": priority, "effect": effect, "actions": actions })
 }
 
@@ -158,11 +158,11 @@ fn parse_rules(
             _ => return Err(invalid_line()),
         };
         let rights = match access {
-            "deny" => merge_objects(&policy_json(DENY_PRIORITY, "deny", ALL_ACTIONS), &json!({ "match": "within" })),
-            "read" => policy_json(ALLOW_PRIORITY, "allow", &["sub", "receive"]),
-            "subscribe" => policy_json(ALLOW_PRIORITY, "allow", &["sub"]),
-            "write" => policy_json(ALLOW_PRIORITY, "allow", &["pub"]),
-            "readwrite" => policy_json(ALLOW_PRIORITY, "allow", ALL_ACTIONS),
+            "deny" => merge_objects(&base_policy(DENY_PRIORITY, "deny", ALL_ACTIONS), &json!({ "match": "within" })),
+            "read" => base_policy(ALLOW_PRIORITY, "allow", &["sub", "receive"]),
+            "subscribe" => base_policy(ALLOW_PRIORITY, "allow", &["sub"]),
+            "write" => base_policy(ALLOW_PRIORITY, "allow", &["pub"]),
+            "readwrite" => base_policy(ALLOW_PRIORITY, "allow", ALL_ACTIONS),
             _ => return Err(invalid_line()),
         };
         if (access, filter) == ("read", "#") {
