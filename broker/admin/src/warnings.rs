@@ -163,7 +163,7 @@ fn slow_disk_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning>
         about: WarningKind::DiskSlow,
         since: None,
         text: format!(
-            "the disk of {name} is much slower than the others. That node leads nothing, and may lose its clients"
+            "the disk of {name} is much slower than the others. That node leads no Raft group, and may lose its clients"
         ),
         runbook: Some("/docs/runbooks#rollcalldiskslow"),
     })

@@ -20,7 +20,7 @@ const MAX_EXAMPLES_PER_CHECK: usize = 3;
 
 /// Runs all sub-checks of P11 and merges their results.
 pub fn check(history: &RunHistory) -> Verdict {
-    let mut verdict = Verdict::new("P11 the last word stands");
+    let mut verdict = Verdict::new("P11 ordered reconnects");
     for sub_check in [
         check_disconnect_reasons,
         check_wills_withdrawn,

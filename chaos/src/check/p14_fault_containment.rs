@@ -14,7 +14,7 @@ const MAX_OUTAGE: Duration = Duration::from_secs(5);
 
 /// Checks the outages of the healthy nodes during every fault that must be contained.
 pub fn check(history: &RunHistory) -> Verdict {
-    let mut verdict = Verdict::new("P14 one sick node");
+    let mut verdict = Verdict::new("P14 fault isolation");
     for finding in history.findings.iter().filter(|finding| finding.starts_with("P14")) {
         verdict.add_violations(1, || finding.clone());
     }

@@ -65,7 +65,7 @@ impl ChangeStatus {
             Ok(roster_outcome::Kind::Conflict(conflict)) => ChangeStatus::Rejected(conflict.reason),
             Ok(_) => ChangeStatus::Applied,
             Err(ClusterError::Timeout) => {
-                ChangeStatus::Rejected("the cluster could decide only when it was too late".into())
+                ChangeStatus::Rejected("the change missed its deadline and did not take effect".into())
             }
             Err(_) => ChangeStatus::Unknown,
         }
