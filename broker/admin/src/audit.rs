@@ -43,7 +43,7 @@ const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The largest audit page that is read from another node.
 const MAX_PEER_RESPONSE_BYTES: usize = 4 << 20;
 /// The length to which caller-controlled text is truncated in an audit entry.
-const MAX_TEXT_CHARS: usize = 300;
+const MAX_AUDIT_TEXT_CHARS: usize = 300;
 const BACKUP_PATH: &str = "/api/v1/backup";
 
 /// Routes that programs call constantly. Their requests are logged but not persisted, unless they come from the web UI,
@@ -90,11 +90,11 @@ impl AuditGuard {
             user: principal.and_then(|principal| principal.user.clone()),
             role: principal.map(|principal| principal.role),
             address: peer.map(|peer| peer.ip().to_canonical().to_string()),
-            forwarded_for: forwarded_for(request.headers()),
+            forwarded_for: last_forwarded_address(request.headers()),
             node: journal.node_name().to_owned(),
-            description: sanitize(&description::describe_request(request.method().as_str(), request.uri())),
-            method: sanitize(request.method().as_str()),
-            path: sanitize(path),
+            description: escape_and_truncate(&description::describe_request(request.method().as_str(), request.uri())),
+            method: escape_and_truncate(request.method().as_str()),
+            path: escape_and_truncate(path),
             status: None,
         };
         Self { journal: journal.clone(), peer, entry, should_persist: principal.is_some() && !is_high_volume }
@@ -107,15 +107,15 @@ impl AuditGuard {
         self
     }
 
-    /// Applies the [`AuditOverride`] that the handler added to the response, if there is one.
-    pub(super) fn with_override(mut self, audit_override: Option<&AuditOverride>) -> Self {
+    /// Replaces the entry's principal or description, if the handler added an [`AuditOverride`] to the response.
+    pub(super) fn override_principal_or_description(mut self, audit_override: Option<&AuditOverride>) -> Self {
         match audit_override {
             Some(AuditOverride::Principal(user, role)) => {
                 self.entry.user = Some(user.clone());
                 self.entry.role = Some(*role);
                 self.should_persist = true;
             }
-            Some(AuditOverride::Description(description)) => self.entry.description = sanitize(description),
+            Some(AuditOverride::Description(description)) => self.entry.description = escape_and_truncate(description),
             None => {}
         }
         self
@@ -144,13 +144,13 @@ pub(super) fn is_audited<B>(request: &Request<B>) -> bool {
     !is_safe_method(request.method()) || request.uri().path() == BACKUP_PATH
 }
 
-/// Escapes control characters and truncates to [`MAX_TEXT_CHARS`].
-fn sanitize(text: &str) -> String {
-    escape_controls(text).chars().take(MAX_TEXT_CHARS).collect()
+/// Escapes control characters and truncates to [`MAX_AUDIT_TEXT_CHARS`].
+fn escape_and_truncate(text: &str) -> String {
+    escape_controls(text).chars().take(MAX_AUDIT_TEXT_CHARS).collect()
 }
 
 /// Returns the last address in `X-Forwarded-For`, which is the one that the nearest load balancer added.
-fn forwarded_for(headers: &HeaderMap) -> Option<String> {
+fn last_forwarded_address(headers: &HeaderMap) -> Option<String> {
     let line = headers.get_all("x-forwarded-for").iter().next_back()?.to_str().ok()?;
     let last: IpAddr = line.rsplit(',').next()?.trim().parse().ok()?;
     Some(last.to_string())
@@ -199,7 +199,8 @@ pub(super) async fn list_audit_entries(
     let journal = state.audit_journal.clone();
     let search = query.search.clone().unwrap_or_default().to_lowercase();
     let local_entries = spawn_blocking(move || journal.read_newest(limit + 1, query.cursor, &search));
-    let peer_pages = if state.is_relayed { Vec::new() } else { query_peers(&state, cluster, limit, &query).await };
+    let peer_pages =
+        if state.is_relayed { Vec::new() } else { fetch_peer_audit_pages(&state, cluster, limit, &query).await };
     let local_entries = local_entries.await.unwrap_or_else(|cause| Err(std::io::Error::other(cause)));
     let mut items =
         local_entries.map_err(|cause| Problem::internal(format!("the audit trail cannot be read: {cause}")))?;
@@ -214,12 +215,12 @@ pub(super) async fn list_audit_entries(
             None => missing.push(node),
         }
     }
-    Ok(Json(merge_page(items, limit, has_more, missing)))
+    Ok(Json(merge_audit_entries(items, limit, has_more, missing)))
 }
 
 /// Fetches the matching entries of every other node, with the node's name. The page is `None` if the node did not
 /// respond.
-async fn query_peers(
+async fn fetch_peer_audit_pages(
     state: &AdminState,
     cluster: &Cluster,
     limit: usize,
@@ -250,7 +251,7 @@ async fn query_peers(
 
 /// Merges the entries of all nodes into one page. `has_more` says that some node has older entries than those in
 /// `items`.
-fn merge_page(mut items: Vec<AuditEntry>, limit: usize, has_more: bool, missing: Vec<String>) -> AuditList {
+fn merge_audit_entries(mut items: Vec<AuditEntry>, limit: usize, has_more: bool, missing: Vec<String>) -> AuditList {
     items.sort_by_key(|entry| std::cmp::Reverse(entry.time));
     // The cursor is a timestamp, so entries of the same millisecond must stay on one page.
     let mut end = items.len().min(limit);
@@ -280,10 +281,10 @@ mod tests {
             description: "do it".into(),
             status: None,
         };
-        let list = merge_page([1, 5, 3, 3, 4].map(entry).into(), 3, false, Vec::new());
+        let list = merge_audit_entries([1, 5, 3, 3, 4].map(entry).into(), 3, false, Vec::new());
         assert_eq!(list.items.iter().map(|entry| entry.time).collect::<Vec<_>>(), [5, 4, 3, 3]);
         assert_eq!(list.next.as_deref(), Some("3"));
-        assert_eq!(merge_page([1, 2].map(entry).into(), 2, false, Vec::new()).next, None);
-        assert_eq!(merge_page([1, 2].map(entry).into(), 2, true, Vec::new()).next.as_deref(), Some("1"));
+        assert_eq!(merge_audit_entries([1, 2].map(entry).into(), 2, false, Vec::new()).next, None);
+        assert_eq!(merge_audit_entries([1, 2].map(entry).into(), 2, true, Vec::new()).next.as_deref(), Some("1"));
     }
 }

@@ -141,7 +141,7 @@ pub(super) async fn authorize_request(
         (None, _) => None,
         (Some(_), None) => Some(Problem::unauthorized()),
         (Some(required_role), Some(principal)) => {
-            (principal.role < required_role).then(|| insufficient_role(principal, required_role))
+            (principal.role < required_role).then(|| insufficient_role_problem(principal, required_role))
         }
     };
     let response = match rejection {
@@ -156,7 +156,7 @@ pub(super) async fn authorize_request(
         }
     };
     if let Some(audit_guard) = audit_guard {
-        audit_guard.with_override(response.extensions().get()).finish(response.status());
+        audit_guard.override_principal_or_description(response.extensions().get()).finish(response.status());
     }
     // A body of unknown length is a stream, which must end when the caller loses the role.
     match required_role {
@@ -179,7 +179,7 @@ async fn wait_for_role_loss(state: AdminState, request: Request<()>, required_ro
 }
 
 /// Builds the 403 response, with a hint that fits the caller's kind of credentials.
-fn insufficient_role(principal: &AdminPrincipal, required_role: Role) -> Problem {
+fn insufficient_role_problem(principal: &AdminPrincipal, required_role: Role) -> Problem {
     let role = principal.role;
     if principal.session.is_some() {
         return Problem::forbidden(format!(

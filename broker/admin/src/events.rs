@@ -27,7 +27,7 @@ const MAX_EVENTS_PER_PAGE: usize = 10_000;
 /// How many events one request scans for matches before it returns a short page.
 const MAX_EVENTS_SCANNED: u64 = 50_000;
 /// How many events are read from the log at once.
-const READ_BATCH_SIZE: usize = 1_000;
+const EVENT_READ_BATCH_SIZE: usize = 1_000;
 /// How often an idle stream sends a comment, so that proxies do not close it.
 pub(super) const SSE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) const SSE_KEEP_ALIVE_COMMENT: &[u8] = b": still here\n\n";
@@ -120,13 +120,13 @@ pub(super) async fn list_events(
     let oldest = cluster.events().first();
     let after = last_id.or(query.after).unwrap_or(oldest.previous().0).min(u64::MAX - 1);
     if after + 1 < oldest.0 {
-        return Err(events_gone(after, oldest.0));
+        return Err(events_gone_problem(after, oldest.0));
     }
     let filter = EventFilter { clientid: query.clientid, event: query.event, reason: query.reason };
     if !follow {
         let before = query.before.unwrap_or(u64::MAX);
         let search = EventSearch { filter, after, before, newest_first: query.newest_first, limit };
-        return page_response(cluster, state.event_node_format, search).await;
+        return search_and_render_event_page(cluster, state.event_node_format, search).await;
     }
     let permit = state.event_stream_permits.clone().try_acquire_owned();
     let permit = permit.map_err(|_| Problem::too_many_event_streams(state.max_event_streams))?;
@@ -140,7 +140,7 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
 }
 
 /// Builds the 410 response for a request that starts before the oldest stored event.
-fn events_gone(after: u64, oldest: u64) -> Problem {
+fn events_gone_problem(after: u64, oldest: u64) -> Problem {
     Problem::events_gone(format!(
         "after={after}: the oldest event that is still stored is {oldest}; list the sessions again and continue from the \
          list's seq, or raise events.max_stored"
@@ -156,7 +156,7 @@ async fn read_events(cluster: &Cluster, after: u64, limit: usize) -> Result<Vec<
     let records = events::read(cluster, after, limit).await.map_err(event_log_error)?;
     match records.first() {
         // Retention deleted the events before they were read.
-        Some(first) if first.event.seq > after + 1 => Err(events_gone(after, first.event.seq)),
+        Some(first) if first.event.seq > after + 1 => Err(events_gone_problem(after, first.event.seq)),
         Some(_) | None => Ok(records),
     }
 }
@@ -183,7 +183,7 @@ impl EventSearch {
             found.retain(|record| self.filter.matches(&record.event));
             return Ok((found, next));
         }
-        let batch = if self.filter.is_unfiltered() { self.limit } else { READ_BATCH_SIZE };
+        let batch = if self.filter.is_unfiltered() { self.limit } else { EVENT_READ_BATCH_SIZE };
         // The range between `after` and `before` is what remains to be scanned.
         let mut after = self.after;
         let mut before = end;
@@ -234,7 +234,11 @@ fn read_event_range(feed: &EventFeed, after: u64, count: u64) -> io::Result<Vec<
 }
 
 /// Runs the search and renders the page from each event's cached JSON.
-async fn page_response(cluster: Cluster, node: EventNodeFormat, search: EventSearch) -> Result<Response, Problem> {
+async fn search_and_render_event_page(
+    cluster: Cluster,
+    node: EventNodeFormat,
+    search: EventSearch,
+) -> Result<Response, Problem> {
     let feed = cluster.clone();
     let after = search.after;
     let expects_no_gap = search.filter.is_unfiltered() && !search.newest_first;
@@ -244,7 +248,7 @@ async fn page_response(cluster: Cluster, node: EventNodeFormat, search: EventSea
     let (records, next) = found.unwrap_or_else(|cause| Err(io::Error::other(cause))).map_err(event_log_error)?;
     if let Some(first) = records.first().filter(|first| expects_no_gap && first.event.seq > after + 1) {
         // Retention deleted the events before they were read.
-        return Err(events_gone(after, first.event.seq));
+        return Err(events_gone_problem(after, first.event.seq));
     }
     let mut body = BytesMut::with_capacity(64 + records.len() * 320);
     body.put_slice(b"{\"items\":[");
@@ -305,7 +309,7 @@ impl SseEventStream {
             Ok(Err(_)) => return None,
             Err(_) => return Some(Bytes::from_static(SSE_KEEP_ALIVE_COMMENT)),
         }
-        let records = match read_events(&self.cluster, self.after, READ_BATCH_SIZE).await {
+        let records = match read_events(&self.cluster, self.after, EVENT_READ_BATCH_SIZE).await {
             Ok(records) => records,
             Err(problem) => {
                 self.is_finished = true;

@@ -73,9 +73,9 @@ pub async fn serve(server: HttpServer, state: AdminState, extra_routes: ApiRoute
 /// Periodically drains the histograms. They keep every sample until then, and would grow without bound if nobody
 /// scraped the metrics.
 async fn run_metrics_upkeep(metrics: PrometheusHandle) -> Infallible {
-    const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+    const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
     loop {
-        tokio::time::sleep(UPKEEP_INTERVAL).await;
+        tokio::time::sleep(METRICS_UPKEEP_INTERVAL).await;
         metrics.run_upkeep();
     }
 }

@@ -127,7 +127,7 @@ pub struct UserProperty {
 }
 
 /// Checks that the value of the property `name` is a valid MQTT string.
-fn mqtt_string(name: &str, text: String) -> Result<ByteString, Problem> {
+fn validate_mqtt_string(name: &str, text: String) -> Result<ByteString, Problem> {
     if text.len() > MAX_PROPERTY_BYTES || text.contains('\0') {
         return Err(Problem::invalid(format!(
             "properties: {name}: MQTT allows {MAX_PROPERTY_BYTES} bytes, and no U+0000"
@@ -190,14 +190,17 @@ impl MessageProperties {
         }
         let user = self.user_properties.into_iter();
         let user = user.map(|UserProperty { name, value }| {
-            Ok::<_, Problem>((mqtt_string("user_properties", name)?, mqtt_string("user_properties", value)?))
+            Ok::<_, Problem>((
+                validate_mqtt_string("user_properties", name)?,
+                validate_mqtt_string("user_properties", value)?,
+            ))
         });
         Ok(PublishProperties {
             payload_format,
             message_expiry: self.message_expiry_interval,
             response_topic: self.response_topic.map(Into::into),
             correlation_data,
-            content_type: self.content_type.map(|kind| mqtt_string("content_type", kind)).transpose()?,
+            content_type: self.content_type.map(|kind| validate_mqtt_string("content_type", kind)).transpose()?,
             user: user.collect::<Result<_, _>>()?,
             ..PublishProperties::default()
         })

@@ -32,13 +32,13 @@ use super::{
 };
 use crate::responses::BadRequest;
 
-const MAX_FILTERS: usize = 100;
-/// Longer payloads are truncated to this size.
+const MAX_FILTERS_PER_STREAM: usize = 100;
+/// The size to which payloads are truncated in a message stream.
 const MAX_PAYLOAD_BYTES: usize = 1 << 20;
 /// The maximum size of the buffer for a slow client. Further messages are dropped and counted.
 const MAX_BUFFERED_BYTES: usize = 8 << 20;
 /// How long messages are collected, so that many are sent in one chunk.
-const BATCH_DELAY: Duration = Duration::from_millis(20);
+const MESSAGE_BATCH_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -87,7 +87,7 @@ pub(super) async fn stream_messages(
     peer: Option<Extension<ConnectInfo<SocketAddr>>>,
     ApiQuery(query): ApiQuery<Vec<(String, String)>>,
 ) -> Result<Response, Problem> {
-    let request = parse_query(&query)?;
+    let request = parse_reader_options(&query)?;
     let cluster = state.cluster()?;
     cluster.readiness().map_err(Problem::not_ready)?;
     let permit = state.message_stream_permits.clone().try_acquire_owned();
@@ -96,7 +96,7 @@ pub(super) async fn stream_messages(
     let (session, retained) = reader::open(cluster, state.router()?, peername, request).await?;
     let buffer = Arc::new(StreamBuffer::default());
     let mut pump_task = JoinSet::new();
-    pump_task.spawn(pump_messages(session, retained, buffer.clone()));
+    pump_task.spawn(copy_messages_to_buffer(session, retained, buffer.clone()));
     let reader = SseMessageStream { buffer, _pump_task: pump_task, _permit: permit };
     let chunks = stream::unfold(reader, |reader| async move { Some((reader.buffer.next_chunk().await?, reader)) });
     Ok(sse_response("messages", chunks))
@@ -110,7 +110,7 @@ struct SseMessageStream {
 }
 
 /// Parses the query by hand, because its parameters may be repeated.
-fn parse_query(query: &[(String, String)]) -> Result<ReaderOptions, Problem> {
+fn parse_reader_options(query: &[(String, String)]) -> Result<ReaderOptions, Problem> {
     let mut filters = Vec::new();
     let mut qos = Vec::new();
     let mut retained = false;
@@ -135,8 +135,10 @@ fn parse_query(query: &[(String, String)]) -> Result<ReaderOptions, Problem> {
             _ => return Err(reject("there is no such parameter; use filter, qos and retained")),
         }
     }
-    if filters.is_empty() || filters.len() > MAX_FILTERS {
-        return Err(Problem::bad_request(format!("filter: send 1 to {MAX_FILTERS} of them, such as filter=plant/%23")));
+    if filters.is_empty() || filters.len() > MAX_FILTERS_PER_STREAM {
+        return Err(Problem::bad_request(format!(
+            "filter: send 1 to {MAX_FILTERS_PER_STREAM} of them, such as filter=plant/%23"
+        )));
     }
     let qos = match *qos {
         [] => vec![QoS::ExactlyOnce; filters.len()],
@@ -148,7 +150,7 @@ fn parse_query(query: &[(String, String)]) -> Result<ReaderOptions, Problem> {
 }
 
 /// Copies live and retained messages into `buffer` until the session ends.
-async fn pump_messages(session: InternalSession, mut retained: RetainedReader, buffer: Arc<StreamBuffer>) {
+async fn copy_messages_to_buffer(session: InternalSession, mut retained: RetainedReader, buffer: Arc<StreamBuffer>) {
     let live = async {
         let mut messages = VecDeque::new();
         loop {
@@ -232,7 +234,7 @@ impl StreamBuffer {
                 return Some(Bytes::from_static(SSE_KEEP_ALIVE_COMMENT));
             }
         }
-        sleep(BATCH_DELAY).await;
+        sleep(MESSAGE_BATCH_DELAY).await;
         let mut state = self.state.lock();
         let mut text = state.text.split();
         let dropped = std::mem::take(&mut state.dropped);

@@ -11,34 +11,34 @@ use rollcall_sinks::{SINKS_SECTION, SinkEntry};
 use rollcall_telemetry::exposition::MetricsText;
 use rollcall_telemetry::{MetricSpec, process, table, traffic};
 
-/// Renders these metrics in the Prometheus text format. `cluster` is `None` while the node is starting.
+/// Renders the node and cluster metrics in the Prometheus text format. `cluster` is `None` while the node is starting.
 pub fn render(cluster: Option<&Cluster>, event_streams: usize) -> String {
     let mut page = MetricsText::default();
     page.add_labeled(&table::BUILD_INFO, [([rollcall_config::version()], 1.0)]);
     let readiness = cluster.map(Cluster::readiness);
-    page.add(&table::READY, bool_gauge(matches!(readiness, Some(Ok(())))));
+    page.add(&table::READY, bool_to_gauge_value(matches!(readiness, Some(Ok(())))));
     page.add(
         &table::DISK_FAILED,
-        bool_gauge(matches!(readiness, Some(Err(NotReadyReason::Failed(NodeFailure::Disk(_)))))),
+        bool_to_gauge_value(matches!(readiness, Some(Err(NotReadyReason::Failed(NodeFailure::Disk(_)))))),
     );
     page.add(&table::EVENT_FOLLOWERS, event_streams as f64);
     if let Some(cluster) = cluster {
-        add_cluster(&mut page, cluster);
-        add_sinks(&mut page, cluster);
-        add_groups(&mut page, cluster);
-        add_peers(&mut page, cluster);
-        add_disk(&mut page, cluster);
+        add_cluster_metrics(&mut page, cluster);
+        add_sink_metrics(&mut page, cluster);
+        add_raft_group_metrics(&mut page, cluster);
+        add_peer_metrics(&mut page, cluster);
+        add_disk_metrics(&mut page, cluster);
     }
     traffic::collect(&mut page);
     process::collect(&mut page);
     page.into_text()
 }
 
-fn bool_gauge(set: bool) -> f64 {
+fn bool_to_gauge_value(set: bool) -> f64 {
     if set { 1.0 } else { 0.0 }
 }
 
-fn add_cluster(page: &mut MetricsText, cluster: &Cluster) {
+fn add_cluster_metrics(page: &mut MetricsText, cluster: &Cluster) {
     let leases = cluster.leases();
     let remaining = [
         (["route"], leases.route_lease_remaining().as_secs_f64()),
@@ -73,7 +73,7 @@ fn add_cluster(page: &mut MetricsText, cluster: &Cluster) {
     page.add(&table::EVENTS_SEQ, cluster.events().last().0 as f64);
 }
 
-fn add_sinks(page: &mut MetricsText, cluster: &Cluster) {
+fn add_sink_metrics(page: &mut MetricsText, cluster: &Cluster) {
     let last = cluster.events().last();
     let roster = cluster.roster().clone();
     let read = roster
@@ -94,14 +94,14 @@ fn add_sinks(page: &mut MetricsText, cluster: &Cluster) {
     add_gauge(&table::SINK_MISSED, |progress, _| progress.position.missed as f64);
 }
 
-fn add_groups(page: &mut MetricsText, cluster: &Cluster) {
+fn add_raft_group_metrics(page: &mut MetricsText, cluster: &Cluster) {
     let groups: Vec<(String, GroupStatus)> =
         cluster.groups().into_iter().filter(|group| group.has_replica).map(|group| (group.name(), group)).collect();
     let mut add_gauge = |metric: &MetricSpec, value: &dyn Fn(&GroupStatus) -> f64| {
         page.add_labeled(metric, groups.iter().map(|(name, group)| ([name.as_str()], value(group))));
     };
-    add_gauge(&table::RAFT_LEADER, &|group| bool_gauge(group.is_confirmed_leader));
-    add_gauge(&table::RAFT_FOLLOWING, &|group| bool_gauge(group.is_following));
+    add_gauge(&table::RAFT_LEADER, &|group| bool_to_gauge_value(group.is_confirmed_leader));
+    add_gauge(&table::RAFT_FOLLOWING, &|group| bool_to_gauge_value(group.is_following));
     add_gauge(&table::RAFT_VOTERS, &|group| group.voters.len() as f64);
     add_gauge(&table::RAFT_TERM, &|group| group.term as f64);
     add_gauge(&table::RAFT_LAST, &|group| group.last_index.0 as f64);
@@ -121,7 +121,7 @@ fn add_groups(page: &mut MetricsText, cluster: &Cluster) {
     page.add(&table::RETAINED, queues.retained as f64);
 }
 
-fn add_peers(page: &mut MetricsText, cluster: &Cluster) {
+fn add_peer_metrics(page: &mut MetricsText, cluster: &Cluster) {
     let peers = cluster.peers();
     let silences = peers.iter().filter_map(|peer| Some(([peer.name.as_str()], peer.silence?.as_secs_f64())));
     page.add_labeled(&table::PEER_SILENCE, silences);
@@ -141,7 +141,7 @@ fn add_peers(page: &mut MetricsText, cluster: &Cluster) {
     );
 }
 
-fn add_disk(page: &mut MetricsText, cluster: &Cluster) {
+fn add_disk_metrics(page: &mut MetricsText, cluster: &Cluster) {
     let log = cluster.log_stats();
     page.add(&table::LOG_WRITTEN, log.written_bytes as f64);
     page.add(&table::LOG_QUEUED, log.queued_bytes as f64);
@@ -154,7 +154,7 @@ fn add_disk(page: &mut MetricsText, cluster: &Cluster) {
     let space = cluster.disk_space();
     page.add(&table::DISK_FREE, space.usage().free_bytes as f64);
     page.add(&table::DISK_RESERVE, space.min_free_bytes() as f64);
-    page.add(&table::DISK_LOW, bool_gauge(space.is_low()));
+    page.add(&table::DISK_LOW, bool_to_gauge_value(space.is_low()));
 }
 
 #[cfg(test)]

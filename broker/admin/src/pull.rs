@@ -25,14 +25,14 @@ use super::state::AdminState;
 pub(super) const PULL_PATH: &str = "/topics/{topic}/eventsubscriptions/{subscription}";
 
 const MAX_EVENTS_PER_RECEIVE: usize = 100;
-const MAX_WAIT_SECS: u64 = 120;
-const DEFAULT_WAIT_SECS: u64 = 60;
+const MAX_RECEIVE_WAIT_SECS: u64 = 120;
+const DEFAULT_RECEIVE_WAIT_SECS: u64 = 60;
 const MAX_RELEASE_DELAY_SECS: u64 = 3_600;
 /// The size limit of a request body, which is read before the access key is checked. It is far more than the lock
 /// tokens of one request need.
 pub(super) const MAX_BODY_BYTES: usize = 256 << 10;
-/// The scheme in front of the access key in the `Authorization` header.
-const AUTH_SCHEME: &str = "SharedAccessKey";
+/// Event Grid's scheme in front of the access key in the `Authorization` header of a pull request.
+const SHARED_ACCESS_KEY_SCHEME: &str = "SharedAccessKey";
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -54,7 +54,7 @@ struct ReceiveResponse<'a> {
     value: Vec<ReceiveDetails<'a>>,
 }
 
-/// One received event, with its lock.
+/// One event in the response to an Event Grid receive request, with its lock.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ReceiveDetails<'a> {
@@ -108,17 +108,20 @@ impl IntoResponse for EventGridError {
         let EventGridError { status, code, message } = self;
         let mut response = (status, Json(json!({ "error": { "code": code, "message": message } }))).into_response();
         if status == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, header::HeaderValue::from_static(AUTH_SCHEME));
+            response
+                .headers_mut()
+                .insert(header::WWW_AUTHENTICATE, header::HeaderValue::from_static(SHARED_ACCESS_KEY_SCHEME));
         }
         response
     }
 }
 
 /// Returns the access key from `Authorization`, where Azure's namespace libraries send it, or else from `aeg-sas-key`.
-fn access_key(headers: &HeaderMap) -> Option<&str> {
+fn access_key_from_headers(headers: &HeaderMap) -> Option<&str> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let authorization = text("authorization").and_then(|value| value.split_once(' '));
-    let shared = authorization.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(AUTH_SCHEME)).map(|(_, key)| key);
+    let shared =
+        authorization.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(SHARED_ACCESS_KEY_SCHEME)).map(|(_, key)| key);
     shared.or_else(|| text("aeg-sas-key")).map(str::trim)
 }
 
@@ -135,11 +138,15 @@ pub(super) async fn handle_pull_request(
     // A partitioned node misses new events. Fail, so that the client retries and may reach another node.
     cluster.readiness().map_err(EventGridError::unavailable)?;
     let authenticate = || {
-        let found =
-            PullSubscription::find(cluster, state.secret_cipher()?, name, access_key(&headers).unwrap_or_default());
+        let found = PullSubscription::find(
+            cluster,
+            state.secret_cipher()?,
+            name,
+            access_key_from_headers(&headers).unwrap_or_default(),
+        );
         found.map_err(EventGridError::unavailable)?.ok_or_else(|| {
             let message = format!(
-                "there is no sink {name} of the type pull with this access key: send the header `Authorization: {AUTH_SCHEME} KEY`"
+                "there is no sink {name} of the type pull with this access key: send the header `Authorization: {SHARED_ACCESS_KEY_SCHEME} KEY`"
             );
             EventGridError::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
         })
@@ -148,7 +155,7 @@ pub(super) async fn handle_pull_request(
     let Query(options) = options.map_err(|cause| EventGridError::bad_request(cause.body_text()))?;
     let action = match operation {
         "receive" => {
-            let response = receive(&state, &subscription, &options).await?;
+            let response = receive_and_lock_events(&state, &subscription, &options).await?;
             // The key may have been replaced during the long poll. In that case the events are withheld, and their
             // locks expire.
             return authenticate().map(|_| response);
@@ -156,7 +163,9 @@ pub(super) async fn handle_pull_request(
         "acknowledge" => SettleAction::Acknowledge,
         "release" => {
             let delay = options.release_delay_in_seconds.unwrap_or_default();
-            SettleAction::Release(check_range("releaseDelayInSeconds", delay, 0, MAX_RELEASE_DELAY_SECS)? * 1_000)
+            SettleAction::Release(
+                check_parameter_range("releaseDelayInSeconds", delay, 0, MAX_RELEASE_DELAY_SECS)? * 1_000,
+            )
         }
         "reject" => SettleAction::Reject,
         "renewLock" => SettleAction::Renew,
@@ -170,7 +179,7 @@ pub(super) async fn handle_pull_request(
     Ok(settle_response(state.pull.settle(&subscription, &lock_tokens, action).await?))
 }
 
-fn check_range(name: &str, value: u64, min: u64, max: u64) -> Result<u64, EventGridError> {
+fn check_parameter_range(name: &str, value: u64, min: u64, max: u64) -> Result<u64, EventGridError> {
     if (min..=max).contains(&value) {
         Ok(value)
     } else {
@@ -179,18 +188,19 @@ fn check_range(name: &str, value: u64, min: u64, max: u64) -> Result<u64, EventG
 }
 
 /// Waits for events, locks them, and returns them as CloudEvents.
-async fn receive(
+async fn receive_and_lock_events(
     state: &AdminState,
     subscription: &PullSubscription,
     options: &PullQuery,
 ) -> Result<Response, EventGridError> {
     let max =
-        check_range("maxEvents", options.max_events.unwrap_or(1) as u64, 1, MAX_EVENTS_PER_RECEIVE as u64)? as usize;
-    let wait = Duration::from_secs(check_range(
+        check_parameter_range("maxEvents", options.max_events.unwrap_or(1) as u64, 1, MAX_EVENTS_PER_RECEIVE as u64)?
+            as usize;
+    let wait = Duration::from_secs(check_parameter_range(
         "maxWaitTime",
-        options.max_wait_time.unwrap_or(DEFAULT_WAIT_SECS),
+        options.max_wait_time.unwrap_or(DEFAULT_RECEIVE_WAIT_SECS),
         1,
-        MAX_WAIT_SECS,
+        MAX_RECEIVE_WAIT_SECS,
     )?);
     let received = state.pull.receive(subscription, max, wait).await?;
     let (path, cluster) = &*state.cloud_event_source;

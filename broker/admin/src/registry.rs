@@ -25,7 +25,7 @@ use super::{
     state::AdminState,
 };
 
-/// Returns one page of a section. `view` converts an entry's name and value into a list item.
+/// Returns one page of a registry section. `view` converts an entry's name and value into a list item.
 pub fn list_entries<T: Serialize>(
     state: &AdminState,
     section: &str,
@@ -75,7 +75,7 @@ fn any_json_string_contains(value: &Value, needle: &str) -> bool {
     }
 }
 
-/// Returns one entry, converted by `view`.
+/// Returns one registry entry, converted by `view`.
 pub(super) fn show_entry<T>(
     state: &AdminState,
     section: &str,
@@ -85,7 +85,7 @@ pub(super) fn show_entry<T>(
     view(name, &find_entry(state, section, name)?).map(Json)
 }
 
-/// Returns the current value of an entry, or a 404 error.
+/// Returns the current value of a registry entry, or a 404 error.
 pub fn find_entry(state: &AdminState, section: &str, name: &str) -> Result<Bytes, Problem> {
     state.cluster()?.roster().registry_entry(section, name).cloned().ok_or_else(|| entry_not_found(section, name))
 }
@@ -95,7 +95,7 @@ pub fn entry_not_found(section: &str, name: &str) -> Problem {
     Problem::not_found(format!("there is no {name:?}; see /api/v1/{section}"))
 }
 
-/// Deserializes the stored value of an entry.
+/// Deserializes the stored value of a registry entry.
 pub fn decode_entry<T: DeserializeOwned>(name: &str, value: &Bytes) -> Result<T, Problem> {
     let entry = serde_json::from_slice(value);
     entry.map_err(|error| Problem::internal(format!("{name} cannot be read ({error}): enter it again")))
@@ -117,7 +117,7 @@ pub(super) fn check_name(name: &str, max_chars: usize) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Stores an entry, or removes it if `value` is `None`. Returns whether it existed before.
+/// Stores a registry entry, or removes it if `value` is `None`. Returns whether it existed before.
 pub async fn write_entry(state: &AdminState, section: &str, name: &str, value: Option<Bytes>) -> Result<bool, Problem> {
     let command = SetRegistryEntry { section: section.into(), name: name.into(), value, ..SetRegistryEntry::default() };
     Ok(state.cluster()?.set_registry_entry(command).await?)
@@ -133,7 +133,7 @@ pub async fn write_entries(
     try_join_all(writing).await.map(drop)
 }
 
-/// Removes an entry. Returns 204, or a 404 error if it did not exist.
+/// Removes a registry entry. Returns 204, or a 404 error if it did not exist.
 pub(super) async fn remove_entry(state: &AdminState, section: &str, name: &str) -> Result<StatusCode, Problem> {
     let existed = write_entry(state, section, name, None).await?;
     if existed { Ok(StatusCode::NO_CONTENT) } else { Err(entry_not_found(section, name)) }

@@ -165,12 +165,12 @@ async fn read_page(
         let read_point = cluster.retained_read_point(shard).await?;
         cluster.read_retained_page(shard, filter, after, read_limit, read_point).await
     });
-    Ok(merge_pages(try_join_all(pages).await?, limit))
+    Ok(merge_shard_pages(try_join_all(pages).await?, limit))
 }
 
 /// Merges the shards' pages in topic order. The result ends at the lowest `next` of any shard, because later topics of
 /// that shard are not known yet.
-fn merge_pages(pages: Vec<RetainedMessagePage>, limit: usize) -> RetainedMessagePage {
+fn merge_shard_pages(pages: Vec<RetainedMessagePage>, limit: usize) -> RetainedMessagePage {
     let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
     let mut messages: Vec<_> = pages.into_iter().flat_map(|page| page.messages).collect();
     if let Some(last) = &next {
@@ -194,7 +194,7 @@ mod tests {
     }
 
     fn merged_topics_and_cursor(pages: Vec<RetainedMessagePage>, limit: usize) -> (Vec<String>, Option<String>) {
-        let RetainedMessagePage { messages, next } = merge_pages(pages, limit);
+        let RetainedMessagePage { messages, next } = merge_shard_pages(pages, limit);
         (messages.iter().map(|message| message.topic.to_string()).collect(), next)
     }
 

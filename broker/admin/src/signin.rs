@@ -32,8 +32,8 @@ use super::{
 };
 use oidc::{OidcError, OidcProvider, OidcUser, format_oauth_error};
 
-const START_PATH: &str = "/api/v1/signin/start";
-const CALLBACK_PATH: &str = "/api/v1/signin/callback";
+const OIDC_START_PATH: &str = "/api/v1/signin/start";
+const OIDC_CALLBACK_PATH: &str = "/api/v1/signin/callback";
 /// The names of the ticket cookie over HTTPS and over plain HTTP. The ticket identifies a sign-in attempt until the
 /// provider redirects back, and consists of an expiry time and a random number.
 const TICKET_COOKIE_NAMES: [&str; 2] = ["__Host-rollcall-signin", "rollcall-signin"];
@@ -122,7 +122,7 @@ pub(super) async fn sign_out(
         None => Ok(()),
     };
     let response = ended.map_or_else(IntoResponse::into_response, |()| StatusCode::NO_CONTENT.into_response());
-    (AppendHeaders(SESSION_COOKIE_NAMES.map(clear_cookie)), response).into_response()
+    (AppendHeaders(SESSION_COOKIE_NAMES.map(clear_cookie_header)), response).into_response()
 }
 
 /// Stores the session as signed out until it would have expired, and removes such entries that have expired.
@@ -145,10 +145,10 @@ async fn revoke_session(state: &AdminState, session: &LoginSession) -> Result<()
 
 /// Adds the two routes of the OIDC redirect flow. They are only for browsers, and not in the OpenAPI document.
 pub(super) fn add_routes(routes: ApiRoutes) -> ApiRoutes {
-    routes.undocumented_route(None, Method::GET, START_PATH, get(start_oidc_sign_in)).undocumented_route(
+    routes.undocumented_route(None, Method::GET, OIDC_START_PATH, get(start_oidc_sign_in)).undocumented_route(
         None,
         Method::GET,
-        CALLBACK_PATH,
+        OIDC_CALLBACK_PATH,
         get(finish_oidc_sign_in),
     )
 }
@@ -162,7 +162,7 @@ async fn start_oidc_sign_in(State(state): State<AdminState>) -> Result<Response,
     Ok(match call_provider(provider, move |provider| provider.authorization_url(&attempt)).await {
         Ok(address) => {
             // With `Lax`, the browser sends the cookie when the provider redirects it back.
-            let ticket = set_cookie(TICKET_COOKIE_NAMES, &ticket, "Lax", is_secure, SIGN_IN_TIMEOUT_SECS);
+            let ticket = set_cookie_header(TICKET_COOKIE_NAMES, &ticket, "Lax", is_secure, SIGN_IN_TIMEOUT_SECS);
             (AppendHeaders([ticket]), Redirect::to(&address)).into_response()
         }
         Err(error) => oidc_error_page(&error),
@@ -189,7 +189,7 @@ async fn finish_oidc_sign_in(State(state): State<AdminState>, request: Request) 
     let returned_state = query.state.unwrap_or_default();
     if !is_fresh || !bool::from(returned_state.as_bytes().ct_eq(attempt.state.as_bytes())) {
         let reason = "This sign-in was started in another browser, or more than 10 minutes ago. Please sign in again.";
-        return Ok(error_page(StatusCode::BAD_REQUEST, reason));
+        return Ok(sign_in_error_page(StatusCode::BAD_REQUEST, reason));
     }
     let is_secure = provider.is_secure();
     let found = match query.code {
@@ -210,7 +210,7 @@ async fn finish_oidc_sign_in(State(state): State<AdminState>, request: Request) 
         Err(error) => (audit_guard, oidc_error_page(&error)),
     };
     audit_guard.finish(response.status());
-    Ok((AppendHeaders(TICKET_COOKIE_NAMES.map(clear_cookie)), response).into_response())
+    Ok((AppendHeaders(TICKET_COOKIE_NAMES.map(clear_cookie_header)), response).into_response())
 }
 
 fn configured_provider(state: &AdminState) -> Result<Arc<OidcProvider>, Problem> {
@@ -255,11 +255,11 @@ fn oidc_error_page(error: &OidcError) -> Response {
         | OidcError::IssuerMismatch { .. }
         | OidcError::InsecureEndpoint(_) => StatusCode::BAD_GATEWAY,
     };
-    error_page(status, &error.to_string())
+    sign_in_error_page(status, &error.to_string())
 }
 
 /// Builds the HTML page that explains why the user is not signed in.
-fn error_page(status: StatusCode, reason: &str) -> Response {
+fn sign_in_error_page(status: StatusCode, reason: &str) -> Response {
     let reason = reason.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     let body = format!(
         r#"<main class="login"><h1>You are not signed in</h1><p class="trouble" role="alert">{reason}</p><p><a href="/">Back to Rollcall</a></p></main>"#
@@ -270,11 +270,11 @@ fn error_page(status: StatusCode, reason: &str) -> Response {
 type CookieHeader = (HeaderName, String);
 
 fn session_cookie(session: &LoginSession, value: &str, is_secure: bool) -> CookieHeader {
-    set_cookie(SESSION_COOKIE_NAMES, value, "Strict", is_secure, session.ends.saturating_sub(wall_ms() / 1000))
+    set_cookie_header(SESSION_COOKIE_NAMES, value, "Strict", is_secure, session.ends.saturating_sub(wall_ms() / 1000))
 }
 
 /// Builds an `HttpOnly` cookie. The first name is used over HTTPS, the second over plain HTTP.
-fn set_cookie(
+fn set_cookie_header(
     [secure, plain]: [&str; 2],
     value: &str,
     same_site: &str,
@@ -286,7 +286,7 @@ fn set_cookie(
     (header::SET_COOKIE, cookie)
 }
 
-fn clear_cookie(name: &str) -> CookieHeader {
+fn clear_cookie_header(name: &str) -> CookieHeader {
     // Browsers ignore a `__Host-` cookie without `Secure`, even one that deletes it.
     let attribute = if name.starts_with("__Host-") { "; Secure" } else { "" };
     (header::SET_COOKIE, format!("{name}=; Path=/; Max-Age=0; HttpOnly; SameSite=Strict{attribute}"))

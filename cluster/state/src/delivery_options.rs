@@ -11,9 +11,9 @@ pub struct MatchingSubscriptions(Vec<SubscriptionOptions>);
 /// The combined options of several subscriptions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MergedOptions {
-    /// The highest QoS among them [MQTT-3.3.4-2].
+    /// The highest QoS among the matching subscriptions [MQTT-3.3.4-2].
     pub qos: QoS,
-    /// Whether any of them has Retain As Published.
+    /// Whether any of the matching subscriptions has Retain As Published.
     pub retain_as_published: bool,
     pub subscription_ids: SubscriptionIds,
 }
@@ -35,7 +35,7 @@ enum OwnMessageOptions {
     SameAsOthers,
     /// All subscriptions have No Local, so the message is not delivered.
     Excluded,
-    /// Some have No Local. These are the merged options of the others.
+    /// Some subscriptions have No Local. Holds the merged options of those without it.
     Reduced(Box<MergedOptions>),
 }
 
@@ -85,7 +85,7 @@ impl DeliveryOptions {
 mod tests {
     use super::*;
 
-    fn merge_options(matching: &[(u32, bool, u32)]) -> DeliveryOptions {
+    fn delivery_options_from_tuples(matching: &[(u32, bool, u32)]) -> DeliveryOptions {
         let mut all = MatchingSubscriptions::default();
         for (qos, no_local, subscription_id) in matching.iter().copied() {
             all.add(&SubscriptionOptions { qos, no_local, subscription_id, ..SubscriptionOptions::default() });
@@ -93,7 +93,7 @@ mod tests {
         all.finish()
     }
 
-    fn summarize(merged: Option<&MergedOptions>) -> Option<(u8, &[u32])> {
+    fn qos_and_subscription_ids(merged: Option<&MergedOptions>) -> Option<(u8, &[u32])> {
         merged.map(|merged| (merged.qos as u8, merged.subscription_ids.as_slice()))
     }
 
@@ -105,9 +105,9 @@ mod tests {
             (&[(2, true, 3)], (2, &[3]), None),
             (&[(2, true, 3), (1, false, 4), (0, false, 5)], (2, &[3, 4, 5]), Some((1, &[4, 5]))),
         ] {
-            let options = merge_options(matching);
-            assert_eq!(summarize(options.for_message(|| false)), Some(for_others));
-            assert_eq!(summarize(options.for_message(|| true)), for_own);
+            let options = delivery_options_from_tuples(matching);
+            assert_eq!(qos_and_subscription_ids(options.for_message(|| false)), Some(for_others));
+            assert_eq!(qos_and_subscription_ids(options.for_message(|| true)), for_own);
         }
     }
 }

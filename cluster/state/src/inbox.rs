@@ -51,8 +51,8 @@ pub use retained::{RetainedItem, RetainedPage};
 
 use bodies::BodyStore;
 use effects::{done, stale, wrap_outcome};
-use origins::OriginTracker;
-use retained_order::RetainedOrder;
+use origins::HandoffDeduplicator;
+use retained_order::OutdatedRetainedDetector;
 use rollcall_proto::ids::{GroupId, LogTime};
 use topics::RetainedTopics;
 
@@ -78,9 +78,9 @@ pub struct Shard {
     handoffs: SortedMap<u64, Arc<Handoff>>,
     next_handoff_number: u64,
     /// Deduplicates handoffs: the QoS 2 messages and wills that other shards and the roster pass to this shard.
-    origins: OriginTracker,
+    origins: HandoffDeduplicator,
     /// Detects outdated copies of retained messages.
-    retained_order: RetainedOrder,
+    retained_order: OutdatedRetainedDetector,
 }
 
 impl Shard {
@@ -95,8 +95,8 @@ impl Shard {
             retained_topics: RetainedTopics::default(),
             handoffs: SortedMap::default(),
             next_handoff_number: 1,
-            origins: OriginTracker::default(),
-            retained_order: RetainedOrder::default(),
+            origins: HandoffDeduplicator::default(),
+            retained_order: OutdatedRetainedDetector::default(),
         }
     }
 
@@ -133,7 +133,7 @@ impl Shard {
         for command in &batch.commands {
             let kind = if is_late && is_client_publish(command) {
                 shard_outcome::Kind::DeadlineExceeded(DeadlineExceeded {})
-            } else if batch.orders_retained && !self.check_retained_order(command) {
+            } else if batch.orders_retained && !self.record_retained_or_reject_outdated(command) {
                 done(0)
             } else {
                 self.apply_command(command, &mut effects)
@@ -149,7 +149,7 @@ impl Shard {
 
     /// Records a retained message that the command enqueues. Returns false if the command is an outdated copy and must
     /// be skipped.
-    fn check_retained_order(&mut self, command: &ShardCommand) -> bool {
+    fn record_retained_or_reject_outdated(&mut self, command: &ShardCommand) -> bool {
         match &command.kind {
             Some(shard_command::Kind::Enqueue(copy)) if copy.copy_as_of != 0 => {
                 return !self.retained_order.is_outdated(&copy.message, copy.copy_as_of);

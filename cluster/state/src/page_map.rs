@@ -61,7 +61,7 @@ impl<V> Page<V> {
     }
 
     /// Returns the entry that most likely has this rank, without comparing keys.
-    fn nearest(&self, rank: u64) -> Option<&Arc<PageEntry<V>>> {
+    fn entry_nearest_rank(&self, rank: u64) -> Option<&Arc<PageEntry<V>>> {
         self.0.get(self.lower_bound(rank)).map(|item| &item.entry)
     }
 
@@ -108,7 +108,7 @@ impl<V: Clone> PageMap<V> {
         let pages: Vec<_> = keys.map(page_and_rank).map(|(page, rank)| (&self.pages[page], rank)).collect();
         // Each step depends on the loads of the previous one, but the loads within a step are independent.
         let items: usize = pages.iter().map(|(page, _)| page.0.len()).sum();
-        let entries: Vec<_> = pages.iter().filter_map(|(page, rank)| page.nearest(*rank)).collect();
+        let entries: Vec<_> = pages.iter().filter_map(|(page, rank)| page.entry_nearest_rank(*rank)).collect();
         let first_byte = |entry: &&Arc<PageEntry<V>>| entry.key.as_bytes().first().copied().map_or(0, usize::from);
         let first_bytes: usize = entries.iter().map(first_byte).sum();
         std::hint::black_box(items + first_bytes);

@@ -71,7 +71,7 @@ use will::WillStore;
 /// long query.
 #[derive(Debug, Clone, Default)]
 pub struct Roster {
-    /// 0 until the cluster is initialized.
+    /// The id of the cluster. 0 until the cluster is initialized.
     cluster_id: u64,
     /// The limits on client connections, for the cluster and for each node.
     limits: ConnectionLimits,

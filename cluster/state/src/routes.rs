@@ -40,9 +40,9 @@ pub struct ShareGroup(BTreeMap<Arc<str>, ShareMember>);
 /// A session that belongs to a shared subscription.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct ShareMember {
-    /// Its connection. `None` while it is offline.
+    /// The connection that owns the member's session. `None` while it is offline.
     pub owner: Option<SessionOwner>,
-    /// Its incarnation, if it has an inbox.
+    /// The incarnation of the member's session, if it has an inbox.
     pub durable: Option<Epoch>,
     pub options: SubscriptionOptions,
 }
@@ -94,9 +94,10 @@ impl LocalSubscription {
 /// The number of live subscriptions to one filter on another node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RemoteSubscriptions {
-    /// All of them. A QoS 0 publish is forwarded to the node if there are any.
+    /// The number of the node's live subscriptions. A QoS 0 publish is forwarded to the node if there are any.
     pub all: usize,
-    /// Those that no inbox serves. A QoS 1 or 2 publish is forwarded to the node only if there are any of these.
+    /// The number of the node's live subscriptions that no inbox serves. A QoS 1 or 2 publish is forwarded to the node
+    /// only if there are any of these.
     pub live_only: usize,
 }
 
@@ -202,14 +203,18 @@ impl ShareGroup {
                 member.options = *options;
             }
             RouteChange::RemoveLive { client_id, owner, .. } => {
-                self.leave(client_id, |member| member.owner = member.owner.filter(|now| now != owner));
+                self.update_member_or_remove(client_id, |member| {
+                    member.owner = member.owner.filter(|now| now != owner)
+                });
             }
-            RouteChange::RemoveDurable { client_id, .. } => self.leave(client_id, |member| member.durable = None),
+            RouteChange::RemoveDurable { client_id, .. } => {
+                self.update_member_or_remove(client_id, |member| member.durable = None)
+            }
         }
     }
 
     /// Applies `leave` to a member, and removes the member if it then has neither a live nor a durable route.
-    fn leave(&mut self, client_id: &Arc<str>, leave: impl FnOnce(&mut ShareMember)) {
+    fn update_member_or_remove(&mut self, client_id: &Arc<str>, leave: impl FnOnce(&mut ShareMember)) {
         let Some(member) = self.0.get_mut(client_id) else { return };
         leave(member);
         if member.owner.is_none() && member.durable.is_none() {

@@ -89,7 +89,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
             // Start a new chunk instead of splitting, so that ascending keys fill their chunks completely.
             self.chunks.push_back(Chunk::new(vec![(key, value)]));
         } else {
-            self.split(chunk_index, index, key, value);
+            self.split_chunk_and_insert(chunk_index, index, key, value);
         }
         None
     }
@@ -114,7 +114,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
     }
 
     /// Splits a full chunk in half, and inserts the entry into the half where it belongs.
-    fn split(&mut self, chunk_index: usize, index: usize, key: K, value: V) {
+    fn split_chunk_and_insert(&mut self, chunk_index: usize, index: usize, key: K, value: V) {
         let items = Arc::make_mut(&mut self.chunks[chunk_index].items);
         let mut upper = items.split_off(MAX_CHUNK_LEN / 2);
         if index <= MAX_CHUNK_LEN / 2 {
@@ -139,14 +139,14 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
             shrink_deque(&mut self.chunks);
         } else if left < MAX_CHUNK_LEN / 4 {
             shrink_if_sparse(items);
-            self.merge(chunk_index);
+            self.merge_chunk_with_neighbor(chunk_index);
         }
         Some(value)
     }
 
     /// Merges a small chunk with a neighbor if the result is at most three quarters full, so that removals leave few
     /// chunks.
-    fn merge(&mut self, chunk_index: usize) {
+    fn merge_chunk_with_neighbor(&mut self, chunk_index: usize) {
         let fits_with_next = |a: usize| {
             let both = self.chunks.get(a)?.items.len() + self.chunks.get(a + 1)?.items.len();
             (both <= MAX_CHUNK_LEN * 3 / 4).then_some(a)

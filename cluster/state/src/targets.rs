@@ -112,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    fn message(qos: QoS, publisher: &'static str) -> Message {
+    fn message_from_publisher(qos: QoS, publisher: &'static str) -> Message {
         Message {
             topic: "t".into(),
             payload: Bytes::new(),
@@ -126,7 +126,7 @@ mod tests {
         }
     }
 
-    fn route(entries: &[(&str, SubscriptionOptions)]) -> FilterRoute {
+    fn route_with_durable_subscribers(entries: &[(&str, SubscriptionOptions)]) -> FilterRoute {
         let durable = entries.iter().map(|(id, options)| (Arc::from(*id), (Epoch(7), *options))).collect();
         FilterRoute { durable, ..FilterRoute::default() }
     }
@@ -149,9 +149,12 @@ mod tests {
     #[test]
     fn overlapping_subscriptions_are_one_target_with_the_highest_qos_and_all_ids() {
         let mut collector = TargetCollector::default();
-        collector.add(&route(&[("a", subscription_options(1, false, 3))]));
-        collector.add(&route(&[("a", subscription_options(2, true, 9)), ("bb", subscription_options(1, false, 0))]));
-        let targets = collector.finish(shard_of).for_message(&message(QoS::ExactlyOnce, "p"));
+        collector.add(&route_with_durable_subscribers(&[("a", subscription_options(1, false, 3))]));
+        collector.add(&route_with_durable_subscribers(&[
+            ("a", subscription_options(2, true, 9)),
+            ("bb", subscription_options(1, false, 0)),
+        ]));
+        let targets = collector.finish(shard_of).for_message(&message_from_publisher(QoS::ExactlyOnce, "p"));
         assert_eq!(summarize_targets(&targets), [(1, "a", 2), (2, "bb", 1)]);
         assert_eq!(targets[0].targets[0].subscription_ids, [3, 9]);
         assert!(!targets[0].targets[0].retain, "no subscription has Retain As Published");
@@ -160,33 +163,51 @@ mod tests {
     #[test]
     fn qos_0_publish_or_subscription_skips_inbox() {
         let mut collector = TargetCollector::default();
-        collector.add(&route(&[("a", subscription_options(0, false, 0)), ("bb", subscription_options(1, false, 0))]));
+        collector.add(&route_with_durable_subscribers(&[
+            ("a", subscription_options(0, false, 0)),
+            ("bb", subscription_options(1, false, 0)),
+        ]));
         let targets = collector.finish(shard_of);
-        assert_eq!(summarize_targets(&targets.for_message(&message(QoS::AtLeastOnce, "p"))), [(2, "bb", 1)]);
-        assert_eq!(targets.for_message(&message(QoS::AtMostOnce, "p")), []);
+        assert_eq!(
+            summarize_targets(&targets.for_message(&message_from_publisher(QoS::AtLeastOnce, "p"))),
+            [(2, "bb", 1)]
+        );
+        assert_eq!(targets.for_message(&message_from_publisher(QoS::AtMostOnce, "p")), []);
     }
 
     #[test]
     fn no_local_excludes_publisher() {
         let mut collector = TargetCollector::default();
-        collector.add(&route(&[("a", subscription_options(1, true, 0)), ("bb", subscription_options(1, true, 0))]));
+        collector.add(&route_with_durable_subscribers(&[
+            ("a", subscription_options(1, true, 0)),
+            ("bb", subscription_options(1, true, 0)),
+        ]));
         let targets = collector.finish(shard_of);
-        assert_eq!(summarize_targets(&targets.for_message(&message(QoS::AtLeastOnce, "a"))), [(2, "bb", 1)]);
+        assert_eq!(
+            summarize_targets(&targets.for_message(&message_from_publisher(QoS::AtLeastOnce, "a"))),
+            [(2, "bb", 1)]
+        );
     }
 
     #[test]
     fn own_message_uses_only_subscriptions_without_no_local() {
         let mut collector = TargetCollector::default();
-        collector.add(&route(&[("a", subscription_options(2, true, 3)), ("bb", subscription_options(1, true, 3))]));
-        collector.add(&route(&[("a", subscription_options(1, false, 9)), ("bb", subscription_options(0, false, 9))]));
+        collector.add(&route_with_durable_subscribers(&[
+            ("a", subscription_options(2, true, 3)),
+            ("bb", subscription_options(1, true, 3)),
+        ]));
+        collector.add(&route_with_durable_subscribers(&[
+            ("a", subscription_options(1, false, 9)),
+            ("bb", subscription_options(0, false, 9)),
+        ]));
         let targets = collector.finish(shard_of);
-        let own = targets.for_message(&message(QoS::ExactlyOnce, "a"));
+        let own = targets.for_message(&message_from_publisher(QoS::ExactlyOnce, "a"));
         assert_eq!(
             (summarize_targets(&own), &*own[0].targets[0].subscription_ids),
             (vec![(1, "a", 1), (2, "bb", 1)], &[9][..])
         );
         assert_eq!(
-            summarize_targets(&targets.for_message(&message(QoS::ExactlyOnce, "bb"))),
+            summarize_targets(&targets.for_message(&message_from_publisher(QoS::ExactlyOnce, "bb"))),
             [(1, "a", 2)],
             "QoS 0 bypasses the inbox"
         );

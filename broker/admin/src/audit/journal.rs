@@ -61,7 +61,7 @@ pub struct AuditJournal {
     is_open: AtomicBool,
     admins: Arc<JournalFile>,
     operators: Arc<JournalFile>,
-    /// Requests of lower roles, and rejected requests of any role.
+    /// The journal file for requests of roles below operator, and for rejected requests of any role.
     others: Arc<JournalFile>,
 }
 
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
     use rollcall_config::{ConfigSources, EffectiveConfig};
 
-    fn sample_entry(time: u64, user: &str) -> AuditEntry {
+    fn sample_audit_entry(time: u64, user: &str) -> AuditEntry {
         let path = "/api/v1/users/Eve".into();
         let description = "save the user Eve".into();
         let node = "node-0".into();
@@ -231,11 +231,11 @@ mod tests {
                 .node,
         );
         journal.open();
-        journal.append(&AuditEntry { role: Some(Role::Admin), ..sample_entry(1, "ann") });
+        journal.append(&AuditEntry { role: Some(Role::Admin), ..sample_audit_entry(1, "ann") });
         let long = "x".repeat(100_000);
         for (role, status) in [(Role::Viewer, 204), (Role::Operator, 204), (Role::Admin, 404)] {
             (0..50).for_each(|_| {
-                journal.append(&AuditEntry { role: Some(role), status: Some(status), ..sample_entry(2, &long) })
+                journal.append(&AuditEntry { role: Some(role), status: Some(status), ..sample_audit_entry(2, &long) })
             });
         }
         assert_eq!(journal.read_newest(5, None, "ann").expect("failed to read journal").len(), 1);
@@ -256,9 +256,9 @@ mod tests {
         let journal = open();
         let long = "x".repeat(2_000);
         for time in 0..3_000 {
-            journal.append(&sample_entry(time, &long));
+            journal.append(&sample_audit_entry(time, &long));
         }
-        journal.append(&sample_entry(3_000, "ann"));
+        journal.append(&sample_audit_entry(3_000, "ann"));
         let journal = open();
         let found = journal.read_newest(2, None, "").expect("failed to read journal");
         assert_eq!(found.iter().map(|entry| entry.time).collect::<Vec<_>>(), [3_000, 2_999]);

@@ -15,8 +15,8 @@ use super::role::Role;
 const MAX_API_KEYS: usize = 1_000;
 /// Marks a secret that is hashed as EMQX stores it. The salt and the SHA-256 of salt and secret follow, in hexadecimal.
 const HASHED_SECRET_PREFIX: &str = "$emqx$";
-const SALT_DIGITS: usize = 8;
-const DIGEST_DIGITS: usize = 64;
+const SALT_HEX_DIGITS: usize = 8;
+const DIGEST_HEX_DIGITS: usize = 64;
 
 /// Why the API key file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -82,8 +82,8 @@ impl ApiKey {
 
 /// Splits what follows [`HASHED_SECRET_PREFIX`] into the salt and the digest.
 fn parse_salted_hash(hash: &str) -> Option<(u32, String)> {
-    let (salt, digest) = hash.split_at_checked(SALT_DIGITS)?;
-    let is_well_formed = digest.len() == DIGEST_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let (salt, digest) = hash.split_at_checked(SALT_HEX_DIGITS)?;
+    let is_well_formed = digest.len() == DIGEST_HEX_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit());
     is_well_formed.then_some((u32::from_str_radix(salt, 16).ok()?, digest.to_ascii_lowercase()))
 }
 

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
     use rollcall_config::{ConfigSources, EffectiveConfig};
 
-    fn credentials_with(set: &[&str]) -> AdminCredentials {
+    fn credentials_from_settings(set: &[&str]) -> AdminCredentials {
         let set = set.iter().map(ToString::to_string).collect();
         let effective =
             EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("invalid configuration");
@@ -207,13 +207,13 @@ mod tests {
 
     #[test]
     fn cookie_is_valid_only_on_nodes_with_the_same_key() {
-        let issuing_node = credentials_with(&OIDC_SETTINGS);
-        let other_node = credentials_with(&OIDC_SETTINGS);
+        let issuing_node = credentials_from_settings(&OIDC_SETTINGS);
+        let other_node = credentials_from_settings(&OIDC_SETTINGS);
         let (session, cookie) = issuing_node
             .issue_oidc_session("ann".into(), Role::Admin, vec!["ops".into()])
             .expect("failed to issue session");
         assert_eq!(other_node.verify_cookie(&cookie), Some(session));
-        let other = credentials_with(
+        let other = credentials_from_settings(
             &[&OIDC_SETTINGS[..3], &["http.oidc.session_key=another-key-with-32-characters-or-more"]].concat(),
         );
         assert_eq!(other.verify_cookie(&cookie), None);
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn token_holder_cannot_forge_another_user_or_role() {
-        let both = credentials_with(&["http.token=adm1n", "http.viewer_token=v1ewer"]);
+        let both = credentials_from_settings(&["http.token=adm1n", "http.viewer_token=v1ewer"]);
         let (session, cookie) = both.issue_token_session(Role::Viewer).expect("failed to issue session");
         assert_eq!(
             (session.user.as_str(), both.verify_cookie(&cookie).expect("cookie must be valid").role),
@@ -233,18 +233,20 @@ mod tests {
             let forged = both.issue_session("viewer", user.into(), role, Vec::new()).expect("failed to sign session").1;
             assert_eq!(both.verify_cookie(&forged), None, "{user} as {role}");
         }
-        let changed = credentials_with(&["http.token=adm1n", "http.viewer_token=another"]);
+        let changed = credentials_from_settings(&["http.token=adm1n", "http.viewer_token=another"]);
         assert_eq!(changed.verify_cookie(&cookie), None, "changing the token must end the session");
     }
 
     #[test]
     fn oidc_role_follows_the_current_group_mapping() {
         let groups = vec!["ops".to_owned(), "staff".to_owned()];
-        let (_, cookie) = credentials_with(&OIDC_SETTINGS)
+        let (_, cookie) = credentials_from_settings(&OIDC_SETTINGS)
             .issue_oidc_session("ann".into(), Role::Admin, groups)
             .expect("failed to issue session");
         let role_with = |change: &[&str]| {
-            credentials_with(&[&OIDC_SETTINGS, change].concat()).verify_cookie(&cookie).map(|session| session.role)
+            credentials_from_settings(&[&OIDC_SETTINGS, change].concat())
+                .verify_cookie(&cookie)
+                .map(|session| session.role)
         };
         assert_eq!(role_with(&[]), Some(Role::Admin));
         assert_eq!(role_with(&["http.oidc.admins=root", "http.oidc.viewers=staff"]), Some(Role::Viewer));
@@ -253,7 +255,7 @@ mod tests {
 
     #[test]
     fn session_expires_after_its_ttl() {
-        let mut credentials = credentials_with(&["http.token=adm1n"]);
+        let mut credentials = credentials_from_settings(&["http.token=adm1n"]);
         credentials.session_ttl = Duration::ZERO;
         let (session, cookie) = credentials.issue_token_session(Role::Admin).expect("failed to issue session");
         while wall_ms() / 1000 <= session.ends {

@@ -158,8 +158,8 @@ pub async fn list_bans(
     let listing = scan_roster(&state, move |roster| {
         let is_wanted = |ban: &BanEntry| {
             BAN_KIND_PARAMETERS.iter().all(|(kind, exactly, like)| {
-                query.matches(exactly, |target| *kind == ban.kind && target == ban.target)
-                    && query.matches(like, |part| *kind == ban.kind && ban.target.contains(part))
+                query.param_is_absent_or_matches(exactly, |target| *kind == ban.kind && target == ban.target)
+                    && query.param_is_absent_or_matches(like, |part| *kind == ban.kind && ban.target.contains(part))
             })
         };
         query.paginate(BanEntry::all(roster).filter(BanEntry::is_active).filter(is_wanted), BanEntry::into_json)

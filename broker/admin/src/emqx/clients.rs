@@ -45,7 +45,9 @@ fn select_clients<'a>(roster: &'a Roster, query: &'a EmqxQuery) -> impl Iterator
     let all = std::iter::successors(first, move |page| Some(next_page(Some(page.next_cursor.as_deref()?))));
     let requested_ids = requested_ids.into_iter().filter_map(|client_id| Some((client_id, roster.session(client_id)?)));
     let found = requested_ids.chain(all.flat_map(|page| page.items));
-    found.filter(|(_, session)| query.matches("node", |node| node == node_name_of_session(roster, session)))
+    found.filter(|(_, session)| {
+        query.param_is_absent_or_matches("node", |node| node == node_name_of_session(roster, session))
+    })
 }
 
 /// Returns the name of the node that a session is connected to. Offline sessions are reported under the first running
@@ -80,11 +82,11 @@ fn client_json(roster: &Roster, (client_id, session): ClientSession<'_>) -> Valu
 }
 
 /// Adds the queue and traffic counters, which are not in the roster, to as many clients as the timeout allows.
-async fn add_all_counters(state: &AdminState, clients: &mut [Value]) {
+async fn add_counters_to_clients(state: &AdminState, clients: &mut [Value]) {
     let requests = stream::iter(clients.iter_mut().take(MAX_CLIENTS_WITH_COUNTERS)).for_each_concurrent(
         MAX_CONCURRENT_COUNTER_REQUESTS,
         |client| async {
-            add_counters(state, client).await;
+            add_queue_and_traffic_counters(state, client).await;
         },
     );
     // A list with some counters missing is better than an error.
@@ -92,7 +94,7 @@ async fn add_all_counters(state: &AdminState, clients: &mut [Value]) {
 }
 
 /// Adds one client's counters. Returns `None` if some are not available.
-async fn add_counters(state: &AdminState, client: &mut Value) -> Option<()> {
+async fn add_queue_and_traffic_counters(state: &AdminState, client: &mut Value) -> Option<()> {
     let cluster = state.cluster().ok()?;
     let client_id = client["clientid"].as_str()?.to_owned();
     if let Some(replica) = cluster.shards().replica(cluster.shard_of(&client_id))
@@ -123,11 +125,11 @@ fn client_page(roster: &Roster, query: &EmqxQuery) -> Result<EmqxPage, Problem> 
     let found = select_clients(roster, query).filter(|(client_id, session)| {
         let username = session.peer.username().unwrap_or_default();
         let state = if session.owner.is_some() { "connected" } else { "disconnected" };
-        query.matches("like_clientid", |part| client_id.contains(part))
-            && query.matches("username", |name| name == username)
-            && query.matches("like_username", |part| username.contains(part))
-            && query.matches("ip_address", |ip| ip == split_address(session.peer.peername()).0)
-            && query.matches("conn_state", |expected| expected == state)
+        query.param_is_absent_or_matches("like_clientid", |part| client_id.contains(part))
+            && query.param_is_absent_or_matches("username", |name| name == username)
+            && query.param_is_absent_or_matches("like_username", |part| username.contains(part))
+            && query.param_is_absent_or_matches("ip_address", |ip| ip == split_address(session.peer.peername()).0)
+            && query.param_is_absent_or_matches("conn_state", |expected| expected == state)
             && clean_start.is_none_or(|expected| expected == session.clean_start)
             && level.is_none_or(|expected| expected == session.protocol_level)
             && (from..=to).contains(&session.connected_at_ms)
@@ -140,11 +142,11 @@ pub async fn list_clients(
     ApiQuery(query): ApiQuery<EmqxQuery>,
 ) -> Result<Json<EmqxPage>, Problem> {
     let mut page = scan_roster(&state, move |roster| client_page(roster, &query)).await?;
-    add_all_counters(&state, &mut page.data).await;
+    add_counters_to_clients(&state, &mut page.data).await;
     Ok(Json(page))
 }
 
-fn client_not_found() -> Response {
+fn client_not_found_response() -> Response {
     error_response(StatusCode::NOT_FOUND, "CLIENTID_NOT_FOUND", "there is no session with this client id")
 }
 
@@ -156,8 +158,8 @@ pub async fn get_client(
         let roster = state.cluster()?.roster();
         roster.session(&client_id).map(|session| client_json(&roster, (&client_id, session)))
     };
-    let Some(mut client) = found else { return Ok(client_not_found()) };
-    add_all_counters(&state, std::slice::from_mut(&mut client)).await;
+    let Some(mut client) = found else { return Ok(client_not_found_response()) };
+    add_counters_to_clients(&state, std::slice::from_mut(&mut client)).await;
     Ok(Json(client).into_response())
 }
 
@@ -167,7 +169,7 @@ pub async fn kick_client(
     ApiPath(client_id): ApiPath<String>,
 ) -> Result<Response, Problem> {
     let existed = state.cluster()?.kick(&client_id, true).await?;
-    Ok(if existed { StatusCode::NO_CONTENT.into_response() } else { client_not_found() })
+    Ok(if existed { StatusCode::NO_CONTENT.into_response() } else { client_not_found_response() })
 }
 
 fn subscription_json(
@@ -192,7 +194,7 @@ pub async fn list_client_subscriptions(
     ApiPath(client_id): ApiPath<String>,
 ) -> Result<Response, Problem> {
     let listing = scan_roster(&state, move |roster| {
-        let Some(session) = roster.session(&client_id) else { return Ok(client_not_found()) };
+        let Some(session) = roster.session(&client_id) else { return Ok(client_not_found_response()) };
         let all = session.subscriptions.iter();
         let all = all.map(|(filter, options)| subscription_json(roster, (&client_id, session), filter, options));
         Ok(Json(all.collect::<Value>()).into_response())
@@ -210,9 +212,9 @@ pub async fn list_subscriptions(
             .flat_map(|client| client.1.subscriptions.iter().map(move |subscription| (client, subscription)));
         let found = all.filter(|(_, (full_filter, options))| {
             let Ok(TopicFilter { group, filter }) = TopicFilter::parse(full_filter) else { return false };
-            query.matches("topic", |expected| expected == filter || *expected == ***full_filter)
-                && query.matches("share_group", |expected| Some(expected) == group)
-                && query.matches("match_topic", |expected| topic::overlap(expected, filter))
+            query.param_is_absent_or_matches("topic", |expected| expected == filter || *expected == ***full_filter)
+                && query.param_is_absent_or_matches("share_group", |expected| Some(expected) == group)
+                && query.param_is_absent_or_matches("match_topic", |expected| topic::overlap(expected, filter))
                 && qos.is_none_or(|expected| expected == options.qos)
         });
         query.paginate(found, |(client, (filter, options))| subscription_json(roster, client, filter, options))

@@ -14,7 +14,7 @@ use crate::state::AdminState;
 const DEFAULT_PAGE_SIZE: usize = 100;
 const MAX_PAGE_SIZE: usize = 10_000;
 
-/// The query parameters of a request. A name may be repeated. Unknown names and empty values are ignored.
+/// The query parameters of an EMQX API request. A name may be repeated. Unknown names and empty values are ignored.
 #[derive(Deserialize)]
 #[serde(transparent)]
 pub struct EmqxQuery(Vec<(String, String)>);
@@ -33,7 +33,7 @@ impl EmqxQuery {
     }
 
     /// Returns whether the parameter is absent or one of its values satisfies `predicate`.
-    pub fn matches(&self, name: &str, predicate: impl FnMut(&str) -> bool) -> bool {
+    pub fn param_is_absent_or_matches(&self, name: &str, predicate: impl FnMut(&str) -> bool) -> bool {
         self.values(name).next().is_none() || self.values(name).any(predicate)
     }
 

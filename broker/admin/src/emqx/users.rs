@@ -30,7 +30,7 @@ pub struct CreateUserRequest {
     is_superuser: bool,
 }
 
-/// The body of a user update. Omitted fields keep their values.
+/// The body of an EMQX API request that updates an MQTT user. Omitted fields keep their values.
 #[derive(Deserialize)]
 pub struct UpdateUserRequest {
     password: Option<String>,
@@ -71,7 +71,7 @@ pub async fn list_users(
     let expected = query.parse::<bool>("is_superuser")?;
     let listing = scan_roster(&state, move |roster| {
         let found = roster.registry_entries(USERS_SECTION, None).filter(|(name, value)| {
-            query.matches("like_user_id", |part| name.contains(part))
+            query.param_is_absent_or_matches("like_user_id", |part| name.contains(part))
                 && expected.is_none_or(|expected| expected == Account::is_superuser(value))
         });
         query.paginate(found, |(name, value)| user_json(name, Account::is_superuser(value)))

@@ -104,7 +104,7 @@ pub async fn set_client(
         None => ClientEntry { name, created_at: now, updated_at: now, client },
     };
     let status = if before.is_some() { StatusCode::NO_CONTENT } else { StatusCode::CREATED };
-    write_with_event(&state, key, before, &entry, false).await?;
+    write_client_with_event(&state, key, before, &entry, false).await?;
     Ok(status)
 }
 
@@ -126,7 +126,7 @@ pub async fn remove_client(
     let before = find_entry(&state, CLIENTS_SECTION, &key)?;
     let entry: ClientEntry = decode_entry(&name, &before)?;
     let name = entry.name.clone();
-    write_with_event(&state, key, Some(before), &ClientEntry { updated_at: wall_ms(), ..entry }, true).await?;
+    write_client_with_event(&state, key, Some(before), &ClientEntry { updated_at: wall_ms(), ..entry }, true).await?;
     end_offline_sessions(state.cluster()?, &name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -149,7 +149,7 @@ async fn end_offline_sessions(cluster: &Cluster, name: &str) -> Result<(), Probl
 }
 
 /// Writes or deletes a client's entry if it is still `before`, together with the lifecycle event for the change.
-async fn write_with_event(
+async fn write_client_with_event(
     state: &AdminState,
     key: String,
     before: Option<Bytes>,

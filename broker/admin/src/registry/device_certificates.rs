@@ -179,7 +179,7 @@ pub async fn change_device_certificate(
         CertificateAction::Deactivate => CertificateStatus::Inactive,
         CertificateAction::Revoke => CertificateStatus::Revoked,
     };
-    set_status_or_remove(&state, &sn, Some(status)).await
+    set_certificate_status_or_remove(&state, &sn, Some(status)).await
 }
 
 /// Removes a device certificate and disconnects its device within a second.
@@ -197,11 +197,11 @@ pub async fn remove_device_certificate(
     State(state): State<AdminState>,
     ApiPath(sn): ApiPath<String>,
 ) -> Result<StatusCode, Problem> {
-    set_status_or_remove(&state, &sn, None).await
+    set_certificate_status_or_remove(&state, &sn, None).await
 }
 
 /// Sets a certificate's status, or removes it if `status` is `None`, together with the lifecycle event for the change.
-async fn set_status_or_remove(
+async fn set_certificate_status_or_remove(
     state: &AdminState,
     sn: &str,
     status: Option<CertificateStatus>,

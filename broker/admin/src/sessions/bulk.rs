@@ -66,8 +66,8 @@ pub async fn apply_bulk_action(
         return Err(Problem::invalid(format!("clientids: send 1 to {} of them", paging::MAX_PAGE_SIZE)));
     }
     let clients = match action {
-        ClientAction::Disconnect => kick_all(&state, &clientids, false).await?,
-        ClientAction::Forget => kick_all(&state, &clientids, true).await?,
+        ClientAction::Disconnect => disconnect_clients(&state, &clientids, false).await?,
+        ClientAction::Forget => disconnect_clients(&state, &clientids, true).await?,
         ClientAction::Block => {
             let rules = clientids.iter().map(|client_id| block_rule_entry(client_id)).collect::<Result<_, _>>()?;
             write_entries(&state, BLOCK_RULES_SECTION, rules).await?;
@@ -85,7 +85,7 @@ pub async fn apply_bulk_action(
 }
 
 /// Disconnects all clients, and returns how many of them had a session.
-async fn kick_all(state: &AdminState, clientids: &[String], purge: bool) -> Result<usize, Problem> {
+async fn disconnect_clients(state: &AdminState, clientids: &[String], purge: bool) -> Result<usize, Problem> {
     let cluster = state.cluster()?;
     let ended = try_join_all(clientids.iter().map(|client_id| cluster.kick(client_id, purge))).await?;
     Ok(ended.into_iter().filter(|existed| *existed).count())

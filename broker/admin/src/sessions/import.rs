@@ -176,12 +176,12 @@ impl ImportedItem {
             return Err(Problem::invalid("a name must not be empty"));
         }
         check_name(&name, MAX_NAME_CHARS)?;
-        Ok(insert_if_absent(cluster, section, name, value).boxed())
+        Ok(insert_registry_entry_if_absent(cluster, section, name, value).boxed())
     }
 }
 
 /// Creates a registry entry unless one with this name exists.
-async fn insert_if_absent(
+async fn insert_registry_entry_if_absent(
     cluster: Cluster,
     section: &str,
     name: String,

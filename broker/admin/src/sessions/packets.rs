@@ -32,6 +32,7 @@ const DEFAULT_RECORDING_SECS: u64 = 300;
 const MAX_RECORDING_SECS: u64 = 3_600;
 const NDJSON_CONTENT_TYPE: &str = "application/x-ndjson";
 
+/// The query of a request to record a client's packets live: the duration of the recording.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
@@ -93,16 +94,18 @@ pub async fn record_packets(
     if let Some(mailbox) = router.mailbox_of(&client_id) {
         mailbox.notify_recording_started();
     }
-    let mut sources = vec![local_recording(&state, reader, Instant::now() + Duration::from_secs(seconds))?];
+    let mut sources = vec![stream_local_recording(&state, reader, Instant::now() + Duration::from_secs(seconds))?];
     if !state.is_relayed {
-        sources.extend(live_peers(&state)?.into_iter().map(|node| remote_recording(state.clone(), node, uri.clone())));
+        sources.extend(
+            live_peers(&state)?.into_iter().map(|node| stream_remote_recording(state.clone(), node, uri.clone())),
+        );
     }
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    Ok(stream_response(select_all(sources).boxed(), accept.contains(SSE_CONTENT_TYPE)))
+    Ok(sse_or_ndjson_response(select_all(sources).boxed(), accept.contains(SSE_CONTENT_TYPE)))
 }
 
 /// Streams this node's recording until `deadline`, with the node's name added to each line.
-fn local_recording(
+fn stream_local_recording(
     state: &AdminState,
     reader: RecordingReader,
     deadline: Instant,
@@ -131,7 +134,7 @@ fn live_peers(state: &AdminState) -> Result<Vec<(NodeId, String)>, Problem> {
 }
 
 /// Streams another node's recording, or one `missing` line if the node cannot be reached.
-fn remote_recording(state: AdminState, (node, name): (NodeId, String), uri: Uri) -> BoxStream<'static, String> {
+fn stream_remote_recording(state: AdminState, (node, name): (NodeId, String), uri: Uri) -> BoxStream<'static, String> {
     let request = async move {
         let missing = |reason: &str| stream::iter([json!({ "missing": name, "detail": reason }).to_string()]).boxed();
         match relay::forward_get(&state, node, relay::path_and_query(&uri)).await {
@@ -161,7 +164,7 @@ fn split_lines(body: Body) -> BoxStream<'static, String> {
 }
 
 /// Sends the lines as server-sent events, or as newline-delimited JSON.
-fn stream_response(lines: BoxStream<'static, String>, as_sse: bool) -> Response {
+fn sse_or_ndjson_response(lines: BoxStream<'static, String>, as_sse: bool) -> Response {
     if !as_sse {
         let headers = [(header::CONTENT_TYPE, NDJSON_CONTENT_TYPE), (header::CACHE_CONTROL, "no-cache")];
         return (headers, Body::from_stream(lines.map(|line| Ok::<_, Infallible>(line + "\n")))).into_response();

@@ -31,7 +31,7 @@ const CLOCK_LEEWAY_SECS: u64 = 60;
 /// How many sign-ins may wait for the provider at the same time.
 const MAX_CONCURRENT_SIGN_INS: usize = 16;
 /// The length to which names and error texts from the provider are truncated.
-const MAX_DISPLAY_CHARS: usize = 100;
+const MAX_PROVIDER_TEXT_CHARS: usize = 100;
 
 /// Why an OIDC sign-in failed. The message is shown to the user.
 #[derive(Debug, thiserror::Error)]
@@ -127,7 +127,8 @@ pub struct OidcProvider {
 }
 
 impl OidcProvider {
-    /// Returns `None` if no provider is configured. `url` is the external base URL of the web UI.
+    /// Creates the OIDC provider, or returns `None` if none is configured. `url` is the external base URL of the web
+    /// UI.
     pub fn new(config: &config::OidcSection, url: &str) -> Option<Self> {
         let issuer = config.issuer.clone()?;
         let client_id = config.client_id.clone()?;
@@ -174,7 +175,7 @@ impl OidcProvider {
     /// # Errors
     /// If the provider's metadata cannot be fetched or is invalid.
     pub fn authorization_url(&self, attempt: &SignInAttempt) -> Result<String, OidcError> {
-        let provider = self.metadata(&self.http_agent()?)?;
+        let provider = self.cached_or_fetched_metadata(&self.http_agent()?)?;
         let offers_groups = provider.scopes_supported.iter().any(|scope| scope == "groups");
         let default_scopes = if offers_groups { "openid profile email groups" } else { "openid profile email" };
         let challenge = BASE64_URL.encode(digest::digest(&digest::SHA256, attempt.verifier.as_bytes()));
@@ -200,7 +201,7 @@ impl OidcProvider {
     /// If a request fails, the token is invalid, or the user has no role.
     pub fn complete_sign_in(&self, attempt: &SignInAttempt, code: &str) -> Result<OidcUser, OidcError> {
         let agent = self.http_agent()?;
-        let provider = self.metadata(&agent)?;
+        let provider = self.cached_or_fetched_metadata(&agent)?;
         let tokens = self.exchange_code(&agent, &provider, attempt, code)?;
         // Fetch the keys every time: sign-ins are rare, and providers rotate their keys.
         let keys = web::read_ok_body(&provider.jwks_uri.as_str().into(), agent.get(&provider.jwks_uri).call())?;
@@ -225,7 +226,7 @@ impl OidcProvider {
     }
 
     /// Returns the discovery document, from the cache if that is fresh.
-    fn metadata(&self, agent: &Agent) -> Result<ProviderMetadata, OidcError> {
+    fn cached_or_fetched_metadata(&self, agent: &Agent) -> Result<ProviderMetadata, OidcError> {
         if let Some((since, metadata)) = &*self.cached_metadata.lock()
             && since.elapsed() < METADATA_TTL
         {
@@ -330,11 +331,11 @@ impl OidcProvider {
 
     /// Derives the user's display name and role from the claims.
     fn user_from_claims(&self, claims: &Map<String, Value>) -> Result<OidcUser, OidcError> {
-        let subject = display_text(claims.get("sub")).unwrap_or_default();
+        let subject = sanitize_provider_text(claims.get("sub")).unwrap_or_default();
         let names = ["preferred_username", "email", "name"].into_iter();
         // The audit trail names tokens `http.…` and API keys `API key …`, so no user may have such a name.
         let mut names = names
-            .filter_map(|name| display_text(claims.get(name)))
+            .filter_map(|name| sanitize_provider_text(claims.get(name)))
             .filter(|name| !name.starts_with("http.") && !name.starts_with(API_KEY_PREFIX));
         let name = names.next().unwrap_or_else(|| subject.clone());
         let claim = self.role_claim();
@@ -390,14 +391,14 @@ fn has_group_overage(claims: &Map<String, Value>, claim: &str) -> bool {
 
 /// Formats the `error` and `error_description` of an OAuth error response.
 pub fn format_oauth_error(error: &Value, description: &Value) -> String {
-    let texts = [error, description].into_iter().filter_map(|text| display_text(Some(text)));
+    let texts = [error, description].into_iter().filter_map(|text| sanitize_provider_text(Some(text)));
     texts.collect::<Vec<_>>().join(": ")
 }
 
 /// Makes a string from the provider safe to display: truncated, and without control characters. `None` if nothing
 /// remains.
-fn display_text(value: Option<&Value>) -> Option<String> {
-    let text: String = value?.as_str()?.chars().filter(|c| !c.is_control()).take(MAX_DISPLAY_CHARS).collect();
+fn sanitize_provider_text(value: Option<&Value>) -> Option<String> {
+    let text: String = value?.as_str()?.chars().filter(|c| !c.is_control()).take(MAX_PROVIDER_TEXT_CHARS).collect();
     (!text.is_empty()).then_some(text)
 }
 

@@ -30,7 +30,7 @@ enum BodyLocation {
 /// A message body with its expiry and reference count.
 #[derive(Debug, Clone)]
 pub(super) struct StoredBody {
-    /// [`LogTime::NEVER`] if the message does not expire.
+    /// When the message expires, or [`LogTime::NEVER`].
     pub expires_at: LogTime,
     /// The number of inbox entries, retained topics and handoffs that refer to it. Never 0 between commands.
     pub ref_count: u32,
@@ -123,11 +123,11 @@ impl BodyStore {
     pub fn store(&mut self, message: &[u8], expires_at: LogTime) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
-        self.put(id, Bytes::copy_from_slice(message), expires_at, 1);
+        self.insert_body(id, Bytes::copy_from_slice(message), expires_at, 1);
         id
     }
 
-    fn put(&mut self, id: u64, message: Bytes, expires_at: LogTime, ref_count: u32) {
+    fn insert_body(&mut self, id: u64, message: Bytes, expires_at: LogTime, ref_count: u32) {
         self.total_bytes += message.len() as u64;
         self.memory_bytes += message.len() as u64;
         let len = message.len() as u32;
@@ -226,7 +226,7 @@ impl BodyStore {
 
     /// Adds a body from a snapshot. It has no references yet.
     pub fn restore(&mut self, id: u64, message: Bytes, expires_at: LogTime) {
-        self.put(id, message, expires_at, 0);
+        self.insert_body(id, message, expires_at, 0);
     }
 
     /// Sets the next id from a snapshot.

@@ -160,17 +160,17 @@ impl EntryBlock {
     fn is_complete(&self) -> bool {
         self.entries
             .last()
-            .is_some_and(|last| last.position == u8::MAX || ends_block(self.base_body + u64::from(last.body)))
+            .is_some_and(|last| last.position == u8::MAX || is_block_boundary(self.base_body + u64::from(last.body)))
     }
 }
 
 /// Returns whether a block ends after this body. It hashes the id, because the ids of broadcasts may have any stride.
-fn ends_block(body: u64) -> bool {
+fn is_block_boundary(body: u64) -> bool {
     const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
     body.wrapping_mul(GOLDEN_RATIO) < u64::MAX / AVERAGE_BLOCK_LEN
 }
 
-/// A block's use in one inbox: where it starts, and when its entries may expire.
+/// A range of one inbox's queue: a shared block of entries, its start position and its earliest expiry.
 #[derive(Debug, Clone)]
 struct InboxSegment {
     base_position: u64,
@@ -240,7 +240,7 @@ impl PackedQueue {
         let Some(packed) = packed.or_else(|| self.add_segment(position, &queued, meter)) else { return };
         let Some(last) = self.segments.back_mut() else { return };
         Arc::make_mut(&mut last.block).push(packed, queued.subscription_ids);
-        last.next_expiry = earliest(last.next_expiry, expires_at);
+        last.next_expiry = earliest_expiry(last.next_expiry, expires_at);
         self.len += 1;
     }
 
@@ -328,7 +328,7 @@ impl PackedQueue {
     }
 }
 
-fn earliest(one: Option<LogTime>, other: Option<LogTime>) -> Option<LogTime> {
+fn earliest_expiry(one: Option<LogTime>, other: Option<LogTime>) -> Option<LogTime> {
     one.into_iter().chain(other).min()
 }
 
@@ -342,7 +342,7 @@ mod tests {
 
     use super::*;
 
-    fn queued(body_id: u64) -> InboxEntry {
+    fn entry_with_body_id(body_id: u64) -> InboxEntry {
         InboxEntry {
             body_id,
             subscription_ids: SubscriptionIds::None,
@@ -359,7 +359,7 @@ mod tests {
         for number in 1..=10_000 {
             let mut pool = BlockPool::default();
             for entries in inboxes.iter_mut().take(number as usize) {
-                entries.push(entries.len() as u64 + 1, queued(3 * number), None, &meter);
+                entries.push(entries.len() as u64 + 1, entry_with_body_id(3 * number), None, &meter);
                 entries.share_last_block(&mut pool);
             }
         }
@@ -398,7 +398,7 @@ mod tests {
                             subscription_ids: if id == 0 { SubscriptionIds::None } else { SubscriptionIds::One(id) },
                             qos: if bits & 1 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce },
                             retain: bits & 2 == 0,
-                            ..queued(last_body)
+                            ..entry_with_body_id(last_body)
                         };
                         entries.push(last_position, new.clone(), None, &meter);
                         model.insert(last_position, new);

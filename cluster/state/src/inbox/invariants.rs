@@ -29,8 +29,8 @@ impl Shard {
         let refs: BTreeMap<u64, u32> = self.bodies.iter().map(|(id, body)| (id, body.ref_count)).collect();
         assert_eq!(refs, holders, "body reference counts are wrong");
         assert!(refs.keys().all(|id| *id < self.bodies.next_id()));
-        self.check_memory();
-        self.check_topics();
+        self.check_memory_accounting();
+        self.check_retained_topics();
         for (number, handoff) in self.handoffs.iter() {
             assert!(*number == handoff.number && *number < self.next_handoff_number);
             assert!(handoff.targets.iter().all(|targets| targets.shard() != self.group_id));
@@ -58,7 +58,7 @@ impl Shard {
         assert!(!inbox.overflowed || inbox.is_empty(), "{client_id}");
     }
 
-    fn check_memory(&self) {
+    fn check_memory_accounting(&self) {
         let in_memory = self.bodies.iter().filter_map(|(id, body)| match body.to_ref(id) {
             BodyRef::Memory(bytes) => Some((id, bytes)),
             BodyRef::Spilled(_) => None,
@@ -69,7 +69,7 @@ impl Shard {
         assert_eq!(self.body_bytes(), self.bodies.iter().map(|(_, body)| u64::from(body.len)).sum::<u64>());
     }
 
-    fn check_topics(&self) {
+    fn check_retained_topics(&self) {
         let body = |id: &u64| self.bodies.get(*id).expect("retained message has no body");
         let expiries = self.retained_topics.body_ids.iter().map(|(topic, id)| (body(id).expires_at, topic));
         let mut expiring: Vec<_> = expiries.filter(|(expires_at, _)| *expires_at != LogTime::NEVER).collect();

@@ -32,7 +32,7 @@ pub struct OriginMark {
     pub updated_at: LogTime,
 }
 
-/// The command by which a handoff arrives.
+/// The command by which a QoS 2 message or will is handed off to this shard. Each is deduplicated separately.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum HandoffKind {
     Enqueue,
@@ -41,7 +41,7 @@ pub(super) enum HandoffKind {
 
 /// Deduplicates handoffs. It holds the highest applied message numbers of every origin that has sent any to this shard.
 #[derive(Debug, Clone, Default)]
-pub(super) struct OriginTracker {
+pub(super) struct HandoffDeduplicator {
     marks: SortedMap<OriginKey, OriginMark>,
 }
 
@@ -71,7 +71,7 @@ impl OriginMark {
     }
 }
 
-impl OriginTracker {
+impl HandoffDeduplicator {
     /// Returns whether a message is new, and if so records it as applied. A message without an origin is always new.
     pub fn record_if_new(&mut self, origin: Option<&HandoffOrigin>, kind: HandoffKind, now: LogTime) -> bool {
         let Some(origin) = origin else { return true };
@@ -112,7 +112,7 @@ impl OriginTracker {
         self.marks.len()
     }
 
-    /// Returns the marks as snapshot records.
+    /// Returns the highest applied message numbers of each origin as snapshot records.
     pub fn records(&self) -> impl Iterator<Item = OriginMarkRecord> {
         self.marks.iter().map(|(key, mark)| OriginMarkRecord {
             origin: Some(key.to_origin(mark.last_enqueued)),

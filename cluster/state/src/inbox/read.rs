@@ -25,7 +25,7 @@ pub struct QueuedMessage {
 /// A QoS 2 message that must still be added to inboxes in other shards.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PendingHandoff {
-    /// Its number, origin and targets.
+    /// The handoff's number, origin and target inboxes.
     pub handoff: Arc<Handoff>,
     pub body: BodyRef,
     /// When the message expires, or [`LogTime::NEVER`].
@@ -101,7 +101,7 @@ impl Shard {
         pages.flat_map(|number| self.inboxes.page(number)).map(|entry| (&*entry.key, &entry.value))
     }
 
-    /// Returns whether `inbox`, which must belong to this shard, contains a message that has expired at `now`.
+    /// Returns whether one inbox contains a message that has expired at `now`. `inbox` must belong to this shard.
     pub fn has_expired_messages(&self, inbox: &Inbox, now: LogTime) -> bool {
         inbox.expired_positions(now, &self.bodies).next().is_some()
     }

@@ -18,17 +18,18 @@ use crate::sorted_map::SortedMap;
 const RETENTION_PERIOD_MS: u64 = 30_000;
 
 /// The highest log index of a retained message, by the hash of its topic.
-type IndexByTopic = SortedMap<u64, u64>;
+type LogIndexByTopicHash = SortedMap<u64, u64>;
 
-/// The retained messages that were enqueued in the current and the previous period.
+/// The highest log index per topic among recently enqueued retained messages, used to drop a new subscription's copy of
+/// an older one. It covers the current and the previous period.
 #[derive(Debug, Clone, Default)]
-pub(super) struct RetainedOrder {
-    current: IndexByTopic,
-    previous: IndexByTopic,
+pub(super) struct OutdatedRetainedDetector {
+    current: LogIndexByTopicHash,
+    previous: LogIndexByTopicHash,
     pub period_start: LogTime,
 }
 
-impl RetainedOrder {
+impl OutdatedRetainedDetector {
     /// Starts a new period if the current one is over, and forgets the previous one.
     pub fn rotate_if_due(&mut self, now: LogTime) {
         if now >= self.period_start.after(RETENTION_PERIOD_MS) {
@@ -37,7 +38,7 @@ impl RetainedOrder {
         }
     }
 
-    /// Records a live message that is being enqueued, if it was retained.
+    /// Remembers the log index of a retained message that is being enqueued, so that older copies are dropped.
     pub fn record(&mut self, message: &Bytes) {
         if let Some((topic, index)) =
             topic_hash_and_index(message).filter(|(topic, index)| *index > self.newest_index(*topic))
@@ -59,7 +60,7 @@ impl RetainedOrder {
         self.current.len() + self.previous.len()
     }
 
-    /// Returns the remembered messages as snapshot records.
+    /// Returns the remembered log index of each topic as snapshot records.
     pub fn records(&self) -> impl Iterator<Item = RecentRetained> {
         [(&self.current, false), (&self.previous, true)].into_iter().flat_map(|(indexes, previous)| {
             indexes.iter().map(move |(topic, index)| RecentRetained { topic_hash: *topic, index: *index, previous })
@@ -83,20 +84,20 @@ fn topic_hash_and_index(message: &Bytes) -> Option<(u64, u64)> {
 mod tests {
     use super::*;
 
-    fn message(topic: &'static str, retained_index: u64) -> Bytes {
+    fn encoded_retained_message(topic: &'static str, retained_index: u64) -> Bytes {
         WireMessage { topic: topic.into(), retained_index, ..WireMessage::default() }.encode_to_vec().into()
     }
 
     #[test]
     fn newer_value_outdates_copy_for_two_periods() {
-        let mut order = RetainedOrder::default();
+        let mut order = OutdatedRetainedDetector::default();
         for (topic, index) in [("a", 9), ("a", 7), ("b", 0)] {
-            order.record(&message(topic, index));
+            order.record(&encoded_retained_message(topic, index));
         }
         assert_eq!(order.len(), 1);
         order.rotate_if_due(LogTime(RETENTION_PERIOD_MS));
-        let outdated =
-            [("a", 8), ("a", 9), ("b", 1)].map(|(topic, as_of)| order.is_outdated(&message(topic, 0), as_of));
+        let outdated = [("a", 8), ("a", 9), ("b", 1)]
+            .map(|(topic, as_of)| order.is_outdated(&encoded_retained_message(topic, 0), as_of));
         assert_eq!(outdated, [true, false, false]);
         order.rotate_if_due(LogTime(2 * RETENTION_PERIOD_MS));
         assert_eq!(order.len(), 0);

@@ -13,7 +13,7 @@ use rollcall_proto::schema::shard::{self as wire, ShardSnapshotHeader};
 use super::Shard;
 use super::bodies::{BodyRef, BodyStore, StoredBody};
 use super::entries::BlockPool;
-use super::origins::OriginTracker;
+use super::origins::HandoffDeduplicator;
 use super::queue::{Inbox, InboxEntry, to_qos};
 use super::topics::RetainedTopics;
 use crate::snapshot_records::{SnapshotDecodeError, read_record, write_record};
@@ -47,7 +47,7 @@ impl Shard {
         message_of: &dyn Fn(u64, &StoredBody) -> io::Result<Bytes>,
     ) -> io::Result<()> {
         let mut buffer = Vec::new();
-        write_record(&self.header(), &mut buffer, out)?;
+        write_record(&self.snapshot_header(), &mut buffer, out)?;
         for (id, body) in self.bodies.iter() {
             let record = wire::BodyRecord { id, message: message_of(id, body)?, expires_at_ms: body.expires_at.0 };
             write_record(&record, &mut buffer, out)?;
@@ -72,7 +72,7 @@ impl Shard {
         Ok(())
     }
 
-    fn header(&self) -> ShardSnapshotHeader {
+    fn snapshot_header(&self) -> ShardSnapshotHeader {
         ShardSnapshotHeader {
             number: self.group_id.0,
             log_time_ms: self.time.0,
@@ -111,7 +111,7 @@ impl Shard {
         for _ in 0..header.inbox_record_count {
             shard.restore_inbox(read_record(input)?, &mut pool)?;
         }
-        shard.retained_topics = read_topics(&header, &mut shard.bodies, input)?;
+        shard.retained_topics = read_retained_topics(&header, &mut shard.bodies, input)?;
         for _ in 0..header.handoff_count {
             let handoff: wire::Handoff = read_record(input)?;
             add_body_ref(&mut shard.bodies, handoff.body_id)?;
@@ -172,7 +172,7 @@ fn read_bodies(
     Ok(bodies)
 }
 
-fn read_topics(
+fn read_retained_topics(
     header: &ShardSnapshotHeader,
     bodies: &mut BodyStore,
     input: &mut impl Read,
@@ -186,8 +186,11 @@ fn read_topics(
     Ok(topics)
 }
 
-fn read_origins(header: &ShardSnapshotHeader, input: &mut impl Read) -> Result<OriginTracker, SnapshotDecodeError> {
-    let mut origins = OriginTracker::default();
+fn read_origins(
+    header: &ShardSnapshotHeader,
+    input: &mut impl Read,
+) -> Result<HandoffDeduplicator, SnapshotDecodeError> {
+    let mut origins = HandoffDeduplicator::default();
     for _ in 0..header.origin_count {
         if !origins.restore(&read_record(input)?) {
             return Err(SnapshotDecodeError::Inconsistent("duplicate origin or unknown origin kind"));

@@ -16,16 +16,16 @@ pub(super) enum ScanStep {
 }
 
 /// The character after `/`. Appended to a topic, it sorts right after all of that topic's subtopics.
-const ABOVE_SLASH: &str = "0";
+const CHAR_AFTER_SLASH: &str = "0";
 /// The character after `$`. It sorts right after all topics that start with `$`.
-const ABOVE_DOLLAR: &str = "%";
+const CHAR_AFTER_DOLLAR: &str = "%";
 
 /// Compares a topic with a filter, and returns how the scan continues. Both must be valid, and the filter must have no
 /// `$share/` prefix.
 pub(super) fn scan_step(filter: &str, topic: &str) -> ScanStep {
     // A filter that starts with a wildcard does not match topics that start with `$` [MQTT-4.7.2-1].
     if topic.starts_with('$') && filter.starts_with(['+', '#']) {
-        return ScanStep::Seek(ABOVE_DOLLAR.into());
+        return ScanStep::Seek(CHAR_AFTER_DOLLAR.into());
     }
     let mut levels = filter.split('/').peekable();
     // The offset of the topic's current level. All earlier levels match.
@@ -48,7 +48,7 @@ pub(super) fn scan_step(filter: &str, topic: &str) -> ScanStep {
             // The topic is too short, and only its subtopics can match.
             (Some(_), None) => return ScanStep::Seek(format!("{topic}/")),
             // The topic is too long, so skip everything below the levels that matched.
-            (None, Some(end)) => return ScanStep::Seek(format!("{}{ABOVE_SLASH}", &topic[..end])),
+            (None, Some(end)) => return ScanStep::Seek(format!("{}{CHAR_AFTER_SLASH}", &topic[..end])),
         }
     }
     ScanStep::End
@@ -65,7 +65,7 @@ fn seek_to_level(prefix: &str, level: &str, topic: &str) -> ScanStep {
         (Ordering::Less, _) => ScanStep::Seek(target),
         (_, Ordering::Less) => ScanStep::Seek(below),
         (Ordering::Equal | Ordering::Greater, Ordering::Equal | Ordering::Greater) => match prefix.strip_suffix('/') {
-            Some(parent) => ScanStep::Seek(format!("{parent}{ABOVE_SLASH}")),
+            Some(parent) => ScanStep::Seek(format!("{parent}{CHAR_AFTER_SLASH}")),
             None => ScanStep::End,
         },
     }
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     /// Returns the matching topics, and the number of topics visited.
-    fn scan(filter: &str, topics: &BTreeSet<String>) -> (Vec<String>, usize) {
+    fn scan_matching_topics(filter: &str, topics: &BTreeSet<String>) -> (Vec<String>, usize) {
         let mut found = Vec::new();
         let mut scanned = 0;
         let mut next = topics.iter().next();
@@ -118,7 +118,7 @@ mod tests {
             ("+", 1000, 1010),
             ("$SYS/#", 1000, 1004),
         ] {
-            let (matched, scanned) = scan(filter, &topics);
+            let (matched, scanned) = scan_matching_topics(filter, &topics);
             assert_eq!(matched.len(), found, "{filter}");
             assert!(scanned <= max_scanned, "{filter} scanned {scanned}");
         }
@@ -148,7 +148,7 @@ mod tests {
         #[test]
         fn scan_finds_exactly_the_matching_topics(topics in btree_set(any_topic(), 0..60), filter in any_filter()) {
             let expected: Vec<_> = topics.iter().filter(|topic| matches(&filter, topic)).cloned().collect();
-            prop_assert_eq!(scan(&filter, &topics).0, expected);
+            prop_assert_eq!(scan_matching_topics(&filter, &topics).0, expected);
         }
     }
 }

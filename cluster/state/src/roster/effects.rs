@@ -79,7 +79,7 @@ pub struct RosterEffects {
 pub(super) struct ProposingNode {
     pub node: NodeId,
     pub epoch: NodeEpoch,
-    /// Its MQTT address.
+    /// The MQTT address of the proposing node.
     pub address: String,
     pub name: String,
 }
@@ -89,9 +89,9 @@ pub(super) struct ProposingNode {
 pub struct RegistryChange {
     pub section: Arc<str>,
     pub name: Arc<str>,
-    /// `None` if the entry was created.
+    /// The registry entry's previous value. `None` if the entry was created.
     pub before: Option<Bytes>,
-    /// `None` if the entry was removed.
+    /// The registry entry's new value. `None` if the entry was removed.
     pub after: Option<Bytes>,
 }
 

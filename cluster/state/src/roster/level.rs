@@ -12,41 +12,43 @@ use rollcall_proto::schema::roster::{RaiseLevel, roster_outcome};
 use super::Roster;
 use super::effects::{done, unknown_command};
 
-/// The level of a new log, and of logs that predate feature levels. It has all commands up to `ClusterRecovered`.
+/// The feature level of a new log, and of logs that predate feature levels. It has all commands up to
+/// `ClusterRecovered`.
 pub const INITIAL_LEVEL: u32 = 1;
-/// The level that adds the registry.
+/// The feature level that adds the registry.
 pub const REGISTRY: u32 = 3;
-/// The level from which sessions belong to registered clients, and changes to those clients emit events.
+/// The feature level from which sessions belong to registered clients, and changes to those clients emit events.
 pub const REGISTERED_CLIENTS: u32 = 4;
-/// The level from which a registered device has only one session, and its events mark it as a device.
+/// The feature level from which a registered device has only one session, and its events mark it as a device.
 pub const REGISTERED_DEVICES: u32 = 5;
-/// The level that orders takeovers and wills:
+/// The feature level that orders takeovers and wills:
 ///
 /// - How the previous connection ended is known before the next claim is granted.
 /// - The log records when published wills have reached all inboxes.
 /// - A batch that is logged after its deadline changes nothing.
 /// - Wall-clock time is separate from log time.
 pub const ORDERED_TAKEOVER: u32 = 6;
-/// The level from which the registry may hold entries imported from other brokers: their password hashes, superusers
-/// and rule types.
+/// The feature level from which the registry may hold entries imported from other brokers: their password hashes,
+/// superusers and rule types.
 ///
 /// Older versions cannot read these entries, and would authorize clients differently.
 pub const MIGRATION: u32 = 7;
-/// The level that adds Kafka and PostgreSQL sinks, and bridges.
+/// The feature level that adds Kafka and PostgreSQL sinks, and bridges.
 pub const BRIDGES: u32 = MIGRATION;
-/// The level from which a session's subscriptions are limited by their estimated memory.
+/// The feature level from which a session's subscriptions are limited by their estimated memory.
 pub const SUBSCRIPTION_BUDGET: u32 = 8;
-/// The level from which the `token_url` of a sink may be encrypted.
+/// The feature level from which the `token_url` of a sink may be encrypted.
 pub const SEALED_TOKEN_URL: u32 = SUBSCRIPTION_BUDGET;
-/// The level from which nodes have zones.
+/// The feature level from which nodes have zones.
 pub const ZONES: u32 = SUBSCRIPTION_BUDGET;
-/// The level from which inboxes drop the copy of a retained message if a newer one on its topic is already enqueued.
+/// The feature level from which inboxes drop the copy of a retained message if a newer one on its topic is already
+/// enqueued.
 pub const RETAINED_ORDER: u32 = SUBSCRIPTION_BUDGET;
-/// The level from which event and message ids are unique across clusters and restores.
+/// The feature level from which event and message ids are unique across clusters and restores.
 pub const UNIQUE_IDS: u32 = SUBSCRIPTION_BUDGET;
-/// The level from which sinks are spread over the nodes, and may use the fields that were added for that.
+/// The feature level from which sinks are spread over the nodes, and may use the fields that were added for that.
 pub const SINK_PLACEMENT: u32 = SUBSCRIPTION_BUDGET;
-/// The level from which a policy may be restricted to certain listeners.
+/// The feature level from which a policy may be restricted to certain listeners.
 pub const LISTENER_POLICIES: u32 = SUBSCRIPTION_BUDGET;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = SUBSCRIPTION_BUDGET;

@@ -24,8 +24,10 @@ impl Roster {
         if self.removed_nodes.contains(&id) {
             return conflict("it was removed from the cluster; empty its node.data_dir to let it join as a new one");
         }
-        let name_owner =
-            self.nodes.values().find(|other| other.name == up.name && other.id() != id && !has_left(other));
+        let name_owner = self
+            .nodes
+            .values()
+            .find(|other| other.name == up.name && other.id() != id && !is_leaving_and_not_running(other));
         if let Some(other) = name_owner {
             return conflict(&format!("the name {} belongs to another node of this cluster ({})", up.name, other.id()));
         }
@@ -102,7 +104,7 @@ impl Roster {
         let Some(node) = self.nodes.get(&id) else { return stale() };
         let holds_data = self.placements.iter().any(|placement| placement.is_on(id))
             || self.orphans.keys().any(|(node, _)| *node == id);
-        if !has_left(node) || holds_data {
+        if !is_leaving_and_not_running(node) || holds_data {
             return conflict("the node still serves");
         }
         self.nodes.remove(&id);
@@ -232,6 +234,6 @@ impl Roster {
 }
 
 /// Returns whether a node is leaving and no longer runs, so that its name can be reused.
-fn has_left(node: &NodeRecord) -> bool {
+fn is_leaving_and_not_running(node: &NodeRecord) -> bool {
     node.leaving && matches!(node.state(), NodeState::Down | NodeState::Stopped)
 }

@@ -6,8 +6,9 @@
 pub struct PeerInfo {
     /// The username, peername and sockname, concatenated.
     text: Box<str>,
-    /// `None` if there is no username.
+    /// The byte offset in `text` at which the username ends. `None` if there is no username.
     username_end: Option<u32>,
+    /// The byte offset in `text` at which the peername ends and the sockname begins.
     peername_end: u32,
 }
 

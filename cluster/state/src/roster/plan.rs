@@ -38,12 +38,12 @@ pub fn plan_placements_in_zones(
         return Vec::new();
     }
     for shard_index in 0..planner.shards.len() {
-        planner.repair(shard_index);
+        planner.repair_shard_placement(shard_index);
     }
     while planner.move_one_replica() {}
     planner.choose_leaders();
     while planner.move_one_leadership() {}
-    planner.changes()
+    planner.into_changed_placements()
 }
 
 /// A shard's placement while a step is being planned.
@@ -57,7 +57,7 @@ struct PlannedShard {
     can_reorder: bool,
 }
 
-/// The working state of one planning step.
+/// The working state while one step of shard placement changes is planned.
 struct PlacementPlanner {
     /// The nodes that may hold replicas.
     nodes: BTreeSet<NodeId>,
@@ -105,7 +105,7 @@ impl PlacementPlanner {
     }
 
     /// Fixes one problem of a shard: an ineligible member, too few or too many members, or too many in one zone.
-    fn repair(&mut self, shard_index: usize) {
+    fn repair_shard_placement(&mut self, shard_index: usize) {
         if self.shards[shard_index].members_fixed {
             return;
         }
@@ -303,7 +303,7 @@ impl PlacementPlanner {
     }
 
     /// Returns the placements that differ from those before this step.
-    fn changes(self) -> Vec<ShardPlacement> {
+    fn into_changed_placements(self) -> Vec<ShardPlacement> {
         let changed = self.shards.into_iter().filter(|shard| !shard.before.members().eq(shard.members.iter().copied()));
         changed
             .map(|shard| ShardPlacement {

@@ -128,7 +128,7 @@ impl Roster {
         rest.map_while(move |(key, value)| Some((key.strip_prefix(&*prefix)?, value)))
     }
 
-    /// Returns all entries as snapshot records.
+    /// Returns all registry entries as snapshot records.
     pub(super) fn registry_records(&self) -> impl Iterator<Item = SetRegistryEntry> + '_ {
         self.registry.iter().filter_map(|(key, value)| {
             let (section, name) = key.split_once(KEY_SEPARATOR)?;
@@ -140,7 +140,7 @@ impl Roster {
     }
 }
 
-/// Adds an entry from a snapshot.
+/// Adds a registry entry from a snapshot.
 pub(super) fn restore_entry(registry: &mut SortedMap<Arc<str>, Bytes>, record: SetRegistryEntry) {
     registry.insert(registry_key(&record.section, &record.name).into(), record.value.unwrap_or_default());
 }

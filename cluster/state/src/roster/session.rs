@@ -43,9 +43,10 @@ pub struct RosterSession {
     pub owner: Option<SessionOwner>,
     /// When its latest connection was granted, in milliseconds since the Unix epoch.
     pub connected_at_ms: u64,
-    /// When it went offline, in log time. [`super::Roster::wall_time_ms_at`] converts that to wall-clock time.
+    /// When the session went offline, in log time. [`super::Roster::wall_time_ms_at`] converts that to wall-clock time.
     pub disconnected_at: Option<LogTime>,
-    /// How long it outlives its connection. 0 ends it with the connection, and [`NEVER_EXPIRES`] keeps it forever.
+    /// How long the session outlives its connection. 0 ends it with the connection, and [`NEVER_EXPIRES`] keeps it
+    /// forever.
     pub session_expiry_secs: u32,
     pub protocol_level: u8,
     pub clean_start: bool,

@@ -35,7 +35,7 @@ pub struct SortedPage<'a> {
     pub total: usize,
 }
 
-/// A session's value for the sort key.
+/// The value by which a session is sorted in a listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum SortValue<'a> {
     Text(&'a str),
@@ -46,7 +46,7 @@ enum SortValue<'a> {
 type SortPosition<'a> = (SortValue<'a>, &'a str);
 
 /// The number of sessions whose strings are loaded into the CPU cache together.
-const PREFETCH_BATCH: usize = 64;
+const PREFETCH_BATCH_SIZE: usize = 64;
 
 /// Separates the parts of a cursor. MQTT strings cannot contain it.
 const CURSOR_SEPARATOR: char = '\0';
@@ -78,7 +78,7 @@ impl Roster {
         let mut entries = self.sessions.iter();
         let batches = std::iter::from_fn(move || {
             let batch: Vec<_> =
-                entries.by_ref().take(PREFETCH_BATCH).map(|entry| (&*entry.key, &entry.value)).collect();
+                entries.by_ref().take(PREFETCH_BATCH_SIZE).map(|entry| (&*entry.key, &entry.value)).collect();
             let first = |text: &str| text.as_bytes().first().copied().map_or(0, usize::from);
             let touched = batch.iter().map(|(client_id, session)| first(client_id) + first(session.peer.peername()));
             std::hint::black_box(touched.sum::<usize>());

@@ -34,7 +34,7 @@ impl Roster {
         let level = self.level();
         let Some(entry) = self.owned_session_mut(proposer, &command.client_id, command.epoch()) else { return stale() };
         let PageEntry { key: client_id, value: session } = entry;
-        if exceeds_limits(session, command, level) {
+        if exceeds_subscription_limits(session, command, level) {
             return roster_outcome::Kind::TooManySubscriptions(TooManySubscriptions {});
         }
         let Some(owner) = session.owner else { return stale() };
@@ -57,7 +57,7 @@ impl Roster {
             events.push(session_event(client_id, session, proposer.into(), subscribed));
             push_route_changes(session, owner, client_id, filter, options, before, effects);
         }
-        self.emit_all(events, effects);
+        self.emit_lifecycle_events(events, effects);
         roster_outcome::Kind::Subscribed(SubscribeResult { after_seq: after.0, existed })
     }
 
@@ -91,7 +91,7 @@ impl Roster {
                 effects.route_changes.push(RouteChange::RemoveDurable { filter, client_id: client_id.clone() });
             }
         }
-        self.emit_all(events, effects);
+        self.emit_lifecycle_events(events, effects);
         roster_outcome::Kind::Unsubscribed(UnsubscribeResult { existed })
     }
 
@@ -105,7 +105,7 @@ impl Roster {
         self.sessions.entry_mut_if(client_id, |session| session.is_owned_by(proposer, epoch))
     }
 
-    fn emit_all(&mut self, events: Vec<LifecycleEvent>, effects: &mut RosterEffects) {
+    fn emit_lifecycle_events(&mut self, events: Vec<LifecycleEvent>, effects: &mut RosterEffects) {
         for event in events {
             self.emit(effects, event);
         }
@@ -118,7 +118,7 @@ fn subscription_for_event(filter: &str, options: SubscriptionOptions) -> Subscri
 }
 
 /// Returns whether the command would take the session over its limit on the number or the memory of subscriptions.
-fn exceeds_limits(session: &RosterSession, command: &SubscribeCommand, level: u32) -> bool {
+fn exceeds_subscription_limits(session: &RosterSession, command: &SubscribeCommand, level: u32) -> bool {
     let mut new: Vec<&str> = command.subscriptions.iter().map(|subscription| &*subscription.filter).collect();
     new.retain(|filter| !session.subscriptions.contains_key(filter));
     new.sort_unstable();

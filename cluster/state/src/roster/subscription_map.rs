@@ -9,11 +9,11 @@ use crate::flat_map::FlatMap;
 use crate::sorted_map::SortedMap;
 
 /// The maximum number of subscriptions in a flat map. Beyond that, an insertion would move too much memory.
-const MAX_FLAT_LEN: usize = 32;
+const MAX_FLAT_SUBSCRIPTIONS: usize = 32;
 /// The memory of a filter's route, and of its entries in the session and in the route.
 const BYTES_PER_FILTER: u64 = 768;
 /// The memory of one node in the topic trie.
-const BYTES_PER_LEVEL: u64 = 64;
+const BYTES_PER_TOPIC_LEVEL: u64 = 64;
 
 /// Estimates the memory, in bytes, that a subscription takes on each node.
 ///
@@ -21,7 +21,7 @@ const BYTES_PER_LEVEL: u64 = 64;
 pub fn subscription_cost_bytes(filter: &str) -> u64 {
     let levels = filter.split('/').count() as u64;
     // The text is stored twice: in the session, and level by level in the topic trie.
-    BYTES_PER_FILTER + levels * BYTES_PER_LEVEL + 2 * filter.len() as u64
+    BYTES_PER_FILTER + levels * BYTES_PER_TOPIC_LEVEL + 2 * filter.len() as u64
 }
 
 /// The subscription options of one session, by filter and sorted by filter.
@@ -32,7 +32,7 @@ pub struct SubscriptionMap(SubscriptionStorage);
 /// that.
 #[derive(Debug, Clone)]
 enum SubscriptionStorage {
-    /// Up to [`MAX_FLAT_LEN`] subscriptions, as nearly all sessions have.
+    /// Up to [`MAX_FLAT_SUBSCRIPTIONS`] subscriptions, as nearly all sessions have.
     Few(FlatMap<Arc<str>, SubscriptionOptions>),
     Many(Box<ManySubscriptions>),
 }
@@ -89,7 +89,7 @@ impl SubscriptionMap {
 
     pub(super) fn insert(&mut self, filter: Arc<str>, options: SubscriptionOptions) {
         match &mut self.0 {
-            SubscriptionStorage::Few(map) if map.len() < MAX_FLAT_LEN => drop(map.insert(filter, options)),
+            SubscriptionStorage::Few(map) if map.len() < MAX_FLAT_SUBSCRIPTIONS => drop(map.insert(filter, options)),
             SubscriptionStorage::Few(map) => {
                 let mut many = Box::<ManySubscriptions>::default();
                 map.iter().for_each(|(filter, options)| many.insert(filter.clone(), *options));
@@ -170,6 +170,6 @@ mod tests {
             assert!(map.keys().eq(&expected));
             assert_eq!(map.cost_bytes(), expected.iter().map(|filter| subscription_cost_bytes(filter)).sum::<u64>());
         }
-        assert!(map.len() > MAX_FLAT_LEN);
+        assert!(map.len() > MAX_FLAT_SUBSCRIPTIONS);
     }
 }

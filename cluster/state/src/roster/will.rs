@@ -23,10 +23,10 @@ use crate::sorted_map::SortedMap;
 #[derive(Debug, Clone, PartialEq)]
 pub struct PendingWill {
     pub client_id: Arc<str>,
-    /// The epoch of the connection that left it.
+    /// The epoch of the connection that left the will.
     pub epoch: Epoch,
     pub will: Arc<SessionWill>,
-    /// When its will delay interval ends.
+    /// The log time at which the will delay interval ends.
     pub due_at: LogTime,
     /// Its position in the order in which wills were published. 0 until it is published.
     pub number: u64,

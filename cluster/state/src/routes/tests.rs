@@ -7,7 +7,7 @@ use crate::roster::SessionOwner;
 
 const THIS_NODE: NodeId = NodeId(1);
 
-fn owner(node: NodeId) -> SessionOwner {
+fn session_owner_on(node: NodeId) -> SessionOwner {
     SessionOwner { node, node_epoch: NodeEpoch(1), connection: 7 }
 }
 
@@ -16,7 +16,7 @@ fn options_with_qos(qos: u32) -> SubscriptionOptions {
 }
 
 /// Returns the change that adds a QoS 1 subscription of a session without an inbox.
-fn add(filter: &str, client_id: &str, node: NodeId) -> RouteChange {
+fn add_qos1_route_change(filter: &str, client_id: &str, node: NodeId) -> RouteChange {
     add_live(filter, client_id, node, false, 1, None)
 }
 
@@ -30,19 +30,19 @@ fn add_live(
 ) -> RouteChange {
     let filter = filter.into();
     let client_id = client_id.into();
-    let owner = owner(node);
+    let owner = session_owner_on(node);
     let options = options_with_qos(qos);
     RouteChange::AddLive { filter, client_id, owner, options, durable, before }
 }
 
-fn remove(filter: &str, client_id: &str, node: NodeId) -> RouteChange {
+fn remove_qos1_route_change(filter: &str, client_id: &str, node: NodeId) -> RouteChange {
     remove_live(filter, client_id, node, false, 1)
 }
 
 fn remove_live(filter: &str, client_id: &str, node: NodeId, durable: bool, qos: u32) -> RouteChange {
     let filter = filter.into();
     let client_id = client_id.into();
-    let owner = owner(node);
+    let owner = session_owner_on(node);
     let options = options_with_qos(qos);
     RouteChange::RemoveLive { filter, client_id, owner, options, durable }
 }
@@ -71,7 +71,7 @@ fn local_and_remote_matches(routes: &RouteTable, topic: &str) -> (Vec<String>, V
 }
 
 /// Returns the number of live subscriptions on node 2, and how many of them no inbox serves.
-fn remote_counts(routes: &RouteTable, topic: &str) -> (usize, usize) {
+fn remote_subscription_counts(routes: &RouteTable, topic: &str) -> (usize, usize) {
     let mut found = RemoteSubscriptions::default();
     routes.for_each_match(topic, |route| found = route.remote.get(&NodeId(2)).copied().unwrap_or_default());
     (found.all, found.live_only)
@@ -80,20 +80,24 @@ fn remote_counts(routes: &RouteTable, topic: &str) -> (usize, usize) {
 #[test]
 fn remote_node_is_routed_until_its_last_subscription_is_removed() {
     let mut routes = RouteTable::new(THIS_NODE);
-    for change in [add("a/+", "x", NodeId(2)), add("a/+", "y", NodeId(2)), add("a/b", "z", THIS_NODE)] {
+    for change in [
+        add_qos1_route_change("a/+", "x", NodeId(2)),
+        add_qos1_route_change("a/+", "y", NodeId(2)),
+        add_qos1_route_change("a/b", "z", THIS_NODE),
+    ] {
         routes.apply_change(&change);
     }
     assert_eq!(local_and_remote_matches(&routes, "a/b"), (vec!["z".into()], vec![NodeId(2)]));
-    routes.apply_change(&remove("a/+", "x", NodeId(2)));
+    routes.apply_change(&remove_qos1_route_change("a/+", "x", NodeId(2)));
     assert_eq!(local_and_remote_matches(&routes, "a/b").1, vec![NodeId(2)]);
-    routes.apply_change(&remove("a/+", "y", NodeId(2)));
+    routes.apply_change(&remove_qos1_route_change("a/+", "y", NodeId(2)));
     assert_eq!(local_and_remote_matches(&routes, "a/b"), (vec!["z".into()], vec![]));
 }
 
 #[test]
 fn changed_options_do_not_add_a_subscription() {
     let mut routes = RouteTable::new(THIS_NODE);
-    routes.apply_change(&add("a", "x", NodeId(2)));
+    routes.apply_change(&add_qos1_route_change("a", "x", NodeId(2)));
     routes.apply_change(&add_live("a", "x", NodeId(2), false, 0, Some(options_with_qos(1))));
     routes.apply_change(&remove_live("a", "x", NodeId(2), false, 0));
     assert_eq!(local_and_remote_matches(&routes, "a"), (vec![], vec![]));
@@ -103,7 +107,7 @@ fn changed_options_do_not_add_a_subscription() {
 #[test]
 fn events_are_not_routed() {
     let mut routes = RouteTable::new(THIS_NODE);
-    routes.apply_change(&add("$events/#", "x", THIS_NODE));
+    routes.apply_change(&add_qos1_route_change("$events/#", "x", THIS_NODE));
     routes.apply_change(&add_durable("$events/#", "x", Epoch(1), 1));
     assert!(routes.is_empty());
     routes.apply_change(&remove_durable("$events/#", "x"));
@@ -114,16 +118,16 @@ fn events_are_not_routed() {
 fn live_only_counts_subscriptions_without_inbox_delivery() {
     let mut routes = RouteTable::new(THIS_NODE);
     routes.apply_change(&add_live("a", "kept", NodeId(2), true, 1, None));
-    assert_eq!(remote_counts(&routes, "a"), (1, 0));
+    assert_eq!(remote_subscription_counts(&routes, "a"), (1, 0));
     routes.apply_change(&add_live("a", "kept-at-0", NodeId(2), true, 0, None));
     routes.apply_change(&add_live("a", "clean", NodeId(2), false, 2, None));
-    assert_eq!(remote_counts(&routes, "a"), (3, 2));
+    assert_eq!(remote_subscription_counts(&routes, "a"), (3, 2));
     routes.apply_change(&add_live("a", "kept", NodeId(2), true, 0, Some(options_with_qos(1))));
     routes.apply_change(&add_live("a", "kept-at-0", NodeId(2), true, 2, Some(options_with_qos(0))));
-    assert_eq!(remote_counts(&routes, "a"), (3, 2));
+    assert_eq!(remote_subscription_counts(&routes, "a"), (3, 2));
     routes.apply_change(&remove_live("a", "kept", NodeId(2), true, 0));
     routes.apply_change(&remove_live("a", "clean", NodeId(2), false, 2));
-    assert_eq!(remote_counts(&routes, "a"), (1, 0));
+    assert_eq!(remote_subscription_counts(&routes, "a"), (1, 0));
     routes.apply_change(&remove_live("a", "kept-at-0", NodeId(2), true, 2));
     assert!(routes.is_empty());
 }
@@ -169,19 +173,19 @@ fn share_members(routes: &RouteTable, topic: &str) -> (Vec<String>, Vec<String>)
 
 #[test]
 fn share_group_lists_local_remote_and_offline_members() {
-    const SHARE: &str = "$share/g/a/+";
+    const SHARED_FILTER: &str = "$share/g/a/+";
     let mut routes = RouteTable::new(THIS_NODE);
-    routes.apply_change(&add(SHARE, "here", THIS_NODE));
-    routes.apply_change(&add(SHARE, "there", NodeId(2)));
-    routes.apply_change(&add_durable(SHARE, "kept", Epoch(3), 1));
+    routes.apply_change(&add_qos1_route_change(SHARED_FILTER, "here", THIS_NODE));
+    routes.apply_change(&add_qos1_route_change(SHARED_FILTER, "there", NodeId(2)));
+    routes.apply_change(&add_durable(SHARED_FILTER, "kept", Epoch(3), 1));
     assert_eq!(share_members(&routes, "a/b"), (vec!["here".into(), "there".into()], vec!["kept".into()]));
-    assert_eq!(share_members(&routes, SHARE), (vec![], vec![]), "the share prefix is not part of the topic");
-    routes.apply_change(&add_live(SHARE, "kept", NodeId(2), true, 1, None));
-    routes.apply_change(&remove(SHARE, "here", THIS_NODE));
+    assert_eq!(share_members(&routes, SHARED_FILTER), (vec![], vec![]), "the share prefix is not part of the topic");
+    routes.apply_change(&add_live(SHARED_FILTER, "kept", NodeId(2), true, 1, None));
+    routes.apply_change(&remove_qos1_route_change(SHARED_FILTER, "here", THIS_NODE));
     assert_eq!(share_members(&routes, "a/b"), (vec!["kept".into(), "there".into()], vec![]));
-    routes.apply_change(&remove_live(SHARE, "kept", NodeId(2), true, 1));
-    routes.apply_change(&remove_durable(SHARE, "kept"));
-    routes.apply_change(&remove(SHARE, "there", NodeId(2)));
+    routes.apply_change(&remove_live(SHARED_FILTER, "kept", NodeId(2), true, 1));
+    routes.apply_change(&remove_durable(SHARED_FILTER, "kept"));
+    routes.apply_change(&remove_qos1_route_change(SHARED_FILTER, "there", NodeId(2)));
     assert!(routes.is_empty());
 }
 
@@ -189,7 +193,7 @@ fn share_group_lists_local_remote_and_offline_members() {
 fn share_groups_are_distinct_by_name_and_filter() {
     let mut routes = RouteTable::new(THIS_NODE);
     for share in ["$share/g/a", "$share/h/a", "$share/g/+"] {
-        routes.apply_change(&add(share, "x", THIS_NODE));
+        routes.apply_change(&add_qos1_route_change(share, "x", THIS_NODE));
     }
     assert_eq!(share_members(&routes, "a").0.len(), 3);
     assert_eq!(share_members(&routes, "b").0.len(), 1);

@@ -92,7 +92,7 @@ enum ReplayError {
     PositionKindMismatch,
 }
 
-fn check_range(field: &str, value: u64, first: u64, last: u64) -> Result<(), ReplayError> {
+fn check_replay_position_range(field: &str, value: u64, first: u64, last: u64) -> Result<(), ReplayError> {
     if (first..=last).contains(&value) {
         Ok(())
     } else {
@@ -107,12 +107,12 @@ impl ReplayRequest {
         match (self.after, self.offsets.is_empty(), is_kafka_source) {
             (Some(after), true, false) if sink.receives_events() => {
                 let earliest = cluster.events().first().0.saturating_sub(1);
-                check_range("after", after, earliest, position.after)?;
+                check_replay_position_range("after", after, earliest, position.after)?;
                 position.after = after;
             }
             (Some(after), true, false) => {
                 let inbox = position.inbox.as_mut().filter(|_| sink.keep > 0).ok_or(ReplayError::NoMessagesKept)?;
-                check_range("after", after, inbox.after.saturating_sub(inbox.kept), inbox.after)?;
+                check_replay_position_range("after", after, inbox.after.saturating_sub(inbox.kept), inbox.after)?;
                 inbox.kept -= inbox.after - after;
                 inbox.after = after;
             }
@@ -120,7 +120,7 @@ impl ReplayRequest {
                 for (partition, offset) in &self.offsets {
                     let next = position.offsets.get_mut(partition);
                     let next = next.ok_or_else(|| ReplayError::UnknownPartition(partition.clone()))?;
-                    check_range(partition, *offset, 0, *next as u64)?;
+                    check_replay_position_range(partition, *offset, 0, *next as u64)?;
                     *next = *offset as i64;
                 }
             }
@@ -147,7 +147,7 @@ pub async fn replay_sink(
     ApiPath(name): ApiPath<String>,
     ApiJson(replay): ApiJson<ReplayRequest>,
 ) -> Result<StatusCode, Problem> {
-    /// A stored position, with the extra fields of a pull sink preserved.
+    /// A sink's delivery position as stored in the registry, with the extra fields of a pull sink preserved.
     #[derive(Default, Deserialize, Serialize)]
     struct StoredPosition {
         #[serde(flatten)]

@@ -26,13 +26,13 @@ use super::stored_message::{ImportItemOutcome, ImportedMessage, MAX_SUBSCRIPTION
 use crate::problem::Problem;
 
 /// The peer address of an imported session until its real client connects.
-const PLACEHOLDER_ADDRESS: &str = "0.0.0.0:0";
-/// The expiry of a session while it is being imported.
+const PLACEHOLDER_SOCKET_ADDRESS: &str = "0.0.0.0:0";
+/// The session expiry interval during an import, so that a partly imported session expires if the import fails.
 const INCOMPLETE_SESSION_EXPIRY_SECS: u32 = 1;
 /// How long it may take to store one session's messages and subscriptions.
-const FILL_TIMEOUT: Duration = Duration::from_secs(120);
+const SESSION_IMPORT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A persistent session whose client is not connected.
+/// A session in an import request: a persistent session from another broker, whose client is not connected.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportedSession {
@@ -113,7 +113,9 @@ impl ValidatedSession {
         let is_unfinished = match cluster.roster().session(&self.client_id) {
             _ if self.expiry_secs <= INCOMPLETE_SESSION_EXPIRY_SECS => return Ok(ImportItemOutcome::Expired),
             None => false,
-            Some(session) if session.peer.peername() != PLACEHOLDER_ADDRESS => return Ok(ImportItemOutcome::Conflict),
+            Some(session) if session.peer.peername() != PLACEHOLDER_SOCKET_ADDRESS => {
+                return Ok(ImportItemOutcome::Conflict);
+            }
             Some(session) if session.session_expiry_secs > INCOMPLETE_SESSION_EXPIRY_SECS => {
                 return Ok(ImportItemOutcome::AlreadyPresent);
             }
@@ -130,8 +132,8 @@ impl ValidatedSession {
             protocol_level: 5,
             clean_start: is_unfinished,
             session_expiry_secs: INCOMPLETE_SESSION_EXPIRY_SECS,
-            peername: PLACEHOLDER_ADDRESS.into(),
-            sockname: PLACEHOLDER_ADDRESS.into(),
+            peername: PLACEHOLDER_SOCKET_ADDRESS.into(),
+            sockname: PLACEHOLDER_SOCKET_ADDRESS.into(),
             ..Claim::default()
         };
         let outcome = self.claim_fill_and_release(&cluster, claim).await;
@@ -145,7 +147,7 @@ impl ValidatedSession {
                 return Err(Problem::unavailable(format!("{:?} is refused: {}", self.client_id, reason_name(reason))));
             }
             ClaimOutcome::Granted { epoch, session_present: false, inbox: Some(inbox) } => {
-                let filled = timeout(FILL_TIMEOUT, self.fill(cluster, epoch, &inbox)).await;
+                let filled = timeout(SESSION_IMPORT_TIMEOUT, self.enqueue_and_subscribe(cluster, epoch, &inbox)).await;
                 (epoch, filled.unwrap_or(Err(ClusterError::Timeout)).map(|()| ImportItemOutcome::Added))
             }
             // The real client connected first.
@@ -171,7 +173,12 @@ impl ValidatedSession {
     }
 
     /// Enqueues the messages and then subscribes, in this order so that no new message overtakes an old one.
-    async fn fill(&self, cluster: &Cluster, epoch: Epoch, inbox: &InboxReader) -> Result<(), ClusterError> {
+    async fn enqueue_and_subscribe(
+        &self,
+        cluster: &Cluster,
+        epoch: Epoch,
+        inbox: &InboxReader,
+    ) -> Result<(), ClusterError> {
         let shard = inbox.shard();
         let incarnation = inbox.incarnation();
         let mut pending_commands = Vec::new();

@@ -97,7 +97,7 @@ fn assert_matches_model(shard: &Shard, naive: &NaiveShard) {
     }
     let handoffs: Vec<_> = shard.pending_handoffs(0, 1000).iter().map(naive::summarize_handoff).collect();
     assert_eq!(handoffs, naive.handoffs);
-    let marks: BTreeSet<_> = shard.origins(None).map(|(source, mark)| naive::mark(source, mark)).collect();
+    let marks: BTreeSet<_> = shard.origins(None).map(|(source, mark)| naive::origin_mark_tuple(source, mark)).collect();
     assert_eq!(marks, naive.marks());
 }
 
@@ -114,7 +114,7 @@ fn expected_retry_effects(shard: &Shard, batch: &ShardBatch, outcomes: &[ShardOu
 
 /// Applies the steps to the model and to three replicas: one in memory, one that spills, and one restored from a
 /// snapshot halfway.
-fn run_steps(steps: &[ModelStep]) {
+fn check_steps_against_model(steps: &[ModelStep]) {
     let mut plain = TestReplica { shard: Shard::new(THIS_SHARD), disk: BTreeMap::new() };
     let mut spilling = TestReplica { shard: Shard::new(THIS_SHARD), disk: BTreeMap::new() };
     let mut copy = None;
@@ -181,6 +181,6 @@ proptest! {
 
     #[test]
     fn shard_matches_naive_model(steps in vec(any_step(), 1..80)) {
-        run_steps(&steps);
+        check_steps_against_model(&steps);
     }
 }

@@ -5,7 +5,7 @@ use rollcall_proto::schema::shard::CloseInbox;
 
 use super::*;
 
-fn close(client_id: &str, incarnation: Epoch, roster_index: u64) -> shard_command::Kind {
+fn close_inbox_command(client_id: &str, incarnation: Epoch, roster_index: u64) -> shard_command::Kind {
     shard_command::Kind::Close(CloseInbox { client_id: client_id.into(), incarnation: incarnation.0, roster_index })
 }
 
@@ -74,7 +74,7 @@ fn close_removes_inbox_and_its_messages() {
     let mut harness = ShardHarness::with_inboxes(&["x", "y"]);
     harness.enqueue(&["x"], "a");
     harness.enqueue(&["x", "y"], "b");
-    assert_eq!(harness.run(close("x", Epoch(1), 1)).0, done(1));
+    assert_eq!(harness.run(close_inbox_command("x", Epoch(1), 1)).0, done(1));
     assert!(harness.shard.inbox("x").is_none());
     assert_eq!(harness.shard.body_count(), 1, "the body that y refers to is kept");
     assert_eq!(harness.enqueue(&["x"], "c").0, done(0));
@@ -85,10 +85,10 @@ fn close_skips_inbox_opened_later_or_of_other_incarnation() {
     let mut harness = ShardHarness::new();
     harness.run(shard_command::Kind::Open(OpenInbox { roster_index: 50, ..open_command("x", Epoch(4), Epoch(4)) }));
     for (incarnation, roster_index) in [(4, 49), (3, 60), (5, 60)] {
-        assert_eq!(harness.run(close("x", Epoch(incarnation), roster_index)).0, done(0));
+        assert_eq!(harness.run(close_inbox_command("x", Epoch(incarnation), roster_index)).0, done(0));
     }
-    assert_eq!(harness.run(close("unknown", Epoch(1), 60)).0, done(0));
-    assert_eq!(harness.run(close("x", Epoch(4), 50)).0, done(1));
+    assert_eq!(harness.run(close_inbox_command("unknown", Epoch(1), 60)).0, done(0));
+    assert_eq!(harness.run(close_inbox_command("x", Epoch(4), 50)).0, done(1));
 }
 
 #[test]

@@ -15,7 +15,7 @@ fn describe_page(page: &RetainedPage) -> Vec<String> {
     page.items.iter().map(|item| format!("{}={}", item.topic, describe_body(Some(&item.body)))).collect()
 }
 
-fn find_all(harness: &ShardHarness, filter: &str) -> Vec<String> {
+fn describe_matching_retained(harness: &ShardHarness, filter: &str) -> Vec<String> {
     describe_page(&harness.shard.find_retained(filter, None, 1000, None, LogTime(harness.now)))
 }
 
@@ -25,11 +25,11 @@ fn last_message_is_retained_until_empty_payload_removes_it() {
     for (topic, payload) in [("t/1", "a"), ("t/2", "b"), ("t/1", "c")] {
         assert_eq!(harness.run(retain_command(topic, payload)).0, done(1));
     }
-    assert_eq!(find_all(&harness, "t/+"), ["t/1=c", "t/2=b"]);
+    assert_eq!(describe_matching_retained(&harness, "t/+"), ["t/1=c", "t/2=b"]);
     assert_eq!(harness.shard.body_count(), 2);
     harness.run(retain_command("t/1", ""));
     harness.run(retain_command("never", ""));
-    assert_eq!(find_all(&harness, "#"), ["t/2=b"]);
+    assert_eq!(describe_matching_retained(&harness, "#"), ["t/2=b"]);
     assert_eq!((harness.shard.retained_count(), harness.shard.body_count()), (1, 1));
 }
 
@@ -39,9 +39,9 @@ fn wildcards_do_not_match_dollar_topics() {
     for topic in ["$SYS/a", "a", "a/b"] {
         harness.run(retain_command(topic, "m"));
     }
-    assert_eq!(find_all(&harness, "#"), ["a=m", "a/b=m"]);
-    assert_eq!(find_all(&harness, "+/a"), [""; 0]);
-    assert_eq!(find_all(&harness, "$SYS/+"), ["$SYS/a=m"]);
+    assert_eq!(describe_matching_retained(&harness, "#"), ["a=m", "a/b=m"]);
+    assert_eq!(describe_matching_retained(&harness, "+/a"), [""; 0]);
+    assert_eq!(describe_matching_retained(&harness, "$SYS/+"), ["$SYS/a=m"]);
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn expired_message_is_hidden_and_removed_by_sweep() {
     assert!(harness.shard.expired_topics(LogTime(harness.now + 9), 10).is_empty());
     assert_eq!(harness.shard.expired_topics(LogTime(harness.now + 20), 10), ["early", "late"]);
     harness.now += 10;
-    assert_eq!(find_all(&harness, "#"), ["late=m", "never=m"]);
+    assert_eq!(describe_matching_retained(&harness, "#"), ["late=m", "never=m"]);
     let topics = ["late", "early", "never", "unknown"].map(String::from).to_vec();
     assert_eq!(harness.run(shard_command::Kind::Sweep(SweepExpired { topics, ..SweepExpired::default() })).0, done(1));
     assert_eq!((harness.shard.retained_count(), harness.shard.body_count()), (2, 2));
@@ -110,7 +110,7 @@ fn limits_refuse_growth_but_allow_replacement_and_removal() {
     assert_eq!(retain_within(1, 1, "b", "543210"), full, "a larger replacement");
     assert_eq!(retain_within(1, 1, "a", ""), done(1));
     assert_eq!(retain_within(2, 2 * size, "c", "12345"), done(1));
-    assert_eq!(find_all(&harness, "#"), ["b=54321", "c=12345"]);
+    assert_eq!(describe_matching_retained(&harness, "#"), ["b=54321", "c=12345"]);
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn duplicate_handoff_is_not_retained() {
     assert_eq!(harness.run(from(4, "a")).0, done(1));
     harness.run(retain_command("t", "newer"));
     assert_eq!(harness.run(from(4, "a")).0, done(0));
-    assert_eq!(find_all(&harness, "t"), ["t=newer"]);
+    assert_eq!(describe_matching_retained(&harness, "t"), ["t=newer"]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use rollcall_proto::schema::shard::SweepExpired;
 use super::*;
 use crate::page_map::PAGE_COUNT;
 
-fn sweep(client_ids: &[&str]) -> shard_command::Kind {
+fn sweep_expired_command(client_ids: &[&str]) -> shard_command::Kind {
     let client_ids = client_ids.iter().map(|client_id| client_id.to_string()).collect();
     shard_command::Kind::Sweep(SweepExpired { client_ids, ..SweepExpired::default() })
 }
@@ -20,7 +20,7 @@ fn sweep_removes_expired_messages_from_named_inboxes() {
         harness.enqueue_expiring(11, &[client_id], "c");
     }
     harness.now += 10;
-    assert_eq!(harness.run(sweep(&["x", "unknown"])).0, done(1));
+    assert_eq!(harness.run(sweep_expired_command(&["x", "unknown"])).0, done(1));
     assert_eq!(harness.describe_inbox("x"), ["2:b", "3:c"]);
     assert_eq!(harness.describe_inbox("y").len(), 3);
     assert_eq!(harness.shard.inbox("x").unwrap().dropped_count(), 0, "expiry does not count as a drop");
@@ -49,7 +49,7 @@ fn entry_does_not_expire_after_pubrec() {
     harness.acknowledge("x", &[], &[1], 1);
     harness.now += 10;
     assert!(harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now), 10).is_empty());
-    assert_eq!(harness.run(sweep(&["x"])).0, done(0));
+    assert_eq!(harness.run(sweep_expired_command(&["x"])).0, done(0));
     assert_eq!(harness.describe_inbox("x"), ["1:-"]);
 }
 
@@ -63,7 +63,7 @@ fn possibly_sent_message_does_not_expire() {
     harness.acknowledge("x", &[], &[], 2);
     harness.now += 10;
     assert_eq!(harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now), 10), ["x"]);
-    assert_eq!(harness.run(sweep(&["x"])).0, done(1));
+    assert_eq!(harness.run(sweep_expired_command(&["x"])).0, done(1));
     assert_eq!(harness.describe_inbox("x"), ["1:a", "2:b"]);
     assert!(harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now), 10).is_empty());
 }

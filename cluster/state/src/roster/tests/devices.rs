@@ -8,7 +8,7 @@ fn device_claim(name: &str, client_id: &str) -> Claim {
     Claim { username: Some(name.into()), device: true, ..persistent_claim(client_id) }
 }
 
-fn client_id_of(roster: &Roster, name: &str) -> Option<String> {
+fn client_id_of_device(roster: &Roster, name: &str) -> Option<String> {
     roster.session_of_device(name).map(|(client_id, _)| client_id.to_string())
 }
 
@@ -21,11 +21,11 @@ fn device_has_one_session_regardless_of_client_id() {
     let ended: Vec<_> = effects.lost_connections.iter().map(|lost| (&*lost.client_id, lost.reason)).collect();
     assert_eq!(ended, [("1", Reason::Takeovered)]);
     assert_eq!((harness.roster.session_count(), harness.roster.connections()), (1, 1));
-    assert_eq!(client_id_of(&harness.roster, "pump").as_deref(), Some("2"));
+    assert_eq!(client_id_of_device(&harness.roster, "pump").as_deref(), Some("2"));
     // Another device takes the id, and with it the session.
     harness.claim_granted(C, device_claim("fan", "2"));
-    assert_eq!(client_id_of(&harness.roster, "pump"), None);
-    assert_eq!(client_id_of(&harness.roster, "fan").as_deref(), Some("2"));
+    assert_eq!(client_id_of_device(&harness.roster, "pump"), None);
+    assert_eq!(client_id_of_device(&harness.roster, "fan").as_deref(), Some("2"));
     harness.claim_granted(C, device_claim("pump", "1"));
     assert_eq!(harness.roster.session_count(), 2);
 }
@@ -73,7 +73,7 @@ fn device_is_ordinary_client_below_feature_level() {
     let mut harness = RosterHarness::at_level(REGISTERED_CLIENTS);
     harness.claim_granted(A, device_claim("pump", "1"));
     let (_, effects) = harness.claim(B, device_claim("pump", "2"));
-    assert!(effects.lost_connections.is_empty() && client_id_of(&harness.roster, "pump").is_none());
+    assert!(effects.lost_connections.is_empty() && client_id_of_device(&harness.roster, "pump").is_none());
     let Some(lifecycle_event::Body::Connected(connected)) = &effects.events[0].body else {
         panic!("{:?}", effects.events)
     };

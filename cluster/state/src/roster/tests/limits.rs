@@ -7,11 +7,11 @@ use super::*;
 use crate::roster::level::ORDERED_TAKEOVER;
 use crate::roster::{INTERNAL_USERNAME, SessionFilter};
 
-fn cluster_limit(max_connections: u64) -> ConnectionLimits {
+fn cluster_connection_limit(max_connections: u64) -> ConnectionLimits {
     ConnectionLimits { max_connections: Some(max_connections), max_connections_per_node: None }
 }
 
-fn node_limit(max: u64) -> ConnectionLimits {
+fn node_connection_limit(max: u64) -> ConnectionLimits {
     ConnectionLimits { max_connections: None, max_connections_per_node: Some(max) }
 }
 
@@ -19,7 +19,7 @@ const LIMIT_REACHED: roster_outcome::Kind = roster_outcome::Kind::Refused(Reason
 
 #[test]
 fn claim_over_limit_is_refused_on_any_node_and_emits_event() {
-    let mut harness = RosterHarness::with_limits(cluster_limit(2));
+    let mut harness = RosterHarness::with_limits(cluster_connection_limit(2));
     harness.claim_granted(A, clean_claim("x"));
     harness.claim_granted(B, clean_claim("y"));
     for node in [A, B, C] {
@@ -35,7 +35,7 @@ fn claim_over_limit_is_refused_on_any_node_and_emits_event() {
 
 #[test]
 fn limit_is_exact_within_one_batch() {
-    let mut harness = RosterHarness::with_limits(cluster_limit(3));
+    let mut harness = RosterHarness::with_limits(cluster_connection_limit(3));
     let kinds = (0..10).map(|number| roster_command::Kind::Claim(clean_claim(&format!("c{number}"))));
     let batch = harness.next_batch(A, kinds);
     let outcomes = harness.apply(&batch).outcomes;
@@ -45,7 +45,7 @@ fn limit_is_exact_within_one_batch() {
 
 #[test]
 fn takeover_is_exempt_from_cluster_limit() {
-    let mut harness = RosterHarness::with_limits(cluster_limit(1));
+    let mut harness = RosterHarness::with_limits(cluster_connection_limit(1));
     harness.claim_granted(A, clean_claim("x"));
     harness.claim_granted(B, clean_claim("x"));
     assert_eq!(harness.roster.connections(), 1);
@@ -53,7 +53,7 @@ fn takeover_is_exempt_from_cluster_limit() {
 
 #[test]
 fn offline_session_is_not_counted_until_it_reconnects() {
-    let mut harness = RosterHarness::with_limits(cluster_limit(1));
+    let mut harness = RosterHarness::with_limits(cluster_connection_limit(1));
     let epoch = harness.claim_granted(A, persistent_claim("x"));
     harness.release(A, "x", epoch);
     harness.claim_granted(A, clean_claim("y"));
@@ -63,7 +63,7 @@ fn offline_session_is_not_counted_until_it_reconnects() {
 
 #[test]
 fn node_limit_counts_only_that_node() {
-    let mut harness = RosterHarness::with_limits(node_limit(1));
+    let mut harness = RosterHarness::with_limits(node_connection_limit(1));
     harness.claim_granted(A, clean_claim("x"));
     assert_eq!(harness.claim(A, clean_claim("y")).0, LIMIT_REACHED);
     harness.claim_granted(B, clean_claim("y"));
@@ -91,7 +91,7 @@ fn orphans_count_towards_cluster_limit_but_not_node_limit() {
 
 #[test]
 fn connections_of_dead_node_count_until_reaped() {
-    let mut harness = RosterHarness::with_limits(cluster_limit(1));
+    let mut harness = RosterHarness::with_limits(cluster_connection_limit(1));
     harness.claim_granted(A, clean_claim("x"));
     harness.run(B, roster_command::Kind::NodeDown(NodeDown { node: A.0, epoch: 1 }));
     assert_eq!(harness.claim(B, clean_claim("y")).0, LIMIT_REACHED);
@@ -105,7 +105,7 @@ fn lowered_limit_keeps_existing_connections_and_refuses_new_ones() {
     for client_id in ["x", "y", "z"] {
         harness.claim_granted(A, clean_claim(client_id));
     }
-    harness.run(B, roster_command::Kind::SetLimits(cluster_limit(1)));
+    harness.run(B, roster_command::Kind::SetLimits(cluster_connection_limit(1)));
     assert_eq!(harness.roster.connections(), 3);
     assert_eq!(harness.claim(B, clean_claim("new")).0, LIMIT_REACHED);
     assert_eq!(harness.claim_granted(B, clean_claim("x")), Epoch(2), "a takeover is exempt from the limit");
@@ -120,10 +120,11 @@ fn lowered_limit_keeps_existing_connections_and_refuses_new_ones() {
 fn second_init_does_not_change_limits() {
     let mut roster = Roster::default();
     for (node, max) in [(A, 7), (B, 8)] {
-        let init = InitCluster { cluster_id: node.0, limits: Some(cluster_limit(max)), ..InitCluster::default() };
+        let init =
+            InitCluster { cluster_id: node.0, limits: Some(cluster_connection_limit(max)), ..InitCluster::default() };
         roster.apply(LogTime(1), &batch(node, Epoch(0), 1, [roster_command::Kind::InitCluster(init)]));
     }
-    assert_eq!((roster.cluster_id(), roster.limits()), (A.0, cluster_limit(7)));
+    assert_eq!((roster.cluster_id(), roster.limits()), (A.0, cluster_connection_limit(7)));
 }
 
 #[test]

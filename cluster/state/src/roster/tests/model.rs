@@ -246,7 +246,7 @@ fn snapshot_bytes(roster: &Roster) -> Vec<u8> {
 
 /// Brings three nodes up and applies the steps. A copy restored from a snapshot halfway must behave exactly like the
 /// original.
-fn run_steps(steps: &[ModelStep]) {
+fn check_steps_against_model(steps: &[ModelStep]) {
     let mut roster = Roster::default();
     let mut copy: Option<Roster> = None;
     let mut watcher = EffectsWatcher::new();
@@ -284,6 +284,6 @@ proptest! {
 
     #[test]
     fn roster_invariants_hold_for_any_commands(steps in vec(any_step(), 1..80)) {
-        run_steps(&steps);
+        check_steps_against_model(&steps);
     }
 }

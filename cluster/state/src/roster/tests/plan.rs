@@ -10,7 +10,7 @@ use rollcall_proto::schema::roster::ShardPlacement;
 
 use crate::roster::plan_placements;
 
-fn nodes(ids: Range<u64>) -> Vec<NodeId> {
+fn node_ids(ids: Range<u64>) -> Vec<NodeId> {
     ids.map(NodeId).collect()
 }
 
@@ -27,7 +27,7 @@ fn apply_changes(current: &mut Vec<ShardPlacement>, changes: Vec<ShardPlacement>
 
 /// Plans and applies steps until none is left, checking that each is safe. Returns the number of replicas that were
 /// added or moved.
-fn converge(nodes: &[NodeId], shards: u32, replicas: u32, current: &mut Vec<ShardPlacement>) -> usize {
+fn plan_until_converged(nodes: &[NodeId], shards: u32, replicas: u32, current: &mut Vec<ShardPlacement>) -> usize {
     let mut moves = 0;
     for _ in 0..1_000 {
         let changes = plan_placements(nodes, shards, replicas, current);
@@ -65,19 +65,19 @@ fn count_replicas_and_leaders(nodes: &[NodeId], current: &[ShardPlacement]) -> (
     (loads, leads)
 }
 
-fn imbalance(counts: &[usize]) -> usize {
+fn max_minus_min(counts: &[usize]) -> usize {
     counts.iter().max().unwrap() - counts.iter().min().unwrap()
 }
 
 fn converged_placements(nodes: &[NodeId], shards: u32, replicas: u32) -> Vec<ShardPlacement> {
     let mut current = Vec::new();
-    converge(nodes, shards, replicas, &mut current);
+    plan_until_converged(nodes, shards, replicas, &mut current);
     current
 }
 
 #[test]
 fn small_cluster_replicates_fully_and_balances_leaders() {
-    for nodes in [nodes(7..8), nodes(7..9), nodes(7..10)] {
+    for nodes in [node_ids(7..8), node_ids(7..9), node_ids(7..10)] {
         let nodes = &nodes[..];
         let current = converged_placements(nodes, 6, 3);
         let (loads, leads) = count_replicas_and_leaders(nodes, &current);
@@ -93,7 +93,7 @@ fn without_nodes_nothing_is_planned() {
 
 #[test]
 fn first_plan_places_all_replicas() {
-    let changes = plan_placements(&nodes(1..6), 8, 3, &[]);
+    let changes = plan_placements(&node_ids(1..6), 8, 3, &[]);
     assert_eq!(changes.len(), 8);
     assert!(changes.iter().all(|placement| placement.members.len() == 3 && !placement.formed));
 }
@@ -102,50 +102,50 @@ fn first_plan_places_all_replicas() {
 fn plan_is_independent_of_node_order() {
     assert_eq!(
         plan_placements(&[NodeId(3), NodeId(1), NodeId(2), NodeId(4), NodeId(4)], 9, 3, &[]),
-        plan_placements(&nodes(1..5), 9, 3, &[])
+        plan_placements(&node_ids(1..5), 9, 3, &[])
     );
 }
 
 #[test]
 fn added_node_gets_its_share_with_minimal_moves() {
-    let mut current = converged_placements(&nodes(1..4), 8, 3);
-    assert_eq!(converge(&nodes(1..5), 8, 3, &mut current), 6, "24 replicas over 4 nodes");
-    let (loads, leads) = count_replicas_and_leaders(&nodes(1..5), &current);
+    let mut current = converged_placements(&node_ids(1..4), 8, 3);
+    assert_eq!(plan_until_converged(&node_ids(1..5), 8, 3, &mut current), 6, "24 replicas over 4 nodes");
+    let (loads, leads) = count_replicas_and_leaders(&node_ids(1..5), &current);
     assert_eq!((loads, leads), (vec![6; 4], vec![2; 4]));
 }
 
 #[test]
 fn only_replicas_of_leaving_node_move() {
-    let mut current = converged_placements(&nodes(1..5), 8, 3);
-    assert_eq!(converge(&nodes(1..4), 8, 3, &mut current), 6);
-    let (loads, leads) = count_replicas_and_leaders(&nodes(1..4), &current);
+    let mut current = converged_placements(&node_ids(1..5), 8, 3);
+    assert_eq!(plan_until_converged(&node_ids(1..4), 8, 3, &mut current), 6);
+    let (loads, leads) = count_replicas_and_leaders(&node_ids(1..4), &current);
     assert_eq!(loads, [8; 3]);
-    assert!(imbalance(&leads) <= 1, "{leads:?}");
+    assert!(max_minus_min(&leads) <= 1, "{leads:?}");
 }
 
 #[test]
 fn growing_cluster_adds_one_member_per_step() {
-    let mut current = converged_placements(&nodes(1..2), 4, 3);
-    let changes = plan_placements(&nodes(1..4), 4, 3, &current);
+    let mut current = converged_placements(&node_ids(1..2), 4, 3);
+    let changes = plan_placements(&node_ids(1..4), 4, 3, &current);
     assert!(changes.iter().all(|placement| placement.members.len() == 2));
-    converge(&nodes(1..4), 4, 3, &mut current);
-    assert_eq!(count_replicas_and_leaders(&nodes(1..4), &current).0, vec![4; 3]);
+    plan_until_converged(&node_ids(1..4), 4, 3, &mut current);
+    assert_eq!(count_replicas_and_leaders(&node_ids(1..4), &current).0, vec![4; 3]);
 }
 
 #[test]
 fn forming_shard_is_not_changed() {
     let forming = ShardPlacement { shard: 1, members: vec![1, 2, 9], formed: false };
-    let changes = plan_placements(&nodes(1..4), 2, 3, std::slice::from_ref(&forming));
+    let changes = plan_placements(&node_ids(1..4), 2, 3, std::slice::from_ref(&forming));
     assert_eq!(changes.iter().map(|placement| placement.shard).collect::<Vec<_>>(), [2]);
     let formed = ShardPlacement { formed: true, ..forming };
-    let changes = plan_placements(&nodes(1..4), 1, 3, &[formed]);
+    let changes = plan_placements(&node_ids(1..4), 1, 3, &[formed]);
     assert!(matches!(&changes[..], [change] if change.members == [1, 2, 3] && change.formed));
 }
 
 #[test]
 fn last_member_is_replaced_not_removed() {
     let current = [ShardPlacement { shard: 1, members: vec![9], formed: true }];
-    assert_eq!(plan_placements(&nodes(1..2), 1, 1, &current)[0].members, [1], "replaced in one step");
+    assert_eq!(plan_placements(&node_ids(1..2), 1, 1, &current)[0].members, [1], "replaced in one step");
 }
 
 proptest! {
@@ -161,12 +161,12 @@ proptest! {
             .zip(members)
             .map(|(shard, members)| ShardPlacement { shard, members: members.into_iter().collect(), formed: true })
             .collect();
-        converge(&nodes, shards, replicas, &mut current);
+        plan_until_converged(&nodes, shards, replicas, &mut current);
         let (loads, leads) = count_replicas_and_leaders(&nodes, &current);
         prop_assert_eq!(loads.len(), nodes.len(), "only eligible nodes hold replicas");
         let size = nodes.len().min(replicas as usize);
         prop_assert!(current.len() == shards as usize && current.iter().all(|p| p.members.len() == size));
-        prop_assert!(imbalance(&loads) <= 1 && imbalance(&leads) <= 1, "{loads:?} {leads:?}");
+        prop_assert!(max_minus_min(&loads) <= 1 && max_minus_min(&leads) <= 1, "{loads:?} {leads:?}");
     }
 }
 
@@ -184,7 +184,7 @@ fn converge_in_zones(nodes: &[NodeId], zones: &crate::roster::NodeZones, placeme
 #[test]
 fn no_shard_depends_on_one_of_three_zones() {
     for zone_of_node in ["aabbcc", "abcabc", "aaaabc", "aabbbcccc", "abcd"] {
-        let all = nodes(1..zone_of_node.len() as u64 + 1);
+        let all = node_ids(1..zone_of_node.len() as u64 + 1);
         let zones: crate::roster::NodeZones = all.iter().copied().zip(zone_of_node.chars().map(String::from)).collect();
         for is_placed_before_zones in [false, true] {
             let mut placements: Vec<_> =

@@ -27,7 +27,7 @@ fn set_entry(
     )
 }
 
-fn existed(existed: bool) -> roster_outcome::Kind {
+fn entry_existed_outcome(existed: bool) -> roster_outcome::Kind {
     roster_outcome::Kind::RegistryUpdated(RegistryUpdated { existed })
 }
 
@@ -45,15 +45,15 @@ fn entries_are_keyed_by_section_and_name_and_survive_snapshots() {
         before: None,
         after: Some(Bytes::from_static(b"1")),
     };
-    assert_eq!((outcome, effects.registry_changes), (existed(false), vec![change]));
+    assert_eq!((outcome, effects.registry_changes), (entry_existed_outcome(false), vec![change]));
     for name in ["a", "c", "a/b"] {
         set_entry(&mut harness, "users", name, Some("2"));
     }
     set_entry(&mut harness, "user", "z", Some("3"));
     let (outcome, effects) = set_entry(&mut harness, "users", "b", Some("1"));
-    assert_eq!((outcome, effects.registry_changes), (existed(true), vec![]), "nothing has changed");
-    assert_eq!(set_entry(&mut harness, "users", "c", None).0, existed(true));
-    assert_eq!(set_entry(&mut harness, "users", "c", None).0, existed(false));
+    assert_eq!((outcome, effects.registry_changes), (entry_existed_outcome(true), vec![]), "nothing has changed");
+    assert_eq!(set_entry(&mut harness, "users", "c", None).0, entry_existed_outcome(true));
+    assert_eq!(set_entry(&mut harness, "users", "c", None).0, entry_existed_outcome(false));
     for roster in [&harness.roster, &snapshot_round_trip(&harness.roster)] {
         let names = |after| roster.registry_entries("users", after).map(|(name, _)| name).collect::<Vec<_>>();
         assert_eq!(names(None), ["a", "a/b", "b"]);
@@ -86,7 +86,7 @@ fn certificate_is_registered_once_and_each_change_emits_event() {
         (outcome, effects.events)
     };
     let (outcome, events) = set_entry(CertificateStep::Registered, None, "pending");
-    assert_eq!((outcome, events.len(), &*events[0].peername), (existed(false), 1, "10.0.0.9:40000"));
+    assert_eq!((outcome, events.len(), &*events[0].peername), (entry_existed_outcome(false), 1, "10.0.0.9:40000"));
     let (outcome, events) = set_entry(CertificateStep::Registered, None, "pending");
     assert!(matches!(outcome, roster_outcome::Kind::Conflict(_)) && events.is_empty(), "the entry already exists");
     assert_eq!(set_entry(CertificateStep::Changed, Some("pending"), "active").1.len(), 1);

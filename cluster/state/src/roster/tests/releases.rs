@@ -11,11 +11,11 @@ use crate::roster::RouteChange;
 const DONE: roster_outcome::Kind = roster_outcome::Kind::Done(Done {});
 const STALE: roster_outcome::Kind = roster_outcome::Kind::Stale(Stale {});
 
-fn kick(client_id: &str, purge: bool) -> roster_command::Kind {
+fn kick_command(client_id: &str, purge: bool) -> roster_command::Kind {
     roster_command::Kind::Kick(KickSession { client_id: client_id.into(), purge })
 }
 
-fn expire(client_id: &str) -> roster_command::Kind {
+fn expire_session_command(client_id: &str) -> roster_command::Kind {
     roster_command::Kind::Expire(ExpireSessions { client_ids: vec![client_id.into()] })
 }
 
@@ -70,10 +70,10 @@ fn disconnect_can_change_expiry() {
     let epoch = harness.claim_granted(A, persistent_claim("x"));
     harness.run(A, roster_command::Kind::Release(Release { session_expiry_secs: Some(10), ..release("x", epoch) }));
     harness.now += 9_999;
-    harness.run(A, expire("x"));
+    harness.run(A, expire_session_command("x"));
     assert!(harness.roster.session("x").is_some());
     harness.now += 1;
-    harness.run(A, expire("x"));
+    harness.run(A, expire_session_command("x"));
     assert!(harness.roster.session("x").is_none());
     let epoch = harness.claim_granted(A, persistent_claim("x"));
     harness.run(A, roster_command::Kind::Release(Release { session_expiry_secs: Some(0), ..release("x", epoch) }));
@@ -91,7 +91,7 @@ fn expire_skips_online_and_unexpired_sessions() {
     };
     harness.now += 3_599_999;
     assert!(due(&harness).is_empty());
-    harness.run(B, expire("offline"));
+    harness.run(B, expire_session_command("offline"));
     assert!(harness.roster.session("offline").is_some());
     harness.now += 1;
     assert_eq!(due(&harness), ["offline"]);
@@ -107,7 +107,7 @@ fn kick_event_names_owning_node() {
     let mut harness = RosterHarness::new();
     let epoch = harness.claim_granted(A, persistent_claim("x"));
     harness.subscribe(A, "x", epoch, &["a"]);
-    let (outcome, effects) = harness.run(B, kick("x", false));
+    let (outcome, effects) = harness.run(B, kick_command("x", false));
     assert_eq!(outcome, DONE);
     assert_eq!(describe_events(&effects), ["x 1 disconnected Kicked on node-1"]);
     assert_eq!((effects.lost_connections[0].owner.node, effects.lost_connections[0].reason), (A, Reason::Kicked));
@@ -120,13 +120,13 @@ fn kick_of_offline_session_emits_nothing_and_only_purge_ends_it() {
     let mut harness = RosterHarness::new();
     let epoch = harness.claim_granted(A, persistent_claim("x"));
     harness.release(A, "x", epoch);
-    let (outcome, effects) = harness.run(B, kick("x", false));
+    let (outcome, effects) = harness.run(B, kick_command("x", false));
     assert_eq!((outcome, effects.events.len()), (DONE, 0));
     assert!(harness.roster.session("x").is_some());
-    let (outcome, effects) = harness.run(B, kick("x", true));
+    let (outcome, effects) = harness.run(B, kick_command("x", true));
     assert_eq!((outcome, effects.events.len()), (DONE, 0));
     assert!(harness.roster.session("x").is_none());
-    assert_eq!(harness.run(B, kick("x", true)).0, roster_outcome::Kind::NotFound(NotFound {}));
+    assert_eq!(harness.run(B, kick_command("x", true)).0, roster_outcome::Kind::NotFound(NotFound {}));
     assert!(harness.claim_granted(A, persistent_claim("x")) > epoch);
 }
 
@@ -135,7 +135,7 @@ fn purge_ends_connection_and_session_with_one_event() {
     let mut harness = RosterHarness::new();
     let epoch = harness.claim_granted(A, persistent_claim("x"));
     harness.subscribe(A, "x", epoch, &["a"]);
-    let (_, effects) = harness.run(B, kick("x", true));
+    let (_, effects) = harness.run(B, kick_command("x", true));
     assert_eq!(describe_events(&effects), ["x 1 disconnected Kicked on node-1"]);
     assert!(harness.roster.session("x").is_none());
     assert_eq!((harness.roster.connections(), harness.roster.session_count()), (0, 0));

@@ -8,7 +8,7 @@ use rollcall_proto::schema::roster::{
 use super::*;
 use crate::roster::RouteChange;
 
-fn unsubscribe(client_id: &str, epoch: Epoch, filters: &[&str]) -> roster_command::Kind {
+fn unsubscribe_command(client_id: &str, epoch: Epoch, filters: &[&str]) -> roster_command::Kind {
     let filters = filters.iter().map(|filter| filter.to_string()).collect();
     roster_command::Kind::Unsubscribe(UnsubscribeCommand { client_id: client_id.into(), epoch: epoch.0, filters })
 }
@@ -68,7 +68,7 @@ fn unsubscribe_reports_whether_each_filter_existed() {
     let mut harness = RosterHarness::new();
     let epoch = harness.claim_granted(A, persistent_claim("x"));
     harness.subscribe(A, "x", epoch, &["a", "b"]);
-    let (outcome, effects) = harness.run(A, unsubscribe("x", epoch, &["a", "never", "a"]));
+    let (outcome, effects) = harness.run(A, unsubscribe_command("x", epoch, &["a", "never", "a"]));
     assert_eq!(outcome, roster_outcome::Kind::Unsubscribed(UnsubscribeResult { existed: vec![true, false, false] }));
     assert_eq!(describe_events(&effects), ["x 1 unsubscribed a on node-1"]);
     assert_eq!(describe_routes(&effects.route_changes), ["remove a 1", "unkeep a"]);
@@ -85,7 +85,10 @@ fn only_the_owner_may_change_the_subscriptions() {
     let count = harness.roster.seq();
     for (node, epoch_used) in [(A, old), (A, epoch), (B, old), (C, epoch)] {
         assert_eq!(harness.subscribe(node, "x", epoch_used, &["b"]).0, roster_outcome::Kind::Stale(Stale {}));
-        assert_eq!(harness.run(node, unsubscribe("x", epoch_used, &["a"])).0, roster_outcome::Kind::Stale(Stale {}));
+        assert_eq!(
+            harness.run(node, unsubscribe_command("x", epoch_used, &["a"])).0,
+            roster_outcome::Kind::Stale(Stale {})
+        );
     }
     harness.release(B, "x", epoch);
     assert_eq!(harness.subscribe(B, "x", epoch, &["b"]).0, roster_outcome::Kind::Stale(Stale {}), "offline");
@@ -195,7 +198,7 @@ fn events_subscription_records_start_seq() {
     };
     harness.run(A, roster_command::Kind::Subscribe(again));
     assert_eq!(since(&harness, "$events/#"), 1, "subscribing again keeps the start");
-    let (_, effects) = harness.run(A, unsubscribe("x", epoch, &["$events/#"]));
+    let (_, effects) = harness.run(A, unsubscribe_command("x", epoch, &["$events/#"]));
     assert_eq!(effects.events[0].body, Some(lifecycle_event::Body::Unsubscribed(subscription("$events/#", 0))));
     harness.subscribe(A, "x", epoch, &["$events/#"]);
     assert_eq!(since(&harness, "$events/#"), harness.roster.seq().0 - 1, "a new subscription gets a new start");

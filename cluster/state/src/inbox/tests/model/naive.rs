@@ -194,7 +194,7 @@ pub(super) fn summarize_handoff(pending: &PendingHandoff) -> HandoffSummary {
     (handoff.number, describe_body(Some(&pending.body)), handoff.origin.clone().unwrap(), handoff.targets.len())
 }
 
-pub(super) fn mark(source: &OriginKey, mark: &OriginMark) -> (i32, String, u64, u64, u64) {
+pub(super) fn origin_mark_tuple(source: &OriginKey, mark: &OriginMark) -> (i32, String, u64, u64, u64) {
     (source.kind.into(), source.client_id.to_string(), source.incarnation.0, mark.last_enqueued, mark.last_retained)
 }
 
@@ -247,7 +247,7 @@ impl NaiveShard {
             Kind::Open(open) => self.open(open),
             Kind::Enqueue(enqueue) => self.enqueue(enqueue),
             Kind::Acknowledge(acknowledge) => self.acknowledge(acknowledge),
-            Kind::ReceiveQos2(receive) => self.receive(receive),
+            Kind::ReceiveQos2(receive) => self.receive_qos2(receive),
             Kind::CompleteQos2(CompleteQos2 { client_id, incarnation, epoch, packet_id }) => {
                 let Some(inbox) = self.inbox_opened_by(client_id, Epoch(*incarnation), Epoch(*epoch)) else {
                     return STALE;
@@ -274,7 +274,7 @@ impl NaiveShard {
                 done(queued + (retained - self.retained.len()) as u64)
             }
             Kind::ForgetOrigins(ForgetOrigins { origins }) => {
-                done(origins.iter().map(|origin| self.forget(origin)).sum())
+                done(origins.iter().map(|origin| self.forget_origin(origin)).sum())
             }
         }
     }
@@ -299,11 +299,11 @@ impl NaiveShard {
         opened_outcome(existed)
     }
 
-    fn expiry(&self, expires_in: Option<u64>) -> u64 {
+    fn expiry_time(&self, expires_in: Option<u64>) -> u64 {
         expires_in.map_or(0, |millis| self.time + millis)
     }
 
-    fn is_new(&mut self, origin: Option<&HandoffOrigin>, retain: bool) -> bool {
+    fn record_handoff_if_new(&mut self, origin: Option<&HandoffOrigin>, retain: bool) -> bool {
         let Some(HandoffOrigin { kind, client_id, incarnation, number }) = origin else { return true };
         let highest = self.marks.entry((*kind, client_id.clone(), *incarnation, retain)).or_default();
         let is_new = number > highest;
@@ -311,7 +311,7 @@ impl NaiveShard {
         is_new
     }
 
-    fn forget(&mut self, HandoffOrigin { kind, client_id, incarnation, number }: &HandoffOrigin) -> u64 {
+    fn forget_origin(&mut self, HandoffOrigin { kind, client_id, incarnation, number }: &HandoffOrigin) -> u64 {
         let keys = [false, true].map(|retain| (*kind, client_id.clone(), *incarnation, retain));
         let highest = keys.iter().filter_map(|key| self.marks.get(key)).max();
         let forgets = highest.is_some_and(|highest| highest <= number);
@@ -320,10 +320,10 @@ impl NaiveShard {
     }
 
     fn enqueue(&mut self, enqueue: &Enqueue) -> shard_outcome::Kind {
-        if !self.is_new(enqueue.origin.as_ref(), false) {
+        if !self.record_handoff_if_new(enqueue.origin.as_ref(), false) {
             return done(0);
         }
-        done(self.enqueue_for_targets(&enqueue.message, self.expiry(enqueue.expires_in_ms), &enqueue.targets))
+        done(self.enqueue_for_targets(&enqueue.message, self.expiry_time(enqueue.expires_in_ms), &enqueue.targets))
     }
 
     fn enqueue_for_targets(&mut self, message: &Bytes, expires_at: u64, targets: &[InboxTarget]) -> u64 {
@@ -377,7 +377,7 @@ impl NaiveShard {
         done(0)
     }
 
-    fn receive(&mut self, receive: &ReceiveQos2) -> shard_outcome::Kind {
+    fn receive_qos2(&mut self, receive: &ReceiveQos2) -> shard_outcome::Kind {
         let Some(inbox) = self.inbox_opened_by(&receive.client_id, Epoch(receive.incarnation), Epoch(receive.epoch))
         else {
             return STALE;
@@ -387,7 +387,7 @@ impl NaiveShard {
         }
         inbox.inbound_qos2_count += 1;
         let origin = origin(&receive.client_id, Epoch(receive.incarnation), inbox.inbound_qos2_count);
-        let expires_at = self.expiry(receive.expires_in_ms);
+        let expires_at = self.expiry_time(receive.expires_in_ms);
         let (here, others): (Vec<_>, Vec<_>) =
             receive.targets.iter().partition(|targets| targets.shard() == THIS_SHARD);
         for targets in here {
@@ -402,14 +402,14 @@ impl NaiveShard {
     }
 
     fn retain(&mut self, retain: &SetRetained) -> shard_outcome::Kind {
-        if !self.is_new(retain.origin.as_ref(), true) {
+        if !self.record_handoff_if_new(retain.origin.as_ref(), true) {
             return done(0);
         }
         let message = WireMessage::decode(retain.message.clone()).unwrap();
         let topic = String::from_utf8(message.topic.to_vec()).unwrap();
         self.retained.remove(&topic);
         if !message.payload.is_empty() {
-            self.retained.insert(topic, (retain.message.clone(), self.expiry(retain.expires_in_ms)));
+            self.retained.insert(topic, (retain.message.clone(), self.expiry_time(retain.expires_in_ms)));
         }
         done(1)
     }

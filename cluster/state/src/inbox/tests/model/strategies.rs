@@ -131,7 +131,7 @@ pub(super) fn any_step() -> impl Strategy<Value = ModelStep> {
     ]
 }
 
-fn targets(naive: &NaiveShard, targets: impl IntoIterator<Item = (usize, u32, u64)>) -> Vec<InboxTarget> {
+fn resolve_inbox_targets(naive: &NaiveShard, targets: impl IntoIterator<Item = (usize, u32, u64)>) -> Vec<InboxTarget> {
     let to_target = |(id, qos, lag)| InboxTarget {
         incarnation: naive.incarnation(CLIENT_IDS[id]).saturating_sub(lag),
         qos,
@@ -165,7 +165,7 @@ pub(super) fn to_command(naive: &NaiveShard, action: &ShardAction) -> shard_comm
         ShardAction::Enqueue { targets: to, len, expires_in_ms, origin } => Kind::Enqueue(Enqueue {
             copy_as_of: 0,
             message: message("t", &payload_of_len(len)),
-            targets: targets(naive, to),
+            targets: resolve_inbox_targets(naive, to),
             expires_in_ms,
             origin: to_origin(origin),
         }),
@@ -182,7 +182,8 @@ pub(super) fn to_command(naive: &NaiveShard, action: &ShardAction) -> shard_comm
         }
         ShardAction::Receive { id, lag, packet_id, local_targets, remote_shards, expires_in_ms } => {
             let local_targets = local_targets.into_iter().map(|id| (id, 2, 0));
-            let mut all = vec![ShardTargets { shard: THIS_SHARD.0, targets: targets(naive, local_targets) }];
+            let mut all =
+                vec![ShardTargets { shard: THIS_SHARD.0, targets: resolve_inbox_targets(naive, local_targets) }];
             all.extend(
                 (0..remote_shards).map(|n| ShardTargets { shard: THIS_SHARD.0 + 1 + n, targets: vec![target("far")] }),
             );
