@@ -154,7 +154,7 @@ persistence:
   accessModes: [ReadWriteOnce]
   annotations: {}
 
-# CPU and memory: see [sizes](#sizes). With a limit of memory, `config.inbox.max_memory` is a quarter of it, and at most 256 MiB, if you do not set it.
+# CPU and memory: see [sizing](#sizing). With a limit of memory, `config.inbox.max_memory` is a quarter of it, and at most 256 MiB, if you do not set it.
 resources:
   requests: { cpu: 50m, memory: 128Mi }
 
