@@ -188,7 +188,7 @@ mod tests {
         let good = sample_backup();
         for length in 0..good.len() {
             let (_, end) = read_backup(&good[..length]);
-            let expected = if length < 8 { "no backup" } else { "before it is complete" };
+            let expected = if length < 8 { "not a Rollcall backup" } else { "before it is complete" };
             assert!(end.unwrap_err().to_string().contains(expected), "{length} bytes");
         }
         let (_, end) = read_backup(&[&good[..], b"x"].concat());

@@ -43,7 +43,7 @@ await use(async () => {
 
   await view('Clients')
   await page.getByLabel('Search').fill('pump-7')
-  await see('nobody', page.getByText('There is no such client'))
+  await see('nobody', page.getByText('No matching clients'))
   await have('connect pump-7')
   await see('the client', row('pump-7').filter({ hasText: 'online' }))
   await judge('clients')

@@ -97,7 +97,7 @@ await use(async () => {
   await see('how many it concerns', dialog().getByRole('heading', { name: 'Forget 60 clients?' }))
   await judge('the question whether to forget many')
   await dialog().getByRole('button', { name: 'Forget 60 clients' }).click()
-  await see('that they are gone', page.getByText('There is no such client'))
+  await see('that they are gone', page.getByText('No matching clients'))
   await search('pump')
   await see('that the others are there', row('pump-7'))
 

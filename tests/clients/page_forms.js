@@ -75,7 +75,7 @@ const user = async () => {
   await dialog.getByRole('radio', { name: 'Password' }).check()
   await dialog.getByLabel('Password', { exact: true }).last().fill('secret')
   await dialog.getByLabel('Repeat to confirm').fill('secrte')
-  await see('that the passwords differ', dialog.getByText('These two differ'))
+  await see('that the passwords differ', dialog.getByText('The values do not match'))
   if (await save().isEnabled()) complaints.push('a mistyped password can be saved')
   await dialog.getByLabel('Repeat to confirm').fill('secret')
   await button('As JSON').click()
@@ -164,7 +164,7 @@ const question = async () => {
   await save().click()
   await see('that it is denied now', page.getByRole('status').filter({ hasText: 'denied by the policy own' }))
   await page.getByLabel('Search policies').fill('nothing')
-  await see('that nothing is found', page.getByRole('region', { name: 'Policies' }).getByText('None has this in it'))
+  await see('that nothing is found', page.getByRole('region', { name: 'Policies' }).getByText('No matches'))
   await page.getByLabel('Search policies').fill('clientid')
   await see('what is found', row('own'))
 }
