@@ -38,24 +38,25 @@ use super::{
 use crate::responses::{BadRequest, NodeStarting};
 use journal::{AuditEntry, AuditJournal};
 
-/// How long the audit list waits for another node's entries.
-const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a request for the cluster's audit trail waits for another node's entries.
+const PEER_AUDIT_PAGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The largest audit page that is read from another node.
-const MAX_PEER_RESPONSE_BYTES: usize = 4 << 20;
-/// The length to which caller-controlled text is truncated in an audit entry.
+const MAX_PEER_AUDIT_PAGE_BYTES: usize = 4 << 20;
+/// The length to which the method, path and description of an audit entry are truncated.
 const MAX_AUDIT_TEXT_CHARS: usize = 300;
 const BACKUP_PATH: &str = "/api/v1/backup";
 
 /// Routes that programs call constantly. Their requests are logged but not persisted, unless they come from the web UI,
 /// because they would displace all other entries.
-const HIGH_VOLUME_PATHS: [&str; 4] = ["/api/v1/publish", "/api/v1/rrpc", "/api/v5/publish", "/api/v5/publish/bulk"];
+const HIGH_VOLUME_LOG_ONLY_PATHS: [&str; 4] =
+    ["/api/v1/publish", "/api/v1/rrpc", "/api/v5/publish", "/api/v5/publish/bulk"];
 
 /// Replaces the principal or the description of a request's audit entry.
 ///
 /// A handler adds it to the response's extensions if that information is in the request body, which the middleware does
 /// not read.
 #[derive(Clone)]
-pub(super) enum AuditOverride {
+pub(super) enum AuditEntryOverride {
     /// The name and role of a caller who authenticated in the body, as in a login.
     Principal(String, Role),
     /// Replaces the description that was derived from the route.
@@ -63,7 +64,7 @@ pub(super) enum AuditOverride {
 }
 
 /// Records one request in the audit trail when it is dropped, so also if the client disconnects before the response.
-pub(super) struct AuditGuard {
+pub(super) struct AuditRecordGuard {
     journal: Arc<AuditJournal>,
     peer: Option<SocketAddr>,
     entry: AuditEntry,
@@ -71,7 +72,7 @@ pub(super) struct AuditGuard {
     should_persist: bool,
 }
 
-impl AuditGuard {
+impl AuditRecordGuard {
     /// Starts an audit entry for `request`.
     ///
     /// `principal` is `None` for unauthenticated requests. These are only logged, because anybody could flood the
@@ -83,8 +84,8 @@ impl AuditGuard {
     ) -> Self {
         let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
         let path = request.uri().path();
-        let is_high_volume =
-            HIGH_VOLUME_PATHS.contains(&path) && principal.is_some_and(|principal| principal.session.is_none());
+        let is_high_volume = HIGH_VOLUME_LOG_ONLY_PATHS.contains(&path)
+            && principal.is_some_and(|principal| principal.session.is_none());
         let entry = AuditEntry {
             time: wall_ms(),
             user: principal.and_then(|principal| principal.user.clone()),
@@ -100,34 +101,37 @@ impl AuditGuard {
         Self { journal: journal.clone(), peer, entry, should_persist: principal.is_some() && !is_high_volume }
     }
 
-    /// Attributes the entry to a user whom the OIDC provider identified during this request, and persists it.
-    pub(super) fn with_oidc_user(mut self, user: &str, role: Option<Role>, description: String) -> Self {
+    /// Sets the audit entry's user, role and description after an OIDC sign-in, and marks the entry to be stored on
+    /// disk.
+    pub(super) fn attribute_to_oidc_user(mut self, user: &str, role: Option<Role>, description: String) -> Self {
         self.entry = AuditEntry { user: Some(user.to_owned()), role, description, ..self.entry.clone() };
         self.should_persist = true;
         self
     }
 
-    /// Replaces the entry's principal or description, if the handler added an [`AuditOverride`] to the response.
-    pub(super) fn override_principal_or_description(mut self, audit_override: Option<&AuditOverride>) -> Self {
+    /// Replaces the entry's principal or description, if the handler added an [`AuditEntryOverride`] to the response.
+    pub(super) fn override_principal_or_description(mut self, audit_override: Option<&AuditEntryOverride>) -> Self {
         match audit_override {
-            Some(AuditOverride::Principal(user, role)) => {
+            Some(AuditEntryOverride::Principal(user, role)) => {
                 self.entry.user = Some(user.clone());
                 self.entry.role = Some(*role);
                 self.should_persist = true;
             }
-            Some(AuditOverride::Description(description)) => self.entry.description = escape_and_truncate(description),
+            Some(AuditEntryOverride::Description(description)) => {
+                self.entry.description = escape_and_truncate(description)
+            }
             None => {}
         }
         self
     }
 
-    /// Sets the response status and records the entry.
-    pub(super) fn finish(mut self, status: StatusCode) {
+    /// Sets the response's HTTP status, and records the audit entry by dropping the guard.
+    pub(super) fn record_with_status(mut self, status: StatusCode) {
         self.entry.status = Some(status.as_u16());
     }
 }
 
-impl Drop for AuditGuard {
+impl Drop for AuditRecordGuard {
     fn drop(&mut self) {
         let AuditEntry { user, role, method, path, status, .. } = &self.entry;
         let role = role.map_or_else(|| "none".to_owned(), |role| role.to_string());
@@ -139,12 +143,13 @@ impl Drop for AuditGuard {
     }
 }
 
-/// Returns whether the request is audited: it may change something, or it downloads a backup.
-pub(super) fn is_audited<B>(request: &Request<B>) -> bool {
+/// Returns whether an HTTP request belongs in the audit trail: its method is neither GET nor HEAD, or it downloads a
+/// backup.
+pub(super) fn should_audit_request<B>(request: &Request<B>) -> bool {
     !is_safe_method(request.method()) || request.uri().path() == BACKUP_PATH
 }
 
-/// Escapes control characters and truncates to [`MAX_AUDIT_TEXT_CHARS`].
+/// Prepares text for an audit entry: escapes control characters and truncates it to [`MAX_AUDIT_TEXT_CHARS`].
 fn escape_and_truncate(text: &str) -> String {
     escape_controls(text).chars().take(MAX_AUDIT_TEXT_CHARS).collect()
 }
@@ -170,7 +175,8 @@ pub(super) struct AuditQuery {
 
 /// A page of the audit trail, newest entry first.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub struct AuditList {
+#[schema(as = AuditList)]
+pub struct AuditEntryPage {
     items: Vec<AuditEntry>,
     /// Send it as `cursor` to get the next page; null on the last page.
     next: Option<String>,
@@ -185,7 +191,7 @@ pub struct AuditList {
 #[utoipa::path(
     get, operation_id = "audit", path = "/api/v1/audit", tag = "cluster", params(AuditQuery),
     responses(
-        (status = 200, description = "One page of the list", body = AuditList),
+        (status = 200, description = "One page of the list", body = AuditEntryPage),
         (status = 500, description = "The audit files cannot be read"),
         BadRequest, NodeStarting,
     )
@@ -193,12 +199,12 @@ pub struct AuditList {
 pub(super) async fn list_audit_entries(
     State(state): State<AdminState>,
     ApiQuery(query): ApiQuery<AuditQuery>,
-) -> Result<Json<AuditList>, Problem> {
-    let limit = paging::validate_limit(query.limit, paging::MAX_PAGE_SIZE)?;
+) -> Result<Json<AuditEntryPage>, Problem> {
+    let limit = paging::page_size_or_default(query.limit, paging::MAX_PAGE_SIZE)?;
     let cluster = state.cluster()?;
     let journal = state.audit_journal.clone();
     let search = query.search.clone().unwrap_or_default().to_lowercase();
-    let local_entries = spawn_blocking(move || journal.read_newest(limit + 1, query.cursor, &search));
+    let local_entries = spawn_blocking(move || journal.read_newest_matching_entries(limit + 1, query.cursor, &search));
     let peer_pages =
         if state.is_relayed { Vec::new() } else { fetch_peer_audit_pages(&state, cluster, limit, &query).await };
     let local_entries = local_entries.await.unwrap_or_else(|cause| Err(std::io::Error::other(cause)));
@@ -215,17 +221,17 @@ pub(super) async fn list_audit_entries(
             None => missing.push(node),
         }
     }
-    Ok(Json(merge_audit_entries(items, limit, has_more, missing)))
+    Ok(Json(merge_into_audit_page(items, limit, has_more, missing)))
 }
 
-/// Fetches the matching entries of every other node, with the node's name. The page is `None` if the node did not
-/// respond.
+/// Fetches a page of matching audit entries from every other node, each with the node's name. The page is `None` if the
+/// node is down or did not respond successfully in time.
 async fn fetch_peer_audit_pages(
     state: &AdminState,
     cluster: &Cluster,
     limit: usize,
     query: &AuditQuery,
-) -> Vec<(String, Option<AuditList>)> {
+) -> Vec<(String, Option<AuditEntryPage>)> {
     let cursor = query.cursor.map(|cursor| format!("&cursor={cursor}")).unwrap_or_default();
     let search = percent::encode(query.search.as_deref().unwrap_or_default());
     // Request one extra entry, to find out whether there is another page.
@@ -238,20 +244,27 @@ async fn fetch_peer_audit_pages(
         let is_silent = node.state() == NodeState::Down || cluster.silence_of(id).is_some();
         async move {
             let response = async {
-                let response =
-                    relay::forward_get(state, id, path).await.ok().filter(|response| response.status().is_success())?;
-                let body = to_bytes(response.into_body(), MAX_PEER_RESPONSE_BYTES).await.ok()?;
+                let response = relay::forward_get_to_node(state, id, path)
+                    .await
+                    .ok()
+                    .filter(|response| response.status().is_success())?;
+                let body = to_bytes(response.into_body(), MAX_PEER_AUDIT_PAGE_BYTES).await.ok()?;
                 serde_json::from_slice(&body).ok()
             };
-            (name, if is_silent { None } else { timeout(PEER_REQUEST_TIMEOUT, response).await.ok().flatten() })
+            (name, if is_silent { None } else { timeout(PEER_AUDIT_PAGE_TIMEOUT, response).await.ok().flatten() })
         }
     });
     join_all(requests).await
 }
 
-/// Merges the entries of all nodes into one page. `has_more` says that some node has older entries than those in
-/// `items`.
-fn merge_audit_entries(mut items: Vec<AuditEntry>, limit: usize, has_more: bool, missing: Vec<String>) -> AuditList {
+/// Merges the audit entries of all nodes into one page, newest first. `has_more` says that some node has older entries
+/// than those in `items`.
+fn merge_into_audit_page(
+    mut items: Vec<AuditEntry>,
+    limit: usize,
+    has_more: bool,
+    missing: Vec<String>,
+) -> AuditEntryPage {
     items.sort_by_key(|entry| std::cmp::Reverse(entry.time));
     // The cursor is a timestamp, so entries of the same millisecond must stay on one page.
     let mut end = items.len().min(limit);
@@ -260,7 +273,7 @@ fn merge_audit_entries(mut items: Vec<AuditEntry>, limit: usize, has_more: bool,
     }
     let next = items[..end].last().filter(|_| has_more || end < items.len()).map(|last| last.time.to_string());
     items.truncate(end);
-    AuditList { items, next, missing }
+    AuditEntryPage { items, next, missing }
 }
 
 #[cfg(test)]
@@ -281,10 +294,10 @@ mod tests {
             description: "do it".into(),
             status: None,
         };
-        let list = merge_audit_entries([1, 5, 3, 3, 4].map(entry).into(), 3, false, Vec::new());
+        let list = merge_into_audit_page([1, 5, 3, 3, 4].map(entry).into(), 3, false, Vec::new());
         assert_eq!(list.items.iter().map(|entry| entry.time).collect::<Vec<_>>(), [5, 4, 3, 3]);
         assert_eq!(list.next.as_deref(), Some("3"));
-        assert_eq!(merge_audit_entries([1, 2].map(entry).into(), 2, false, Vec::new()).next, None);
-        assert_eq!(merge_audit_entries([1, 2].map(entry).into(), 2, true, Vec::new()).next.as_deref(), Some("1"));
+        assert_eq!(merge_into_audit_page([1, 2].map(entry).into(), 2, false, Vec::new()).next, None);
+        assert_eq!(merge_into_audit_page([1, 2].map(entry).into(), 2, true, Vec::new()).next.as_deref(), Some("1"));
     }
 }

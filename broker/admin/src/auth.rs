@@ -22,12 +22,12 @@ use futures_util::StreamExt as _;
 use tokio::time::sleep;
 
 use super::{
-    audit::{AuditGuard, is_audited},
+    audit::{AuditRecordGuard, should_audit_request},
     problem::Problem,
     state::AdminState,
 };
-use crate::routes::RouteRoles;
-use credentials::{API_KEY_PREFIX, AdminCredentials, LoginSession};
+use crate::routes::RequiredRolesByRoute;
+use credentials::{API_KEY_PRINCIPAL_PREFIX, AdminCredentials, LoginSession};
 use role::{Role, is_emqx_path, is_safe_method};
 
 /// The names of the session cookie over HTTPS and over plain HTTP. Browsers accept a `__Host-` cookie only over TLS and
@@ -36,10 +36,11 @@ pub(super) const SESSION_COOKIE_NAMES: [&str; 2] = ["__Host-rollcall", "rollcall
 /// The header that the web UI sends with each change, as protection against CSRF. Another site cannot send it, because
 /// the CORS preflight would fail.
 const CSRF_HEADER: &str = "x-rollcall-page";
-/// The registry section that lists signed-out sessions until they would have expired.
-pub(super) const SIGNED_OUT_SECTION: &str = "signed-out";
-/// How often the credentials of an open stream are checked again.
-const STREAM_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The registry section that lists signed-out web UI sessions until they would have expired.
+pub(super) const SIGNED_OUT_SESSIONS_SECTION: &str = "signed-out";
+/// How often the credentials of a streaming HTTP response are checked again, so that it ends when the caller loses the
+/// role.
+const STREAM_AUTH_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The authenticated caller of an admin API request.
 #[derive(Clone, Debug)]
@@ -52,7 +53,9 @@ pub(super) struct AdminPrincipal {
 }
 
 impl AdminState {
-    /// Identifies the caller by API key, bearer token or session cookie, in this order. Returns `None` without valid
+    /// Identifies the caller of an HTTP request by API key, bearer token or session cookie, in this order.
+    ///
+    /// If authentication is disabled, every caller is an anonymous admin. Otherwise returns `None` without valid
     /// credentials.
     fn authenticate(&self, request: &Request<()>) -> Option<AdminPrincipal> {
         let credentials = self.credentials.load();
@@ -62,16 +65,16 @@ impl AdminState {
         if let Some(principal) = authenticate_api_key(&credentials, request) {
             return Some(principal);
         }
-        if let Some(token) = authorization_value(request, "bearer") {
+        if let Some(token) = authorization_credentials_for_scheme(request, "bearer") {
             let role = credentials.role_of_token(token)?;
             return Some(AdminPrincipal { user: Some(role.token_config_key().to_owned()), role, session: None });
         }
         let session = SESSION_COOKIE_NAMES
             .iter()
-            .find_map(|name| credentials.verify_cookie(cookie_value(request.headers(), name)?))?;
+            .find_map(|name| credentials.verify_session_cookie(cookie_value(request.headers(), name)?))?;
         let is_signed_out = self
             .cluster()
-            .is_ok_and(|cluster| cluster.roster().registry_entry(SIGNED_OUT_SECTION, &session.id).is_some());
+            .is_ok_and(|cluster| cluster.roster().registry_entry(SIGNED_OUT_SESSIONS_SECTION, &session.id).is_some());
         (!is_signed_out).then(|| AdminPrincipal {
             user: Some(session.user.clone()),
             role: session.role,
@@ -80,7 +83,7 @@ impl AdminState {
     }
 }
 
-/// Returns the value of the cookie `name`.
+/// Returns the value of the cookie `name` from a request's `Cookie` headers.
 pub(super) fn cookie_value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let all = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
     all.flat_map(|line| line.split(';')).find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
@@ -89,13 +92,13 @@ pub(super) fn cookie_value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a
 /// Authenticates a request to the EMQX API by an API key, or by the token from `/api/v5/login`.
 fn authenticate_api_key(credentials: &AdminCredentials, request: &Request<()>) -> Option<AdminPrincipal> {
     let path = Some(request.uri().path()).filter(|path| is_emqx_path(path))?;
-    let (user, key) = match authorization_value(request, "basic") {
+    let (user, key) = match authorization_credentials_for_scheme(request, "basic") {
         Some(encoded) => {
             let pair = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
             let (name, secret) = pair.split_once(':')?;
-            (format!("{API_KEY_PREFIX}{name}"), credentials.api_keys.verify(name, secret)?)
+            (format!("{API_KEY_PRINCIPAL_PREFIX}{name}"), credentials.api_keys.verify(name, secret)?)
         }
-        None => credentials.verify_api_key_token(authorization_value(request, "bearer")?)?,
+        None => credentials.verify_api_key_login_token(authorization_credentials_for_scheme(request, "bearer")?)?,
     };
     // Roles are ordered, so none can express "publish only". Outside the publish routes such a key gets the lowest
     // role, which has no access to this API.
@@ -104,7 +107,7 @@ fn authenticate_api_key(credentials: &AdminCredentials, request: &Request<()>) -
 }
 
 /// Returns the credentials in the `Authorization` header if it has the expected scheme.
-fn authorization_value<'a>(request: &'a Request<()>, expected_scheme: &str) -> Option<&'a str> {
+fn authorization_credentials_for_scheme<'a>(request: &'a Request<()>, expected_scheme: &str) -> Option<&'a str> {
     let value = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ')?;
     scheme.eq_ignore_ascii_case(expected_scheme).then(|| token.trim())
@@ -125,15 +128,16 @@ fn is_possible_csrf(request: &Request<()>, principal: &AdminPrincipal) -> bool {
 /// Middleware that rejects requests without the role that their route requires, and records audited requests.
 ///
 /// Handlers can extract `Extension<Option<AdminPrincipal>>`, and `Extension<Role>` if the caller is authenticated.
-pub(super) async fn authorize_request(
-    State((state, roles)): State<(AdminState, Arc<RouteRoles>)>,
+pub(super) async fn authorize_and_audit_request(
+    State((state, roles)): State<(AdminState, Arc<RequiredRolesByRoute>)>,
     request: Request,
     next: Next,
 ) -> Response {
     let (head, body) = request.into_parts();
     let head = Request::from_parts(head, ());
     let principal = state.authenticate(&head);
-    let audit_guard = is_audited(&head).then(|| AuditGuard::new(&state.audit_journal, &head, principal.as_ref()));
+    let audit_guard =
+        should_audit_request(&head).then(|| AuditRecordGuard::new(&state.audit_journal, &head, principal.as_ref()));
     let route = head.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
     let required_role = roles.required_role(head.method(), route);
     let rejection = match (required_role, &principal) {
@@ -156,7 +160,9 @@ pub(super) async fn authorize_request(
         }
     };
     if let Some(audit_guard) = audit_guard {
-        audit_guard.override_principal_or_description(response.extensions().get()).finish(response.status());
+        audit_guard
+            .override_principal_or_description(response.extensions().get())
+            .record_with_status(response.status());
     }
     // A body of unknown length is a stream, which must end when the caller loses the role.
     match required_role {
@@ -171,14 +177,14 @@ pub(super) async fn authorize_request(
 /// mapping changed.
 async fn wait_for_role_loss(state: AdminState, request: Request<()>, required_role: Role) {
     loop {
-        sleep(STREAM_RECHECK_INTERVAL).await;
+        sleep(STREAM_AUTH_RECHECK_INTERVAL).await;
         if state.authenticate(&request).is_none_or(|principal| principal.role < required_role) {
             return;
         }
     }
 }
 
-/// Builds the 403 response, with a hint that fits the caller's kind of credentials.
+/// Builds the 403 error for a caller whose role is too low, with a hint that fits the caller's kind of credentials.
 fn insufficient_role_problem(principal: &AdminPrincipal, required_role: Role) -> Problem {
     let role = principal.role;
     if principal.session.is_some() {
@@ -186,7 +192,7 @@ fn insufficient_role_problem(principal: &AdminPrincipal, required_role: Role) ->
             "this needs the role {required_role}, but you are signed in with the role {role}"
         ));
     }
-    if principal.user.as_ref().is_some_and(|user| user.starts_with(API_KEY_PREFIX)) {
+    if principal.user.as_ref().is_some_and(|user| user.starts_with(API_KEY_PRINCIPAL_PREFIX)) {
         return Problem::forbidden(format!(
             "this needs the role {required_role}, which this key does not have in http.api_keys_file"
         ));

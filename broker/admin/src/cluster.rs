@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{
-    condition::ClusterCondition,
+    condition::ClusterHealthSummary,
     extract::{ApiJson, ApiQuery},
     problem::Problem,
     state::AdminState,
@@ -28,7 +28,8 @@ use nodes::node_name;
 
 /// The status of the cluster, as seen by the responding node.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ClusterView {
+#[schema(as = ClusterView)]
+pub struct ClusterStatusView {
     /// The name of the cluster.
     name: String,
     /// A random id in hexadecimal, chosen when the cluster was formed. Empty before that.
@@ -46,18 +47,19 @@ pub struct ClusterView {
     /// The number of connections that count towards `max_connections`.
     connections: u64,
     /// A one-sentence summary of the cluster's health.
-    health: ClusterCondition,
+    health: ClusterHealthSummary,
     /// Problems that need an operator's attention, the most severe first.
     warnings: Vec<ClusterWarning>,
     /// The URL of Grafana (`http.grafana_url`). Null if it is not configured.
     grafana_url: Option<String>,
     /// The Raft groups: the roster, and the shards with the messages.
-    groups: Vec<GroupView>,
+    groups: Vec<RaftGroupStatusView>,
 }
 
 /// The status of a Raft group.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct GroupView {
+#[schema(as = GroupView)]
+pub struct RaftGroupStatusView {
     /// `roster`, or `shard-` and a number.
     group: String,
     /// Whether the responding node has a replica of this group. If not, it only knows the members.
@@ -82,38 +84,40 @@ pub struct GroupView {
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub(super) struct ClusterQuery {
+pub(super) struct ClusterStatusQuery {
     /// Whether to compute `state_hash`. By default it is only computed for up to 100,000 sessions.
     hash: Option<bool>,
 }
 
-/// Above this many sessions, the state is only hashed on request. Hashing this many takes a few milliseconds.
-const MAX_SESSIONS_HASHED_BY_DEFAULT: usize = 100_000;
+/// Above this many sessions, the cluster status includes hashes of the Raft groups' state only on request. Hashing this
+/// many takes a few milliseconds.
+const MAX_SESSIONS_FOR_DEFAULT_STATE_HASH: usize = 100_000;
 
 /// Returns the cluster's size, its warnings and the status of its Raft groups.
 #[utoipa::path(
-    get, operation_id = "cluster", path = "/api/v1/cluster", tag = "cluster", params(ClusterQuery),
+    get, operation_id = "cluster", path = "/api/v1/cluster", tag = "cluster", params(ClusterStatusQuery),
     responses(
-        (status = 200, description = "The cluster", body = ClusterView),
+        (status = 200, description = "The cluster", body = ClusterStatusView),
         BadRequest, NodeStarting,
     )
 )]
-pub(super) async fn get_cluster(
+pub(super) async fn get_cluster_status(
     State(state): State<AdminState>,
-    ApiQuery(query): ApiQuery<ClusterQuery>,
-) -> Result<Json<ClusterView>, Problem> {
+    ApiQuery(query): ApiQuery<ClusterStatusQuery>,
+) -> Result<Json<ClusterStatusView>, Problem> {
     let cluster = state.cluster()?;
     // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
     let roster = cluster.roster().clone();
     let config = cluster.config();
-    let should_hash = query.hash.unwrap_or(roster.session_count() <= MAX_SESSIONS_HASHED_BY_DEFAULT);
+    let should_hash = query.hash.unwrap_or(roster.session_count() <= MAX_SESSIONS_FOR_DEFAULT_STATE_HASH);
     let mut groups = Vec::new();
     for status in cluster.groups() {
-        let state = if should_hash { hash_group_state(cluster, status.group_id).await? } else { None };
-        groups.push(group_view(&roster, &status, state));
+        let state = if should_hash { hash_local_raft_group_state(cluster, status.group_id).await? } else { None };
+        groups.push(raft_group_status_view(&roster, &status, state));
     }
-    let warnings = warnings::collect_warnings(cluster, &roster, &state.config_warnings.load(), state.certificates());
-    Ok(Json(ClusterView {
+    let warnings =
+        warnings::collect_warnings(cluster, &roster, &state.config_warnings.load(), state.listener_tls_identities());
+    Ok(Json(ClusterStatusView {
         name: config.cluster_name.clone(),
         cluster_id: if roster.cluster_id() == 0 { String::new() } else { format!("{:016x}", roster.cluster_id()) },
         node: config.node_name.clone(),
@@ -122,17 +126,21 @@ pub(super) async fn get_cluster(
         level: roster.level(),
         sessions: roster.session_count(),
         connections: roster.connections(),
-        health: ClusterCondition::new(cluster.readiness(), &warnings),
+        health: ClusterHealthSummary::new(cluster.readiness(), &warnings),
         warnings,
         grafana_url: state.grafana_url.as_deref().map(Into::into),
         groups,
     }))
 }
 
-/// Builds the view of a Raft group. `state` is a log index and the hash of the state at that index.
-fn group_view(roster: &Roster, status: &GroupStatus, state: Option<(LogIndex, String)>) -> GroupView {
+/// Builds the JSON status of a Raft group. `state` is a log index and the hash of the group's state at that index.
+fn raft_group_status_view(
+    roster: &Roster,
+    status: &GroupStatus,
+    state: Option<(LogIndex, String)>,
+) -> RaftGroupStatusView {
     let names = |ids: &[NodeId]| ids.iter().map(|id| node_name(roster, *id)).collect();
-    GroupView {
+    RaftGroupStatusView {
         group: status.name(),
         held: status.has_replica,
         leader: status.leader.map(|id| node_name(roster, id)),
@@ -147,7 +155,7 @@ fn group_view(roster: &Roster, status: &GroupStatus, state: Option<(LogIndex, St
 
 /// Hashes this node's replica of `group` on a blocking thread. Returns the applied index and the hash, or `None`
 /// without a replica.
-async fn hash_group_state(cluster: &Cluster, group: GroupId) -> Result<Option<(LogIndex, String)>, Problem> {
+async fn hash_local_raft_group_state(cluster: &Cluster, group: GroupId) -> Result<Option<(LogIndex, String)>, Problem> {
     let cluster = cluster.clone();
     let hashing = tokio::task::spawn_blocking(move || {
         let mut hash = FnvHasher::default();
@@ -183,10 +191,11 @@ impl io::Write for FnvHasher {
     }
 }
 
-/// The connection limits. Null means unlimited.
+/// The limits on the number of MQTT connections, in the cluster and per node. Null means unlimited.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct LimitsBody {
+#[schema(as = LimitsBody)]
+pub struct ConnectionLimitsBody {
     /// The maximum number of connections in the whole cluster.
     #[serde(default)]
     max_connections: Option<u64>,
@@ -195,17 +204,19 @@ pub struct LimitsBody {
     max_connections_per_node: Option<u64>,
 }
 
-/// Returns the connection limits.
+/// Returns the limits on the number of MQTT connections, in the cluster and per node.
 #[utoipa::path(
     get, operation_id = "limits", path = "/api/v1/limits", tag = "cluster",
     responses(
-        (status = 200, description = "The limits", body = LimitsBody),
+        (status = 200, description = "The limits", body = ConnectionLimitsBody),
         NodeStarting,
     )
 )]
-pub(super) async fn get_limits(State(state): State<AdminState>) -> Result<Json<LimitsBody>, Problem> {
+pub(super) async fn get_connection_limits(
+    State(state): State<AdminState>,
+) -> Result<Json<ConnectionLimitsBody>, Problem> {
     let ConnectionLimits { max_connections, max_connections_per_node } = state.cluster()?.roster().limits();
-    Ok(Json(LimitsBody { max_connections, max_connections_per_node }))
+    Ok(Json(ConnectionLimitsBody { max_connections, max_connections_per_node }))
 }
 
 /// Replaces the connection limits.
@@ -213,17 +224,17 @@ pub(super) async fn get_limits(State(state): State<AdminState>) -> Result<Json<L
 /// A limit that is left out of the body becomes unlimited. Existing connections stay open, even if they exceed a new
 /// limit.
 #[utoipa::path(
-    put, path = "/api/v1/limits", tag = "cluster", request_body = LimitsBody,
+    put, operation_id = "set_limits", path = "/api/v1/limits", tag = "cluster", request_body = ConnectionLimitsBody,
     responses(
-        (status = 200, description = "The new limits", body = LimitsBody),
+        (status = 200, description = "The new limits", body = ConnectionLimitsBody),
         BadRequest, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
-pub(super) async fn set_limits(
+pub(super) async fn set_connection_limits(
     State(state): State<AdminState>,
-    ApiJson(body): ApiJson<LimitsBody>,
-) -> Result<Json<LimitsBody>, Problem> {
-    let LimitsBody { max_connections, max_connections_per_node } = body;
+    ApiJson(body): ApiJson<ConnectionLimitsBody>,
+) -> Result<Json<ConnectionLimitsBody>, Problem> {
+    let ConnectionLimitsBody { max_connections, max_connections_per_node } = body;
     state.cluster()?.set_limits(ConnectionLimits { max_connections, max_connections_per_node }).await?;
     Ok(Json(body))
 }

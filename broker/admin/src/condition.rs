@@ -11,7 +11,8 @@ use super::warnings::{ClusterWarning, WarningKind};
 /// Whether clients are being served: `serving`, `impaired` or `not_serving`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum ConditionState {
+#[schema(as = ConditionState)]
+pub enum ServingState {
     /// Clients are served, and nothing needs attention.
     Serving,
     /// Clients are served, but something needs attention.
@@ -23,8 +24,8 @@ pub enum ConditionState {
 /// A summary of the cluster's health, as seen by the responding node.
 #[derive(Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = Condition)]
-pub struct ClusterCondition {
-    state: ConditionState,
+pub struct ClusterHealthSummary {
+    state: ServingState,
     /// One human-readable sentence, without a full stop. Its wording may change.
     text: String,
     /// When the condition began, in milliseconds since the Unix epoch. Null if unknown.
@@ -33,25 +34,26 @@ pub struct ClusterCondition {
     runbook: Option<&'static str>,
 }
 
-impl ClusterCondition {
-    /// Summarizes the node's readiness and its `warnings`, which must be ordered by descending severity.
+impl ClusterHealthSummary {
+    /// Derives the one-sentence health summary from the node's readiness and its `warnings`, which must be ordered by
+    /// descending severity.
     pub fn new(readiness: Result<(), NotReadyReason>, warnings: &[ClusterWarning]) -> Self {
         let worst_warning = warnings.first();
         // A node with a failing disk also loses its majority. Report the cause, not that effect.
         let has_own_cause = matches!(readiness, Err(NotReadyReason::DiskStalled | NotReadyReason::Failed(_)));
         if (has_own_cause || worst_warning.is_none_or(|worst_warning| worst_warning.about != WarningKind::NoMajority))
-            && let Some((text, runbook)) = readiness.err().and_then(describe_not_ready)
+            && let Some((text, runbook)) = readiness.err().and_then(not_ready_summary_and_runbook)
         {
-            return ClusterCondition {
-                state: ConditionState::NotServing,
+            return ClusterHealthSummary {
+                state: ServingState::NotServing,
                 text: text.into(),
                 since: None,
                 runbook: Some(runbook),
             };
         }
         let Some(worst_warning) = worst_warning else {
-            return ClusterCondition {
-                state: ConditionState::Serving,
+            return ClusterHealthSummary {
+                state: ServingState::Serving,
                 text: "Serving".into(),
                 since: None,
                 runbook: None,
@@ -59,12 +61,12 @@ impl ClusterCondition {
         };
         let same_kind = warnings.iter().filter(|warning| warning.about == worst_warning.about);
         let state = if worst_warning.about == WarningKind::NoMajority {
-            ConditionState::NotServing
+            ServingState::NotServing
         } else {
-            ConditionState::Impaired
+            ServingState::Impaired
         };
-        let text = summarize_warnings(worst_warning.about, same_kind.clone().count());
-        ClusterCondition {
+        let text = summary_text_for_warning_kind(worst_warning.about, same_kind.clone().count());
+        ClusterHealthSummary {
             state,
             text,
             since: same_kind.filter_map(|warning| warning.since).min(),
@@ -74,7 +76,7 @@ impl ClusterCondition {
 }
 
 /// Returns the summary and the runbook path for a node that is not ready.
-fn describe_not_ready(reason: NotReadyReason) -> Option<(&'static str, &'static str)> {
+fn not_ready_summary_and_runbook(reason: NotReadyReason) -> Option<(&'static str, &'static str)> {
     match reason {
         NotReadyReason::Failed(NodeFailure::Disk(_)) => {
             Some(("The disk of this node has failed: it serves no clients", "/docs/runbooks#rollcalldiskfailed"))
@@ -94,16 +96,16 @@ fn describe_not_ready(reason: NotReadyReason) -> Option<(&'static str, &'static 
         NotReadyReason::Draining => {
             Some(("This node is draining: its clients go to other nodes", "/docs/runbooks#rollcallnotready"))
         }
-        NotReadyReason::Fenced => Some((NO_MAJORITY_TEXT, "/docs/runbooks#rollcallfenced")),
+        NotReadyReason::Fenced => Some((NO_MAJORITY_SUMMARY_TEXT, "/docs/runbooks#rollcallfenced")),
     }
 }
 
-const NO_MAJORITY_TEXT: &str = "No majority: nobody can connect to this node";
+const NO_MAJORITY_SUMMARY_TEXT: &str = "No majority: nobody can connect to this node";
 
-/// Returns the summary for `count` warnings of one kind.
-fn summarize_warnings(about: WarningKind, count: usize) -> String {
+/// Returns the one-sentence health summary for `count` cluster warnings of one kind.
+fn summary_text_for_warning_kind(about: WarningKind, count: usize) -> String {
     match (about, count) {
-        (WarningKind::NoMajority, _) => NO_MAJORITY_TEXT.into(),
+        (WarningKind::NoMajority, _) => NO_MAJORITY_SUMMARY_TEXT.into(),
         (WarningKind::ShardWithoutMajority, _) => "Too many nodes are down: some clients cannot connect".into(),
         (WarningKind::NodeSilent, 1) => "One node is down, nothing is lost".into(),
         (WarningKind::NodeSilent, count) => format!("{count} nodes are down, nothing is lost"),
@@ -131,24 +133,24 @@ mod tests {
     #[test]
     fn condition_reports_the_worst_warning_and_its_count() {
         let condition_of = |readiness, warnings: &[ClusterWarning]| {
-            let condition = ClusterCondition::new(readiness, warnings);
+            let condition = ClusterHealthSummary::new(readiness, warnings);
             (condition.state, condition.text, condition.since)
         };
-        assert_eq!(condition_of(Ok(()), &[]), (ConditionState::Serving, "Serving".into(), None));
+        assert_eq!(condition_of(Ok(()), &[]), (ServingState::Serving, "Serving".into(), None));
         let down = [
             sample_warning(WarningKind::NodeSilent, 7),
             sample_warning(WarningKind::NodeSilent, 5),
             sample_warning(WarningKind::OpenListener, 1),
         ];
         let text = "2 nodes are down, nothing is lost";
-        assert_eq!(condition_of(Ok(()), &down), (ConditionState::Impaired, text.into(), Some(5)));
+        assert_eq!(condition_of(Ok(()), &down), (ServingState::Impaired, text.into(), Some(5)));
         let no_majority = [sample_warning(WarningKind::NoMajority, 9)];
         for readiness in [Ok(()), Err(NotReadyReason::Fenced), Err(NotReadyReason::CatchingUp)] {
             assert_eq!(
                 condition_of(readiness, &no_majority),
-                (ConditionState::NotServing, NO_MAJORITY_TEXT.into(), Some(9))
+                (ServingState::NotServing, NO_MAJORITY_SUMMARY_TEXT.into(), Some(9))
             );
         }
-        assert_eq!(condition_of(Err(NotReadyReason::Draining), &down).0, ConditionState::NotServing);
+        assert_eq!(condition_of(Err(NotReadyReason::Draining), &down).0, ServingState::NotServing);
     }
 }

@@ -4,8 +4,8 @@ use rollcall_core::events::EventJson;
 use serde_json::{Value, json};
 use utoipa::{PartialSchema as _, ToSchema as _};
 
-/// The values of the `event` field in each schema.
-const EVENT_NAMES_BY_SHAPE: &[(&str, &[&str])] = &[
+/// For each schema of a lifecycle event, the values that its `event` field can have.
+const EVENT_NAMES_BY_SCHEMA: &[(&str, &[&str])] = &[
     ("ConnectedShape", &["client.connected"]),
     ("DisconnectedShape", &["client.disconnected"]),
     ("SubscriptionShape", &["client.subscribed", "client.unsubscribed"]),
@@ -15,7 +15,7 @@ const EVENT_NAMES_BY_SHAPE: &[(&str, &[&str])] = &[
 ];
 
 /// Builds the JSON Schema from the OpenAPI schemas of the events.
-pub fn schema() -> Value {
+pub fn lifecycle_event_json_schema() -> Value {
     let mut shapes = Vec::new();
     EventJson::schemas(&mut shapes);
     let mut document = json!({
@@ -25,19 +25,19 @@ pub fn schema() -> Value {
         "oneOf": json!(EventJson::schema())["oneOf"],
         "$defs": shapes.into_iter().map(|(name, shape)| (name, json!(shape))).collect::<serde_json::Map<_, _>>(),
     });
-    for (shape, names) in EVENT_NAMES_BY_SHAPE {
+    for (shape, names) in EVENT_NAMES_BY_SCHEMA {
         document["$defs"][shape]["properties"]["event"]["enum"] = json!(names);
     }
-    rewrite_refs(&mut document);
+    rewrite_openapi_refs_to_defs(&mut document);
     document
 }
 
 /// Rewrites references from OpenAPI's `#/components/schemas/` to JSON Schema's `#/$defs/`.
-fn rewrite_refs(value: &mut Value) {
+fn rewrite_openapi_refs_to_defs(value: &mut Value) {
     match value {
         Value::String(text) => *text = text.replace("#/components/schemas/", "#/$defs/"),
-        Value::Array(items) => items.iter_mut().for_each(rewrite_refs),
-        Value::Object(fields) => fields.values_mut().for_each(rewrite_refs),
+        Value::Array(items) => items.iter_mut().for_each(rewrite_openapi_refs_to_defs),
+        Value::Object(fields) => fields.values_mut().for_each(rewrite_openapi_refs_to_defs),
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }
@@ -51,7 +51,7 @@ mod tests {
     #[test]
     fn schema_in_docs_is_up_to_date() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/events.schema.json");
-        let schema = format!("{:#}\n", schema());
+        let schema = format!("{:#}\n", lifecycle_event_json_schema());
         if std::env::var_os("UPDATE").is_some() {
             fs::write(&path, &schema).unwrap();
         }
@@ -61,13 +61,13 @@ mod tests {
 
     #[test]
     fn every_shape_lists_its_event_names() {
-        let schema = schema();
+        let schema = lifecycle_event_json_schema();
         let shapes = schema["$defs"].as_object().unwrap();
         assert!(
-            shapes.keys().all(|shape| EVENT_NAMES_BY_SHAPE.iter().any(|(name, _)| name == shape)),
+            shapes.keys().all(|shape| EVENT_NAMES_BY_SCHEMA.iter().any(|(name, _)| name == shape)),
             "{:?}",
             shapes.keys()
         );
-        assert_eq!(schema["oneOf"].as_array().unwrap().len(), EVENT_NAMES_BY_SHAPE.len());
+        assert_eq!(schema["oneOf"].as_array().unwrap().len(), EVENT_NAMES_BY_SCHEMA.len());
     }
 }

@@ -25,10 +25,10 @@ use crate::responses::BadRequest;
 
 const MAX_EVENTS_PER_PAGE: usize = 10_000;
 /// How many events one request scans for matches before it returns a short page.
-const MAX_EVENTS_SCANNED: u64 = 50_000;
-/// How many events are read from the log at once.
+const MAX_EVENTS_SCANNED_PER_REQUEST: u64 = 50_000;
+/// How many lifecycle events are read from the event log at once.
 const EVENT_READ_BATCH_SIZE: usize = 1_000;
-/// How often an idle stream sends a comment, so that proxies do not close it.
+/// How often an idle server-sent event stream sends a comment, so that proxies do not close it.
 pub(super) const SSE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) const SSE_KEEP_ALIVE_COMMENT: &[u8] = b": still here\n\n";
 pub(super) const SSE_CONTENT_TYPE: &str = "text/event-stream";
@@ -54,7 +54,7 @@ pub(super) struct EventsQuery {
     reason: Option<String>,
 }
 
-/// Selects events. A field that is `None` matches every event.
+/// Selects lifecycle events by client id, event name and disconnect reason. A field that is `None` matches every event.
 struct EventFilter {
     clientid: Option<String>,
     event: Option<String>,
@@ -78,9 +78,10 @@ impl EventFilter {
     }
 }
 
-/// A page of events.
+/// A page of lifecycle events, such as connects and disconnects.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct EventList {
+#[schema(as = EventList)]
+pub struct LifecycleEventList {
     #[schema(value_type = Vec<events::EventJson<'static>>)]
     items: Vec<()>,
     /// Send it as `after` (with `newest_first`, as `before`) to get the next page. Null if there are currently no more
@@ -99,7 +100,7 @@ pub struct EventList {
     params(EventsQuery, ("Last-Event-ID" = Option<u64>, Header, description = "Continue a stream after this `seq`")),
     responses(
         (status = 200, description = "One page of events, or a stream of them", content(
-            (EventList = "application/json"), (String = "text/event-stream")
+            (LifecycleEventList = "application/json"), (String = "text/event-stream")
         )),
         (status = 410, description = "These events are no longer stored"),
         (status = 500, description = "The event log could not be read"),
@@ -107,16 +108,16 @@ pub struct EventList {
         BadRequest,
     )
 )]
-pub(super) async fn list_events(
+pub(super) async fn list_or_stream_events(
     State(state): State<AdminState>,
     headers: HeaderMap,
     ApiQuery(query): ApiQuery<EventsQuery>,
 ) -> Result<Response, Problem> {
-    let limit = paging::validate_limit(query.limit, MAX_EVENTS_PER_PAGE)?;
+    let limit = paging::page_size_or_default(query.limit, MAX_EVENTS_PER_PAGE)?;
     let cluster = state.cluster()?.clone();
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let follow = accept.split(',').any(|kind| kind.trim().starts_with(SSE_CONTENT_TYPE));
-    let last_id = if follow { last_event_id(&headers)? } else { None };
+    let last_id = if follow { parse_last_event_id_header(&headers)? } else { None };
     let oldest = cluster.events().first();
     let after = last_id.or(query.after).unwrap_or(oldest.previous().0).min(u64::MAX - 1);
     if after + 1 < oldest.0 {
@@ -133,7 +134,7 @@ pub(super) async fn list_events(
     Ok(event_stream_response(SseEventStream::new(cluster, state.event_node_format, after, filter, permit)))
 }
 
-fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
+fn parse_last_event_id_header(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     let Some(id) = headers.get("last-event-id") else { return Ok(None) };
     let id = id.to_str().ok().and_then(|id| id.trim().parse().ok());
     id.map(Some).ok_or_else(|| Problem::bad_request("Last-Event-ID: send the id of the last event that you have"))
@@ -147,13 +148,18 @@ fn events_gone_problem(after: u64, oldest: u64) -> Problem {
     ))
 }
 
-fn event_log_error(cause: io::Error) -> Problem {
+fn event_log_read_problem(cause: io::Error) -> Problem {
     Problem::internal(format!("the event log cannot be read: {cause}"))
 }
 
-/// Reads up to `limit` events after `after`. Fails with 410 if the first of them are no longer stored.
-async fn read_events(cluster: &Cluster, after: u64, limit: usize) -> Result<Vec<Arc<RecordedEvent>>, Problem> {
-    let records = events::read(cluster, after, limit).await.map_err(event_log_error)?;
+/// Reads up to `limit` lifecycle events after the `seq` `after` from the event log. Fails with 410 if the first of them
+/// are no longer stored.
+async fn read_events_or_fail_if_gone(
+    cluster: &Cluster,
+    after: u64,
+    limit: usize,
+) -> Result<Vec<Arc<RecordedEvent>>, Problem> {
+    let records = events::read(cluster, after, limit).await.map_err(event_log_read_problem)?;
     match records.first() {
         // Retention deleted the events before they were read.
         Some(first) if first.event.seq > after + 1 => Err(events_gone_problem(after, first.event.seq)),
@@ -170,12 +176,13 @@ struct EventSearch {
     limit: usize,
 }
 
-/// The matching events, and the `seq` at which the next page starts.
-type EventPage = (Vec<Arc<RecordedEvent>>, Option<u64>);
+/// One page of matching lifecycle events, and the `seq` that is the cursor for the next page, if there is one.
+type EventsAndNextCursor = (Vec<Arc<RecordedEvent>>, Option<u64>);
 
 impl EventSearch {
-    /// Searches the events up to and including `last`. Blocks on disk I/O.
-    fn run(&self, feed: &EventFeed, last: u64) -> io::Result<EventPage> {
+    /// Reads one page of matching lifecycle events from the event log, up to and including the `seq` `last`. Blocks on
+    /// disk I/O.
+    fn read_matching_page(&self, feed: &EventFeed, last: u64) -> io::Result<EventsAndNextCursor> {
         let end = self.before.min(last + 1);
         if let Some(client_id) = &self.filter.clientid {
             let range = self.after + 1..end;
@@ -188,7 +195,7 @@ impl EventSearch {
         let mut after = self.after;
         let mut before = end;
         let mut found = Vec::new();
-        let mut scan_budget = MAX_EVENTS_SCANNED;
+        let mut scan_budget = MAX_EVENTS_SCANNED_PER_REQUEST;
         while after + 1 < before && found.len() < self.limit && scan_budget > 0 {
             let count = (batch as u64).min(before - after - 1);
             let mut records =
@@ -220,7 +227,8 @@ impl EventSearch {
     }
 }
 
-/// Reads all `count` events after `after` that are still stored. A single read may return fewer.
+/// Reads the `count` lifecycle events after the `seq` `after`, as far as they are stored. It repeats the read, because
+/// a single one may return fewer.
 fn read_event_range(feed: &EventFeed, after: u64, count: u64) -> io::Result<Vec<Arc<RecordedEvent>>> {
     let mut records = feed.read(Seq(after), count as usize)?;
     while let Some(last) = records.last().map(|record| record.event.seq).filter(|last| *last < after + count) {
@@ -233,7 +241,7 @@ fn read_event_range(feed: &EventFeed, after: u64, count: u64) -> io::Result<Vec<
     Ok(records)
 }
 
-/// Runs the search and renders the page from each event's cached JSON.
+/// Searches the event log on a blocking thread, and responds with the page of lifecycle events as JSON.
 async fn search_and_render_event_page(
     cluster: Cluster,
     node: EventNodeFormat,
@@ -244,8 +252,8 @@ async fn search_and_render_event_page(
     let expects_no_gap = search.filter.is_unfiltered() && !search.newest_first;
     // Read the last `seq` first, so that a client that follows the events from there misses none.
     let seq = cluster.events().last();
-    let found = tokio::task::spawn_blocking(move || search.run(feed.events(), seq.0)).await;
-    let (records, next) = found.unwrap_or_else(|cause| Err(io::Error::other(cause))).map_err(event_log_error)?;
+    let found = tokio::task::spawn_blocking(move || search.read_matching_page(feed.events(), seq.0)).await;
+    let (records, next) = found.unwrap_or_else(|cause| Err(io::Error::other(cause))).map_err(event_log_read_problem)?;
     if let Some(first) = records.first().filter(|first| expects_no_gap && first.event.seq > after + 1) {
         // Retention deleted the events before they were read.
         return Err(events_gone_problem(after, first.event.seq));
@@ -288,18 +296,20 @@ impl SseEventStream {
         Self { cluster, node, after, filter, last_seq, is_finished: false, _permit: permit }
     }
 
-    /// Waits for matching events or the next keep-alive comment. Returns `None` when the stream has ended.
-    async fn next_chunk(&mut self) -> Option<Bytes> {
+    /// Waits for new matching lifecycle events, and returns them as SSE text, or a keep-alive comment if the log stays
+    /// idle. Returns `None` when the stream has ended.
+    async fn next_nonempty_sse_chunk(&mut self) -> Option<Bytes> {
         loop {
-            let chunk = self.next_batch().await?;
+            let chunk = self.next_batch_as_sse().await?;
             if !chunk.is_empty() {
                 return Some(chunk);
             }
         }
     }
 
-    /// Like [`Self::next_chunk`], but returns an empty chunk if none of the new events match.
-    async fn next_batch(&mut self) -> Option<Bytes> {
+    /// Waits for one batch of new lifecycle events, and returns the matching ones as SSE text, which may be empty.
+    /// Returns a keep-alive comment after a timeout, and `None` when the stream has ended.
+    async fn next_batch_as_sse(&mut self) -> Option<Bytes> {
         if self.is_finished {
             return None;
         }
@@ -309,7 +319,7 @@ impl SseEventStream {
             Ok(Err(_)) => return None,
             Err(_) => return Some(Bytes::from_static(SSE_KEEP_ALIVE_COMMENT)),
         }
-        let records = match read_events(&self.cluster, self.after, EVENT_READ_BATCH_SIZE).await {
+        let records = match read_events_or_fail_if_gone(&self.cluster, self.after, EVENT_READ_BATCH_SIZE).await {
             Ok(records) => records,
             Err(problem) => {
                 self.is_finished = true;
@@ -331,8 +341,9 @@ impl SseEventStream {
 }
 
 fn event_stream_response(sse_stream: SseEventStream) -> Response {
-    let chunks =
-        stream::unfold(sse_stream, |mut sse_stream| async move { Some((sse_stream.next_chunk().await?, sse_stream)) });
+    let chunks = stream::unfold(sse_stream, |mut sse_stream| async move {
+        Some((sse_stream.next_nonempty_sse_chunk().await?, sse_stream))
+    });
     sse_response("events", chunks)
 }
 

@@ -10,13 +10,13 @@ use serde_json::{Map, Value};
 
 use super::problem::Problem;
 
-/// Extracts the percent-decoded path parameters.
+/// An axum extractor for the percent-decoded path parameters, which rejects invalid ones with a 400 [`Problem`].
 pub struct ApiPath<T>(pub T);
 
-/// Extracts the query parameters.
+/// An axum extractor for the query parameters, which rejects invalid ones with a 400 [`Problem`].
 pub struct ApiQuery<T>(pub T);
 
-/// Extracts a body that is a JSON object.
+/// An axum extractor for a body that is a JSON object, which rejects any other body with a [`Problem`].
 pub struct ApiJson<T>(pub T);
 
 impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for ApiPath<T> {

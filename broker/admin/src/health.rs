@@ -9,7 +9,7 @@ use super::{problem::Problem, state::AdminState};
 /// The body of a successful liveness or readiness probe.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Health)]
-pub struct HealthResponse {
+pub struct ProbeOkResponse {
     /// Always `ok`.
     status: &'static str,
 }
@@ -18,14 +18,14 @@ pub struct HealthResponse {
 #[utoipa::path(
     get, path = "/healthz", tag = "health",
     responses(
-        (status = 200, description = "The process is running", body = HealthResponse),
+        (status = 200, description = "The process is running", body = ProbeOkResponse),
         (status = 503, description = "The node has failed, and is about to exit"),
     )
 )]
-pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<HealthResponse>, Problem> {
+pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<ProbeOkResponse>, Problem> {
     match state.cluster().ok().and_then(|cluster| cluster.supervisor().failure()) {
         Some(failure) => Err(Problem::not_ready(failure)),
-        None => Ok(Json(HealthResponse { status: "ok" })),
+        None => Ok(Json(ProbeOkResponse { status: "ok" })),
     }
 }
 
@@ -33,24 +33,24 @@ pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<Heal
 #[utoipa::path(
     get, path = "/readyz", tag = "health",
     responses(
-        (status = 200, description = "The node can serve clients", body = HealthResponse),
+        (status = 200, description = "The node can serve clients", body = ProbeOkResponse),
         (status = 503, description = "The node cannot serve clients; `detail` has the reason"),
     )
 )]
-pub(super) async fn readyz(State(state): State<AdminState>) -> Result<Json<HealthResponse>, Problem> {
+pub(super) async fn readyz(State(state): State<AdminState>) -> Result<Json<ProbeOkResponse>, Problem> {
     match state.cluster()?.readiness() {
-        Ok(()) => Ok(Json(HealthResponse { status: "ok" })),
+        Ok(()) => Ok(Json(ProbeOkResponse { status: "ok" })),
         Err(reason) => Err(Problem::not_ready(reason)),
     }
 }
 
 /// Returns the metrics in the Prometheus text format.
 #[utoipa::path(
-    get, path = "/metrics", tag = "health",
+    get, operation_id = "metrics", path = "/metrics", tag = "health",
     responses((status = 200, description = "The metrics", body = String, content_type = "text/plain"))
 )]
-pub(super) async fn metrics(State(state): State<AdminState>) -> impl IntoResponse {
+pub(super) async fn get_prometheus_metrics(State(state): State<AdminState>) -> impl IntoResponse {
     let event_streams = state.max_event_streams.saturating_sub(state.event_stream_permits.available_permits());
-    let current = super::metrics::render(state.cluster().ok(), event_streams);
+    let current = super::metrics::render_scrape_time_metrics(state.cluster().ok(), event_streams);
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], state.metrics.render() + &current)
 }

@@ -61,7 +61,8 @@ pub use state::AdminState;
 use rollcall_core::system_topics::cluster_stats::{NODE_STATS_PATH, NodeStats};
 use rollcall_http::server::HttpServer;
 
-/// Serves the API until the future is dropped. Requests and streams that are still open then end with the runtime.
+/// Serves the admin HTTP API and runs the metrics upkeep until the future is dropped. Requests and streams that are
+/// still open then end with the runtime.
 pub async fn serve(server: HttpServer, state: AdminState, extra_routes: ApiRoutes) -> Infallible {
     let metrics = state.metrics.clone();
     tokio::select! {
@@ -70,8 +71,8 @@ pub async fn serve(server: HttpServer, state: AdminState, extra_routes: ApiRoute
     }
 }
 
-/// Periodically drains the histograms. They keep every sample until then, and would grow without bound if nobody
-/// scraped the metrics.
+/// Periodically drains the Prometheus recorder's histograms. They keep every sample until then, and would grow without
+/// bound if nobody scraped the metrics.
 async fn run_metrics_upkeep(metrics: PrometheusHandle) -> Infallible {
     const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
     loop {
@@ -80,19 +81,22 @@ async fn run_metrics_upkeep(metrics: PrometheusHandle) -> Infallible {
     }
 }
 
-/// Starts serving the requests that other nodes relay to this one. Call it once, after the node has started.
+/// Registers the handler for the admin API requests that other nodes relay to this one. Call it once, after the node
+/// has started.
 pub fn serve_relayed_requests(state: &AdminState, cluster: &Cluster, extra_routes: ApiRoutes) {
     let local_stats = async |State(state): State<AdminState>| state.cluster().map(NodeStats::local).map(Json);
-    cluster.set_relay_handler(relay::relay_handler(
+    cluster.set_relay_handler(relay::build_relayed_request_handler(
         state.clone(),
-        documented_routes(extra_routes).into_parts().0.route(NODE_STATS_PATH, get(local_stats)),
+        openapi_documented_routes(extra_routes).into_parts().0.route(NODE_STATS_PATH, get(local_stats)),
     ));
 }
 
 /// Builds the router with all API routes, `extra_routes` from other crates, and the web UI.
 pub fn router(state: AdminState, extra_routes: ApiRoutes) -> Router {
-    let routes =
-        web_ui::add_routes(signin::add_routes(emqx::add_routes(documented_routes(extra_routes))), state.static_files);
+    let routes = web_ui::add_routes(
+        signin::add_routes(emqx::add_routes(openapi_documented_routes(extra_routes))),
+        state.static_files,
+    );
     let (routes, document, roles) = routes.into_parts();
     let document: Arc<str> = document.to_json().unwrap_or_default().into();
     routes
@@ -101,109 +105,115 @@ pub fn router(state: AdminState, extra_routes: ApiRoutes) -> Router {
             Problem::method_not_allowed(method.as_str(), uri.path())
         })
         .layer(axum::Extension(openapi::OpenApiJson(document)))
-        .layer(middleware::from_fn_with_state((state.clone(), Arc::new(roles)), auth::authorize_request))
-        .layer(middleware::from_fn(emqx::errors::translate_errors))
+        .layer(middleware::from_fn_with_state((state.clone(), Arc::new(roles)), auth::authorize_and_audit_request))
+        .layer(middleware::from_fn(emqx::errors::convert_problems_to_emqx_errors))
         // Added after the layers, so that it bypasses the role check: pull consumers authenticate with their sink's
         // access key.
-        .route(pull::PULL_PATH, post(pull::handle_pull_request).layer(DefaultBodyLimit::max(pull::MAX_BODY_BYTES)))
+        .route(
+            pull::EVENT_GRID_PULL_PATH,
+            post(pull::handle_event_grid_pull_request).layer(DefaultBodyLimit::max(pull::MAX_BODY_BYTES)),
+        )
         .with_state(state)
 }
 
-/// Returns the paths of all API routes, with parameters as `{name}`.
+/// Returns the paths of the documented and the EMQX routes, with parameters as `{name}`.
 pub fn route_paths(extra_routes: ApiRoutes) -> Vec<String> {
-    emqx::add_routes(documented_routes(extra_routes)).into_parts().2.into_paths()
+    emqx::add_routes(openapi_documented_routes(extra_routes)).into_parts().2.into_paths()
 }
 
-/// The routes in the OpenAPI document. Operators run the cluster and see messages, but only admins change access
-/// control.
-fn documented_routes(extra_routes: ApiRoutes) -> ApiRoutes {
+/// Returns the routes that are in the OpenAPI document, each with its required role. Operators run the cluster and see
+/// messages, but only admins change access control.
+fn openapi_documented_routes(extra_routes: ApiRoutes) -> ApiRoutes {
     ApiRoutes::new()
-        .public_route(routes!(health::healthz))
-        .public_route(routes!(health::readyz))
-        .route(Metrics, routes!(health::metrics))
+        .add_public_route(routes!(health::healthz))
+        .add_public_route(routes!(health::readyz))
+        .route(Metrics, routes!(health::get_prometheus_metrics))
         .route(Viewer, routes!(openapi::get_openapi_document))
         // Public, so that a user whose session has just expired can still sign out.
-        .public_route(routes!(signin::get_sign_in_status, signin::sign_out))
-        .route(Viewer, routes!(signin::sign_in))
+        .add_public_route(routes!(signin::get_sign_in_status, signin::sign_out))
+        .route(Viewer, routes!(signin::exchange_token_for_session_cookie))
         .route(Viewer, routes!(audit::list_audit_entries))
-        .merge(cluster_routes())
-        .merge(client_routes())
-        .merge(access_routes())
+        .merge(cluster_and_node_routes())
+        .merge(session_and_message_routes())
+        .merge(access_control_routes())
         .merge(sink_routes())
         .merge(extra_routes)
 }
 
-fn cluster_routes() -> ApiRoutes {
+fn cluster_and_node_routes() -> ApiRoutes {
     ApiRoutes::new()
-        .route(Viewer, routes!(cluster::get_cluster))
-        .route(Viewer, routes!(cluster::get_limits))
-        .route(Admin, routes!(cluster::set_limits))
-        .route(Viewer, routes!(activity::list_activity))
+        .route(Viewer, routes!(cluster::get_cluster_status))
+        .route(Viewer, routes!(cluster::get_connection_limits))
+        .route(Admin, routes!(cluster::set_connection_limits))
+        .route(Viewer, routes!(activity::list_node_load_history))
         .route(Admin, routes!(backup::download_backup))
-        .route(Viewer, routes!(changes::get_change))
+        .route(Viewer, routes!(changes::get_undecided_write_outcome))
         .route(Viewer, routes!(nodes::list_nodes))
         .route(Admin, routes!(nodes::remove_node))
         .route(Operator, routes!(nodes::drain_node))
-        .route(Operator, routes!(nodes::rebalance))
-        .route(Admin, routes!(nodes::reload))
+        .route(Operator, routes!(nodes::rebalance_clients))
+        .route(Admin, routes!(nodes::reload_local_config))
         // The log may contain topics, which viewers must not see.
-        .route(Operator, routes!(diagnostics::get_node_log))
+        .route(Operator, routes!(diagnostics::get_node_log_tail))
         .route(Viewer, routes!(diagnostics::get_node_configuration))
 }
 
-fn client_routes() -> ApiRoutes {
+fn session_and_message_routes() -> ApiRoutes {
     ApiRoutes::new()
         .route(Viewer, routes!(sessions::list_sessions))
-        .route(Admin, routes!(bulk::apply_bulk_action))
-        .route(Viewer, routes!(sessions::get_session))
-        .route(Operator, routes!(sessions::kick_session))
-        .route(Viewer, routes!(connection::get_connection))
-        .route(Operator, routes!(packets::record_packets))
-        .route(Viewer, routes!(events::list_events))
-        .route(Viewer, routes!(reasons::list_reasons))
-        .route(Operator, routes!(publish::publish).layer(DefaultBodyLimit::max(publish::MAX_BODY_BYTES)))
+        .route(Admin, routes!(bulk::disconnect_block_or_forget_clients))
+        .route(Viewer, routes!(sessions::get_session_details))
+        .route(Operator, routes!(sessions::disconnect_client))
+        .route(Viewer, routes!(connection::get_client_connection_details))
+        .route(Operator, routes!(packets::stream_live_client_packets))
+        .route(Viewer, routes!(events::list_or_stream_events))
+        .route(Viewer, routes!(reasons::list_disconnect_reasons))
+        .route(Operator, routes!(publish::publish_mqtt_message).layer(DefaultBodyLimit::max(publish::MAX_BODY_BYTES)))
         .route(Operator, routes!(message_stream::stream_messages))
         .route(Operator, routes!(retained::list_retained, retained::clear_retained))
-        .route(Admin, routes!(import::import).layer(DefaultBodyLimit::max(import::MAX_BODY_BYTES)))
+        .route(
+            Admin,
+            routes!(import::import_data_from_other_broker).layer(DefaultBodyLimit::max(import::MAX_BODY_BYTES)),
+        )
 }
 
-fn access_routes() -> ApiRoutes {
+fn access_control_routes() -> ApiRoutes {
     ApiRoutes::new()
         .route(Viewer, routes!(access_check::check_access))
-        .route(Viewer, routes!(dry_run::dry_run))
-        .route(Viewer, routes!(access::users))
-        .route(Viewer, routes!(access::user))
+        .route(Viewer, routes!(dry_run::preview_access_change_disconnects))
+        .route(Viewer, routes!(access::list_users))
+        .route(Viewer, routes!(access::get_user))
         .route(Admin, routes!(access::set_user, access::remove_user))
-        .route(Viewer, routes!(access::policies))
-        .route(Viewer, routes!(access::policy))
+        .route(Viewer, routes!(access::list_policies))
+        .route(Viewer, routes!(access::get_policy))
         .route(Admin, routes!(access::set_policy, access::remove_policy))
-        .route(Viewer, routes!(access::block_rules))
-        .route(Viewer, routes!(access::block_rule))
+        .route(Viewer, routes!(access::list_block_rules))
+        .route(Viewer, routes!(access::get_block_rule))
         .route(Admin, routes!(access::set_block_rule, access::remove_block_rule))
-        .route(Viewer, routes!(access::client_groups))
-        .route(Viewer, routes!(access::client_group))
+        .route(Viewer, routes!(access::list_client_groups))
+        .route(Viewer, routes!(access::get_client_group))
         .route(Admin, routes!(access::set_client_group, access::remove_client_group))
-        .route(Viewer, routes!(access::topic_spaces))
-        .route(Viewer, routes!(access::topic_space))
+        .route(Viewer, routes!(access::list_topic_spaces))
+        .route(Viewer, routes!(access::get_topic_space))
         .route(Admin, routes!(access::set_topic_space, access::remove_topic_space))
-        .route(Viewer, routes!(access::permission_bindings))
-        .route(Viewer, routes!(access::permission_binding))
+        .route(Viewer, routes!(access::list_permission_bindings))
+        .route(Viewer, routes!(access::get_permission_binding))
         .route(Admin, routes!(access::set_permission_binding, access::remove_permission_binding))
-        .route(Viewer, routes!(clients::list_clients))
-        .route(Viewer, routes!(clients::get_client))
-        .route(Admin, routes!(clients::set_client, clients::remove_client))
-        .route(Viewer, routes!(ca_certificates::list_authorities))
-        .route(Admin, routes!(ca_certificates::add_authority))
-        .route(Admin, routes!(ca_certificates::registration_code))
-        .route(Viewer, routes!(ca_certificates::get_authority))
-        .route(Admin, routes!(ca_certificates::remove_authority))
-        .route(Admin, routes!(ca_certificates::switch_authority))
-        .route(Admin, routes!(ca_certificates::set_crl))
+        .route(Viewer, routes!(clients::list_registered_clients))
+        .route(Viewer, routes!(clients::get_registered_client))
+        .route(Admin, routes!(clients::upsert_registered_client, clients::remove_registered_client_and_sessions))
+        .route(Viewer, routes!(ca_certificates::list_ca_certificates))
+        .route(Admin, routes!(ca_certificates::register_ca))
+        .route(Admin, routes!(ca_certificates::get_or_create_registration_code))
+        .route(Viewer, routes!(ca_certificates::get_ca_certificate))
+        .route(Admin, routes!(ca_certificates::remove_ca_certificate))
+        .route(Admin, routes!(ca_certificates::activate_or_deactivate_ca))
+        .route(Admin, routes!(ca_certificates::set_ca_revocation_list))
         .route(Viewer, routes!(device_certificates::list_device_certificates))
-        .route(Admin, routes!(device_certificates::add_device_certificate))
+        .route(Admin, routes!(device_certificates::register_device_certificate))
         .route(Viewer, routes!(device_certificates::get_device_certificate))
         .route(Admin, routes!(device_certificates::remove_device_certificate))
-        .route(Admin, routes!(device_certificates::change_device_certificate))
+        .route(Admin, routes!(device_certificates::set_device_certificate_status))
 }
 
 fn sink_routes() -> ApiRoutes {
@@ -212,15 +222,15 @@ fn sink_routes() -> ApiRoutes {
         .route(Viewer, routes!(sinks::list_sinks))
         .route(Viewer, routes!(sinks::get_sink))
         .route(Viewer, routes!(sinks::list_dead_letters))
-        .route(Admin, routes!(sinks::set_sink, sinks::remove_sink))
+        .route(Admin, routes!(sinks::create_or_update_sink, sinks::remove_sink))
         .route(Admin, routes!(sinks::remove_dead_letters))
         .route(Operator, routes!(sinks::retry_dead_letters))
         .route(Operator, routes!(sinks::control::pause_sink))
         .route(Operator, routes!(sinks::control::resume_sink))
-        .route(Operator, routes!(sinks::control::replay_sink))
-        .route(Operator, routes!(sinks::control::test_sink))
+        .route(Operator, routes!(sinks::control::rewind_sink_for_replay))
+        .route(Operator, routes!(sinks::control::send_test_message_to_sink))
         // Webhooks receive this route as a link, which has a code instead of a token.
-        .public_route(routes!(sinks::validate_webhook))
+        .add_public_route(routes!(sinks::grant_webhook_delivery_permission))
 }
 
 #[cfg(test)]
@@ -229,7 +239,7 @@ mod tests {
 
     #[test]
     fn operational_routes_need_operator_and_access_changes_need_admin() {
-        let (_, _, roles) = documented_routes(ApiRoutes::new()).into_parts();
+        let (_, _, roles) = openapi_documented_routes(ApiRoutes::new()).into_parts();
         for (method, route, role) in [
             (Method::DELETE, "sessions/{clientid}", Some(Operator)),
             (Method::POST, "nodes/{name}/drain", Some(Operator)),

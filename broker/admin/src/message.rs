@@ -36,7 +36,7 @@ impl PayloadEncoding {
         }
     }
 
-    /// Decodes a payload from a request. Invalid Base64 is a 422 error.
+    /// Converts the payload text of a request into bytes, according to this encoding. Invalid Base64 is a 422 error.
     pub fn decode(self, payload: String) -> Result<Bytes, Problem> {
         let reject = |error| Problem::invalid(format!("payload: this is not Base64: {error}"));
         match self {
@@ -46,7 +46,7 @@ impl PayloadEncoding {
     }
 }
 
-/// An MQTT message.
+/// An MQTT message as the API returns it in JSON.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct MessageView {
     topic: String,
@@ -63,7 +63,7 @@ pub struct MessageView {
 }
 
 impl MessageView {
-    /// Builds the view, with the payload truncated to `max_bytes`.
+    /// Builds the JSON representation of an MQTT message, with the payload truncated to `max_bytes`.
     pub(super) fn new(message: &Message, qos: QoS, max_bytes: usize) -> Self {
         let (payload, encoding) = PayloadEncoding::encode(truncate_payload(&message.payload, max_bytes));
         Self {
@@ -126,7 +126,7 @@ pub struct UserProperty {
     value: String,
 }
 
-/// Checks that the value of the property `name` is a valid MQTT string.
+/// Checks that the value of the message property `name` is a valid MQTT string: at most 65,535 bytes, and no U+0000.
 fn validate_mqtt_string(name: &str, text: String) -> Result<ByteString, Problem> {
     if text.len() > MAX_PROPERTY_BYTES || text.contains('\0') {
         return Err(Problem::invalid(format!(
@@ -163,7 +163,7 @@ impl MessageProperties {
         })
     }
 
-    /// Validates the properties for publishing them with `payload`.
+    /// Validates the properties from a request, and converts them into those of an MQTT PUBLISH packet with `payload`.
     pub(super) fn into_publish_properties(self, payload: &[u8]) -> Result<PublishProperties, Problem> {
         let invalid = |reason: &str| Problem::invalid(format!("properties: {reason}"));
         let payload_format = match self.payload_format_indicator {

@@ -34,16 +34,16 @@ use crate::responses::BadRequest;
 
 const MAX_FILTERS_PER_STREAM: usize = 100;
 /// The size to which payloads are truncated in a message stream.
-const MAX_PAYLOAD_BYTES: usize = 1 << 20;
-/// The maximum size of the buffer for a slow client. Further messages are dropped and counted.
+const PAYLOAD_TRUNCATION_BYTES: usize = 1 << 20;
+/// The maximum size of a message stream's buffer for a slow HTTP client. Further messages are dropped and counted.
 const MAX_BUFFERED_BYTES: usize = 8 << 20;
-/// How long messages are collected, so that many are sent in one chunk.
+/// How long a message stream collects messages, so that many are sent in one HTTP chunk.
 const MESSAGE_BATCH_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "it only describes the query, whose names may be repeated")]
-struct MessagesQuery {
+struct MessageStreamQuery {
     /// A topic, or a filter such as `plant/7/#`. Repeat it for up to 100 filters.
     filter: Vec<String>,
     /// The maximum QoS: 0, 1 or 2. Give one for all filters, or one per filter. The default is 2, so that each message
@@ -53,9 +53,10 @@ struct MessagesQuery {
     retained: Option<bool>,
 }
 
-/// A message in a stream of messages.
+/// An MQTT message in the server-sent event stream of `/api/v1/messages`.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ReceivedView {
+#[schema(as = ReceivedView)]
+pub struct StreamedMessageView {
     #[serde(flatten)]
     message: MessageView,
     /// Whether the payload was truncated to its first MiB.
@@ -75,9 +76,9 @@ pub struct ReceivedView {
 /// The stream has its own session, with a client id that starts with `$messages/`. That session counts towards no limit
 /// and is not listed, but it causes lifecycle events.
 #[utoipa::path(
-    get, operation_id = "messages", path = "/api/v1/messages", tag = "messages", params(MessagesQuery),
+    get, operation_id = "messages", path = "/api/v1/messages", tag = "messages", params(MessageStreamQuery),
     responses(
-        (status = 200, description = "A stream of messages", body = ReceivedView, content_type = "text/event-stream"),
+        (status = 200, description = "A stream of messages", body = StreamedMessageView, content_type = "text/event-stream"),
         (status = 503, description = "The node cannot serve clients, or has too many streams"),
         BadRequest,
     )
@@ -87,30 +88,32 @@ pub(super) async fn stream_messages(
     peer: Option<Extension<ConnectInfo<SocketAddr>>>,
     ApiQuery(query): ApiQuery<Vec<(String, String)>>,
 ) -> Result<Response, Problem> {
-    let request = parse_reader_options(&query)?;
+    let request = parse_message_stream_query(&query)?;
     let cluster = state.cluster()?;
     cluster.readiness().map_err(Problem::not_ready)?;
     let permit = state.message_stream_permits.clone().try_acquire_owned();
     let permit = permit.map_err(|_| Problem::too_many_message_streams(MAX_MESSAGE_STREAMS))?;
     let peername = peer.map(|Extension(ConnectInfo(peer))| peer.to_string()).unwrap_or_default();
     let (session, retained) = reader::open(cluster, state.router()?, peername, request).await?;
-    let buffer = Arc::new(StreamBuffer::default());
+    let buffer = Arc::new(SseMessageBuffer::default());
     let mut pump_task = JoinSet::new();
     pump_task.spawn(copy_messages_to_buffer(session, retained, buffer.clone()));
     let reader = SseMessageStream { buffer, _pump_task: pump_task, _permit: permit };
-    let chunks = stream::unfold(reader, |reader| async move { Some((reader.buffer.next_chunk().await?, reader)) });
+    let chunks =
+        stream::unfold(reader, |reader| async move { Some((reader.buffer.take_next_sse_chunk().await?, reader)) });
     Ok(sse_response("messages", chunks))
 }
 
-/// One open stream of messages. Dropping it ends its session.
+/// One open server-sent event stream of MQTT messages. Dropping it ends the internal session that subscribes for it.
 struct SseMessageStream {
-    buffer: Arc<StreamBuffer>,
+    buffer: Arc<SseMessageBuffer>,
     _pump_task: JoinSet<()>,
     _permit: OwnedSemaphorePermit,
 }
 
-/// Parses the query by hand, because its parameters may be repeated.
-fn parse_reader_options(query: &[(String, String)]) -> Result<ReaderOptions, Problem> {
+/// Parses the topic filters, QoS levels and `retained` flag from the query of a message stream request. It is done by
+/// hand, because parameters may be repeated.
+fn parse_message_stream_query(query: &[(String, String)]) -> Result<ReaderOptions, Problem> {
     let mut filters = Vec::new();
     let mut qos = Vec::new();
     let mut retained = false;
@@ -149,14 +152,19 @@ fn parse_reader_options(query: &[(String, String)]) -> Result<ReaderOptions, Pro
     Ok(ReaderOptions { filters: filters.into_iter().zip(qos).collect(), retained })
 }
 
-/// Copies live and retained messages into `buffer` until the session ends.
-async fn copy_messages_to_buffer(session: InternalSession, mut retained: RetainedReader, buffer: Arc<StreamBuffer>) {
+/// Copies the live and retained messages of a message stream's internal session into `buffer`, and closes that when the
+/// session ends.
+async fn copy_messages_to_buffer(
+    session: InternalSession,
+    mut retained: RetainedReader,
+    buffer: Arc<SseMessageBuffer>,
+) {
     let live = async {
         let mut messages = VecDeque::new();
         loop {
             session.mailbox.changed().await;
             let end = session.mailbox.take(&mut messages);
-            messages.drain(..).for_each(|delivery| buffer.push(&delivery, Some(wall_ms())));
+            messages.drain(..).for_each(|delivery| buffer.push_or_count_dropped(&delivery, Some(wall_ms())));
             if end.is_some() {
                 return;
             }
@@ -164,9 +172,9 @@ async fn copy_messages_to_buffer(session: InternalSession, mut retained: Retaine
     };
     let already_retained = async {
         loop {
-            buffer.wait_for_space().await;
+            buffer.wait_until_at_most_half_full().await;
             let Some(page) = retained.next_page().await else { break };
-            page.iter().for_each(|delivery| buffer.push(delivery, None));
+            page.iter().for_each(|delivery| buffer.push_or_count_dropped(delivery, None));
         }
         std::future::pending().await
     };
@@ -177,25 +185,25 @@ async fn copy_messages_to_buffer(session: InternalSession, mut retained: Retaine
     buffer.close();
 }
 
-/// The rendered events that are not sent to the client yet.
+/// Buffers MQTT messages as server-sent event text until they are sent to the HTTP client.
 #[derive(Default)]
-struct StreamBuffer {
-    state: Mutex<StreamBufferState>,
+struct SseMessageBuffer {
+    state: Mutex<SseMessageBufferState>,
     filled: Notify,
     emptied: Notify,
 }
 
 #[derive(Default)]
-struct StreamBufferState {
+struct SseMessageBufferState {
     text: BytesMut,
     /// How many messages after `text` were dropped because the buffer was full.
     dropped: u64,
     is_closed: bool,
 }
 
-impl StreamBuffer {
-    /// Appends a message, or counts it as dropped if the buffer is full.
-    fn push(&self, delivery: &Delivery, received_at: Option<u64>) {
+impl SseMessageBuffer {
+    /// Appends an MQTT message as a server-sent event, or counts it as dropped if the buffer is full.
+    fn push_or_count_dropped(&self, delivery: &Delivery, received_at: Option<u64>) {
         {
             let mut state = self.state.lock();
             if state.text.len() >= MAX_BUFFERED_BYTES {
@@ -203,19 +211,19 @@ impl StreamBuffer {
                 return;
             }
             let message = &delivery.message;
-            let view = ReceivedView {
-                message: MessageView::new(message, delivery.qos, MAX_PAYLOAD_BYTES),
-                truncated: message.payload.len() > MAX_PAYLOAD_BYTES,
+            let view = StreamedMessageView {
+                message: MessageView::new(message, delivery.qos, PAYLOAD_TRUNCATION_BYTES),
+                truncated: message.payload.len() > PAYLOAD_TRUNCATION_BYTES,
                 retain: delivery.retain,
                 received_at,
             };
-            write_sse_data(&mut state.text, &view);
+            append_json_as_sse_data(&mut state.text, &view);
         }
         self.filled.notify_one();
     }
 
     /// Waits until the buffer is at most half full.
-    async fn wait_for_space(&self) {
+    async fn wait_until_at_most_half_full(&self) {
         while self.state.lock().text.len() > MAX_BUFFERED_BYTES / 2 {
             self.emptied.notified().await;
         }
@@ -226,9 +234,9 @@ impl StreamBuffer {
         self.filled.notify_one();
     }
 
-    /// Waits for the buffered events or the next keep-alive comment. Returns `None` once the buffer is closed and
-    /// empty.
-    async fn next_chunk(&self) -> Option<Bytes> {
+    /// Waits for buffered messages and takes them out as SSE text, or returns a keep-alive comment after a timeout.
+    /// Returns `None` once the buffer is closed and empty.
+    async fn take_next_sse_chunk(&self) -> Option<Bytes> {
         while self.is_open_and_empty() {
             if timeout(SSE_KEEP_ALIVE_INTERVAL, self.filled.notified()).await.is_err() {
                 return Some(Bytes::from_static(SSE_KEEP_ALIVE_COMMENT));
@@ -240,7 +248,7 @@ impl StreamBuffer {
         let dropped = std::mem::take(&mut state.dropped);
         if dropped > 0 {
             text.put_slice(b"event: dropped\n");
-            write_sse_data(&mut text, &serde_json::json!({ "dropped": dropped }));
+            append_json_as_sse_data(&mut text, &serde_json::json!({ "dropped": dropped }));
         }
         self.emptied.notify_one();
         (!text.is_empty()).then(|| text.freeze())
@@ -253,7 +261,7 @@ impl StreamBuffer {
     }
 }
 
-fn write_sse_data(text: &mut BytesMut, data: &impl Serialize) {
+fn append_json_as_sse_data(text: &mut BytesMut, data: &impl Serialize) {
     text.put_slice(b"data: ");
     // Cannot fail in practice: the data has only strings and numbers, and the buffer grows as needed.
     if let Err(error) = serde_json::to_writer((&mut *text).writer(), data) {

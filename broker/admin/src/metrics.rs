@@ -12,7 +12,7 @@ use rollcall_telemetry::exposition::MetricsText;
 use rollcall_telemetry::{MetricSpec, process, table, traffic};
 
 /// Renders the node and cluster metrics in the Prometheus text format. `cluster` is `None` while the node is starting.
-pub fn render(cluster: Option<&Cluster>, event_streams: usize) -> String {
+pub fn render_scrape_time_metrics(cluster: Option<&Cluster>, event_streams: usize) -> String {
     let mut page = MetricsText::default();
     page.add_labeled(&table::BUILD_INFO, [([rollcall_config::version()], 1.0)]);
     let readiness = cluster.map(Cluster::readiness);
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn starting_node_reports_not_ready() {
-        let page = render(None, 0);
+        let page = render_scrape_time_metrics(None, 0);
         for line in ["rollcall_ready 0", "rollcall_disk_failed 0", "# TYPE process_open_fds gauge"] {
             assert!(page.lines().any(|found| found == line), "{line}: {page}");
         }

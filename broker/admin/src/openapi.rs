@@ -19,20 +19,20 @@ use utoipa::{
 use super::{
     auth::role::Role,
     problem::{PROBLEM_CONTENT_TYPE, Problem},
-    routes::RouteRoles,
+    routes::RequiredRolesByRoute,
 };
 
 /// The finished OpenAPI document, serialized once when the router is built.
 #[derive(Clone)]
 pub(super) struct OpenApiJson(pub Arc<str>);
 
-/// Schemas that belong to no single route.
+/// The OpenAPI schemas that belong to no single route: only that of the error response.
 #[derive(OpenApi)]
 #[openapi(components(schemas(Problem)))]
 struct CommonSchemas;
 
-/// Returns the document without routes: its title, security scheme and common schemas.
-pub(super) fn base_document() -> utoipa::openapi::OpenApi {
+/// Returns the OpenAPI document without routes: its title, security scheme and common schemas.
+pub(super) fn document_without_routes() -> utoipa::openapi::OpenApi {
     let info = Info::builder()
         .title("Rollcall")
         .version(env!("CARGO_PKG_VERSION"))
@@ -43,10 +43,14 @@ pub(super) fn base_document() -> utoipa::openapi::OpenApi {
     OpenApiBuilder::new().info(info).components(Some(components)).build()
 }
 
-/// Adds the security requirement and the 401 and 403 responses to every operation that requires a role.
-pub(super) fn add_security(document: &mut utoipa::openapi::OpenApi, roles: &RouteRoles) {
+/// Adds the bearer token requirement and a 401 response to every OpenAPI operation that requires a role, and a 403
+/// response unless that is the lowest role.
+pub(super) fn add_token_requirement_and_auth_errors(
+    document: &mut utoipa::openapi::OpenApi,
+    roles: &RequiredRolesByRoute,
+) {
     for (path, item) in &mut document.paths.paths {
-        for (method, operation) in operations(item) {
+        for (method, operation) in operations_with_methods(item) {
             let Some(required_role) = roles.required_role(&method, Some(path)) else { continue };
             operation.security = Some(vec![SecurityRequirement::new("token", Vec::<String>::new())]);
             let mut add_response = |status: &str, description: &str| {
@@ -62,9 +66,9 @@ pub(super) fn add_security(document: &mut utoipa::openapi::OpenApi, roles: &Rout
 }
 
 /// Gives every 4xx and 5xx response the [`Problem`] body, so that routes only declare a status and a description.
-pub(super) fn add_error_bodies(document: &mut utoipa::openapi::OpenApi) {
+pub(super) fn add_problem_schema_to_error_responses(document: &mut utoipa::openapi::OpenApi) {
     let problem = ContentBuilder::new().schema(Some(Ref::from_schema_name("Problem"))).build();
-    for (_, operation) in document.paths.paths.values_mut().flat_map(operations) {
+    for (_, operation) in document.paths.paths.values_mut().flat_map(operations_with_methods) {
         for (status, response) in &mut operation.responses.responses {
             if let RefOr::T(response) = response
                 && status.starts_with(['4', '5'])
@@ -75,8 +79,8 @@ pub(super) fn add_error_bodies(document: &mut utoipa::openapi::OpenApi) {
     }
 }
 
-/// Iterates over the operations of one path, with their methods.
-pub(super) fn operations(item: &mut PathItem) -> impl Iterator<Item = (Method, &mut Operation)> {
+/// Iterates over the OpenAPI operations of one path, with their HTTP methods.
+pub(super) fn operations_with_methods(item: &mut PathItem) -> impl Iterator<Item = (Method, &mut Operation)> {
     let all = [
         (Method::GET, &mut item.get),
         (Method::PUT, &mut item.put),

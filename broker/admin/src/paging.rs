@@ -6,7 +6,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::problem::Problem;
 
 const DEFAULT_PAGE_SIZE: usize = 100;
-/// The largest page size of most lists.
+/// The largest page size of most of the admin API's lists.
 pub(super) const MAX_PAGE_SIZE: usize = 1_000;
 
 /// The query parameters of a searchable list.
@@ -27,7 +27,7 @@ pub struct ListQuery {
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct PageQuery {
+pub struct LimitAndCursorQuery {
     /// The page size: 1 to 1000, 100 by default.
     pub(super) limit: Option<usize>,
     /// The `next` of the previous page.
@@ -43,7 +43,7 @@ pub struct List<T> {
 }
 
 /// Returns the requested page size, or the default. A size outside `1..=max` is a 400 error.
-pub(super) fn validate_limit(requested: Option<usize>, max: usize) -> Result<usize, Problem> {
+pub(super) fn page_size_or_default(requested: Option<usize>, max: usize) -> Result<usize, Problem> {
     let limit = requested.unwrap_or(DEFAULT_PAGE_SIZE);
     if (1..=max).contains(&limit) {
         Ok(limit)
@@ -57,7 +57,7 @@ pub(super) fn encode_cursor(after: &str) -> String {
     hex::encode(after)
 }
 
-/// Decodes a cursor from [`encode_cursor`]. An invalid one is a 400 error.
+/// Decodes a hexadecimal page cursor into the last key of the previous page. An invalid one is a 400 error.
 pub(super) fn decode_cursor(cursor: &str) -> Result<String, Problem> {
     let invalid = || Problem::bad_request("cursor: send the `next` of the previous page, unchanged");
     let bytes = hex::decode(cursor).map_err(|_| invalid())?;

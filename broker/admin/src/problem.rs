@@ -92,7 +92,7 @@ impl Problem {
         Self::unprocessable(StatusCode::UNPROCESSABLE_ENTITY, detail)
     }
 
-    /// The body was rejected with `status`, such as 413, 415 or 422.
+    /// Builds the error for a request body that is rejected with `status`, such as 413, 415 or 422.
     pub fn unprocessable(status: StatusCode, detail: impl Display) -> Self {
         Self::new(status, "bad-body", "The body cannot be understood", detail)
     }
@@ -102,13 +102,13 @@ impl Problem {
         Self::new(StatusCode::CONFLICT, "not-now", "The cluster refuses this in its present state", detail)
     }
 
-    /// 422: a reload found the configuration invalid.
-    pub fn configuration_refused(detail: impl Display) -> Self {
+    /// 422: a configuration reload was rejected because the new configuration is invalid.
+    pub fn config_reload_rejected(detail: impl Display) -> Self {
         let title = "The configuration is refused; nothing was changed";
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "configuration-refused", title, detail)
     }
 
-    /// 410: the requested events have been deleted by retention.
+    /// 410: the requested lifecycle events have been deleted by retention.
     pub fn events_gone(detail: impl Display) -> Self {
         Self::new(StatusCode::GONE, "events-gone", "These events are no longer stored", detail)
     }
@@ -128,7 +128,7 @@ impl Problem {
         Self::new(StatusCode::GATEWAY_TIMEOUT, "too-late", "There was no answer in time", detail)
     }
 
-    /// Returns the human-readable explanation.
+    /// Returns the error's human-readable explanation of what went wrong.
     pub fn detail(&self) -> &str {
         &self.detail
     }

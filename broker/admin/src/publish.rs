@@ -18,17 +18,18 @@ use super::{
     extract::ApiJson,
     message::{MessageProperties, PayloadEncoding},
     problem::Problem,
-    sessions::session_not_found,
+    sessions::session_not_found_problem,
     state::AdminState,
 };
 use crate::responses::{BadRequest, BodyNotJson, BodyTooLarge, ClusterUnavailable, InvalidBody};
 
-/// How long the cluster may take to accept a message. It is shorter than the usual timeout of HTTP clients.
+/// How long the cluster may take to accept a message that is published over HTTP. It is shorter than the usual timeout
+/// of HTTP clients.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
-/// The largest request body. It fits the largest message that an inbox accepts by default, even as Base64.
+/// The largest body of a publish request. It fits the largest message that an inbox accepts by default, even as Base64.
 pub(super) const MAX_BODY_BYTES: usize = 8 << 20;
 
-/// A message to publish.
+/// The body of an HTTP request that publishes an MQTT message.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Publication)]
@@ -55,7 +56,7 @@ fn default_qos() -> u8 {
     QoS::AtLeastOnce as u8
 }
 
-/// The result of publishing a message.
+/// The response to publishing a message over HTTP: whether it had a recipient.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Published)]
 pub struct PublishResponse {
@@ -68,31 +69,31 @@ pub struct PublishResponse {
 /// The response is sent when an MQTT client would get its PUBACK. At QoS 1 and 2, delivery to persistent sessions is
 /// then guaranteed.
 #[utoipa::path(
-    post, path = "/api/v1/publish", tag = "messages", request_body = PublishRequest,
+    post, operation_id = "publish", path = "/api/v1/publish", tag = "messages", request_body = PublishRequest,
     responses(
         (status = 200, description = "The message was published", body = PublishResponse),
         (status = 404, description = "There is no such client"),
         BadRequest, BodyTooLarge, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
-pub(super) async fn publish(
+pub(super) async fn publish_mqtt_message(
     State(state): State<AdminState>,
     ApiJson(body): ApiJson<PublishRequest>,
 ) -> Result<Json<PublishResponse>, Problem> {
     let router = state.router()?.clone();
     state.cluster()?.readiness().map_err(Problem::not_ready)?;
     let (client_id, message) = body.into_message(state.max_message_bytes)?;
-    publish_and_wait(router, client_id, message).await.map(Json)
+    publish_and_await_confirmation(router, client_id, message).await.map(Json)
 }
 
 /// Publishes a message, to `client_id` alone if given, and waits until it is as durable as a PUBACK promises.
-pub(super) async fn publish_and_wait(
+pub(super) async fn publish_and_await_confirmation(
     router: Arc<Router>,
     client_id: Option<String>,
     message: Arc<Message>,
 ) -> Result<PublishResponse, Problem> {
     // Spawn a task, so that an HTTP client that disconnects cannot leave the message half delivered.
-    let publishing = tokio::spawn(timeout(PUBLISH_TIMEOUT, route_message(router, client_id, message)));
+    let publishing = tokio::spawn(timeout(PUBLISH_TIMEOUT, route_and_await_confirmation(router, client_id, message)));
     match publishing.await {
         Ok(Ok(published)) => published,
         Ok(Err(_)) => Err(Problem::unavailable(
@@ -103,7 +104,8 @@ pub(super) async fn publish_and_wait(
 }
 
 impl PublishRequest {
-    /// Validates the request. Returns the addressed client, if any, and the message.
+    /// Validates the publish request and converts it into an MQTT message. Also returns the id of the only client to
+    /// deliver it to, if there is one.
     pub(super) fn into_message(self, max_bytes: u64) -> Result<(Option<String>, Arc<Message>), Problem> {
         let PublishRequest { topic, client_id, payload, encoding, qos, retain, properties } = self;
         topic::validate_name(&topic).map_err(|error| Problem::invalid(format!("topic: {topic:?}: {error}")))?;
@@ -129,13 +131,13 @@ impl PublishRequest {
     }
 }
 
-async fn route_message(
+async fn route_and_await_confirmation(
     router: Arc<Router>,
     client_id: Option<String>,
     message: Arc<Message>,
 ) -> Result<PublishResponse, Problem> {
     let routed = router.publish(client_id.as_deref(), &message).await?;
-    let mut routed = routed.ok_or_else(|| session_not_found(client_id.as_deref().unwrap_or_default()))?;
+    let mut routed = routed.ok_or_else(|| session_not_found_problem(client_id.as_deref().unwrap_or_default()))?;
     routed.wait_for_confirmation().await?;
     Ok(PublishResponse { matched: routed.matched })
 }

@@ -21,28 +21,30 @@ use serde_json::json;
 use super::problem::Problem;
 use super::state::AdminState;
 
-/// The pull route. `{subscription}` is `SINK_LABEL:OPERATION`. `{topic}` is ignored, because there is only one event log.
-pub(super) const PULL_PATH: &str = "/topics/{topic}/eventsubscriptions/{subscription}";
+/// The route on which consumers pull events from a sink, as from Azure Event Grid. `{subscription}` is
+/// `SINK_LABEL:OPERATION`. `{topic}` is ignored, because there is only one event log.
+pub(super) const EVENT_GRID_PULL_PATH: &str = "/topics/{topic}/eventsubscriptions/{subscription}";
 
 const MAX_EVENTS_PER_RECEIVE: usize = 100;
 const MAX_RECEIVE_WAIT_SECS: u64 = 120;
 const DEFAULT_RECEIVE_WAIT_SECS: u64 = 60;
-const MAX_RELEASE_DELAY_SECS: u64 = 3_600;
-/// The size limit of a request body, which is read before the access key is checked. It is far more than the lock
-/// tokens of one request need.
+const MAX_EVENT_RELEASE_DELAY_SECS: u64 = 3_600;
+/// The size limit of a pull request's body, which is read before the access key is checked. It is far more than the
+/// lock tokens of one request need.
 pub(super) const MAX_BODY_BYTES: usize = 256 << 10;
 /// Event Grid's scheme in front of the access key in the `Authorization` header of a pull request.
 const SHARED_ACCESS_KEY_SCHEME: &str = "SharedAccessKey";
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct PullQuery {
+pub(super) struct EventGridPullQuery {
     max_events: Option<usize>,
     max_wait_time: Option<u64>,
     release_delay_in_seconds: Option<u64>,
 }
 
-/// The body of the acknowledge, release, reject and renewLock operations.
+/// The body of Event Grid's acknowledge, release, reject and renewLock operations: the lock tokens of the received
+/// events.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct SettleRequest {
@@ -50,26 +52,26 @@ struct SettleRequest {
 }
 
 #[derive(Serialize)]
-struct ReceiveResponse<'a> {
-    value: Vec<ReceiveDetails<'a>>,
+struct EventGridReceiveResponse<'a> {
+    value: Vec<ReceivedEventWithLock<'a>>,
 }
 
 /// One event in the response to an Event Grid receive request, with its lock.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct ReceiveDetails<'a> {
-    broker_properties: BrokerProperties<'a>,
+struct ReceivedEventWithLock<'a> {
+    broker_properties: LockTokenAndDeliveryCount<'a>,
     event: CloudEvent<'a>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct BrokerProperties<'a> {
+struct LockTokenAndDeliveryCount<'a> {
     lock_token: &'a str,
     delivery_count: u32,
 }
 
-/// An error response in Azure's format.
+/// An error response of the pull delivery route, in Azure Event Grid's format.
 #[derive(Debug)]
 pub(super) struct EventGridError {
     status: StatusCode,
@@ -125,11 +127,12 @@ fn access_key_from_headers(headers: &HeaderMap) -> Option<&str> {
     shared.or_else(|| text("aeg-sas-key")).map(str::trim)
 }
 
-/// Authenticates a consumer, and runs the operation that the path names.
-pub(super) async fn handle_pull_request(
+/// Handles an Event Grid pull request: checks the sink's access key, and then receives, acknowledges, releases or
+/// rejects events, or renews their locks.
+pub(super) async fn handle_event_grid_pull_request(
     State(state): State<AdminState>,
     Path((_topic, subscription)): Path<(String, String)>,
-    options: Result<Query<PullQuery>, QueryRejection>,
+    options: Result<Query<EventGridPullQuery>, QueryRejection>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, EventGridError> {
@@ -140,7 +143,7 @@ pub(super) async fn handle_pull_request(
     let authenticate = || {
         let found = PullSubscription::find(
             cluster,
-            state.secret_cipher()?,
+            state.sink_secret_cipher()?,
             name,
             access_key_from_headers(&headers).unwrap_or_default(),
         );
@@ -164,7 +167,7 @@ pub(super) async fn handle_pull_request(
         "release" => {
             let delay = options.release_delay_in_seconds.unwrap_or_default();
             SettleAction::Release(
-                check_parameter_range("releaseDelayInSeconds", delay, 0, MAX_RELEASE_DELAY_SECS)? * 1_000,
+                check_parameter_range("releaseDelayInSeconds", delay, 0, MAX_EVENT_RELEASE_DELAY_SECS)? * 1_000,
             )
         }
         "reject" => SettleAction::Reject,
@@ -176,7 +179,7 @@ pub(super) async fn handle_pull_request(
         }
     };
     let SettleRequest { lock_tokens } = serde_json::from_slice(&body).map_err(EventGridError::bad_request)?;
-    Ok(settle_response(state.pull.settle(&subscription, &lock_tokens, action).await?))
+    Ok(lock_token_results_response(state.pull.settle(&subscription, &lock_tokens, action).await?))
 }
 
 fn check_parameter_range(name: &str, value: u64, min: u64, max: u64) -> Result<u64, EventGridError> {
@@ -187,11 +190,12 @@ fn check_parameter_range(name: &str, value: u64, min: u64, max: u64) -> Result<u
     }
 }
 
-/// Waits for events, locks them, and returns them as CloudEvents.
+/// Waits for a pull sink's events, locks them for this consumer, and responds with them as CloudEvents with lock
+/// tokens.
 async fn receive_and_lock_events(
     state: &AdminState,
     subscription: &PullSubscription,
-    options: &PullQuery,
+    options: &EventGridPullQuery,
 ) -> Result<Response, EventGridError> {
     let max =
         check_parameter_range("maxEvents", options.max_events.unwrap_or(1) as u64, 1, MAX_EVENTS_PER_RECEIVE as u64)?
@@ -210,14 +214,14 @@ async fn receive_and_lock_events(
         state.cluster()?.roster().cluster_id(),
         state.event_node_format,
     );
-    let value = received.iter().map(|ReceivedEvent { lock_token, delivery_count, record }| ReceiveDetails {
-        broker_properties: BrokerProperties { lock_token, delivery_count: *delivery_count },
+    let value = received.iter().map(|ReceivedEvent { lock_token, delivery_count, record }| ReceivedEventWithLock {
+        broker_properties: LockTokenAndDeliveryCount { lock_token, delivery_count: *delivery_count },
         event: source.to_cloud_event(&record.event),
     });
-    Ok(Json(ReceiveResponse { value: value.collect() }).into_response())
+    Ok(Json(EventGridReceiveResponse { value: value.collect() }).into_response())
 }
 
-fn settle_response(SettleResult { succeeded, failed }: SettleResult) -> Response {
+fn lock_token_results_response(SettleResult { succeeded, failed }: SettleResult) -> Response {
     let failed = failed.into_iter().map(|(token, failure)| {
         let (code, message) = match failure {
             SettleFailure::LockLost => ("TokenLost", "the token is unknown, or its lock has expired"),

@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 /// The explanation of a disconnect reason, and its remedy. The texts use backticks for code.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Remedy)]
-pub struct ReasonExplanation {
+pub struct DisconnectReasonExplanation {
     /// The `reason` of the event.
     #[serde(serialize_with = "serialize_reason")]
     #[schema(value_type = String)]
@@ -31,116 +31,116 @@ fn serialize_reason<S: serde::Serializer>(reason: &DisconnectReason, serializer:
     serializer.serialize_str(reason.as_str())
 }
 
-const fn explanation(
+const fn explanation_without_detail(
     reason: DisconnectReason,
     seen: &'static str,
     cause: &'static str,
     remedy: &'static str,
-) -> ReasonExplanation {
-    ReasonExplanation { reason, with_detail: false, seen, cause, remedy }
+) -> DisconnectReasonExplanation {
+    DisconnectReasonExplanation { reason, with_detail: false, seen, cause, remedy }
 }
 
 use DisconnectReason as R;
 
-const REASON_EXPLANATIONS: &[ReasonExplanation] = &[
-    explanation(R::Normal, "–", "the client sent DISCONNECT", "nothing"),
-    explanation(
+const DISCONNECT_REASON_EXPLANATIONS: &[DisconnectReasonExplanation] = &[
+    explanation_without_detail(R::Normal, "–", "the client sent DISCONNECT", "nothing"),
+    explanation_without_detail(
         R::TakenOver,
         "DISCONNECT 0x8E; closed",
         "a newer connection uses the same client id, on this node or another; or the device of a product has connected again \
          with another client id",
         "if two devices disconnect each other again and again, their `peername`s differ: give each an id of its own",
     ),
-    explanation(
+    explanation_without_detail(
         R::Kicked,
         "0x98; closed",
         "an operator disconnected the client",
         "to see who it was, look at Audit on the live page, or run `rollcall ctl audit`",
     ),
-    explanation(
+    explanation_without_detail(
         R::KeepAliveTimeout,
         "0x8D; closed",
         "nothing came from the client for longer than its keep alive and the grace period",
         "check the network, and whatever closes idle connections on the way; a shorter keep alive keeps such connections \
          open, and `listeners.NAME.keep_alive_grace` sets the grace period",
     ),
-    explanation(
+    explanation_without_detail(
         R::TcpClosed,
         "–",
         "the connection broke, or the client closed it without DISCONNECT",
         "check the device's power and network, and whether its program crashes",
     ),
-    ReasonExplanation {
+    DisconnectReasonExplanation {
         with_detail: true,
-        ..explanation(
+        ..explanation_without_detail(
             R::TcpClosed,
             "0x81, 0x82, 0x93, 0x95 …; closed",
             "the client broke a rule of MQTT or of the listener",
             "`detail` says which rule",
         )
     },
-    explanation(
+    explanation_without_detail(
         R::NotAuthenticated,
         "CONNACK 0x86; 4 or 5. While connected: 0x87; closed",
         "the credentials are wrong or missing, or the user, client or device was changed, disabled or removed",
         "compare the event's `username` with what is registered: `rollcall ctl users list`, `clients list`, `certs list`",
     ),
-    explanation(
+    explanation_without_detail(
         R::AuthenticationExpired,
         "CONNACK 0x87; 5. While connected: 0x87; closed",
         "the client's token or certificate has expired",
         "renew it in time; clients of MQTT 5.0 can do so while they are connected",
     ),
-    explanation(
+    explanation_without_detail(
         R::NotAuthorized,
         "0x87, 0x8A; 5 or closed",
         "no policy allows what the client did, or a block rule applies to it (`address blocked`: to its address)",
         "see `rollcall ctl policies list` and `block-rules list`",
     ),
-    explanation(
+    explanation_without_detail(
         R::TooManyConnections,
         "CONNACK 0x97, 0x9F; 3. While connected: 0x97; closed",
         "a limit was reached: connections of the cluster or the node, new connections per second, or sessions of one client; \
          with `session overflow`, messages that wait for the client; or the client published too fast",
         "see `rollcall ctl limits`, and the keys `connect_rate`, `rate_limit_action` and `inbox.overflow`",
     ),
-    explanation(
+    explanation_without_detail(
         R::GoAway,
         "0x9C with another node's address, or 0x8B; closed",
         "the node is about to stop, or has more than its share of the clients",
         "nothing: the client connects to another node",
     ),
-    explanation(
+    explanation_without_detail(
         R::ServerInternalError,
         "0x80, 0x88; 3 or closed",
         "the client's node died or lost the majority, or the cluster could not decide in time",
         "see `rollcall ctl nodes` and the alerts, each of which has a runbook",
     ),
-    explanation(
+    explanation_without_detail(
         R::ClientIdTooLong,
         "CONNACK 0x85; 2",
         "the client id is longer than the listener allows",
         "use a shorter client id, or raise `listeners.NAME.client_id_max_length`",
     ),
-    explanation(
+    explanation_without_detail(
         R::ClientIdInvalid,
         "CONNACK 0x85; 2",
         "the client id has characters that the listener does not allow",
         "use another client id, or change `listeners.NAME.client_id_policy`",
     ),
-    explanation(
+    explanation_without_detail(
         R::ClientIdRequired,
         "CONNACK 0x85; 2",
         "the client sent no client id, and the listener does not assign one",
         "give the client an id, or change `listeners.NAME.client_id_required`",
     ),
-    explanation(
+    explanation_without_detail(
         R::BadWillMessage,
         "CONNACK 0x90, 0x99, 0x9A, 0x9B, 0x87; closed, or 5",
         "the will has no valid topic, or the client may not publish it",
         "correct the will",
     ),
-    explanation(
+    explanation_without_detail(
         R::PingWithoutConnect,
         "closed",
         "the first packet was a PINGREQ",
@@ -150,8 +150,9 @@ const REASON_EXPLANATIONS: &[ReasonExplanation] = &[
 
 /// The explanations of all disconnect reasons.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ReasonList {
-    items: &'static [ReasonExplanation],
+#[schema(as = ReasonList)]
+pub struct DisconnectReasonList {
+    items: &'static [DisconnectReasonExplanation],
     /// Always null: the whole list is on one page.
     next: Option<String>,
 }
@@ -159,10 +160,10 @@ pub struct ReasonList {
 /// Lists the disconnect reasons, with the cause and the remedy of each.
 #[utoipa::path(
     get, operation_id = "reasons", path = "/api/v1/reasons", tag = "events",
-    responses((status = 200, description = "The whole list", body = ReasonList))
+    responses((status = 200, description = "The whole list", body = DisconnectReasonList))
 )]
-pub(super) async fn list_reasons() -> Json<ReasonList> {
-    Json(ReasonList { items: REASON_EXPLANATIONS, next: None })
+pub(super) async fn list_disconnect_reasons() -> Json<DisconnectReasonList> {
+    Json(DisconnectReasonList { items: DISCONNECT_REASON_EXPLANATIONS, next: None })
 }
 
 #[cfg(test)]
@@ -194,7 +195,7 @@ rollcall ctl events --client-id pump-7 --last 100
     /// Renders `docs/reasons.md`.
     fn render_reasons_markdown() -> String {
         let mut out = String::from(REASONS_DOC_HEADER);
-        for ReasonExplanation { reason, with_detail, seen, cause, remedy } in REASON_EXPLANATIONS {
+        for DisconnectReasonExplanation { reason, with_detail, seen, cause, remedy } in DISCONNECT_REASON_EXPLANATIONS {
             let detail = if *with_detail { " with `detail`" } else { "" };
             writeln!(out, "| `{}`{detail} | {seen} | {cause} | {remedy} |", reason.as_str()).unwrap();
         }
@@ -204,7 +205,8 @@ rollcall ctl events --client-id pump-7 --last 100
     #[test]
     fn every_reason_has_a_remedy() {
         for reason in DisconnectReason::ALL {
-            let of_reason = REASON_EXPLANATIONS.iter().filter(|remedy| remedy.reason == *reason && !remedy.with_detail);
+            let of_reason =
+                DISCONNECT_REASON_EXPLANATIONS.iter().filter(|remedy| remedy.reason == *reason && !remedy.with_detail);
             assert_eq!(of_reason.count(), 1, "{reason:?}");
         }
     }

@@ -35,7 +35,8 @@ pub fn list_entries<T: Serialize>(
     list_entries_with_prefix(state, section, "", query, view)
 }
 
-/// Like [`list_entries`], but only for names that start with `prefix`. `view` gets the rest of the name.
+/// Returns one page of the entries of a registry section whose names start with `prefix`. `view` converts the rest of
+/// an entry's name and its value into a list item.
 pub fn list_entries_with_prefix<T: Serialize>(
     state: &AdminState,
     section: &str,
@@ -43,10 +44,10 @@ pub fn list_entries_with_prefix<T: Serialize>(
     query: &ListQuery,
     view: impl Fn(&str, &Bytes) -> Result<T, Problem>,
 ) -> Result<Json<List<T>>, Problem> {
-    let limit = paging::validate_limit(query.limit, paging::MAX_PAGE_SIZE)?;
+    let limit = paging::page_size_or_default(query.limit, paging::MAX_PAGE_SIZE)?;
     let roster: Roster = state.cluster()?.roster().clone();
     let needle = query.search.as_ref().map(|text| text.to_lowercase());
-    let max_scanned = if needle.is_some() { MAX_ENTRIES_SCANNED } else { limit };
+    let max_scanned = if needle.is_some() { MAX_ENTRIES_SCANNED_PER_SEARCH } else { limit };
     let mut items = Vec::new();
     let mut last = None;
     for (scanned, (name, value)) in entries_with_prefix(&roster, section, prefix, query.cursor.as_deref()).enumerate() {
@@ -62,8 +63,8 @@ pub fn list_entries_with_prefix<T: Serialize>(
     Ok(Json(List { items, next: None }))
 }
 
-/// How many entries one search request scans before it returns a short page.
-const MAX_ENTRIES_SCANNED: usize = 2_000;
+/// How many registry entries one search request scans before it returns a short page.
+const MAX_ENTRIES_SCANNED_PER_SEARCH: usize = 2_000;
 
 /// Returns whether any string in `value`, at any depth, contains `needle`. `needle` must be lowercase.
 fn any_json_string_contains(value: &Value, needle: &str) -> bool {
@@ -75,8 +76,8 @@ fn any_json_string_contains(value: &Value, needle: &str) -> bool {
     }
 }
 
-/// Returns one registry entry, converted by `view`.
-pub(super) fn show_entry<T>(
+/// Looks up one registry entry, and returns it as a JSON response, converted by `view`. A missing entry is a 404 error.
+pub(super) fn get_entry_as_json<T>(
     state: &AdminState,
     section: &str,
     name: &str,
@@ -90,7 +91,7 @@ pub fn find_entry(state: &AdminState, section: &str, name: &str) -> Result<Bytes
     state.cluster()?.roster().registry_entry(section, name).cloned().ok_or_else(|| entry_not_found(section, name))
 }
 
-/// Builds the 404 error for a missing entry. `section` is the path of its list below `/api/v1/`.
+/// Builds the 404 error for a missing registry entry. `section` is the path of its list below `/api/v1/`.
 pub fn entry_not_found(section: &str, name: &str) -> Problem {
     Problem::not_found(format!("there is no {name:?}; see /api/v1/{section}"))
 }
@@ -101,14 +102,14 @@ pub fn decode_entry<T: DeserializeOwned>(name: &str, value: &Bytes) -> Result<T,
     entry.map_err(|error| Problem::internal(format!("{name} cannot be read ({error}): enter it again")))
 }
 
-/// Serializes an entry into the value that [`write_entry`] takes. The result is never `None`.
+/// Serializes a registry entry as JSON, into the optional value that [`write_entry`] takes. The result is never `None`.
 pub fn encode_entry(entry: &impl Serialize) -> Result<Option<Bytes>, Problem> {
     let value = serde_json::to_vec(entry).map_err(Problem::internal)?;
     Ok(Some(value.into()))
 }
 
-/// Rejects a name that is too long or contains control characters.
-pub(super) fn check_name(name: &str, max_chars: usize) -> Result<(), Problem> {
+/// Fails with 400 if the name of a registry entry has more than `max_chars` characters or contains control characters.
+pub(super) fn validate_entry_name(name: &str, max_chars: usize) -> Result<(), Problem> {
     if name.chars().count() > max_chars || name.chars().any(char::is_control) {
         return Err(Problem::bad_request(format!(
             "a name has at most {max_chars} characters and no control characters"
@@ -123,7 +124,8 @@ pub async fn write_entry(state: &AdminState, section: &str, name: &str, value: O
     Ok(state.cluster()?.set_registry_entry(command).await?)
 }
 
-/// Writes many entries concurrently, because thousands of sequential writes would be slow.
+/// Stores or removes many registry entries of one section concurrently, because thousands of sequential writes would be
+/// slow. It is not atomic.
 pub async fn write_entries(
     state: &AdminState,
     section: &str,

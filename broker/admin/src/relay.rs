@@ -20,7 +20,11 @@ use tower::ServiceExt as _;
 use super::{AdminState, problem::Problem};
 
 /// Forwards a GET request to another node, and streams its response back. The caller must already be authorized.
-pub(super) async fn forward_get(state: &AdminState, node: NodeId, path_and_query: &str) -> Result<Response, Problem> {
+pub(super) async fn forward_get_to_node(
+    state: &AdminState,
+    node: NodeId,
+    path_and_query: &str,
+) -> Result<Response, Problem> {
     if state.is_relayed {
         return Err(Problem::not_ready("the resource has just moved to another node: try again"));
     }
@@ -38,14 +42,14 @@ pub(super) async fn forward_get(state: &AdminState, node: NodeId, path_and_query
     Ok((status, headers, Body::from_stream(relayed.body)).into_response())
 }
 
-/// Returns the path and query of a request, in the form that [`forward_get`] takes.
+/// Returns the path and query of a request, in the form that [`forward_get_to_node`] takes.
 pub(super) fn path_and_query(uri: &Uri) -> &str {
     uri.path_and_query().map_or(uri.path(), |target| target.as_str())
 }
 
 /// Builds the handler for requests that other nodes relay to this one. It checks no roles, because the relaying node
 /// has done that.
-pub(super) fn relay_handler(mut state: AdminState, routes: Router<AdminState>) -> RelayHandler {
+pub(super) fn build_relayed_request_handler(mut state: AdminState, routes: Router<AdminState>) -> RelayHandler {
     state.is_relayed = true;
     let router = with_request_span(routes.with_state(state));
     Box::new(move |path_and_query| handle_relayed_request(router.clone(), path_and_query).boxed())

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use rollcall_config::{Config, ConfigChanges, ConfigErrors, ConfigSources, EffectiveConfig, SettingView};
 use tokio::{task::spawn_blocking, time::interval};
 
-type ApplyConfig = dyn Fn(&Config) -> Result<(), ConfigErrors> + Send + Sync;
+type ApplyConfigCallback = dyn Fn(&Config) -> Result<(), ConfigErrors> + Send + Sync;
 
 /// Reloads the configuration from its sources, and applies what can change without a restart.
 pub struct ConfigReloader {
@@ -14,21 +14,22 @@ pub struct ConfigReloader {
     /// The configuration that is currently in effect.
     effective: Mutex<EffectiveConfig>,
     /// Passes a new configuration to the components that support reloading.
-    apply: Box<ApplyConfig>,
+    apply: Box<ApplyConfigCallback>,
 }
 
 impl ConfigReloader {
     /// Creates a reloader for a node that runs with `effective`. `apply` is called with each new valid configuration.
-    pub fn new(sources: ConfigSources, effective: EffectiveConfig, apply: Box<ApplyConfig>) -> Arc<Self> {
+    pub fn new(sources: ConfigSources, effective: EffectiveConfig, apply: Box<ApplyConfigCallback>) -> Arc<Self> {
         Arc::new(Self { sources, effective: Mutex::new(effective), apply })
     }
 
-    /// Returns the effective configuration, without secrets.
+    /// Returns every configuration key with the value that is in effect, without secrets.
     pub fn settings(&self) -> Vec<SettingView> {
         self.effective.lock().listing()
     }
 
-    /// Validates the whole configuration, applies it, and logs the result.
+    /// Reads the configuration from its sources again, applies the keys that can change without a restart, and logs the
+    /// result.
     ///
     /// # Errors
     /// Returns all problems of an invalid configuration. Nothing is changed in that case.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use utoipa::IntoResponses;
 use utoipa::openapi::{RefOr, Response};
 
-/// Defines a marker type for each `Name = (status, description)`.
+/// Defines a marker type for each `Name = (status, description)`, which documents that error response in OpenAPI.
 macro_rules! error_responses {
     ($($name:ident = ($status:literal, $description:literal);)*) => {$(
         #[doc = concat!($status, ": ", $description, ".")]

@@ -18,21 +18,21 @@ use super::{
     message::MessageView,
     paging::{self, decode_cursor, encode_cursor},
     problem::Problem,
-    publish::publish_and_wait,
+    publish::publish_and_await_confirmation,
     state::AdminState,
 };
 use crate::responses::{BadRequest, ClusterUnavailable};
 
-/// How many bytes of messages one shard may contribute to a page.
+/// How many bytes of retained messages one shard may contribute to a page.
 const MAX_PAGE_BYTES_PER_SHARD: usize = 1 << 20;
-/// How long one request keeps clearing messages before it returns.
-const MAX_CLEAR_DURATION: Duration = Duration::from_secs(10);
+/// How long one request keeps deleting retained messages before it returns.
+const CLEAR_REQUEST_TIME_BUDGET: Duration = Duration::from_secs(10);
 const MAX_CONCURRENT_CLEARS: usize = 64;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub(super) struct RetainedQuery {
+pub(super) struct ListRetainedQuery {
     /// Only topics that match this filter. By default all topics, except those that begin with `$`.
     filter: Option<String>,
     /// The page size: 1 to 1000, 100 by default.
@@ -43,8 +43,9 @@ pub(super) struct RetainedQuery {
 
 /// A page of retained messages, sorted by topic.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct RetainedList {
-    items: Vec<RetainedView>,
+#[schema(as = RetainedList)]
+pub struct RetainedMessageList {
+    items: Vec<RetainedMessageView>,
     /// Send it as `cursor` to get the next page. Null on the last page. A page may be short or even empty, because one
     /// request scans a limited number of topics and returns at most a few megabytes.
     next: Option<String>,
@@ -52,7 +53,8 @@ pub struct RetainedList {
 
 /// A retained message.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct RetainedView {
+#[schema(as = RetainedView)]
+pub struct RetainedMessageView {
     #[serde(flatten)]
     message: MessageView,
     /// The MQTT 5.0 content type, if the publisher set one.
@@ -61,7 +63,7 @@ pub struct RetainedView {
     expires_in: Option<u32>,
 }
 
-impl From<&Message> for RetainedView {
+impl From<&Message> for RetainedMessageView {
     fn from(message: &Message) -> Self {
         let content_type = message.properties.as_ref().and_then(|properties| properties.content_type.as_ref());
         Self {
@@ -74,28 +76,28 @@ impl From<&Message> for RetainedView {
 
 /// Lists retained messages.
 #[utoipa::path(
-    get, operation_id = "retained", path = "/api/v1/retained", tag = "messages", params(RetainedQuery),
+    get, operation_id = "retained", path = "/api/v1/retained", tag = "messages", params(ListRetainedQuery),
     responses(
-        (status = 200, description = "One page of the list", body = RetainedList),
+        (status = 200, description = "One page of the list", body = RetainedMessageList),
         BadRequest, ClusterUnavailable,
     )
 )]
 pub(super) async fn list_retained(
     State(state): State<AdminState>,
-    ApiQuery(query): ApiQuery<RetainedQuery>,
-) -> Result<Json<RetainedList>, Problem> {
-    let limit = paging::validate_limit(query.limit, paging::MAX_PAGE_SIZE)?;
+    ApiQuery(query): ApiQuery<ListRetainedQuery>,
+) -> Result<Json<RetainedMessageList>, Problem> {
+    let limit = paging::page_size_or_default(query.limit, paging::MAX_PAGE_SIZE)?;
     let after = query.cursor.as_deref().map(decode_cursor).transpose()?;
     let filter = query.filter.as_deref().unwrap_or("#");
-    let page = read_page(state.cluster()?, filter, after.as_deref(), limit).await?;
-    let items = page.messages.iter().map(|message| RetainedView::from(&**message)).collect();
-    Ok(Json(RetainedList { items, next: page.next.as_deref().map(encode_cursor) }))
+    let page = read_retained_page_across_shards(state.cluster()?, filter, after.as_deref(), limit).await?;
+    let items = page.messages.iter().map(|message| RetainedMessageView::from(&**message)).collect();
+    Ok(Json(RetainedMessageList { items, next: page.next.as_deref().map(encode_cursor) }))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub(super) struct ClearQuery {
+pub(super) struct ClearRetainedQuery {
     /// Which topics to clear: a topic, or a filter such as `plant/7/#`.
     filter: String,
 }
@@ -103,7 +105,7 @@ pub(super) struct ClearQuery {
 /// The result of clearing retained messages.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Cleared)]
-pub struct ClearResponse {
+pub struct ClearRetainedResponse {
     /// How many messages were cleared.
     cleared: usize,
     /// Whether matching messages may remain. One request clears messages for up to 10 seconds.
@@ -115,40 +117,41 @@ pub struct ClearResponse {
 /// It publishes an empty retained message to each topic, as an MQTT client would. Subscribers receive these messages
 /// too.
 #[utoipa::path(
-    delete, operation_id = "clear", path = "/api/v1/retained", tag = "messages", params(ClearQuery),
+    delete, operation_id = "clear", path = "/api/v1/retained", tag = "messages", params(ClearRetainedQuery),
     responses(
-        (status = 200, description = "The messages were cleared", body = ClearResponse),
+        (status = 200, description = "The messages were cleared", body = ClearRetainedResponse),
         BadRequest, ClusterUnavailable,
     )
 )]
 pub(super) async fn clear_retained(
     State(state): State<AdminState>,
-    ApiQuery(query): ApiQuery<ClearQuery>,
-) -> Result<Json<ClearResponse>, Problem> {
+    ApiQuery(query): ApiQuery<ClearRetainedQuery>,
+) -> Result<Json<ClearRetainedResponse>, Problem> {
     let cluster = state.cluster()?;
     let router = state.router()?;
     let started_at = Instant::now();
     let mut cleared = 0;
     let mut after = None;
     loop {
-        let page = read_page(cluster, &query.filter, after.as_deref(), paging::MAX_PAGE_SIZE).await?;
+        let page =
+            read_retained_page_across_shards(cluster, &query.filter, after.as_deref(), paging::MAX_PAGE_SIZE).await?;
         for batch in page.messages.chunks(MAX_CONCURRENT_CLEARS) {
             let clearing = batch.iter().map(|message| {
                 let empty = Message::from_server(message.topic.clone(), "", QoS::AtLeastOnce);
-                publish_and_wait(router.clone(), None, Arc::new(Message { retain: true, ..empty }))
+                publish_and_await_confirmation(router.clone(), None, Arc::new(Message { retain: true, ..empty }))
             });
             try_join_all(clearing).await?;
         }
         cleared += page.messages.len();
         after = page.next;
-        if after.is_none() || started_at.elapsed() > MAX_CLEAR_DURATION {
-            return Ok(Json(ClearResponse { cleared, more: after.is_some() }));
+        if after.is_none() || started_at.elapsed() > CLEAR_REQUEST_TIME_BUDGET {
+            return Ok(Json(ClearRetainedResponse { cleared, more: after.is_some() }));
         }
     }
 }
 
 /// Reads one page of retained messages that match `filter`, from the topics after `after` on all shards.
-async fn read_page(
+async fn read_retained_page_across_shards(
     cluster: &Cluster,
     filter: &str,
     after: Option<&str>,
@@ -168,8 +171,8 @@ async fn read_page(
     Ok(merge_shard_pages(try_join_all(pages).await?, limit))
 }
 
-/// Merges the shards' pages in topic order. The result ends at the lowest `next` of any shard, because later topics of
-/// that shard are not known yet.
+/// Merges the shards' pages of retained messages into one, in topic order. The result ends at the lowest `next` of any
+/// shard, because later topics of that shard are not known yet.
 fn merge_shard_pages(pages: Vec<RetainedMessagePage>, limit: usize) -> RetainedMessagePage {
     let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
     let mut messages: Vec<_> = pages.into_iter().flat_map(|page| page.messages).collect();
@@ -188,7 +191,7 @@ fn merge_shard_pages(pages: Vec<RetainedMessagePage>, limit: usize) -> RetainedM
 mod tests {
     use super::*;
 
-    fn shard_page(topics: &[&str], next: Option<&str>) -> RetainedMessagePage {
+    fn sample_shard_page(topics: &[&str], next: Option<&str>) -> RetainedMessagePage {
         let message = |topic: &&str| Arc::new(Message::from_server((*topic).to_owned(), "", QoS::AtMostOnce));
         RetainedMessagePage { messages: topics.iter().map(message).collect(), next: next.map(Into::into) }
     }
@@ -200,8 +203,13 @@ mod tests {
 
     #[test]
     fn shard_pages_merge_without_gaps() {
-        let pages =
-            || vec![shard_page(&["a", "d", "e"], None), shard_page(&["b", "c"], Some("c")), shard_page(&[], None)];
+        let pages = || {
+            vec![
+                sample_shard_page(&["a", "d", "e"], None),
+                sample_shard_page(&["b", "c"], Some("c")),
+                sample_shard_page(&[], None),
+            ]
+        };
         assert_eq!(
             merged_topics_and_cursor(pages(), 9),
             (["a", "b", "c"].map(Into::into).into(), Some("c".into())),
@@ -209,11 +217,11 @@ mod tests {
         );
         assert_eq!(merged_topics_and_cursor(pages(), 2), (["a", "b"].map(Into::into).into(), Some("b".into())));
         assert_eq!(
-            merged_topics_and_cursor(vec![shard_page(&["b"], None), shard_page(&["a"], None)], 2),
+            merged_topics_and_cursor(vec![sample_shard_page(&["b"], None), sample_shard_page(&["a"], None)], 2),
             (["a", "b"].map(Into::into).into(), None)
         );
         assert_eq!(
-            merged_topics_and_cursor(vec![shard_page(&["b"], None), shard_page(&[], Some("a"))], 2),
+            merged_topics_and_cursor(vec![sample_shard_page(&["b"], None), sample_shard_page(&[], Some("a"))], 2),
             (vec![], Some("a".into()))
         );
     }

@@ -16,32 +16,33 @@ use crate::{AdminState, openapi};
 #[derive(Clone, Default)]
 pub struct ApiRoutes {
     router: OpenApiRouter<AdminState>,
-    roles: RouteRoles,
+    roles: RequiredRolesByRoute,
 }
 
-/// The methods of each declared path, and the role that each requires. The role is `None` for a public route.
+/// For each route of the admin API, the role that each of its HTTP methods requires. The role is `None` for a public
+/// route.
 #[derive(Clone, Default)]
-pub(crate) struct RouteRoles(BTreeMap<String, Vec<(Method, Option<Role>)>>);
+pub(crate) struct RequiredRolesByRoute(BTreeMap<String, Vec<(Method, Option<Role>)>>);
 
 impl ApiRoutes {
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds the result of `utoipa_axum::routes!`, for callers with at least `role`.
+    /// Adds documented routes from `utoipa_axum::routes!`, which only callers with at least `role` may use.
     pub fn route(self, role: Role, routes: UtoipaMethodRouter<AdminState>) -> Self {
-        self.add_documented(Some(role), routes)
+        self.add_documented_route(Some(role), routes)
     }
 
-    /// Like [`Self::route`], for routes that need no credentials.
-    pub(crate) fn public_route(self, routes: UtoipaMethodRouter<AdminState>) -> Self {
-        self.add_documented(None, routes)
+    /// Adds documented routes from `utoipa_axum::routes!` that need no credentials.
+    pub(crate) fn add_public_route(self, routes: UtoipaMethodRouter<AdminState>) -> Self {
+        self.add_documented_route(None, routes)
     }
 
     /// Adds documented routes, and records the role that each of their methods requires. `None` means public.
-    fn add_documented(mut self, role: Option<Role>, mut routes: UtoipaMethodRouter<AdminState>) -> Self {
+    fn add_documented_route(mut self, role: Option<Role>, mut routes: UtoipaMethodRouter<AdminState>) -> Self {
         for (path, item) in &mut routes.1.paths {
-            let methods = openapi::operations(item).map(|(method, _)| (method, role));
+            let methods = openapi::operations_with_methods(item).map(|(method, _)| (method, role));
             self.roles.0.entry(path.clone()).or_default().extend(methods);
         }
         self.router = self.router.routes(routes);
@@ -49,7 +50,7 @@ impl ApiRoutes {
     }
 
     /// Adds a route that is not in the OpenAPI document. `handler` must serve only `method`.
-    pub(crate) fn undocumented_route(
+    pub(crate) fn add_undocumented_route(
         mut self,
         role: Option<Role>,
         method: Method,
@@ -76,17 +77,17 @@ impl ApiRoutes {
     }
 
     /// Returns the router, the finished OpenAPI document and the required roles.
-    pub(crate) fn into_parts(self) -> (Router<AdminState>, OpenApi, RouteRoles) {
+    pub(crate) fn into_parts(self) -> (Router<AdminState>, OpenApi, RequiredRolesByRoute) {
         let (router, mut document) =
-            OpenApiRouter::with_openapi(openapi::base_document()).merge(self.router).split_for_parts();
-        openapi::add_security(&mut document, &self.roles);
+            OpenApiRouter::with_openapi(openapi::document_without_routes()).merge(self.router).split_for_parts();
+        openapi::add_token_requirement_and_auth_errors(&mut document, &self.roles);
         // After the security, so that 401 and 403 get a body too.
-        openapi::add_error_bodies(&mut document);
+        openapi::add_problem_schema_to_error_responses(&mut document);
         (router, document, self.roles)
     }
 }
 
-impl RouteRoles {
+impl RequiredRolesByRoute {
     /// Returns the role that a request requires, or `None` if it is public. `route` is the declared path that it
     /// matched.
     pub(crate) fn required_role(&self, method: &Method, route: Option<&str>) -> Option<Role> {

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{
-    cluster::nodes::{joined_node_names, node_name},
+    cluster::nodes::{comma_separated_node_names, node_name},
     extract::{ApiPath, ApiQuery},
     paging::{self, decode_cursor},
     problem::Problem,
@@ -28,7 +28,7 @@ use search::{SessionSearch, SessionSearchPage};
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub(super) struct SessionsQuery {
+pub(super) struct ListSessionsQuery {
     /// Only client ids that begin with this.
     prefix: Option<String>,
     /// Only client ids that contain this.
@@ -46,7 +46,7 @@ pub(super) struct SessionsQuery {
     /// The sort key. By default the list is unsorted, which returns the first page faster if there are very many
     /// sessions.
     #[param(inline)]
-    sort: Option<SessionSort>,
+    sort: Option<SessionSortKey>,
     /// Sort in descending order.
     #[serde(default)]
     descending: bool,
@@ -60,7 +60,7 @@ pub(super) struct SessionsQuery {
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = Sort)]
-pub enum SessionSort {
+pub enum SessionSortKey {
     ClientId,
     Username,
     Address,
@@ -68,18 +68,18 @@ pub enum SessionSort {
     Since,
 }
 
-impl From<SessionSort> for SortKey {
-    fn from(sort: SessionSort) -> Self {
+impl From<SessionSortKey> for SortKey {
+    fn from(sort: SessionSortKey) -> Self {
         match sort {
-            SessionSort::ClientId => SortKey::ClientId,
-            SessionSort::Username => SortKey::Username,
-            SessionSort::Address => SortKey::Address,
-            SessionSort::Since => SortKey::Since,
+            SessionSortKey::ClientId => SortKey::ClientId,
+            SessionSortKey::Username => SortKey::Username,
+            SessionSortKey::Address => SortKey::Address,
+            SessionSortKey::Since => SortKey::Since,
         }
     }
 }
 
-/// A page of sessions.
+/// A page of MQTT sessions.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SessionList {
     items: Vec<SessionView>,
@@ -93,7 +93,7 @@ pub struct SessionList {
     seq: u64,
 }
 
-/// A session, online or offline.
+/// An MQTT session, online or offline, as the API lists it.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SessionView {
     clientid: String,
@@ -137,14 +137,14 @@ pub struct SessionDetails {
     subscriptions: Vec<SubscriptionView>,
     /// The QoS 1 and 2 messages that are queued for the client. Null if the session ends with its connection, or if
     /// this node has no replica of the queue.
-    queue: Option<QueueView>,
+    queue: Option<SessionQueueStats>,
 }
 
 impl SessionDetails {
     fn new(cluster: &Cluster, client_id: &str) -> Result<Self, Problem> {
-        let queue = queue_view(cluster, client_id);
+        let queue = local_session_queue_stats(cluster, client_id);
         let roster = cluster.roster();
-        let session = roster.session(client_id).ok_or_else(|| session_not_found(client_id))?;
+        let session = roster.session(client_id).ok_or_else(|| session_not_found_problem(client_id))?;
         let subscriptions = session.subscriptions.iter().map(|(filter, options)| SubscriptionView {
             filter: filter.to_string(),
             qos: options.qos,
@@ -158,9 +158,10 @@ impl SessionDetails {
     }
 }
 
-/// The size of a session's message queue.
+/// The size of a session's message queue, and how many messages it has dropped.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct QueueView {
+#[schema(as = QueueView)]
+pub struct SessionQueueStats {
     messages: usize,
     bytes: u64,
     /// How many messages were dropped because the queue was full.
@@ -171,8 +172,8 @@ pub struct QueueView {
     raise: Option<&'static str>,
 }
 
-/// Returns the size of a session's inbox, if this node has a replica of it.
-fn queue_view(cluster: &Cluster, client_id: &str) -> Option<QueueView> {
+/// Returns the size and the drop count of a session's message queue (its inbox), if this node has a replica of it.
+fn local_session_queue_stats(cluster: &Cluster, client_id: &str) -> Option<SessionQueueStats> {
     let replica = cluster.shards().replica(cluster.shard_of(client_id))?;
     let shard = replica.shard();
     let inbox = shard.inbox(client_id)?;
@@ -182,10 +183,10 @@ fn queue_view(cluster: &Cluster, client_id: &str) -> Option<QueueView> {
     let is_nearer_message_limit = messages as u64 * limits.max_bytes >= bytes * limits.max_messages;
     let raise = if is_nearer_message_limit { "inbox.max_messages" } else { "inbox.max_bytes" };
     let dropped = inbox.dropped_count();
-    Some(QueueView { messages, bytes, dropped, raise: (dropped > 0).then_some(raise) })
+    Some(SessionQueueStats { messages, bytes, dropped, raise: (dropped > 0).then_some(raise) })
 }
 
-/// A subscription with its options.
+/// A session's MQTT subscription: its topic filter and options.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SubscriptionView {
     /// The topic filter.
@@ -226,7 +227,7 @@ impl SessionView {
 }
 
 /// Fills in the disconnect reason of each offline session from the event log. Blocks on disk I/O.
-fn add_disconnect_reasons(cluster: &Cluster, sessions: &mut [SessionView]) {
+fn fill_disconnect_reasons_from_event_log(cluster: &Cluster, sessions: &mut [SessionView]) {
     let mut offline: Vec<&mut SessionView> = sessions.iter_mut().filter(|session| !session.online).collect();
     if offline.is_empty() {
         return;
@@ -258,7 +259,7 @@ fn add_disconnect_reasons(cluster: &Cluster, sessions: &mut [SessionView]) {
 
 /// Lists sessions, online and offline.
 #[utoipa::path(
-    get, operation_id = "sessions", path = "/api/v1/sessions", tag = "sessions", params(SessionsQuery),
+    get, operation_id = "sessions", path = "/api/v1/sessions", tag = "sessions", params(ListSessionsQuery),
     responses(
         (status = 200, description = "One page of the list", body = SessionList),
         BadRequest, NodeStarting,
@@ -266,12 +267,12 @@ fn add_disconnect_reasons(cluster: &Cluster, sessions: &mut [SessionView]) {
 )]
 pub(super) async fn list_sessions(
     State(state): State<AdminState>,
-    ApiQuery(query): ApiQuery<SessionsQuery>,
+    ApiQuery(query): ApiQuery<ListSessionsQuery>,
 ) -> Result<Json<SessionList>, Problem> {
-    let limit = paging::validate_limit(query.limit, paging::MAX_PAGE_SIZE)?;
+    let limit = paging::page_size_or_default(query.limit, paging::MAX_PAGE_SIZE)?;
     let after = query.cursor.as_deref().map(decode_cursor).transpose()?;
     let cluster = state.cluster()?.clone();
-    let node = query.node.as_deref().map(|name| node_id_from_query(&cluster.roster(), name)).transpose()?;
+    let node = query.node.as_deref().map(|name| node_id_by_name_or_bad_request(&cluster.roster(), name)).transpose()?;
     let filter = SessionFilter {
         client_id_prefix: query.prefix,
         client_id_contains: query.search,
@@ -284,8 +285,8 @@ pub(super) async fn list_sessions(
     let order = query.sort.map(|sort| SessionOrder { key: sort.into(), descending: query.descending });
     let search = SessionSearch { filter, order, after, limit };
     let listing = tokio::task::spawn_blocking(move || {
-        let SessionSearchPage { mut items, next, total, seq } = search.run(&cluster);
-        add_disconnect_reasons(&cluster, &mut items);
+        let SessionSearchPage { mut items, next, total, seq } = search.find_page_in_local_roster(&cluster);
+        fill_disconnect_reasons_from_event_log(&cluster, &mut items);
         SessionList { items, next, total, seq }
     });
     listing.await.map(Json).map_err(|cause| Problem::internal(format!("the sessions cannot be listed: {cause}")))
@@ -300,14 +301,14 @@ pub(super) async fn list_sessions(
         BadRequest, NotFound, NodeStarting,
     )
 )]
-pub(super) async fn get_session(
+pub(super) async fn get_session_details(
     State(state): State<AdminState>,
     ApiPath(client_id): ApiPath<String>,
 ) -> Result<Json<SessionDetails>, Problem> {
     let cluster = state.cluster()?.clone();
     let task = tokio::task::spawn_blocking(move || {
         let mut details = SessionDetails::new(&cluster, &client_id)?;
-        add_disconnect_reasons(&cluster, std::slice::from_mut(&mut details.session));
+        fill_disconnect_reasons_from_event_log(&cluster, std::slice::from_mut(&mut details.session));
         Ok(Json(details))
     });
     task.await.unwrap_or_else(|cause| Err(Problem::internal(format!("the session cannot be shown: {cause}"))))
@@ -316,7 +317,7 @@ pub(super) async fn get_session(
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub(super) struct KickQuery {
+pub(super) struct DisconnectClientQuery {
     /// Also end the session, with its subscriptions and queued messages.
     #[serde(default)]
     pub(super) purge: bool,
@@ -325,29 +326,32 @@ pub(super) struct KickQuery {
 /// Disconnects a client, on whichever node it is connected.
 #[utoipa::path(
     delete, operation_id = "kick", path = "/api/v1/sessions/{clientid}", tag = "sessions",
-    params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary"), KickQuery),
+    params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary"), DisconnectClientQuery),
     responses(
         (status = 204, description = "The client was disconnected"),
         BadRequest, NotFound, ClusterUnavailable,
     )
 )]
-pub(super) async fn kick_session(
+pub(super) async fn disconnect_client(
     State(state): State<AdminState>,
     ApiPath(client_id): ApiPath<String>,
-    ApiQuery(query): ApiQuery<KickQuery>,
+    ApiQuery(query): ApiQuery<DisconnectClientQuery>,
 ) -> Result<StatusCode, Problem> {
     let existed = state.cluster()?.kick(&client_id, query.purge).await?;
-    if existed { Ok(StatusCode::NO_CONTENT) } else { Err(session_not_found(&client_id)) }
+    if existed { Ok(StatusCode::NO_CONTENT) } else { Err(session_not_found_problem(&client_id)) }
 }
 
-pub(super) fn session_not_found(client_id: &str) -> Problem {
+pub(super) fn session_not_found_problem(client_id: &str) -> Problem {
     Problem::not_found(format!("there is no session with client id \"{client_id}\"; see /api/v1/sessions"))
 }
 
-/// Resolves the `node` query parameter. An unknown name is a 400 error.
-fn node_id_from_query(roster: &Roster, name: &str) -> Result<NodeId, Problem> {
+/// Returns the id of the node that the `node` query parameter names. An unknown name is a 400 error.
+fn node_id_by_name_or_bad_request(roster: &Roster, name: &str) -> Result<NodeId, Problem> {
     let named = roster.node_named(name).map(|node| node.id());
     named.ok_or_else(|| {
-        Problem::bad_request(format!("node={name}: there is no such node; there are {}", joined_node_names(roster)))
+        Problem::bad_request(format!(
+            "node={name}: there is no such node; there are {}",
+            comma_separated_node_names(roster)
+        ))
     })
 }

@@ -26,11 +26,11 @@ use super::reloader::ConfigReloader;
 use super::signin::oidc::OidcProvider;
 use super::warnings::{self, ClusterWarning};
 
-/// The maximum number of concurrent message streams on one node.
+/// The maximum number of HTTP streams of MQTT messages that one node serves at the same time.
 pub(super) const MAX_MESSAGE_STREAMS: usize = 32;
 
-/// The components that exist once the node has started.
-struct NodeParts {
+/// The broker components that admin API handlers use, which exist only once the node has started.
+struct StartedNodeComponents {
     cluster: Cluster,
     router: Arc<Router>,
     directory: Arc<AccessDirectory>,
@@ -39,13 +39,14 @@ struct NodeParts {
     certificates: Vec<(String, Arc<TlsIdentity>)>,
 }
 
-/// The handlers' access to the node and its configuration. Cheap to clone.
+/// The state that all admin API handlers share: the running node, the credentials and the configuration. Cheap to
+/// clone.
 ///
 /// HTTP is served before the node has opened its data directory. Until [`Self::attach`] is called, handlers that need
 /// the node respond with 503.
 #[derive(Clone)]
 pub struct AdminState {
-    node: Arc<OnceLock<NodeParts>>,
+    node: Arc<OnceLock<StartedNodeComponents>>,
     /// The web UI and the runbooks.
     pub(super) static_files: &'static [StaticFile],
     pub(super) metrics: PrometheusHandle,
@@ -97,7 +98,7 @@ impl AdminState {
             static_files,
             metrics,
             credentials: Arc::new(ArcSwap::from_pointee(AdminCredentials::new(&config.http)?)),
-            oidc_provider: Arc::new(ArcSwapOption::from_pointee(oidc_provider(&config.http))),
+            oidc_provider: Arc::new(ArcSwapOption::from_pointee(oidc_provider_from_config(&config.http))),
             audit_journal: AuditJournal::new(&config.node),
             reloader: Arc::default(),
             max_event_streams: config.http.max_event_streams,
@@ -106,7 +107,7 @@ impl AdminState {
             backup_permits: Arc::new(Semaphore::new(1)),
             event_node_format: config.events.node_format,
             max_message_bytes: config.inbox.max_bytes,
-            config_warnings: Arc::new(ArcSwap::from_pointee(log_config_warnings(config))),
+            config_warnings: Arc::new(ArcSwap::from_pointee(collect_and_log_config_warnings(config))),
             allows_by_default: Arc::new(AtomicBool::new(config.access.default == AccessDefault::Allow)),
             pull: Arc::new(PullService::new(config)),
             history_retention: config.http.history_retention,
@@ -120,16 +121,16 @@ impl AdminState {
         })
     }
 
-    /// Makes the started node available to the handlers. Call it once.
+    /// Makes the started node available to the handlers, and lets the audit journal write to disk. Call it once.
     pub fn attach(&self, node: &BrokerNode, sinks: Arc<SinkManager>) {
-        self.node.get_or_init(|| NodeParts {
+        self.node.get_or_init(|| StartedNodeComponents {
             cluster: node.cluster.clone(),
             router: node.router.clone(),
             directory: node.directory.clone(),
             certificates: node.tls_identities(),
             sinks,
         });
-        self.audit_journal.open();
+        self.audit_journal.enable_disk_writes();
     }
 
     /// Enables the routes that show and reload the configuration.
@@ -137,19 +138,20 @@ impl AdminState {
         self.reloader.get_or_init(|| reloader);
     }
 
-    /// Applies the settings that can change without a restart.
+    /// Applies the admin API's reloadable settings: credentials, OIDC provider, configuration warnings and
+    /// `access.default`.
     ///
     /// # Errors
     /// If the API keys cannot be loaded. Nothing is changed in that case.
     pub fn apply_config(&self, config: &Config) -> Result<(), ConfigErrors> {
         self.credentials.store(Arc::new(AdminCredentials::new(&config.http)?));
-        self.oidc_provider.store(oidc_provider(&config.http).map(Arc::new));
-        self.config_warnings.store(Arc::new(log_config_warnings(config)));
+        self.oidc_provider.store(oidc_provider_from_config(&config.http).map(Arc::new));
+        self.config_warnings.store(Arc::new(collect_and_log_config_warnings(config)));
         self.allows_by_default.store(config.access.default == AccessDefault::Allow, Ordering::Relaxed);
         Ok(())
     }
 
-    fn node(&self) -> Result<&NodeParts, Problem> {
+    fn started_node_components(&self) -> Result<&StartedNodeComponents, Problem> {
         self.node.get().ok_or_else(Problem::starting)
     }
 
@@ -158,28 +160,28 @@ impl AdminState {
     /// # Errors
     /// A 503 [`Problem`] while the node is starting.
     pub fn cluster(&self) -> Result<&Cluster, Problem> {
-        self.node().map(|node| &node.cluster)
+        self.started_node_components().map(|node| &node.cluster)
     }
 
     pub(super) fn router(&self) -> Result<&Arc<Router>, Problem> {
-        self.node().map(|node| &node.router)
+        self.started_node_components().map(|node| &node.router)
     }
 
     /// Returns the cipher for the secrets in sink definitions.
-    pub(super) fn secret_cipher(&self) -> Result<&SecretCipher, Problem> {
-        self.sinks().map(|sinks| &sinks.cipher)
+    pub(super) fn sink_secret_cipher(&self) -> Result<&SecretCipher, Problem> {
+        self.sink_manager().map(|sinks| &sinks.cipher)
     }
 
-    pub(super) fn sinks(&self) -> Result<&Arc<SinkManager>, Problem> {
-        self.node().map(|node| &node.sinks)
+    pub(super) fn sink_manager(&self) -> Result<&Arc<SinkManager>, Problem> {
+        self.started_node_components().map(|node| &node.sinks)
     }
 
-    pub(super) fn directory(&self) -> Result<&AccessDirectory, Problem> {
-        self.node().map(|node| &*node.directory)
+    pub(super) fn access_directory(&self) -> Result<&AccessDirectory, Problem> {
+        self.started_node_components().map(|node| &*node.directory)
     }
 
-    /// Returns whether clients may do what no policy covers.
-    pub(super) fn allows_by_default(&self) -> bool {
+    /// Returns whether MQTT clients may do what no policy covers (`access.default` is `allow`).
+    pub(super) fn is_access_allowed_by_default(&self) -> bool {
         self.allows_by_default.load(Ordering::Relaxed)
     }
 
@@ -187,18 +189,18 @@ impl AdminState {
         self.reloader.get().ok_or_else(Problem::starting)
     }
 
-    pub(super) fn certificates(&self) -> &[(String, Arc<TlsIdentity>)] {
+    pub(super) fn listener_tls_identities(&self) -> &[(String, Arc<TlsIdentity>)] {
         self.node.get().map_or(&[], |node| &node.certificates)
     }
 }
 
-fn oidc_provider(http: &config::HttpSection) -> Option<OidcProvider> {
+fn oidc_provider_from_config(http: &config::HttpSection) -> Option<OidcProvider> {
     OidcProvider::new(&http.oidc, &http_base_url(http))
 }
 
 /// Returns the warnings about `config`, and logs each of them.
-fn log_config_warnings(config: &Config) -> Vec<ClusterWarning> {
-    let warnings = warnings::warnings_from_config(config);
+fn collect_and_log_config_warnings(config: &Config) -> Vec<ClusterWarning> {
+    let warnings = warnings::open_listener_warnings(config);
     warnings.iter().for_each(|warning| tracing::warn!("{}", warning.text));
     warnings
 }

@@ -15,7 +15,7 @@ use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// The kind of a warning.
+/// The kind of problem that a cluster warning reports, such as a lost majority, a slow disk or a failing sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[schema(as = About)]
@@ -34,7 +34,7 @@ pub enum WarningKind {
     AccessFile,
 }
 
-/// A problem that needs an operator's attention.
+/// A problem in the cluster that needs an operator's attention, with its description and runbook.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[schema(as = Warning)]
 pub struct ClusterWarning {
@@ -47,7 +47,8 @@ pub struct ClusterWarning {
     pub(super) runbook: Option<&'static str>,
 }
 
-/// Returns all current warnings, the most severe first. Each of `certificates` comes with the name of its listener.
+/// Returns all current warnings about the cluster's health and configuration, roughly the most severe first. Each of
+/// `certificates` comes with the name of its listener.
 pub fn collect_warnings(
     cluster: &Cluster,
     roster: &Roster,
@@ -56,8 +57,12 @@ pub fn collect_warnings(
 ) -> Vec<ClusterWarning> {
     let mut warnings: Vec<ClusterWarning> = no_majority_warning(cluster).into_iter().collect();
     if warnings.is_empty() {
-        let silent = silent_node_warnings(cluster, roster);
-        warnings.extend(shard_quorum_warning(cluster, roster, silent.iter().filter_map(|warning| warning.since).max()));
+        let silent = unresponsive_node_warnings(cluster, roster);
+        warnings.extend(shards_without_majority_warning(
+            cluster,
+            roster,
+            silent.iter().filter_map(|warning| warning.since).max(),
+        ));
         warnings.extend(silent);
         warnings.extend(stalled_link_warnings(cluster));
     }
@@ -101,7 +106,7 @@ pub fn collect_warnings(
         text,
         runbook,
     }));
-    warnings.extend(zone_risk_warnings(cluster, roster));
+    warnings.extend(zone_loss_majority_warnings(cluster, roster));
     warnings.extend_from_slice(config_warnings);
     warnings
 }
@@ -125,7 +130,7 @@ fn no_majority_warning(cluster: &Cluster) -> Option<ClusterWarning> {
 }
 
 /// Returns a warning for each other node that is down or does not respond.
-fn silent_node_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning> {
+fn unresponsive_node_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning> {
     let silent = roster.nodes().filter_map(|node| {
         let since = match node.state() {
             NodeState::Down => node.state_since_ms,
@@ -171,7 +176,7 @@ fn slow_disk_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning>
 
 /// Returns a warning for each zone whose loss would leave a Raft group without a majority. A cluster in a single zone
 /// is assumed to be intentional.
-fn zone_risk_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning> {
+fn zone_loss_majority_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning> {
     let zones = roster.zones();
     let names = zones.names();
     if names.len() < 2 {
@@ -191,8 +196,9 @@ fn zone_risk_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning>
     at_risk.collect()
 }
 
-/// Warns if shards have lost the majority of their replicas, although the cluster as a whole has one.
-fn shard_quorum_warning(cluster: &Cluster, roster: &Roster, since: Option<u64>) -> Option<ClusterWarning> {
+/// Returns a warning if any shards have lost the majority of their replicas. Call it only while the cluster as a whole
+/// has a majority.
+fn shards_without_majority_warning(cluster: &Cluster, roster: &Roster, since: Option<u64>) -> Option<ClusterWarning> {
     let is_responsive = |id: &NodeId| {
         let state = roster.node(*id).map(|node| node.state());
         matches!(state, Some(NodeState::Up | NodeState::Draining)) && cluster.silence_of(*id).is_none()
@@ -217,7 +223,7 @@ pub fn wall_ms_ago(elapsed: Duration) -> u64 {
 }
 
 /// Returns a warning for each listener that allows anonymous clients to do everything.
-pub fn warnings_from_config(config: &Config) -> Vec<ClusterWarning> {
+pub fn open_listener_warnings(config: &Config) -> Vec<ClusterWarning> {
     let open = config.open_listeners().map(|(name, listener)| {
         let key = listener.anonymous.map_or("access.anonymous".to_owned(), |_| format!("listeners.{name}.anonymous"));
         let text = format!(

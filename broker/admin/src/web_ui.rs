@@ -25,23 +25,23 @@ const WEB_UI_CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self
 /// requests.
 pub(super) fn add_routes(routes: ApiRoutes, files: &'static [StaticFile]) -> ApiRoutes {
     files.iter().fold(routes, |routes, file| {
-        routes.undocumented_route(
+        routes.add_undocumented_route(
             None,
             Method::GET,
             file.path,
-            get(async move || with_security_headers(file.content_type, file.text)),
+            get(async move || response_with_security_headers(file.content_type, file.text)),
         )
     })
 }
 
 /// Wraps `body` in a minimal HTML page, for browsers that arrive from another site such as the OIDC provider.
-pub(super) fn html_page(body: &str) -> impl IntoResponse {
+pub(super) fn wrap_in_html_page(body: &str) -> impl IntoResponse {
     let head = r#"<!doctype html><html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width">
         <title>Rollcall</title><link rel="stylesheet" href="/page.css"></head>"#;
-    with_security_headers(HTML_CONTENT_TYPE, format!("{head}<body>{body}</body></html>"))
+    response_with_security_headers(HTML_CONTENT_TYPE, format!("{head}<body>{body}</body></html>"))
 }
 
-fn with_security_headers(content_type: &'static str, text: impl IntoResponse) -> impl IntoResponse {
+fn response_with_security_headers(content_type: &'static str, text: impl IntoResponse) -> impl IntoResponse {
     let headers = [
         (CONTENT_TYPE, content_type),
         (CONTENT_SECURITY_POLICY, WEB_UI_CSP),

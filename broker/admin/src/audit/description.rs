@@ -4,9 +4,9 @@ use axum::extract::Query;
 use axum::http::Uri;
 use rollcall_util::percent;
 
-use crate::sessions::KickQuery;
+use crate::sessions::DisconnectClientQuery;
 
-/// For each collection under `/api/v1`, the noun that describes one of its entries.
+/// For each collection under `/api/v1`, the noun that names one of its entries in an audit description.
 const COLLECTION_NOUNS: [(&str, &str); 13] = [
     ("users", "the user"),
     ("policies", "the policy"),
@@ -25,7 +25,7 @@ const COLLECTION_NOUNS: [(&str, &str); 13] = [
 
 /// The method, route and description of requests that do not follow the generic save/remove pattern. `{}` stands for a
 /// name in the path.
-const ROUTE_TEMPLATES: [(&str, &str, &str); 27] = [
+const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 27] = [
     ("GET", "backup", "take a backup"),
     ("POST", "signin", "sign in with a token"),
     ("DELETE", "signin", "sign out"),
@@ -55,8 +55,9 @@ const ROUTE_TEMPLATES: [(&str, &str, &str); 27] = [
     ("DELETE", "products/{}/firmware/{}", "remove firmware of the product {}: {}"),
 ];
 
-/// Like [`ROUTE_TEMPLATES`], for the EMQX API. `*` matches a path segment that is left out of the description.
-const EMQX_ROUTE_TEMPLATES: [(&str, &str, &str); 7] = [
+/// The method, route and audit description of requests to the EMQX API. `{}` stands for a name in the path, and `*` for
+/// a segment that is left out of the description.
+const EMQX_ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 7] = [
     ("POST", "/api/v5/login", "sign in with an API key"),
     ("DELETE", "/api/v5/clients/{}", "end the session of {}"),
     ("POST", "/api/v5/authentication/*/users", "add a user"),
@@ -66,20 +67,24 @@ const EMQX_ROUTE_TEMPLATES: [(&str, &str, &str); 7] = [
     ("DELETE", "/api/v5/banned/*/{}", "remove the block rules for {}"),
 ];
 
-/// Describes a request, such as `remove the user eve`. An unknown route is described by its method and path.
+/// Describes an HTTP request for the audit trail, such as `remove the user eve`. An unknown route is described by its
+/// method and path.
 pub fn describe_request(method: &str, uri: &Uri) -> String {
     let path = uri.path();
     // Parse the query as the handler does, so that percent-encoding cannot hide a purge.
-    let is_purge = method == "DELETE" && Query::<KickQuery>::try_from_uri(uri).is_ok_and(|query| query.purge);
+    let is_purge =
+        method == "DELETE" && Query::<DisconnectClientQuery>::try_from_uri(uri).is_ok_and(|query| query.purge);
     if let Some(name) = path.strip_prefix("/api/v1/sessions/").filter(|_| is_purge) {
         return format!("end the session of {}", percent::decode_lossy(name));
     }
     let relative_path = path.trim_start_matches("/api/v1/");
     let describe_route = |(route_method, route, template): &(&str, &str, &str)| {
-        let names = if *route_method == method { match_route(route, relative_path) } else { None };
+        let names = if *route_method == method { capture_route_placeholders(route, relative_path) } else { None };
         names.map(|names| fill_template(template, &names))
     };
-    if let Some(description) = ROUTE_TEMPLATES.iter().chain(&EMQX_ROUTE_TEMPLATES).find_map(describe_route) {
+    if let Some(description) =
+        ROUTE_DESCRIPTION_TEMPLATES.iter().chain(&EMQX_ROUTE_DESCRIPTION_TEMPLATES).find_map(describe_route)
+    {
         return description;
     }
     let parts: Vec<&str> = relative_path.split('/').collect();
@@ -96,8 +101,9 @@ pub fn describe_request(method: &str, uri: &Uri) -> String {
     }
 }
 
-/// Matches `path` against `route`, and returns the decoded segments at its `{}` placeholders.
-fn match_route(route: &str, path: &str) -> Option<Vec<String>> {
+/// Matches a request path against a route pattern, and returns the percent-decoded segments at its `{}` placeholders.
+/// Returns `None` if it does not match.
+fn capture_route_placeholders(route: &str, path: &str) -> Option<Vec<String>> {
     let mut expected = route.split('/');
     let mut actual = path.split('/');
     let mut names = Vec::new();

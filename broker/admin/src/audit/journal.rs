@@ -48,24 +48,24 @@ pub struct AuditEntry {
     pub status: Option<u16>,
 }
 
-/// The size at which a journal file is rotated.
-const MAX_FILE_BYTES: u64 = 2 << 20;
-/// How many entries may be queued for one file. Further entries are only logged.
-const MAX_PENDING_ENTRIES: usize = 1_000;
+/// The size at which an audit journal file is rotated.
+const ROTATE_FILE_AT_BYTES: u64 = 2 << 20;
+/// How many audit entries may wait to be written to one journal file. Further entries are only logged.
+const MAX_UNWRITTEN_ENTRIES_PER_FILE: usize = 1_000;
 
 /// The on-disk audit trail of this node.
 pub struct AuditJournal {
     node_name: String,
     /// Whether the node has opened its data directory. Until then it may belong to another process, so nothing is
     /// written.
-    is_open: AtomicBool,
+    are_writes_enabled: AtomicBool,
     admins: Arc<JournalFile>,
     operators: Arc<JournalFile>,
     /// The journal file for requests of roles below operator, and for rejected requests of any role.
     others: Arc<JournalFile>,
 }
 
-/// One journal file and its rotated predecessor, with one JSON entry per line.
+/// One audit journal file and its rotated predecessor, with one JSON entry per line.
 struct JournalFile {
     path: PathBuf,
     /// Serialized entries that are not written yet.
@@ -75,7 +75,7 @@ struct JournalFile {
 }
 
 impl AuditJournal {
-    /// Creates a journal that only queues entries until [`Self::open`] is called.
+    /// Creates a journal that only queues entries until [`Self::enable_disk_writes`] is called.
     pub fn new(config: &config::NodeSection) -> Arc<Self> {
         let file = |name: &str| {
             let path = config.data_dir.join("audit").join(name);
@@ -83,7 +83,7 @@ impl AuditJournal {
         };
         Arc::new(Self {
             node_name: config.name.clone(),
-            is_open: AtomicBool::new(false),
+            are_writes_enabled: AtomicBool::new(false),
             admins: file("changes.ndjson"),
             operators: file("operators.ndjson"),
             others: file("others.ndjson"),
@@ -94,12 +94,13 @@ impl AuditJournal {
         &self.node_name
     }
 
-    /// Allows writing. Call it once the node owns its data directory.
-    pub fn open(&self) {
-        self.is_open.store(true, Ordering::Relaxed);
+    /// Sets the flag that lets the journal write audit entries to disk. Call it once the node owns its data directory.
+    pub fn enable_disk_writes(&self) {
+        self.are_writes_enabled.store(true, Ordering::Relaxed);
     }
 
-    /// Queues an entry and writes it in the background, so that a slow disk does not delay the request.
+    /// Queues an audit entry and, once writes are enabled, writes it in the background, so that a slow disk does not
+    /// delay the request. The entry is dropped if the queue is full.
     pub fn append(&self, entry: &AuditEntry) {
         let is_refused = entry.status.is_some_and(|status| (400..500).contains(&status));
         let file = match entry.role.filter(|_| !is_refused) {
@@ -108,17 +109,17 @@ impl AuditJournal {
             Some(Role::Viewer | Role::Metrics) | None => self.others.clone(),
         };
         let mut pending_lines = file.pending_lines.lock();
-        if pending_lines.len() >= MAX_PENDING_ENTRIES {
+        if pending_lines.len() >= MAX_UNWRITTEN_ENTRIES_PER_FILE {
             tracing::warn!(path = %file.path.display(), "audit journal queue is full; entry was only logged");
             return;
         }
         pending_lines.extend(serde_json::to_string(entry));
         drop(pending_lines);
-        if !self.is_open.load(Ordering::Relaxed) {
+        if !self.are_writes_enabled.load(Ordering::Relaxed) {
             return;
         }
         let write = move || {
-            if let Err(error) = file.flush() {
+            if let Err(error) = file.write_pending_lines() {
                 tracing::warn!(%error, path = %file.path.display(), "failed to write audit journal");
             }
         };
@@ -129,16 +130,22 @@ impl AuditJournal {
         }
     }
 
-    /// Returns up to `max_entries` entries from before `before_ms` that contain `search`, newest first.
+    /// Reads from disk up to `max_entries` audit entries from before `before_ms` that contain `search`, newest first.
     ///
     /// `search` must be lowercase. Blocks on disk I/O.
-    pub fn read_newest(&self, max_entries: usize, before_ms: Option<u64>, search: &str) -> io::Result<Vec<AuditEntry>> {
-        let is_wanted =
-            |entry: &AuditEntry| before_ms.is_none_or(|before_ms| entry.time < before_ms) && entry.contains(search);
+    pub fn read_newest_matching_entries(
+        &self,
+        max_entries: usize,
+        before_ms: Option<u64>,
+        search: &str,
+    ) -> io::Result<Vec<AuditEntry>> {
+        let is_wanted = |entry: &AuditEntry| {
+            before_ms.is_none_or(|before_ms| entry.time < before_ms) && entry.matches_search_text(search)
+        };
         let mut found = Vec::new();
         for file in [&self.admins, &self.operators, &self.others] {
-            if self.is_open.load(Ordering::Relaxed) {
-                file.flush()?;
+            if self.are_writes_enabled.load(Ordering::Relaxed) {
+                file.write_pending_lines()?;
             }
             let [newer, older] = file.read_current_and_rotated()?;
             let lines = newer.rsplit(|byte| *byte == b'\n').chain(older.rsplit(|byte| *byte == b'\n'));
@@ -153,14 +160,14 @@ impl AuditJournal {
 }
 
 impl JournalFile {
-    /// Appends the pending lines, after rotating the file if it is full.
-    fn flush(&self) -> io::Result<()> {
+    /// Appends the queued audit entries to the file, after rotating it if it is full.
+    fn write_pending_lines(&self) -> io::Result<()> {
         let _io_guard = self.io_lock.lock();
         let lines: String = self.pending_lines.lock().drain(..).map(|line| line + "\n").collect();
         if lines.is_empty() {
             return Ok(());
         }
-        if fs::metadata(&self.path).is_ok_and(|file| file.len() >= MAX_FILE_BYTES) {
+        if fs::metadata(&self.path).is_ok_and(|file| file.len() >= ROTATE_FILE_AT_BYTES) {
             fs::rename(&self.path, self.rotated_path())?;
         }
         if let Some(dir) = self.path.parent() {
@@ -185,8 +192,9 @@ impl JournalFile {
 }
 
 impl AuditEntry {
-    /// Returns whether any text field contains `search`, which must be lowercase.
-    fn contains(&self, search: &str) -> bool {
+    /// Returns whether the audit entry's user, role, addresses, node, path or description contain `search`, ignoring
+    /// case. `search` must be lowercase.
+    fn matches_search_text(&self, search: &str) -> bool {
         let role = self.role.map(|role| role.to_string());
         let optional = [&self.user, &self.address, &self.forwarded_for, &role].into_iter().flatten();
         optional.chain([&self.node, &self.path, &self.description]).any(|text| text.to_lowercase().contains(search))
@@ -230,7 +238,7 @@ mod tests {
                 .config
                 .node,
         );
-        journal.open();
+        journal.enable_disk_writes();
         journal.append(&AuditEntry { role: Some(Role::Admin), ..sample_audit_entry(1, "ann") });
         let long = "x".repeat(100_000);
         for (role, status) in [(Role::Viewer, 204), (Role::Operator, 204), (Role::Admin, 404)] {
@@ -238,7 +246,7 @@ mod tests {
                 journal.append(&AuditEntry { role: Some(role), status: Some(status), ..sample_audit_entry(2, &long) })
             });
         }
-        assert_eq!(journal.read_newest(5, None, "ann").expect("failed to read journal").len(), 1);
+        assert_eq!(journal.read_newest_matching_entries(5, None, "ann").expect("failed to read journal").len(), 1);
     }
 
     #[test]
@@ -250,7 +258,7 @@ mod tests {
             .config;
         let open = || {
             let journal = AuditJournal::new(&config.node);
-            journal.open();
+            journal.enable_disk_writes();
             journal
         };
         let journal = open();
@@ -260,15 +268,18 @@ mod tests {
         }
         journal.append(&sample_audit_entry(3_000, "ann"));
         let journal = open();
-        let found = journal.read_newest(2, None, "").expect("failed to read journal");
+        let found = journal.read_newest_matching_entries(2, None, "").expect("failed to read journal");
         assert_eq!(found.iter().map(|entry| entry.time).collect::<Vec<_>>(), [3_000, 2_999]);
-        assert_eq!(journal.read_newest(5, None, "ann").expect("failed to read journal").len(), 1);
-        assert_eq!(journal.read_newest(5, None, "user eve").expect("failed to read journal").len(), 5);
-        assert_eq!(journal.read_newest(1, Some(2_000), "").expect("failed to read journal")[0].time, 1_999);
+        assert_eq!(journal.read_newest_matching_entries(5, None, "ann").expect("failed to read journal").len(), 1);
+        assert_eq!(journal.read_newest_matching_entries(5, None, "user eve").expect("failed to read journal").len(), 5);
+        assert_eq!(
+            journal.read_newest_matching_entries(1, Some(2_000), "").expect("failed to read journal")[0].time,
+            1_999
+        );
         let sizes = fs::read_dir(dir.path().join("audit"))
             .expect("failed to list audit dir")
             .map(|file| file.and_then(|file| file.metadata()).expect("failed to read file metadata").len());
         let sizes: Vec<u64> = sizes.collect();
-        assert!(sizes.len() == 2 && sizes.iter().sum::<u64>() < 2 * MAX_FILE_BYTES + 10_000, "{sizes:?}");
+        assert!(sizes.len() == 2 && sizes.iter().sum::<u64>() < 2 * ROTATE_FILE_AT_BYTES + 10_000, "{sizes:?}");
     }
 }

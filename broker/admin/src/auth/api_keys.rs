@@ -11,9 +11,10 @@ use subtle::ConstantTimeEq as _;
 
 use super::role::Role;
 
-/// The maximum number of keys in the file.
+/// The maximum number of keys in the API key file.
 const MAX_API_KEYS: usize = 1_000;
-/// Marks a secret that is hashed as EMQX stores it. The salt and the SHA-256 of salt and secret follow, in hexadecimal.
+/// Marks a secret in the API key file that is hashed as EMQX stores it. The salt and the SHA-256 of salt and secret
+/// follow, in hexadecimal.
 const HASHED_SECRET_PREFIX: &str = "$emqx$";
 const SALT_HEX_DIGITS: usize = 8;
 const DIGEST_HEX_DIGITS: usize = 64;
@@ -57,7 +58,8 @@ pub struct ApiKey {
 }
 
 impl ApiKey {
-    /// Parses the fields of a line that follow the name.
+    /// Builds an API key from the fields that follow the name in a line of the key file: the secret, and optionally the
+    /// role and the expiry.
     fn parse(secret: &str, rest: &[&str]) -> Result<Self, ApiKeyLineError> {
         let (role, is_publish_only) = match rest.first().copied() {
             None | Some("administrator") => (Role::Admin, false),
@@ -74,20 +76,21 @@ impl ApiKey {
         let expires_at_secs = expires_at_secs.ok_or(ApiKeyLineError::UnsupportedSuffix)?;
         let (salt, digest) = match secret.strip_prefix(HASHED_SECRET_PREFIX) {
             Some(hash) => parse_salted_hash(hash).ok_or(ApiKeyLineError::InvalidHash)?,
-            None => (0, hash_secret(0, secret)),
+            None => (0, salted_sha256_hex(0, secret)),
         };
         Ok(Self { role, is_publish_only, salt, digest, expires_at_secs })
     }
 }
 
-/// Splits what follows [`HASHED_SECRET_PREFIX`] into the salt and the digest.
+/// Splits a hashed API key secret, without its `$emqx$` prefix, into the salt and the SHA-256 digest. Returns `None` if
+/// it is malformed.
 fn parse_salted_hash(hash: &str) -> Option<(u32, String)> {
     let (salt, digest) = hash.split_at_checked(SALT_HEX_DIGITS)?;
     let is_well_formed = digest.len() == DIGEST_HEX_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit());
     is_well_formed.then_some((u32::from_str_radix(salt, 16).ok()?, digest.to_ascii_lowercase()))
 }
 
-fn hash_secret(salt: u32, secret: &str) -> String {
+fn salted_sha256_hex(salt: u32, secret: &str) -> String {
     hex::encode(Sha256::new().chain_update(salt.to_be_bytes()).chain_update(secret).finalize())
 }
 
@@ -108,13 +111,13 @@ impl ApiKeys {
         let mut keys = Self::default();
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             if !line.is_empty() && !line.starts_with('#') {
-                keys.add_line(line).map_err(|cause| ApiKeyFileError::InvalidLine { number, cause })?;
+                keys.parse_and_insert_key_line(line).map_err(|cause| ApiKeyFileError::InvalidLine { number, cause })?;
             }
         }
         Ok(keys)
     }
 
-    fn add_line(&mut self, line: &str) -> Result<(), ApiKeyLineError> {
+    fn parse_and_insert_key_line(&mut self, line: &str) -> Result<(), ApiKeyLineError> {
         let fields: Vec<&str> = line.split(':').map(str::trim).collect();
         let (name, key) = match &fields[..] {
             [name, secret, rest @ ..] if !name.is_empty() && !secret.is_empty() => (name, ApiKey::parse(secret, rest)?),
@@ -126,14 +129,15 @@ impl ApiKeys {
         if self.0.len() > MAX_API_KEYS { Err(ApiKeyLineError::TooManyKeys) } else { Ok(()) }
     }
 
-    /// Returns the key with this name, unless it has expired.
-    pub fn get(&self, name: &str) -> Option<&ApiKey> {
+    /// Returns the API key with this name, unless it has expired.
+    pub fn get_unexpired(&self, name: &str) -> Option<&ApiKey> {
         self.0.get(name).filter(|key| key.expires_at_secs >= wall_ms() / 1000)
     }
 
     /// Returns the unexpired key with this name if `secret` is its secret.
     pub fn verify(&self, name: &str, secret: &str) -> Option<&ApiKey> {
-        self.get(name).filter(|key| hash_secret(key.salt, secret).as_bytes().ct_eq(key.digest.as_bytes()).into())
+        self.get_unexpired(name)
+            .filter(|key| salted_sha256_hex(key.salt, secret).as_bytes().ct_eq(key.digest.as_bytes()).into())
     }
 }
 

@@ -13,13 +13,13 @@ use super::api_keys::{ApiKey, ApiKeys};
 use super::role::Role;
 
 /// The signer (JWT `kid`) of sessions from OIDC sign-in. The signer of a token's session is the name of its role.
-const OIDC_SIGNER: &str = "provider";
+const OIDC_SESSION_JWT_KID: &str = "provider";
 /// The prefix of an API key's principal. The prefix plus the key's name is both the user name in the audit trail and
 /// the signer (JWT `kid`) of the key's login tokens.
-pub const API_KEY_PREFIX: &str = "API key ";
-const SESSION_ID_LEN: usize = 32;
+pub const API_KEY_PRINCIPAL_PREFIX: &str = "API key ";
+const SESSION_ID_HEX_DIGITS: usize = 32;
 /// How far the clock of the node that signed a cookie may be ahead.
-const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3_600);
+const MAX_COOKIE_SIGNER_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3_600);
 
 /// A signed-in session of the web UI or the EMQX API. Its cookie or token is a JSON Web Token with these claims.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -77,11 +77,11 @@ impl AdminCredentials {
     }
 
     /// Returns whether a token is configured that can sign in to the web UI. The metrics token cannot.
-    pub fn has_sign_in_token(&self) -> bool {
+    pub fn has_web_ui_sign_in_token(&self) -> bool {
         self.tokens.iter().any(|(role, token)| *role > Role::Metrics && token.is_some())
     }
 
-    /// Returns the highest role whose token is `presented`.
+    /// Returns the highest role whose configured bearer token equals `presented`, or `None` if none does.
     pub fn role_of_token(&self, presented: &str) -> Option<Role> {
         let is_presented = |token: &Option<SecretString>| {
             token.as_ref().is_some_and(|token| bool::from(token.as_bytes().ct_eq(presented.as_bytes())))
@@ -90,41 +90,44 @@ impl AdminCredentials {
         self.tokens.iter().filter(|(_, token)| is_presented(token)).map(|(role, _)| *role).max()
     }
 
-    /// Issues a session for the holder of this role's token. Returns it with its cookie value.
-    pub fn issue_token_session(&self, role: Role) -> Option<(LoginSession, String)> {
-        self.issue_session(&role.to_string(), role.token_config_key().to_owned(), role, Vec::new())
+    /// Issues a web UI session for a caller who has presented this role's bearer token. Returns it with its cookie
+    /// value, or `None` if the role has no token.
+    pub fn issue_session_for_role_token(&self, role: Role) -> Option<(LoginSession, String)> {
+        self.issue_signed_session(&role.to_string(), role.token_config_key().to_owned(), role, Vec::new())
     }
 
     /// Issues a session for a user whom the OIDC provider has authenticated. Returns it with its cookie value.
     pub fn issue_oidc_session(&self, user: String, role: Role, groups: Vec<String>) -> Option<(LoginSession, String)> {
-        self.issue_session(OIDC_SIGNER, user, role, groups)
+        self.issue_signed_session(OIDC_SESSION_JWT_KID, user, role, groups)
     }
 
     /// Verifies an API key and issues a session for it. Returns it with its bearer token.
     pub fn issue_api_key_session(&self, name: &str, secret: &str) -> Option<(LoginSession, String)> {
-        let signer = format!("{API_KEY_PREFIX}{name}");
-        self.issue_session(&signer, signer.clone(), self.api_keys.verify(name, secret)?.role, Vec::new())
+        let signer = format!("{API_KEY_PRINCIPAL_PREFIX}{name}");
+        self.issue_signed_session(&signer, signer.clone(), self.api_keys.verify(name, secret)?.role, Vec::new())
     }
 
-    /// Verifies a token from [`Self::issue_api_key_session`]. Returns the user name and the API key as it is configured
-    /// now.
-    pub fn verify_api_key_token(&self, token: &str) -> Option<(String, &ApiKey)> {
+    /// Verifies a bearer token that the EMQX API's login issued for an API key. Returns the user name and the API key
+    /// as it is configured now.
+    pub fn verify_api_key_login_token(&self, token: &str) -> Option<(String, &ApiKey)> {
         let (signer, _) = self.verify_jwt(token)?;
-        let key = self.api_keys.get(signer.strip_prefix(API_KEY_PREFIX)?)?;
+        let key = self.api_keys.get_unexpired(signer.strip_prefix(API_KEY_PRINCIPAL_PREFIX)?)?;
         Some((signer, key))
     }
 
-    fn issue_session(
+    fn issue_signed_session(
         &self,
         signer: &str,
         user: String,
         role: Role,
         groups: Vec<String>,
     ) -> Option<(LoginSession, String)> {
-        let id = format!("{:0SESSION_ID_LEN$x}", rand::random::<u128>());
+        let id = format!("{:0SESSION_ID_HEX_DIGITS$x}", rand::random::<u128>());
         let session = LoginSession { id, user, role, ends: wall_ms() / 1000 + self.session_ttl.as_secs(), groups };
         let header = Header { kid: Some(signer.to_owned()), ..Header::new(Algorithm::HS256) };
-        let cookie = encode(&header, &session, &EncodingKey::from_secret(self.signing_key(signer)?.as_ref())).ok()?;
+        let cookie =
+            encode(&header, &session, &EncodingKey::from_secret(self.derive_session_signing_key(signer)?.as_ref()))
+                .ok()?;
         Some((session, cookie))
     }
 
@@ -134,16 +137,20 @@ impl AdminCredentials {
         let mut validation = Validation::new(Algorithm::HS256);
         validation.leeway = 0;
         validation.validate_aud = false;
-        let key = DecodingKey::from_secret(self.signing_key(&signer)?.as_ref());
+        let key = DecodingKey::from_secret(self.derive_session_signing_key(&signer)?.as_ref());
         Some((signer, decode::<LoginSession>(cookie, &key, &validation).ok()?.claims))
     }
 
-    /// Verifies a session cookie. An OIDC user gets the role that their groups map to now.
-    pub fn verify_cookie(&self, cookie: &str) -> Option<LoginSession> {
+    /// Verifies a web UI session cookie, and returns its session. An OIDC user gets the role that their groups map to
+    /// now. It does not check whether the session was signed out.
+    pub fn verify_session_cookie(&self, cookie: &str) -> Option<LoginSession> {
         let (signer, session) = self.verify_jwt(cookie)?;
-        if signer == OIDC_SIGNER {
-            let role =
-                if session.groups.is_empty() { session.role } else { Role::from_groups(&self.oidc, &session.groups)? };
+        if signer == OIDC_SESSION_JWT_KID {
+            let role = if session.groups.is_empty() {
+                session.role
+            } else {
+                Role::highest_for_oidc_groups(&self.oidc, &session.groups)?
+            };
             return Some(LoginSession { role, ..session });
         }
         // The holder of a token can derive its signing key, so accept only claims that a node would have issued for
@@ -151,8 +158,8 @@ impl AdminCredentials {
         let is_genuine = signer == session.role.to_string()
             && session.role > Role::Metrics
             && session.user == session.role.token_config_key()
-            && session.id.len() == SESSION_ID_LEN
-            && session.ends <= wall_ms() / 1000 + (self.session_ttl + MAX_CLOCK_SKEW).as_secs();
+            && session.id.len() == SESSION_ID_HEX_DIGITS
+            && session.ends <= wall_ms() / 1000 + (self.session_ttl + MAX_COOKIE_SIGNER_CLOCK_SKEW).as_secs();
         is_genuine.then_some(session)
     }
 
@@ -160,14 +167,15 @@ impl AdminCredentials {
     ///
     /// So all nodes have the key, changing a secret ends its sessions, and a cookie is no help in guessing another
     /// role's token.
-    fn signing_key(&self, signer: &str) -> Option<hmac::Tag> {
-        if let Some(name) = signer.strip_prefix(API_KEY_PREFIX) {
+    fn derive_session_signing_key(&self, signer: &str) -> Option<hmac::Tag> {
+        if let Some(name) = signer.strip_prefix(API_KEY_PRINCIPAL_PREFIX) {
             // Mix in the admin token. Otherwise anybody with a copy of the key's hash could sign.
-            let secret = hmac::Key::new(hmac::HMAC_SHA256, self.signing_key(&Role::Admin.to_string())?.as_ref());
-            return Some(hmac::sign(&secret, self.api_keys.get(name)?.digest.as_bytes()));
+            let secret =
+                hmac::Key::new(hmac::HMAC_SHA256, self.derive_session_signing_key(&Role::Admin.to_string())?.as_ref());
+            return Some(hmac::sign(&secret, self.api_keys.get_unexpired(name)?.digest.as_bytes()));
         }
         let role_token = || self.tokens.iter().find(|(role, _)| role.to_string() == signer)?.1.as_ref();
-        let secret = if signer == OIDC_SIGNER { self.session_key.as_ref() } else { role_token() }?;
+        let secret = if signer == OIDC_SESSION_JWT_KID { self.session_key.as_ref() } else { role_token() }?;
         let purpose = format!("rollcall session {signer}");
         Some(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), purpose.as_bytes()))
     }
@@ -212,29 +220,30 @@ mod tests {
         let (session, cookie) = issuing_node
             .issue_oidc_session("ann".into(), Role::Admin, vec!["ops".into()])
             .expect("failed to issue session");
-        assert_eq!(other_node.verify_cookie(&cookie), Some(session));
+        assert_eq!(other_node.verify_session_cookie(&cookie), Some(session));
         let other = credentials_from_settings(
             &[&OIDC_SETTINGS[..3], &["http.oidc.session_key=another-key-with-32-characters-or-more"]].concat(),
         );
-        assert_eq!(other.verify_cookie(&cookie), None);
-        assert_eq!(issuing_node.verify_cookie(&format!("{cookie}x")), None);
-        assert_eq!(issuing_node.verify_cookie("nonsense"), None);
+        assert_eq!(other.verify_session_cookie(&cookie), None);
+        assert_eq!(issuing_node.verify_session_cookie(&format!("{cookie}x")), None);
+        assert_eq!(issuing_node.verify_session_cookie("nonsense"), None);
     }
 
     #[test]
     fn token_holder_cannot_forge_another_user_or_role() {
         let both = credentials_from_settings(&["http.token=adm1n", "http.viewer_token=v1ewer"]);
-        let (session, cookie) = both.issue_token_session(Role::Viewer).expect("failed to issue session");
+        let (session, cookie) = both.issue_session_for_role_token(Role::Viewer).expect("failed to issue session");
         assert_eq!(
-            (session.user.as_str(), both.verify_cookie(&cookie).expect("cookie must be valid").role),
+            (session.user.as_str(), both.verify_session_cookie(&cookie).expect("cookie must be valid").role),
             ("http.viewer_token", Role::Viewer)
         );
         for (user, role) in [("http.token", Role::Admin), ("http.token", Role::Viewer), ("ann", Role::Viewer)] {
-            let forged = both.issue_session("viewer", user.into(), role, Vec::new()).expect("failed to sign session").1;
-            assert_eq!(both.verify_cookie(&forged), None, "{user} as {role}");
+            let forged =
+                both.issue_signed_session("viewer", user.into(), role, Vec::new()).expect("failed to sign session").1;
+            assert_eq!(both.verify_session_cookie(&forged), None, "{user} as {role}");
         }
         let changed = credentials_from_settings(&["http.token=adm1n", "http.viewer_token=another"]);
-        assert_eq!(changed.verify_cookie(&cookie), None, "changing the token must end the session");
+        assert_eq!(changed.verify_session_cookie(&cookie), None, "changing the token must end the session");
     }
 
     #[test]
@@ -245,7 +254,7 @@ mod tests {
             .expect("failed to issue session");
         let role_with = |change: &[&str]| {
             credentials_from_settings(&[&OIDC_SETTINGS, change].concat())
-                .verify_cookie(&cookie)
+                .verify_session_cookie(&cookie)
                 .map(|session| session.role)
         };
         assert_eq!(role_with(&[]), Some(Role::Admin));
@@ -257,10 +266,10 @@ mod tests {
     fn session_expires_after_its_ttl() {
         let mut credentials = credentials_from_settings(&["http.token=adm1n"]);
         credentials.session_ttl = Duration::ZERO;
-        let (session, cookie) = credentials.issue_token_session(Role::Admin).expect("failed to issue session");
+        let (session, cookie) = credentials.issue_session_for_role_token(Role::Admin).expect("failed to issue session");
         while wall_ms() / 1000 <= session.ends {
             std::thread::sleep(Duration::from_millis(50));
         }
-        assert_eq!(credentials.verify_cookie(&cookie), None);
+        assert_eq!(credentials.verify_session_cookie(&cookie), None);
     }
 }

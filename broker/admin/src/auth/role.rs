@@ -28,7 +28,7 @@ impl Role {
     }
 
     /// Returns the highest role that any of a user's OIDC groups maps to.
-    pub(crate) fn from_groups(config: &OidcSection, groups: &[String]) -> Option<Self> {
+    pub(crate) fn highest_for_oidc_groups(config: &OidcSection, groups: &[String]) -> Option<Self> {
         let roles =
             [(&config.admins, Role::Admin), (&config.operators, Role::Operator), (&config.viewers, Role::Viewer)];
         roles.into_iter().find(|(members, _)| groups.iter().any(|group| members.contains(group))).map(|(_, role)| role)
@@ -61,7 +61,7 @@ pub fn is_emqx_path(path: &str) -> bool {
     path.starts_with("/api/v5/")
 }
 
-/// Returns whether the method is read-only.
+/// Returns whether the HTTP method is GET or HEAD.
 pub fn is_safe_method(method: &Method) -> bool {
     method == Method::GET || method == Method::HEAD
 }

@@ -18,7 +18,7 @@ use crate::warnings::wall_ms_ago;
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct ActivityQuery {
+pub struct LoadHistoryQuery {
     /// Only samples after this time, in milliseconds since the Unix epoch. By default all recent samples
     /// (`http.history_retention`).
     #[serde(default)]
@@ -32,9 +32,10 @@ pub struct ActivityQuery {
     step: Option<String>,
 }
 
-impl ActivityQuery {
-    /// Returns the start time and the sample interval, in milliseconds. An interval of 0 selects all recent samples.
-    fn resolve_range(&self, history_retention: Duration) -> Result<(u64, u64), Problem> {
+impl LoadHistoryQuery {
+    /// Returns the start time and the sample interval of the requested load history, in milliseconds. An interval of 0
+    /// selects all recent samples.
+    fn start_and_step_ms(&self, history_retention: Duration) -> Result<(u64, u64), Problem> {
         let duration = |name: &str, text: &Option<String>| match text {
             Some(text) => parse_duration(text).map(Some).ok_or_else(|| {
                 Problem::bad_request(format!("{name}={text}: a whole number and a unit, such as 15m, 6h or 30d"))
@@ -51,10 +52,11 @@ impl ActivityQuery {
     }
 }
 
-/// The activity samples of all nodes.
+/// The load history of all nodes: samples of connections, messages, bytes, CPU time and memory.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ActivityList {
-    items: Vec<ActivityView>,
+#[schema(as = ActivityList)]
+pub struct NodeLoadHistoryList {
+    items: Vec<NodeLoadHistory>,
     /// Always null: the whole list is on one page.
     next: Option<String>,
     /// The time between two samples, in milliseconds.
@@ -66,7 +68,8 @@ pub struct ActivityList {
 /// Messages, bytes and CPU time are totals since the node started. With a step of a minute or more, they are totals
 /// since its first start, and `connections` is the mean.
 #[derive(Debug, Default, Serialize, ToSchema)]
-pub struct ActivityView {
+#[schema(as = ActivityView)]
+pub struct NodeLoadHistory {
     /// The name of the node.
     node: String,
     /// Whether the node responded. If not, the lists are empty.
@@ -90,14 +93,14 @@ pub struct ActivityView {
     memory: Vec<u64>,
 }
 
-impl ActivityView {
+impl NodeLoadHistory {
     fn new((node, samples): (String, Option<Vec<ActivitySample>>), step: u64, last: usize) -> Self {
         let has_responded = samples.is_some();
         let samples = samples.unwrap_or_default();
         let mut samples = if step == 0 { samples } else { downsample(&samples, step) };
         samples.drain(..samples.len().saturating_sub(last));
         let series = |field: fn(&ActivitySample) -> u64| samples.iter().map(field).collect();
-        ActivityView {
+        NodeLoadHistory {
             node,
             has_responded,
             at: series(|sample| sample.time_ms),
@@ -117,19 +120,19 @@ impl ActivityView {
 /// Without parameters it returns the recent samples, which are taken every 5 seconds. With `span` or `step`, they go
 /// back up to 30 days.
 #[utoipa::path(
-    get, operation_id = "activity", path = "/api/v1/activity", tag = "cluster", params(ActivityQuery),
+    get, operation_id = "activity", path = "/api/v1/activity", tag = "cluster", params(LoadHistoryQuery),
     responses(
-        (status = 200, description = "The samples of each node", body = ActivityList),
+        (status = 200, description = "The samples of each node", body = NodeLoadHistoryList),
         BadRequest, NodeStarting,
     )
 )]
-pub async fn list_activity(
+pub async fn list_node_load_history(
     State(state): State<AdminState>,
-    ApiQuery(query): ApiQuery<ActivityQuery>,
-) -> Result<Json<ActivityList>, Problem> {
-    let (after, step) = query.resolve_range(state.history_retention)?;
+    ApiQuery(query): ApiQuery<LoadHistoryQuery>,
+) -> Result<Json<NodeLoadHistoryList>, Problem> {
+    let (after, step) = query.start_and_step_ms(state.history_retention)?;
     let nodes = state.cluster()?.activity(after, step).await;
     let last = query.last.unwrap_or(usize::MAX);
-    let items = nodes.into_iter().map(|node| ActivityView::new(node, step, last)).collect();
-    Ok(Json(ActivityList { items, next: None, step: step.max(SAMPLE_INTERVAL.as_millis() as u64) }))
+    let items = nodes.into_iter().map(|node| NodeLoadHistory::new(node, step, last)).collect();
+    Ok(Json(NodeLoadHistoryList { items, next: None, step: step.max(SAMPLE_INTERVAL.as_millis() as u64) }))
 }

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use crate::problem::Problem;
 use crate::state::AdminState;
 
-/// How many chunks, mostly of up to 256 KiB, are buffered for a slow client.
+/// How many chunks of a backup download, mostly of up to 256 KiB, are buffered for a slow client.
 const MAX_BUFFERED_CHUNKS: usize = 4;
 
 /// Downloads a backup of the whole cluster, for `rollcall restore`.

@@ -10,9 +10,10 @@ use crate::problem::Problem;
 use crate::responses::{BadRequest, NodeStarting};
 use crate::state::AdminState;
 
-/// The outcome of a change.
+/// The outcome of a write to the cluster that was still undecided when its request failed with 503.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ChangeView {
+#[schema(as = ChangeView)]
+pub struct UndecidedWriteOutcome {
     /// The number of the change.
     change: u32,
     /// `undecided`, `made`, `not_made` or `unknown`. If it is `unknown`, read the affected resource to see whether the
@@ -22,20 +23,20 @@ pub struct ChangeView {
     detail: String,
 }
 
-/// Returns the outcome of a change whose request failed with 503 and a change number.
+/// Returns whether a write took effect that was still undecided when its request failed with 503 and a change number.
 #[utoipa::path(
     get, operation_id = "change", path = "/api/v1/changes/{change}", tag = "cluster",
     params(("change" = u32, Path, description = "The change number from the 503 response")),
     responses(
-        (status = 200, description = "The outcome, as far as this node knows it", body = ChangeView),
+        (status = 200, description = "The outcome, as far as this node knows it", body = UndecidedWriteOutcome),
         (status = 404, description = "This node has no change with this number"),
         BadRequest, NodeStarting,
     )
 )]
-pub async fn get_change(
+pub async fn get_undecided_write_outcome(
     State(state): State<AdminState>,
     ApiPath(change): ApiPath<u32>,
-) -> Result<Json<ChangeView>, Problem> {
+) -> Result<Json<UndecidedWriteOutcome>, Problem> {
     let not_found = || {
         let reason = "this node knows no such change: ask the node that gave the number. If that node was restarted since, check \
                    whether the change was made";
@@ -50,5 +51,5 @@ pub async fn get_change(
             "this node was declared down before it learned the outcome: check whether the change was made".into(),
         ),
     };
-    Ok(Json(ChangeView { change, state, detail }))
+    Ok(Json(UndecidedWriteOutcome { change, state, detail }))
 }

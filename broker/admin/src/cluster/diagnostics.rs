@@ -19,7 +19,7 @@ use crate::state::AdminState;
 use crate::{paging, relay};
 
 /// Returns the id of the node with this name, or `None` if that is the local node.
-fn remote_node_id(state: &AdminState, name: &str) -> Result<Option<NodeId>, Problem> {
+fn node_id_unless_local(state: &AdminState, name: &str) -> Result<Option<NodeId>, Problem> {
     let cluster = state.cluster()?;
     let node = node_id_by_name(&cluster.roster(), name)?;
     Ok((node != cluster.node_id()).then_some(node))
@@ -28,7 +28,7 @@ fn remote_node_id(state: &AdminState, name: &str) -> Result<Option<NodeId>, Prob
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct LogQuery {
+pub struct NodeLogQuery {
     /// Only lines of at least this severity: `error`, `warn`, `info`, `debug` or `trace`.
     level: Option<String>,
     /// Only lines that contain this text. Case-insensitive.
@@ -81,21 +81,21 @@ impl LogLine {
 /// role.
 #[utoipa::path(
     get, operation_id = "log", path = "/api/v1/nodes/{name}/log", tag = "nodes",
-    params(("name" = String, Path, description = "The name of the node"), LogQuery),
+    params(("name" = String, Path, description = "The name of the node"), NodeLogQuery),
     responses(
         (status = 200, description = "The lines", body = LogLineList),
         (status = 503, description = "The node cannot be reached"),
         BadRequest, NotFound,
     )
 )]
-pub async fn get_node_log(
+pub async fn get_node_log_tail(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
-    ApiQuery(query): ApiQuery<LogQuery>,
+    ApiQuery(query): ApiQuery<NodeLogQuery>,
     uri: Uri,
 ) -> Result<Response, Problem> {
-    if let Some(node) = remote_node_id(&state, &name)? {
-        return relay::forward_get(&state, node, relay::path_and_query(&uri)).await;
+    if let Some(node) = node_id_unless_local(&state, &name)? {
+        return relay::forward_get_to_node(&state, node, relay::path_and_query(&uri)).await;
     }
     let level = match &query.level {
         Some(level) => level.parse().map_err(|_| {
@@ -103,7 +103,7 @@ pub async fn get_node_log(
         })?,
         None => Level::TRACE,
     };
-    let limit = paging::validate_limit(query.limit, MAX_TAIL_LINES)?;
+    let limit = paging::page_size_or_default(query.limit, MAX_TAIL_LINES)?;
     let lines = LOG_TAIL.find(level, query.search.as_deref().unwrap_or_default(), limit);
     Ok(Json(LogLineList { items: lines.iter().map(LogLine::new).collect(), next: None }).into_response())
 }
@@ -111,7 +111,7 @@ pub async fn get_node_log(
 /// All configuration keys of a node, with their values.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Settings)]
-pub struct SettingList {
+pub struct NodeConfigSettingList {
     items: Vec<SettingView>,
     /// Always null: the whole list is on one page.
     next: Option<String>,
@@ -122,7 +122,7 @@ pub struct SettingList {
     get, operation_id = "configuration", path = "/api/v1/nodes/{name}/configuration", tag = "nodes",
     params(("name" = String, Path, description = "The name of the node")),
     responses(
-        (status = 200, description = "All keys and their values", body = SettingList),
+        (status = 200, description = "All keys and their values", body = NodeConfigSettingList),
         (status = 503, description = "The node cannot be reached"),
         NotFound,
     )
@@ -132,8 +132,8 @@ pub async fn get_node_configuration(
     ApiPath(name): ApiPath<String>,
     uri: Uri,
 ) -> Result<Response, Problem> {
-    if let Some(node) = remote_node_id(&state, &name)? {
-        return relay::forward_get(&state, node, relay::path_and_query(&uri)).await;
+    if let Some(node) = node_id_unless_local(&state, &name)? {
+        return relay::forward_get_to_node(&state, node, relay::path_and_query(&uri)).await;
     }
-    Ok(Json(SettingList { items: state.reloader()?.settings(), next: None }).into_response())
+    Ok(Json(NodeConfigSettingList { items: state.reloader()?.settings(), next: None }).into_response())
 }

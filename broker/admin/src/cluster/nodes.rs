@@ -64,7 +64,7 @@ impl NodeView {
         Self {
             name: node.name.clone(),
             id: format!("{:016x}", node.id),
-            state: state_name(node.state()),
+            state: node_state_name(node.state()),
             since: node.state_since_ms,
             silent_since: silence.map(wall_ms_ago),
             epoch: node.epoch,
@@ -79,7 +79,7 @@ impl NodeView {
     }
 }
 
-fn state_name(state: NodeState) -> &'static str {
+fn node_state_name(state: NodeState) -> &'static str {
     match state {
         NodeState::Up => "up",
         NodeState::Draining => "draining",
@@ -124,7 +124,7 @@ pub async fn drain_node(
     let cluster = state.cluster()?;
     let id = node_id_by_name(&cluster.roster(), &name)?;
     cluster.request_drain(id).await?;
-    Ok((StatusCode::ACCEPTED, node_view(cluster, id, &name)?))
+    Ok((StatusCode::ACCEPTED, node_json_or_not_found(cluster, id, &name)?))
 }
 
 /// Permanently removes a node from the cluster.
@@ -146,12 +146,13 @@ pub async fn remove_node(
     let cluster = state.cluster()?;
     let id = node_id_by_name(&cluster.roster(), &name)?;
     cluster.remove_node(id).await?;
-    Ok((StatusCode::ACCEPTED, node_view(cluster, id, &name)?))
+    Ok((StatusCode::ACCEPTED, node_json_or_not_found(cluster, id, &name)?))
 }
 
-/// A number of clients that are moved from one node to another.
+/// A number of connected clients that a rebalance moves from one node to another.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct MoveView {
+#[schema(as = MoveView)]
+pub struct RebalanceClientMove {
     /// The name of the source node.
     from: String,
     /// The name of the target node.
@@ -165,7 +166,7 @@ pub struct MoveView {
 #[schema(as = Rebalancing)]
 pub struct RebalanceResponse {
     /// Empty if the clients are already balanced.
-    moves: Vec<MoveView>,
+    moves: Vec<RebalanceClientMove>,
 }
 
 /// Spreads the clients evenly over the nodes.
@@ -173,17 +174,19 @@ pub struct RebalanceResponse {
 /// Nodes that are more than 5 % above the mean move the surplus to the others, at `drain.rate`. MQTT 5.0 clients are
 /// redirected with a Server Reference. Other clients are disconnected, and reconnect through their load balancer.
 #[utoipa::path(
-    post, path = "/api/v1/rebalance", tag = "cluster",
+    post, operation_id = "rebalance", path = "/api/v1/rebalance", tag = "cluster",
     responses(
         (status = 202, description = "Clients are being moved", body = RebalanceResponse),
         (status = 503, description = "A node cannot be reached"),
     )
 )]
-pub async fn rebalance(State(state): State<AdminState>) -> Result<(StatusCode, Json<RebalanceResponse>), Problem> {
+pub async fn rebalance_clients(
+    State(state): State<AdminState>,
+) -> Result<(StatusCode, Json<RebalanceResponse>), Problem> {
     let cluster = state.cluster()?;
     let moves = cluster.rebalance().await?;
     let roster = cluster.roster();
-    let view = |step: &ConnectionMove| MoveView {
+    let view = |step: &ConnectionMove| RebalanceClientMove {
         from: node_name(&roster, step.from),
         to: node_name(&roster, step.to),
         count: step.count,
@@ -196,10 +199,9 @@ pub async fn rebalance(State(state): State<AdminState>) -> Result<(StatusCode, J
 /// # Errors
 /// A 404 [`Problem`] that lists the existing nodes.
 pub fn node_id_by_name(roster: &Roster, name: &str) -> Result<NodeId, Problem> {
-    roster
-        .node_named(name)
-        .map(|node| node.id())
-        .ok_or_else(|| Problem::not_found(format!("there is no node {name}; there are {}", joined_node_names(roster))))
+    roster.node_named(name).map(|node| node.id()).ok_or_else(|| {
+        Problem::not_found(format!("there is no node {name}; there are {}", comma_separated_node_names(roster)))
+    })
 }
 
 /// Returns a node's name, or its id in hexadecimal if the roster has no record of it.
@@ -208,13 +210,13 @@ pub fn node_name(roster: &Roster, id: NodeId) -> String {
 }
 
 /// Returns the sorted, comma-separated names of all nodes, for error messages.
-pub fn joined_node_names(roster: &Roster) -> String {
+pub fn comma_separated_node_names(roster: &Roster) -> String {
     let mut names: Vec<&str> = roster.nodes().map(|node| node.name.as_str()).collect();
     names.sort_unstable();
     names.join(", ")
 }
 
-fn node_view(cluster: &Cluster, id: NodeId, name: &str) -> Result<Json<NodeView>, Problem> {
+fn node_json_or_not_found(cluster: &Cluster, id: NodeId, name: &str) -> Result<Json<NodeView>, Problem> {
     let roster = cluster.roster();
     let node = roster.node(id).ok_or_else(|| Problem::not_found(format!("{name} has just been removed")))?;
     Ok(Json(NodeView::new(cluster, node)))
@@ -224,14 +226,14 @@ fn node_view(cluster: &Cluster, id: NodeId, name: &str) -> Result<Json<NodeView>
 ///
 /// Applies the keys that can change without a restart. If any value is invalid, nothing is changed.
 #[utoipa::path(
-    post, path = "/api/v1/reload", tag = "nodes",
+    post, operation_id = "reload", path = "/api/v1/reload", tag = "nodes",
     responses(
         (status = 200, description = "The changed keys, grouped by whether the new value is in effect", body = ConfigChanges),
         (status = 422, description = "The configuration is not valid; nothing was changed"),
         NodeStarting,
     )
 )]
-pub async fn reload(State(state): State<AdminState>) -> Result<Json<ConfigChanges>, Problem> {
+pub async fn reload_local_config(State(state): State<AdminState>) -> Result<Json<ConfigChanges>, Problem> {
     let changes = state.reloader()?.reload().await;
-    changes.map(Json).map_err(Problem::configuration_refused)
+    changes.map(Json).map_err(Problem::config_reload_rejected)
 }

@@ -18,19 +18,19 @@ use rollcall_util::glob::has_wildcard;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::errors::error_response;
-use super::listing::{EmqxPage, EmqxQuery, parse_time_ms, scan_roster};
-use crate::audit::AuditOverride;
+use super::errors::emqx_error_response;
+use super::listing::{EmqxPage, EmqxQueryParams, parse_rfc3339_or_unix_time_ms, with_roster_copy_on_blocking_thread};
+use crate::audit::AuditEntryOverride;
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::problem::Problem;
-use crate::registry::access::store_block_rule;
+use crate::registry::access::validate_and_upsert_block_rule;
 use crate::registry::write_entries;
 use crate::state::AdminState;
 
-/// What a ban matches: EMQX's `as` field.
+/// What a ban in the EMQX API matches: a client id, a username, an IP address or a network. EMQX calls this field `as`.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum BanKind {
+pub enum BanTargetKind {
     Clientid,
     Username,
     Peerhost,
@@ -38,37 +38,38 @@ pub enum BanKind {
 }
 
 /// Each kind of ban, with its query parameters for an exact match and for a substring match.
-const BAN_KIND_PARAMETERS: [(BanKind, &str, &str); 4] = [
-    (BanKind::Clientid, "clientid", "like_clientid"),
-    (BanKind::Username, "username", "like_username"),
-    (BanKind::Peerhost, "peerhost", "like_peerhost"),
-    (BanKind::PeerhostNet, "peerhost_net", "like_peerhost_net"),
+const BAN_FILTER_QUERY_PARAMS: [(BanTargetKind, &str, &str); 4] = [
+    (BanTargetKind::Clientid, "clientid", "like_clientid"),
+    (BanTargetKind::Username, "username", "like_username"),
+    (BanTargetKind::Peerhost, "peerhost", "like_peerhost"),
+    (BanTargetKind::PeerhostNet, "peerhost_net", "like_peerhost_net"),
 ];
 
-impl BanKind {
-    /// Returns the block rule field for this kind of ban, and the first word of the rule's name.
-    fn rule_field_and_prefix(self) -> (&'static str, &'static str) {
+impl BanTargetKind {
+    /// Returns the block rule field that this kind of ban sets, such as `ip`, and the first word of the rule's name,
+    /// such as `address`.
+    fn block_rule_field_and_name_prefix(self) -> (&'static str, &'static str) {
         match self {
-            BanKind::Clientid => ("client_id", "client"),
-            BanKind::Username => ("username", "user"),
-            BanKind::Peerhost | BanKind::PeerhostNet => ("ip", "address"),
+            BanTargetKind::Clientid => ("client_id", "client"),
+            BanTargetKind::Username => ("username", "user"),
+            BanTargetKind::Peerhost | BanTargetKind::PeerhostNet => ("ip", "address"),
         }
     }
 
     fn is_valid_target(self, target: &str) -> bool {
         match self {
-            BanKind::Clientid | BanKind::Username => !target.is_empty(),
-            BanKind::Peerhost => target.parse::<IpAddr>().is_ok(),
-            BanKind::PeerhostNet => target.parse::<IpNet>().is_ok(),
+            BanTargetKind::Clientid | BanTargetKind::Username => !target.is_empty(),
+            BanTargetKind::Peerhost => target.parse::<IpAddr>().is_ok(),
+            BanTargetKind::PeerhostNet => target.parse::<IpNet>().is_ok(),
         }
     }
 }
 
-/// A block rule that EMQX's API can express.
+/// A ban in the EMQX API: a block rule for exactly one client id, username, address or network.
 struct BanEntry {
     /// The name of the block rule.
     name: String,
-    kind: BanKind,
+    kind: BanTargetKind,
     /// The banned client id, username, address or network.
     target: String,
     /// When the ban expires, in milliseconds since the Unix epoch.
@@ -76,12 +77,13 @@ struct BanEntry {
 }
 
 impl BanEntry {
-    /// Iterates over all block rules without wildcards, including expired ones.
-    fn all(roster: &Roster) -> impl Iterator<Item = BanEntry> {
+    /// Iterates over the block rules in the registry that match one exact target, as EMQX bans. Expired ones are
+    /// included.
+    fn all_from_block_rules(roster: &Roster) -> impl Iterator<Item = BanEntry> {
         roster.registry_entries(BLOCK_RULES_SECTION, None).filter_map(|(name, value)| {
             let rule: Value = parse_value(value)?;
-            let (kind, target) = BAN_KIND_PARAMETERS.iter().find_map(|(kind, ..)| {
-                rule[kind.rule_field_and_prefix().0]
+            let (kind, target) = BAN_FILTER_QUERY_PARAMS.iter().find_map(|(kind, ..)| {
+                rule[kind.block_rule_field_and_name_prefix().0]
                     .as_str()
                     .filter(|target| kind.is_valid_target(target))
                     .map(|target| (*kind, target))
@@ -96,12 +98,12 @@ impl BanEntry {
         })
     }
 
-    fn is_active(&self) -> bool {
+    fn is_unexpired(&self) -> bool {
         self.until_ms.is_none_or(|until| until > wall_ms())
     }
 
     fn to_block_rule(&self) -> Result<BlockRule, Problem> {
-        let rule = json!({ self.kind.rule_field_and_prefix().0: self.target, "literal": has_wildcard(&self.target), "expires_at": self.until_ms });
+        let rule = json!({ self.kind.block_rule_field_and_name_prefix().0: self.target, "literal": has_wildcard(&self.target), "expires_at": self.until_ms });
         BlockRule::deserialize(rule).map_err(Problem::internal)
     }
 
@@ -111,10 +113,10 @@ impl BanEntry {
     }
 }
 
-/// The body of `POST /api/v5/banned`.
+/// The body of `POST /api/v5/banned`: the client id, username, address or network to ban, until when, and why.
 #[derive(Deserialize)]
-pub struct NewBan {
-    r#as: BanKind,
+pub struct CreateBanRequest {
+    r#as: BanTargetKind,
     #[serde(rename = "who")]
     target: String,
     #[serde(default)]
@@ -122,8 +124,8 @@ pub struct NewBan {
     reason: Option<String>,
 }
 
-impl NewBan {
-    fn validate(&self) -> Result<BanEntry, Problem> {
+impl CreateBanRequest {
+    fn to_validated_ban(&self) -> Result<BanEntry, Problem> {
         let kind = self.r#as;
         let target = self.target.clone();
         if !kind.is_valid_target(&target) {
@@ -132,62 +134,72 @@ impl NewBan {
         let until = match &self.until {
             Value::Null => None,
             Value::String(text) if text == "infinity" => None,
-            Value::String(text) => Some(parse_time_ms(text, 1000)),
-            other => Some(parse_time_ms(&other.to_string(), 1000)),
+            Value::String(text) => Some(parse_rfc3339_or_unix_time_ms(text, 1000)),
+            other => Some(parse_rfc3339_or_unix_time_ms(&other.to_string(), 1000)),
         };
         let invalid_until =
             || Problem::invalid("until: give a time in the future, in seconds since 1970 or as in RFC 3339");
         let until_ms =
             until.map(|until| until.filter(|until| *until > wall_ms()).ok_or_else(invalid_until)).transpose()?;
-        Ok(BanEntry { name: format!("{} {target}", kind.rule_field_and_prefix().1), kind, target, until_ms })
+        Ok(BanEntry { name: format!("{} {target}", kind.block_rule_field_and_name_prefix().1), kind, target, until_ms })
     }
 }
 
 /// Returns the bans of exactly this client, user or address, whatever their rules are named.
-async fn find_bans(state: &AdminState, kind: BanKind, target: String) -> Result<Vec<BanEntry>, Problem> {
-    scan_roster(state, move |roster| {
-        Ok(BanEntry::all(roster).filter(|ban| ban.kind == kind && ban.target == target).collect())
+async fn find_bans_for_target(
+    state: &AdminState,
+    kind: BanTargetKind,
+    target: String,
+) -> Result<Vec<BanEntry>, Problem> {
+    with_roster_copy_on_blocking_thread(state, move |roster| {
+        Ok(BanEntry::all_from_block_rules(roster).filter(|ban| ban.kind == kind && ban.target == target).collect())
     })
     .await
 }
 
-pub async fn list_bans(
+pub async fn list_active_bans(
     State(state): State<AdminState>,
-    ApiQuery(query): ApiQuery<EmqxQuery>,
+    ApiQuery(query): ApiQuery<EmqxQueryParams>,
 ) -> Result<Json<EmqxPage>, Problem> {
-    let listing = scan_roster(&state, move |roster| {
+    let listing = with_roster_copy_on_blocking_thread(&state, move |roster| {
         let is_wanted = |ban: &BanEntry| {
-            BAN_KIND_PARAMETERS.iter().all(|(kind, exactly, like)| {
+            BAN_FILTER_QUERY_PARAMS.iter().all(|(kind, exactly, like)| {
                 query.param_is_absent_or_matches(exactly, |target| *kind == ban.kind && target == ban.target)
                     && query.param_is_absent_or_matches(like, |part| *kind == ban.kind && ban.target.contains(part))
             })
         };
-        query.paginate(BanEntry::all(roster).filter(BanEntry::is_active).filter(is_wanted), BanEntry::into_json)
+        query.paginate(
+            BanEntry::all_from_block_rules(roster).filter(BanEntry::is_unexpired).filter(is_wanted),
+            BanEntry::into_json,
+        )
     });
     listing.await.map(Json)
 }
 
-pub async fn create_ban(State(state): State<AdminState>, ApiJson(new): ApiJson<NewBan>) -> Result<Response, Problem> {
-    let ban = new.validate()?;
-    let existing = find_bans(&state, ban.kind, new.target).await?;
-    if existing.iter().any(BanEntry::is_active) {
-        return Ok(error_response(StatusCode::BAD_REQUEST, "ALREADY_EXISTS", "there is such a ban already"));
+pub async fn create_ban(
+    State(state): State<AdminState>,
+    ApiJson(new): ApiJson<CreateBanRequest>,
+) -> Result<Response, Problem> {
+    let ban = new.to_validated_ban()?;
+    let existing = find_bans_for_target(&state, ban.kind, new.target).await?;
+    if existing.iter().any(BanEntry::is_unexpired) {
+        return Ok(emqx_error_response(StatusCode::BAD_REQUEST, "ALREADY_EXISTS", "there is such a ban already"));
     }
     let is_taken = state.cluster()?.roster().registry_entry(BLOCK_RULES_SECTION, &ban.name).is_some();
     if is_taken && existing.iter().all(|expired| expired.name != ban.name) {
         return Err(Problem::invalid(format!("another block rule has the name {:?}: rename it", ban.name)));
     }
     let reason = new.reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-    let detail = AuditOverride::Description(format!("block the {}{reason}", ban.name));
-    let stored = store_block_rule(&state, &ban.name, &ban.to_block_rule()?).await;
+    let detail = AuditEntryOverride::Description(format!("block the {}{reason}", ban.name));
+    let stored = validate_and_upsert_block_rule(&state, &ban.name, &ban.to_block_rule()?).await;
     Ok((Extension(detail), stored.map(|_| Json(ban.into_json()))).into_response())
 }
 
-pub async fn remove_ban(
+pub async fn remove_bans_for_target(
     State(state): State<AdminState>,
-    ApiPath((kind, target)): ApiPath<(BanKind, String)>,
+    ApiPath((kind, target)): ApiPath<(BanTargetKind, String)>,
 ) -> Result<StatusCode, Problem> {
-    let bans = find_bans(&state, kind, target).await?;
+    let bans = find_bans_for_target(&state, kind, target).await?;
     if bans.is_empty() {
         return Err(Problem::not_found("there is no such ban; see /api/v5/banned"));
     }

@@ -18,26 +18,30 @@ use rollcall_util::percent;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::errors::{error_response, read_json_body};
-use super::listing::{EmqxPage, EmqxQuery, parse_time_ms, scan_roster};
+use super::errors::{emqx_error_response, read_response_json_or_null};
+use super::listing::{EmqxPage, EmqxQueryParams, parse_rfc3339_or_unix_time_ms, with_roster_copy_on_blocking_thread};
 use crate::cluster::nodes::node_name;
 use crate::extract::{ApiPath, ApiQuery};
 use crate::problem::Problem;
-use crate::sessions::connection::get_connection;
+use crate::sessions::connection::get_client_connection_details;
 use crate::state::AdminState;
 
-/// How many clients of a page get traffic counters. Each one takes a request to the client's node.
-const MAX_CLIENTS_WITH_COUNTERS: usize = 1_000;
+/// How many clients on a page of the EMQX client list get queue and traffic counters. Each one takes a request to the
+/// client's node.
+const MAX_CLIENTS_WITH_COUNTERS_PER_PAGE: usize = 1_000;
 const MAX_CONCURRENT_COUNTER_REQUESTS: usize = 32;
-/// The time limit for fetching the counters of a whole page.
-const COUNTERS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time limit for fetching the traffic counters of all clients on one page of the EMQX client list.
+const PAGE_COUNTERS_FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client id and its session.
-type ClientSession<'a> = (&'a str, &'a RosterSession);
+type ClientIdAndSession<'a> = (&'a str, &'a RosterSession);
 
 /// Iterates over the sessions that match the `clientid` and `node` parameters, in the same order on all nodes.
-fn select_clients<'a>(roster: &'a Roster, query: &'a EmqxQuery) -> impl Iterator<Item = ClientSession<'a>> {
-    let mut requested_ids: Vec<&str> = query.values("clientid").collect();
+fn sessions_matching_clientid_and_node<'a>(
+    roster: &'a Roster,
+    query: &'a EmqxQueryParams,
+) -> impl Iterator<Item = ClientIdAndSession<'a>> {
+    let mut requested_ids: Vec<&str> = query.param_values("clientid").collect();
     requested_ids.sort_unstable();
     requested_ids.dedup();
     let next_page = |after: Option<&str>| roster.list_sessions(&SessionFilter::default(), after, usize::MAX);
@@ -56,7 +60,7 @@ fn node_name_of_session(roster: &Roster, session: &RosterSession) -> String {
     node_name(roster, session.owner.map_or_else(|| offline_session_node(roster), |owner| owner.node))
 }
 
-fn client_json(roster: &Roster, (client_id, session): ClientSession<'_>) -> Value {
+fn client_json(roster: &Roster, (client_id, session): ClientIdAndSession<'_>) -> Value {
     let (ip_address, port) = split_address(session.peer.peername());
     let mut client = json!({
         "clientid": client_id,
@@ -82,18 +86,19 @@ fn client_json(roster: &Roster, (client_id, session): ClientSession<'_>) -> Valu
 }
 
 /// Adds the queue and traffic counters, which are not in the roster, to as many clients as the timeout allows.
-async fn add_counters_to_clients(state: &AdminState, clients: &mut [Value]) {
-    let requests = stream::iter(clients.iter_mut().take(MAX_CLIENTS_WITH_COUNTERS)).for_each_concurrent(
+async fn add_traffic_counters_to_clients(state: &AdminState, clients: &mut [Value]) {
+    let requests = stream::iter(clients.iter_mut().take(MAX_CLIENTS_WITH_COUNTERS_PER_PAGE)).for_each_concurrent(
         MAX_CONCURRENT_COUNTER_REQUESTS,
         |client| async {
             add_queue_and_traffic_counters(state, client).await;
         },
     );
     // A list with some counters missing is better than an error.
-    let _ = timeout(COUNTERS_TIMEOUT, requests).await;
+    let _ = timeout(PAGE_COUNTERS_FETCH_TIMEOUT, requests).await;
 }
 
-/// Adds one client's counters. Returns `None` if some are not available.
+/// Adds queue and traffic counters to one client's EMQX JSON object. Returns `None` if the traffic counters are not
+/// available.
 async fn add_queue_and_traffic_counters(state: &AdminState, client: &mut Value) -> Option<()> {
     let cluster = state.cluster().ok()?;
     let client_id = client["clientid"].as_str()?.to_owned();
@@ -105,8 +110,8 @@ async fn add_queue_and_traffic_counters(state: &AdminState, client: &mut Value) 
     }
     let path = format!("/api/v1/sessions/{}/connection", percent::encode(&client_id));
     let uri = path.parse().ok()?;
-    let response = get_connection(State(state.clone()), ApiPath(client_id), uri).await.ok()?;
-    let traffic = read_json_body(response).await;
+    let response = get_client_connection_details(State(state.clone()), ApiPath(client_id), uri).await.ok()?;
+    let traffic = read_response_json_or_null(response).await;
     for (emqx_prefix, direction) in [("recv", "received"), ("send", "sent")] {
         let counters = traffic.get(direction)?;
         client[format!("{emqx_prefix}_msg")] = counters["messages"].clone();
@@ -115,14 +120,15 @@ async fn add_queue_and_traffic_counters(state: &AdminState, client: &mut Value) 
     Some(())
 }
 
-/// Returns the requested page of the sessions that match all query parameters, without their counters.
-fn client_page(roster: &Roster, query: &EmqxQuery) -> Result<EmqxPage, Problem> {
-    let time = |name| query.parse_with(name, |text| parse_time_ms(text, 1));
+/// Returns the requested page of the sessions that match all query parameters, as EMQX clients without queue and
+/// traffic counters.
+fn filtered_client_page(roster: &Roster, query: &EmqxQueryParams) -> Result<EmqxPage, Problem> {
+    let time = |name| query.parse_param_with(name, |text| parse_rfc3339_or_unix_time_ms(text, 1));
     let from = time("gte_connected_at")?.max(time("gte_created_at")?).unwrap_or(0);
     let to = time("lte_connected_at")?.into_iter().chain(time("lte_created_at")?).min().unwrap_or(u64::MAX);
-    let clean_start = query.parse::<bool>("clean_start")?;
-    let level = query.parse::<u8>("proto_ver")?;
-    let found = select_clients(roster, query).filter(|(client_id, session)| {
+    let clean_start = query.parse_param::<bool>("clean_start")?;
+    let level = query.parse_param::<u8>("proto_ver")?;
+    let found = sessions_matching_clientid_and_node(roster, query).filter(|(client_id, session)| {
         let username = session.peer.username().unwrap_or_default();
         let state = if session.owner.is_some() { "connected" } else { "disconnected" };
         query.param_is_absent_or_matches("like_clientid", |part| client_id.contains(part))
@@ -139,15 +145,16 @@ fn client_page(roster: &Roster, query: &EmqxQuery) -> Result<EmqxPage, Problem> 
 
 pub async fn list_clients(
     State(state): State<AdminState>,
-    ApiQuery(query): ApiQuery<EmqxQuery>,
+    ApiQuery(query): ApiQuery<EmqxQueryParams>,
 ) -> Result<Json<EmqxPage>, Problem> {
-    let mut page = scan_roster(&state, move |roster| client_page(roster, &query)).await?;
-    add_counters_to_clients(&state, &mut page.data).await;
+    let mut page =
+        with_roster_copy_on_blocking_thread(&state, move |roster| filtered_client_page(roster, &query)).await?;
+    add_traffic_counters_to_clients(&state, &mut page.data).await;
     Ok(Json(page))
 }
 
 fn client_not_found_response() -> Response {
-    error_response(StatusCode::NOT_FOUND, "CLIENTID_NOT_FOUND", "there is no session with this client id")
+    emqx_error_response(StatusCode::NOT_FOUND, "CLIENTID_NOT_FOUND", "there is no session with this client id")
 }
 
 pub async fn get_client(
@@ -159,12 +166,12 @@ pub async fn get_client(
         roster.session(&client_id).map(|session| client_json(&roster, (&client_id, session)))
     };
     let Some(mut client) = found else { return Ok(client_not_found_response()) };
-    add_counters_to_clients(&state, std::slice::from_mut(&mut client)).await;
+    add_traffic_counters_to_clients(&state, std::slice::from_mut(&mut client)).await;
     Ok(Json(client).into_response())
 }
 
 /// Disconnects a client and, as EMQX does, also ends its session.
-pub async fn kick_client(
+pub async fn disconnect_and_end_session(
     State(state): State<AdminState>,
     ApiPath(client_id): ApiPath<String>,
 ) -> Result<Response, Problem> {
@@ -174,7 +181,7 @@ pub async fn kick_client(
 
 fn subscription_json(
     roster: &Roster,
-    (client_id, session): ClientSession<'_>,
+    (client_id, session): ClientIdAndSession<'_>,
     filter: &str,
     options: &SubscriptionOptions,
 ) -> Value {
@@ -193,7 +200,7 @@ pub async fn list_client_subscriptions(
     State(state): State<AdminState>,
     ApiPath(client_id): ApiPath<String>,
 ) -> Result<Response, Problem> {
-    let listing = scan_roster(&state, move |roster| {
+    let listing = with_roster_copy_on_blocking_thread(&state, move |roster| {
         let Some(session) = roster.session(&client_id) else { return Ok(client_not_found_response()) };
         let all = session.subscriptions.iter();
         let all = all.map(|(filter, options)| subscription_json(roster, (&client_id, session), filter, options));
@@ -204,11 +211,11 @@ pub async fn list_client_subscriptions(
 
 pub async fn list_subscriptions(
     State(state): State<AdminState>,
-    ApiQuery(query): ApiQuery<EmqxQuery>,
+    ApiQuery(query): ApiQuery<EmqxQueryParams>,
 ) -> Result<Json<EmqxPage>, Problem> {
-    let qos = query.parse::<u32>("qos")?;
-    let listing = scan_roster(&state, move |roster| {
-        let all = select_clients(roster, &query)
+    let qos = query.parse_param::<u32>("qos")?;
+    let listing = with_roster_copy_on_blocking_thread(&state, move |roster| {
+        let all = sessions_matching_clientid_and_node(roster, &query)
             .flat_map(|client| client.1.subscriptions.iter().map(move |subscription| (client, subscription)));
         let found = all.filter(|(_, (full_filter, options))| {
             let Ok(TopicFilter { group, filter }) = TopicFilter::parse(full_filter) else { return false };

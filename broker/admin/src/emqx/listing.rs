@@ -17,7 +17,7 @@ const MAX_PAGE_SIZE: usize = 10_000;
 /// The query parameters of an EMQX API request. A name may be repeated. Unknown names and empty values are ignored.
 #[derive(Deserialize)]
 #[serde(transparent)]
-pub struct EmqxQuery(Vec<(String, String)>);
+pub struct EmqxQueryParams(Vec<(String, String)>);
 
 /// One page of a list, in EMQX's format.
 #[derive(Serialize)]
@@ -26,32 +26,35 @@ pub struct EmqxPage {
     meta: Value,
 }
 
-impl EmqxQuery {
-    /// Iterates over the non-empty values of a parameter.
-    pub fn values(&self, name: &str) -> impl Iterator<Item = &str> {
+impl EmqxQueryParams {
+    /// Iterates over the non-empty values of the query parameter `name`.
+    pub fn param_values(&self, name: &str) -> impl Iterator<Item = &str> {
         self.0.iter().filter(move |(key, value)| key == name && !value.is_empty()).map(|(_, value)| value.as_str())
     }
 
-    /// Returns whether the parameter is absent or one of its values satisfies `predicate`.
+    /// Returns whether the query parameter `name` is absent or one of its values satisfies `predicate`.
     pub fn param_is_absent_or_matches(&self, name: &str, predicate: impl FnMut(&str) -> bool) -> bool {
-        self.values(name).next().is_none() || self.values(name).any(predicate)
+        self.param_values(name).next().is_none() || self.param_values(name).any(predicate)
     }
 
-    /// Converts the first value of a parameter with `parse`. A value that it rejects is a 400 error.
-    pub fn parse_with<T>(&self, name: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, Problem> {
+    /// Converts the first value of a query parameter with `parse`. Returns `None` if it is absent, and a 400 error if
+    /// `parse` rejects it.
+    pub fn parse_param_with<T>(&self, name: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, Problem> {
         let invalid = |value| Problem::bad_request(format!("{name}={value}: this is not a valid value"));
-        self.values(name).next().map(|value| parse(value).ok_or_else(|| invalid(value))).transpose()
+        self.param_values(name).next().map(|value| parse(value).ok_or_else(|| invalid(value))).transpose()
     }
 
-    /// Parses the first value of a parameter with [`FromStr`].
-    pub fn parse<T: FromStr>(&self, name: &str) -> Result<Option<T>, Problem> {
-        self.parse_with(name, |value| value.parse().ok())
+    /// Parses the first value of a query parameter with [`FromStr`]. Returns `None` if it is absent, and a 400 error if
+    /// it is invalid.
+    pub fn parse_param<T: FromStr>(&self, name: &str) -> Result<Option<T>, Problem> {
+        self.parse_param_with(name, |value| value.parse().ok())
     }
 
-    /// Counts all items, and renders those on the requested page with `view`.
+    /// Builds the page of `items` that the `page` and `limit` parameters select, with the total count. `view` converts
+    /// each item on it to JSON.
     pub fn paginate<T>(&self, items: impl Iterator<Item = T>, view: impl Fn(T) -> Value) -> Result<EmqxPage, Problem> {
-        let page = self.parse::<usize>("page")?.unwrap_or(1);
-        let limit = self.parse("limit")?.unwrap_or(DEFAULT_PAGE_SIZE);
+        let page = self.parse_param::<usize>("page")?.unwrap_or(1);
+        let limit = self.parse_param("limit")?.unwrap_or(DEFAULT_PAGE_SIZE);
         if page == 0 || !(1..=MAX_PAGE_SIZE).contains(&limit) {
             return Err(Problem::bad_request(format!("page begins at 1, and limit must be from 1 to {MAX_PAGE_SIZE}")));
         }
@@ -70,7 +73,7 @@ impl EmqxQuery {
 }
 
 /// Runs `scan` on a copy of the roster. It uses a blocking thread, because there may be millions of entries.
-pub async fn scan_roster<T: Send + 'static>(
+pub async fn with_roster_copy_on_blocking_thread<T: Send + 'static>(
     state: &AdminState,
     scan: impl FnOnce(&Roster) -> Result<T, Problem> + Send + 'static,
 ) -> Result<T, Problem> {
@@ -79,7 +82,7 @@ pub async fn scan_roster<T: Send + 'static>(
 }
 
 /// Parses an RFC 3339 time, or a Unix timestamp in units of `unit_ms`, into milliseconds since the Unix epoch.
-pub fn parse_time_ms(text: &str, unit_ms: u64) -> Option<u64> {
+pub fn parse_rfc3339_or_unix_time_ms(text: &str, unit_ms: u64) -> Option<u64> {
     match text.parse::<u64>() {
         Ok(units) => units.checked_mul(unit_ms),
         Err(_) => DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis().try_into().ok(),

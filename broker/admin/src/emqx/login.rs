@@ -10,8 +10,8 @@ use rollcall_config::version;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::errors::error_response;
-use crate::audit::AuditOverride;
+use super::errors::emqx_error_response;
+use crate::audit::AuditEntryOverride;
 use crate::auth::role::Role;
 use crate::extract::ApiJson;
 use crate::state::AdminState;
@@ -23,7 +23,10 @@ pub struct EmqxLoginRequest {
 }
 
 /// Issues a bearer token for an API key, or a placeholder if authentication is disabled.
-pub async fn login(State(state): State<AdminState>, ApiJson(login): ApiJson<EmqxLoginRequest>) -> Response {
+pub async fn exchange_api_key_for_token(
+    State(state): State<AdminState>,
+    ApiJson(login): ApiJson<EmqxLoginRequest>,
+) -> Response {
     let token_response = |token: &str, role: Role| {
         let role = if role == Role::Admin { "administrator".to_owned() } else { role.to_string() };
         Json(json!({ "token": token, "role": role, "version": version(), "license": { "edition": "opensource" } }))
@@ -34,10 +37,10 @@ pub async fn login(State(state): State<AdminState>, ApiJson(login): ApiJson<Emqx
     }
     match credentials.issue_api_key_session(&login.username, &login.password) {
         Some((session, token)) => {
-            (Extension(AuditOverride::Principal(session.user, session.role)), token_response(&token, session.role))
+            (Extension(AuditEntryOverride::Principal(session.user, session.role)), token_response(&token, session.role))
                 .into_response()
         }
-        None => error_response(
+        None => emqx_error_response(
             StatusCode::UNAUTHORIZED,
             "BAD_USERNAME_OR_PWD",
             "send a name and a secret from http.api_keys_file",

@@ -5,7 +5,7 @@ use rollcall_core::system_topics::cluster_stats::{ClusterStats, NodeSummary};
 use rollcall_core::system_topics::emqx;
 use serde_json::{Value, json};
 
-use super::listing::EmqxQuery;
+use super::listing::EmqxQueryParams;
 use crate::extract::{ApiPath, ApiQuery};
 use crate::problem::Problem;
 use crate::state::AdminState;
@@ -27,12 +27,12 @@ fn node_json(member: &NodeSummary) -> Value {
     node
 }
 
-fn find_node<'a>(cluster_stats: &'a ClusterStats, name: &str) -> Result<&'a NodeSummary, Problem> {
+fn node_summary_or_not_found<'a>(cluster_stats: &'a ClusterStats, name: &str) -> Result<&'a NodeSummary, Problem> {
     let found = cluster_stats.nodes.iter().find(|member| member.name == name);
     found.ok_or_else(|| Problem::not_found(format!("there is no node {name:?}; see /api/v5/nodes")))
 }
 
-/// Returns the statistics of one node, or of the whole cluster if `member` is `None`.
+/// Returns EMQX's statistics as a JSON object, for one node, or for the whole cluster if `member` is `None`.
 fn stats_json(cluster_stats: &ClusterStats, member: Option<&NodeSummary>) -> Value {
     emqx::stats(cluster_stats, member).into_iter().collect()
 }
@@ -42,16 +42,16 @@ pub async fn list_nodes(State(state): State<AdminState>) -> Result<Json<Value>, 
 }
 
 pub async fn get_node(State(state): State<AdminState>, ApiPath(name): ApiPath<String>) -> Result<Json<Value>, Problem> {
-    find_node(&ClusterStats::collect(state.cluster()?).await, &name).map(node_json).map(Json)
+    node_summary_or_not_found(&ClusterStats::collect(state.cluster()?).await, &name).map(node_json).map(Json)
 }
 
 /// Returns the statistics of each running node, or their total with `aggregate=true`.
 pub async fn get_stats(
     State(state): State<AdminState>,
-    ApiQuery(query): ApiQuery<EmqxQuery>,
+    ApiQuery(query): ApiQuery<EmqxQueryParams>,
 ) -> Result<Json<Value>, Problem> {
     let cluster_stats = ClusterStats::collect(state.cluster()?).await;
-    if query.parse("aggregate")? == Some(true) {
+    if query.parse_param("aggregate")? == Some(true) {
         return Ok(Json(stats_json(&cluster_stats, None)));
     }
     let per_node = cluster_stats.running().map(|member| {
@@ -67,5 +67,5 @@ pub async fn get_node_stats(
     ApiPath(name): ApiPath<String>,
 ) -> Result<Json<Value>, Problem> {
     let cluster_stats = ClusterStats::collect(state.cluster()?).await;
-    Ok(Json(stats_json(&cluster_stats, Some(find_node(&cluster_stats, &name)?))))
+    Ok(Json(stats_json(&cluster_stats, Some(node_summary_or_not_found(&cluster_stats, &name)?))))
 }

@@ -15,10 +15,10 @@ use serde_json::{Map, Value, json};
 use crate::extract::ApiJson;
 use crate::message::PayloadEncoding;
 use crate::problem::Problem;
-use crate::publish::{PublishRequest, publish_and_wait};
+use crate::publish::{PublishRequest, publish_and_await_confirmation};
 use crate::state::AdminState;
 
-/// The maximum number of messages in one bulk request.
+/// The maximum number of messages in one request to `/api/v5/publish/bulk`.
 const MAX_BULK_MESSAGES: usize = 10_000;
 
 /// One message to publish, in EMQX's format.
@@ -36,7 +36,7 @@ pub struct EmqxPublishRequest {
 }
 
 impl EmqxPublishRequest {
-    /// Validates the request by translating it into a request of `/api/v1/publish`.
+    /// Converts an EMQX publish request into an MQTT message, with the same validation as `/api/v1/publish`.
     fn into_message(self, state: &AdminState) -> Result<Arc<Message>, Problem> {
         let mut properties = self.properties.unwrap_or_default();
         if let Some(Value::Object(user)) = properties.get("user_properties") {
@@ -61,7 +61,7 @@ impl EmqxPublishRequest {
 async fn publish_message(state: &AdminState, message: Arc<Message>) -> (StatusCode, Value) {
     let publishing = async {
         state.cluster()?.readiness().map_err(Problem::not_ready)?;
-        publish_and_wait(state.router()?.clone(), None, message).await
+        publish_and_await_confirmation(state.router()?.clone(), None, message).await
     };
     let reason_json = |code: ReasonCode, message: &str| json!({ "reason_code": code.byte(), "message": message });
     match publishing.await {
@@ -83,7 +83,8 @@ pub async fn publish_one(
     Ok((status, Json(result)))
 }
 
-/// Publishes several messages in order. Nothing is published unless all of them are valid.
+/// Handles EMQX's bulk publish: publishes the messages in order, and stops at the first failure. Nothing is published
+/// unless all of them are valid.
 pub async fn publish_bulk(
     State(state): State<AdminState>,
     body: Result<Json<Vec<EmqxPublishRequest>>, JsonRejection>,

@@ -10,17 +10,17 @@ use rollcall_access::{Account, USERS_SECTION};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::errors::error_response;
-use super::listing::{EmqxPage, EmqxQuery, scan_roster};
-use crate::audit::AuditOverride;
+use super::errors::emqx_error_response;
+use super::listing::{EmqxPage, EmqxQueryParams, with_roster_copy_on_blocking_thread};
+use crate::audit::AuditEntryOverride;
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::problem::Problem;
 use crate::registry;
-use crate::registry::access::{account_from_password, store_user};
+use crate::registry::access::{hash_password_into_account, upsert_user_account};
 use crate::state::AdminState;
 
-/// The id of the only authenticator that these routes accept.
-const BUILT_IN_AUTHENTICATOR: &str = "password_based:built_in_database";
+/// EMQX's id of its built-in user database, the only authenticator that the EMQX user routes accept in their path.
+const BUILT_IN_AUTHENTICATOR_ID: &str = "password_based:built_in_database";
 
 #[derive(Deserialize)]
 pub struct CreateUserRequest {
@@ -37,39 +37,39 @@ pub struct UpdateUserRequest {
     is_superuser: Option<bool>,
 }
 
-/// Fails with 404 unless the authenticator id in the path is [`BUILT_IN_AUTHENTICATOR`].
-fn check_authenticator(authenticator: &str) -> Result<(), Problem> {
-    let unknown = || Problem::not_found(format!("the only authenticator with users is {BUILT_IN_AUTHENTICATOR}"));
-    (authenticator == BUILT_IN_AUTHENTICATOR).then_some(()).ok_or_else(unknown)
+/// Fails with 404 unless the authenticator id in the path is [`BUILT_IN_AUTHENTICATOR_ID`].
+fn require_built_in_authenticator(authenticator: &str) -> Result<(), Problem> {
+    let unknown = || Problem::not_found(format!("the only authenticator with users is {BUILT_IN_AUTHENTICATOR_ID}"));
+    (authenticator == BUILT_IN_AUTHENTICATOR_ID).then_some(()).ok_or_else(unknown)
 }
 
 fn user_json(name: &str, is_superuser: bool) -> Value {
     json!({ "user_id": name, "is_superuser": is_superuser })
 }
 
-fn find_account(state: &AdminState, name: &str) -> Result<Account, Problem> {
+fn user_account_or_not_found(state: &AdminState, name: &str) -> Result<Account, Problem> {
     registry::decode_entry(name, &registry::find_entry(state, USERS_SECTION, name)?)
 }
 
-async fn store_account(
+async fn store_user_with_superuser_flag(
     state: &AdminState,
     name: &str,
     mut account: Account,
     is_superuser: bool,
 ) -> Result<Json<Value>, Problem> {
     account.superuser = is_superuser;
-    store_user(state, name, account).await?;
+    upsert_user_account(state, name, account).await?;
     Ok(Json(user_json(name, is_superuser)))
 }
 
 pub async fn list_users(
     State(state): State<AdminState>,
     ApiPath(authenticator): ApiPath<String>,
-    ApiQuery(query): ApiQuery<EmqxQuery>,
+    ApiQuery(query): ApiQuery<EmqxQueryParams>,
 ) -> Result<Json<EmqxPage>, Problem> {
-    check_authenticator(&authenticator)?;
-    let expected = query.parse::<bool>("is_superuser")?;
-    let listing = scan_roster(&state, move |roster| {
+    require_built_in_authenticator(&authenticator)?;
+    let expected = query.parse_param::<bool>("is_superuser")?;
+    let listing = with_roster_copy_on_blocking_thread(&state, move |roster| {
         let found = roster.registry_entries(USERS_SECTION, None).filter(|(name, value)| {
             query.param_is_absent_or_matches("like_user_id", |part| name.contains(part))
                 && expected.is_none_or(|expected| expected == Account::is_superuser(value))
@@ -84,24 +84,30 @@ pub async fn create_user(
     ApiPath(authenticator): ApiPath<String>,
     ApiJson(CreateUserRequest { user_id, password, is_superuser }): ApiJson<CreateUserRequest>,
 ) -> Result<Response, Problem> {
-    check_authenticator(&authenticator)?;
+    require_built_in_authenticator(&authenticator)?;
     if user_id.is_empty() {
         return Err(Problem::invalid("user_id: it must not be empty"));
     }
-    let account = account_from_password(password, false).await?;
+    let account = hash_password_into_account(password, false).await?;
     if state.cluster()?.roster().registry_entry(USERS_SECTION, &user_id).is_some() {
-        return Ok(error_response(StatusCode::CONFLICT, "ALREADY_EXISTS", "there is a user with this name already"));
+        return Ok(emqx_error_response(
+            StatusCode::CONFLICT,
+            "ALREADY_EXISTS",
+            "there is a user with this name already",
+        ));
     }
-    let stored = store_account(&state, &user_id, account, is_superuser).await.map(|user| (StatusCode::CREATED, user));
-    Ok((Extension(AuditOverride::Description(format!("save the user {user_id}"))), stored).into_response())
+    let stored = store_user_with_superuser_flag(&state, &user_id, account, is_superuser)
+        .await
+        .map(|user| (StatusCode::CREATED, user));
+    Ok((Extension(AuditEntryOverride::Description(format!("save the user {user_id}"))), stored).into_response())
 }
 
 pub async fn get_user(
     State(state): State<AdminState>,
     ApiPath((authenticator, name)): ApiPath<(String, String)>,
 ) -> Result<Json<Value>, Problem> {
-    check_authenticator(&authenticator)?;
-    Ok(Json(user_json(&name, find_account(&state, &name)?.superuser)))
+    require_built_in_authenticator(&authenticator)?;
+    Ok(Json(user_json(&name, user_account_or_not_found(&state, &name)?.superuser)))
 }
 
 pub async fn update_user(
@@ -109,23 +115,23 @@ pub async fn update_user(
     ApiPath((authenticator, name)): ApiPath<(String, String)>,
     ApiJson(update): ApiJson<UpdateUserRequest>,
 ) -> Result<Json<Value>, Problem> {
-    check_authenticator(&authenticator)?;
-    let existing = find_account(&state, &name)?;
+    require_built_in_authenticator(&authenticator)?;
+    let existing = user_account_or_not_found(&state, &name)?;
     let is_superuser = update.is_superuser.unwrap_or(existing.superuser);
     let account = match update {
         UpdateUserRequest { password: Some(password), .. } => {
-            account_from_password(password, existing.has_scram()).await?
+            hash_password_into_account(password, existing.has_scram()).await?
         }
         UpdateUserRequest { is_superuser: Some(_), .. } => existing,
         UpdateUserRequest { .. } => return Err(Problem::invalid("give password, is_superuser or both")),
     };
-    store_account(&state, &name, account, is_superuser).await
+    store_user_with_superuser_flag(&state, &name, account, is_superuser).await
 }
 
 pub async fn remove_user(
     State(state): State<AdminState>,
     ApiPath((authenticator, name)): ApiPath<(String, String)>,
 ) -> Result<StatusCode, Problem> {
-    check_authenticator(&authenticator)?;
+    require_built_in_authenticator(&authenticator)?;
     registry::remove_entry(&state, USERS_SECTION, &name).await
 }

@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::task::spawn_blocking;
 use utoipa::ToSchema;
 
-use super::{check_name, decode_entry, encode_entry, list_entries, remove_entry, show_entry, write_entry};
+use super::{
+    decode_entry, encode_entry, get_entry_as_json, list_entries, remove_entry, validate_entry_name, write_entry,
+};
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
@@ -24,7 +26,8 @@ use crate::state::AdminState;
 
 /// A user that MQTT clients can authenticate as.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct UserView {
+#[schema(as = UserView)]
+pub struct MqttUserView {
     username: String,
     /// Whether the user may also authenticate with SCRAM-SHA-256.
     scram: bool,
@@ -42,10 +45,11 @@ pub struct Named<T> {
     entry: T,
 }
 
-/// The credentials and privileges of a user. Give either `password` or `password_hash`.
+/// The body of a request that creates or replaces an MQTT user. Give either `password` or `password_hash`.
 #[derive(Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct NewUser {
+#[schema(as = NewUser)]
+pub struct SetUserRequest {
     /// The password. The cluster only stores its hash.
     password: Option<String>,
     /// An existing password hash: argon2id as a PHC string (`$argon2id$v=19$m=19456,t=2,p=1$SALT$HASH`), Mosquitto's
@@ -59,10 +63,10 @@ pub struct NewUser {
     superuser: bool,
 }
 
-fn user_view(name: &str, value: &Bytes) -> Result<UserView, Problem> {
+fn decode_user_view(name: &str, value: &Bytes) -> Result<MqttUserView, Problem> {
     let account = parse_value::<Account>(value);
     let account = account.as_ref();
-    Ok(UserView {
+    Ok(MqttUserView {
         username: name.to_owned(),
         scram: account.is_some_and(Account::has_scram),
         superuser: account.is_some_and(|account| account.superuser),
@@ -70,32 +74,39 @@ fn user_view(name: &str, value: &Bytes) -> Result<UserView, Problem> {
     })
 }
 
-fn named_view<T: DeserializeOwned>(name: &str, value: &Bytes) -> Result<Named<T>, Problem> {
+/// Decodes the stored JSON of any registry entry, and pairs it with the entry's name.
+fn decode_entry_with_name<T: DeserializeOwned>(name: &str, value: &Bytes) -> Result<Named<T>, Problem> {
     Ok(Named { name: name.to_owned(), entry: decode_entry(name, value)? })
 }
 
-/// Checks the name and stores the entry. Returns whether it existed before.
-async fn store_entry(state: &AdminState, section: &str, name: &str, entry: &impl Serialize) -> Result<bool, Problem> {
-    check_name(name, MAX_NAME_CHARS)?;
+/// Validates the name of a registry entry, and creates or replaces the entry. Returns whether it existed before.
+async fn validate_name_and_upsert_entry(
+    state: &AdminState,
+    section: &str,
+    name: &str,
+    entry: &impl Serialize,
+) -> Result<bool, Problem> {
+    validate_entry_name(name, MAX_NAME_CHARS)?;
     write_entry(state, section, name, encode_entry(entry)?).await
 }
 
 /// Defines the list, get, put and delete handlers of one registry section.
 ///
-/// The handlers' names are their OpenAPI operation ids, and `nouns` go into their summaries. `response` is the type
+/// `operation_ids` are for list and get; the others use their names. `nouns` go into summaries. `response` is the type
 /// that they return and the function that builds it from an entry. `request` is the body of a `PUT` and the function
 /// that stores it.
 macro_rules! registry_section_routes {
     (
         section: $section:expr,
         handlers: [$list:ident, $get:ident, $put:ident, $delete:ident],
+        operation_ids: [$list_id:literal, $get_id:literal],
         paths: [$list_path:literal, $entry_path:literal],
         nouns: [$plural:literal, $singular:literal],
         response: $view:ty => $to_view:expr,
         request: $body:ty => $store:expr,
     ) => {
         #[utoipa::path(
-            get, path = $list_path, tag = "access", params(ListQuery),
+            get, operation_id = $list_id, path = $list_path, tag = "access", params(ListQuery),
             summary = concat!("Lists all ", $plural, " by name."),
             responses(
                 (status = 200, description = "One page of the list", body = List<$view>),
@@ -110,7 +121,7 @@ macro_rules! registry_section_routes {
         }
 
         #[utoipa::path(
-            get, path = $entry_path, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
+            get, operation_id = $get_id, path = $entry_path, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
             summary = concat!("Returns ", $singular, "."),
             responses(
                 (status = 200, description = "The entry", body = $view),
@@ -121,7 +132,7 @@ macro_rules! registry_section_routes {
             State(state): State<AdminState>,
             ApiPath(name): ApiPath<String>,
         ) -> Result<Json<$view>, Problem> {
-            show_entry(&state, $section, &name, $to_view)
+            get_entry_as_json(&state, $section, &name, $to_view)
         }
 
         #[utoipa::path(
@@ -164,94 +175,114 @@ macro_rules! registry_section_routes {
 
 registry_section_routes! {
     section: USERS_SECTION,
-    handlers: [users, user, set_user, remove_user],
+    handlers: [list_users, get_user, set_user, remove_user],
+    operation_ids: ["users", "user"],
     paths: ["/api/v1/users", "/api/v1/users/{name}"],
     nouns: ["users", "a user"],
-    response: UserView => user_view,
-    request: NewUser => store_new_user,
+    response: MqttUserView => decode_user_view,
+    request: SetUserRequest => upsert_user_from_request,
 }
 
 registry_section_routes! {
     section: POLICIES_SECTION,
-    handlers: [policies, policy, set_policy, remove_policy],
+    handlers: [list_policies, get_policy, set_policy, remove_policy],
+    operation_ids: ["policies", "policy"],
     paths: ["/api/v1/policies", "/api/v1/policies/{name}"],
     nouns: ["policies", "a policy"],
-    response: Named<Policy> => named_view,
-    request: Policy => store_policy,
+    response: Named<Policy> => decode_entry_with_name,
+    request: Policy => validate_and_upsert_policy,
 }
 
 registry_section_routes! {
     section: BLOCK_RULES_SECTION,
-    handlers: [block_rules, block_rule, set_block_rule, remove_block_rule],
+    handlers: [list_block_rules, get_block_rule, set_block_rule, remove_block_rule],
+    operation_ids: ["block_rules", "block_rule"],
     paths: ["/api/v1/block-rules", "/api/v1/block-rules/{name}"],
     nouns: ["block rules", "a block rule"],
-    response: Named<BlockRule> => named_view,
-    request: BlockRule => store_block_rule,
+    response: Named<BlockRule> => decode_entry_with_name,
+    request: BlockRule => validate_and_upsert_block_rule,
 }
 
 registry_section_routes! {
     section: CLIENT_GROUPS_SECTION,
-    handlers: [client_groups, client_group, set_client_group, remove_client_group],
+    handlers: [list_client_groups, get_client_group, set_client_group, remove_client_group],
+    operation_ids: ["client_groups", "client_group"],
     paths: ["/api/v1/client-groups", "/api/v1/client-groups/{name}"],
     nouns: ["client groups", "a client group"],
-    response: Named<ClientGroup> => named_view,
-    request: ClientGroup => store_group,
+    response: Named<ClientGroup> => decode_entry_with_name,
+    request: ClientGroup => validate_and_upsert_client_group,
 }
 
 registry_section_routes! {
     section: TOPIC_SPACES_SECTION,
-    handlers: [topic_spaces, topic_space, set_topic_space, remove_topic_space],
+    handlers: [list_topic_spaces, get_topic_space, set_topic_space, remove_topic_space],
+    operation_ids: ["topic_spaces", "topic_space"],
     paths: ["/api/v1/topic-spaces", "/api/v1/topic-spaces/{name}"],
     nouns: ["topic spaces", "a topic space"],
-    response: Named<TopicSpace> => named_view,
-    request: TopicSpace => store_space,
+    response: Named<TopicSpace> => decode_entry_with_name,
+    request: TopicSpace => validate_and_upsert_topic_space,
 }
 
 registry_section_routes! {
     section: PERMISSION_BINDINGS_SECTION,
-    handlers: [permission_bindings, permission_binding, set_permission_binding, remove_permission_binding],
+    handlers: [list_permission_bindings, get_permission_binding, set_permission_binding, remove_permission_binding],
+    operation_ids: ["permission_bindings", "permission_binding"],
     paths: ["/api/v1/permission-bindings", "/api/v1/permission-bindings/{name}"],
     nouns: ["permission bindings", "a permission binding"],
-    response: Named<PermissionBinding> => named_view,
-    request: PermissionBinding => store_binding,
+    response: Named<PermissionBinding> => decode_entry_with_name,
+    request: PermissionBinding => upsert_permission_binding,
 }
 
-async fn store_group(state: &AdminState, name: &str, group: &ClientGroup) -> Result<bool, Problem> {
+async fn validate_and_upsert_client_group(
+    state: &AdminState,
+    name: &str,
+    group: &ClientGroup,
+) -> Result<bool, Problem> {
     group.check().map_err(Problem::invalid)?;
-    store_entry(state, CLIENT_GROUPS_SECTION, name, group).await
+    validate_name_and_upsert_entry(state, CLIENT_GROUPS_SECTION, name, group).await
 }
 
-async fn store_space(state: &AdminState, name: &str, space: &TopicSpace) -> Result<bool, Problem> {
+async fn validate_and_upsert_topic_space(state: &AdminState, name: &str, space: &TopicSpace) -> Result<bool, Problem> {
     space.check().map_err(Problem::invalid)?;
-    store_entry(state, TOPIC_SPACES_SECTION, name, space).await
+    validate_name_and_upsert_entry(state, TOPIC_SPACES_SECTION, name, space).await
 }
 
-/// Stores a binding without checking its group and topic space, which may be created later.
-async fn store_binding(state: &AdminState, name: &str, binding: &PermissionBinding) -> Result<bool, Problem> {
-    store_entry(state, PERMISSION_BINDINGS_SECTION, name, binding).await
+/// Creates or replaces a permission binding, without checking its client group and topic space, which may be created
+/// later. Returns whether it existed before.
+async fn upsert_permission_binding(
+    state: &AdminState,
+    name: &str,
+    binding: &PermissionBinding,
+) -> Result<bool, Problem> {
+    validate_name_and_upsert_entry(state, PERMISSION_BINDINGS_SECTION, name, binding).await
 }
 
-async fn store_policy(state: &AdminState, name: &str, policy: &Policy) -> Result<bool, Problem> {
+async fn validate_and_upsert_policy(state: &AdminState, name: &str, policy: &Policy) -> Result<bool, Problem> {
     policy.check().map_err(Problem::invalid)?;
     if let Some(level) = policy.required_level() {
-        require_level(state, level).await?;
+        require_cluster_feature_level(state, level).await?;
     }
-    store_entry(state, POLICIES_SECTION, name, policy).await
+    validate_name_and_upsert_entry(state, POLICIES_SECTION, name, policy).await
 }
 
 /// Validates and stores a block rule. Returns whether it existed before.
-pub async fn store_block_rule(state: &AdminState, name: &str, block: &BlockRule) -> Result<bool, Problem> {
+pub async fn validate_and_upsert_block_rule(
+    state: &AdminState,
+    name: &str,
+    block: &BlockRule,
+) -> Result<bool, Problem> {
     block.check().map_err(Problem::invalid)?;
     if block.needs_migration_level() {
-        require_level(state, MIGRATION).await?;
+        require_cluster_feature_level(state, MIGRATION).await?;
     }
-    store_entry(state, BLOCK_RULES_SECTION, name, block).await
+    validate_name_and_upsert_entry(state, BLOCK_RULES_SECTION, name, block).await
 }
 
-/// Stores a user's account. Returns whether the user existed before.
-pub async fn store_user(state: &AdminState, name: &str, mut account: Account) -> Result<bool, Problem> {
+/// Creates or replaces an MQTT user's account in the registry, but keeps a stored password hash that is an upgrade of
+/// the given one. Returns whether the user existed before.
+pub async fn upsert_user_account(state: &AdminState, name: &str, mut account: Account) -> Result<bool, Problem> {
     if account.needs_migration_level() {
-        require_level(state, MIGRATION).await?;
+        require_cluster_feature_level(state, MIGRATION).await?;
     }
     // Importing a user again must not restore a hash that was since upgraded to a stronger one.
     let stored = state.cluster()?.roster().registry_entry(USERS_SECTION, name).and_then(parse_value::<Account>);
@@ -259,25 +290,26 @@ pub async fn store_user(state: &AdminState, name: &str, mut account: Account) ->
         stored.superuser = account.superuser;
         account = stored;
     }
-    store_entry(state, USERS_SECTION, name, &account).await
+    validate_name_and_upsert_entry(state, USERS_SECTION, name, &account).await
 }
 
-async fn store_new_user(state: &AdminState, name: &str, user: &NewUser) -> Result<bool, Problem> {
-    let mut account = account_from_request(user.clone()).await?;
+async fn upsert_user_from_request(state: &AdminState, name: &str, user: &SetUserRequest) -> Result<bool, Problem> {
+    let mut account = account_from_password_or_hash(user.clone()).await?;
     account.superuser = user.superuser;
-    store_user(state, name, account).await
+    upsert_user_account(state, name, account).await
 }
 
-/// Fails with 409 unless the cluster has reached this feature level, which all nodes need to read the entry.
-async fn require_level(state: &AdminState, level: u32) -> Result<(), Problem> {
+/// Fails with 409 unless the cluster reaches this feature level after a short wait. All nodes need it to read a newer
+/// kind of registry entry.
+async fn require_cluster_feature_level(state: &AdminState, level: u32) -> Result<(), Problem> {
     let is_reached = state.cluster()?.wait_for_feature_level(level).await;
     let reason = "not every node's version can read such an entry: upgrade them all (GET /api/v1/cluster, `level`)";
     if is_reached { Ok(()) } else { Err(Problem::conflict(reason)) }
 }
 
-async fn account_from_request(user: NewUser) -> Result<Account, Problem> {
+async fn account_from_password_or_hash(user: SetUserRequest) -> Result<Account, Problem> {
     match (user.password, user.password_hash) {
-        (Some(password), None) => account_from_password(password, user.scram).await,
+        (Some(password), None) => hash_password_into_account(password, user.scram).await,
         (None, Some(_)) if user.scram => Err(Problem::invalid("scram: this needs the password itself, not its hash")),
         (None, Some(hash)) => {
             Account::with_hash(&hash).map_err(|reason| Problem::invalid(format!("password_hash: {reason}")))
@@ -287,7 +319,7 @@ async fn account_from_request(user: NewUser) -> Result<Account, Problem> {
 }
 
 /// Hashes a password on a blocking thread, and returns an account with that hash.
-pub async fn account_from_password(password: String, scram: bool) -> Result<Account, Problem> {
+pub async fn hash_password_into_account(password: String, scram: bool) -> Result<Account, Problem> {
     if password.is_empty() {
         return Err(Problem::invalid("password: it must not be empty"));
     }

@@ -17,7 +17,7 @@ use crate::state::AdminState;
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct CheckQuery {
+pub struct AccessCheckQuery {
     /// The client id.
     clientid: String,
     #[param(inline)]
@@ -39,7 +39,7 @@ pub struct CheckQuery {
     listener: Option<String>,
 }
 
-impl CheckQuery {
+impl AccessCheckQuery {
     fn to_access_request(&self) -> Result<AccessRequest<'_>, Problem> {
         let qos = QoS::from_bits(self.qos)
             .ok_or_else(|| Problem::bad_request(format!("qos={}: it must be 0, 1 or 2", self.qos)))?;
@@ -58,22 +58,24 @@ impl CheckQuery {
     }
 }
 
-/// A reference to the registry entry at `/api/v1/SECTION/NAME`.
+/// The policy or other rule that decided an access check, as a reference to its entry at `/api/v1/SECTION/NAME`.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct RuleView {
+#[schema(as = RuleView)]
+pub struct DecidingRuleRef {
     /// The registry section, such as `policies`.
     section: &'static str,
     name: String,
 }
 
-/// The result of an access check.
+/// The result of an access check: whether the client's action is allowed, and which rule decided that.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct CheckView {
+#[schema(as = CheckView)]
+pub struct AccessCheckResult {
     allowed: bool,
     /// The deciding rule in words, such as `the policy own`.
     decided_by: String,
     /// The deciding rule. Null if it is not a registry entry.
-    rule: Option<RuleView>,
+    rule: Option<DecidingRuleRef>,
     /// The username that the check assumed.
     username: Option<String>,
     /// The IP address that the check assumed. Null if none is known.
@@ -89,28 +91,34 @@ pub struct CheckView {
 /// available, so policies with `${Claim.…}` or `${Certificate.…}` allow nothing. The `access.http` server is not
 /// queried.
 #[utoipa::path(
-    get, operation_id = "check", path = "/api/v1/access/check", tag = "access", params(CheckQuery),
+    get, operation_id = "check", path = "/api/v1/access/check", tag = "access", params(AccessCheckQuery),
     responses(
-        (status = 200, description = "The decision", body = CheckView),
+        (status = 200, description = "The decision", body = AccessCheckResult),
         BadRequest, NodeStarting,
     )
 )]
 pub async fn check_access(
     State(state): State<AdminState>,
-    ApiQuery(query): ApiQuery<CheckQuery>,
-) -> Result<Json<CheckView>, Problem> {
+    ApiQuery(query): ApiQuery<AccessCheckQuery>,
+) -> Result<Json<AccessCheckResult>, Problem> {
     let request = query.to_access_request()?;
-    let directory = state.directory()?;
+    let directory = state.access_directory()?;
     let peer = state.cluster()?.roster().session(&query.clientid).map(|session| session.peer.clone());
     let username = query.username.clone().or_else(|| peer.as_ref()?.username().map(str::to_owned));
     let ip = query.ip.or_else(|| Some(peer.as_ref()?.peername().parse::<SocketAddr>().ok()?.ip()));
     let address = ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
     let candidate_listeners = directory.listeners_at(peer.as_ref().map_or("", |peer| peer.sockname()));
     let listener = query.listener.as_deref().or(candidate_listeners.first().copied()).unwrap_or_default().to_owned();
-    let RuleDecision { is_allowed: allowed, deciding_rule, entry } =
-        directory.decide(&query.clientid, username.as_deref(), address, &listener, state.allows_by_default(), request);
+    let RuleDecision { is_allowed: allowed, deciding_rule, entry } = directory.decide(
+        &query.clientid,
+        username.as_deref(),
+        address,
+        &listener,
+        state.is_access_allowed_by_default(),
+        request,
+    );
     let fallback = if query.action == PolicyAction::Receive { "the subscription alone" } else { "access.default" };
     let decided_by = deciding_rule.unwrap_or_else(|| format!("{fallback}, as no policy fits"));
-    let rule = entry.map(|(section, name)| RuleView { section, name });
-    Ok(Json(CheckView { allowed, decided_by, rule, username, ip, listener }))
+    let rule = entry.map(|(section, name)| DecidingRuleRef { section, name });
+    Ok(Json(AccessCheckResult { allowed, decided_by, rule, username, ip, listener }))
 }

@@ -10,7 +10,7 @@ use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{decode_entry, encode_entry, find_entry, list_entries, remove_entry, show_entry};
+use super::{decode_entry, encode_entry, find_entry, get_entry_as_json, list_entries, remove_entry};
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
@@ -19,14 +19,14 @@ use crate::responses::{
 };
 use crate::state::AdminState;
 
-/// The registry section whose only entry is the registration code.
-const REGISTRATION_SECTION: &str = "ca-registration";
-const REGISTRATION_CODE_ENTRY: &str = "code";
+/// The registry section whose only entry is the code for registering certificate authorities.
+const CA_REGISTRATION_CODE_SECTION: &str = "ca-registration";
+const REGISTRATION_CODE_ENTRY_NAME: &str = "code";
 
 /// The code that is needed to register a certificate authority.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Code)]
-pub struct RegistrationCode {
+pub struct CaRegistrationCode {
     /// The common name that the verification certificate must have.
     code: String,
 }
@@ -34,7 +34,8 @@ pub struct RegistrationCode {
 /// A certificate authority to register.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct NewAuthority {
+#[schema(as = NewAuthority)]
+pub struct RegisterCaRequest {
     /// The CA's certificate, as PEM.
     certificate: String,
     /// A PEM certificate that the CA has issued with the registration code as its common name. It proves that you have
@@ -46,40 +47,46 @@ pub struct NewAuthority {
     automatic_activation: bool,
 }
 
-/// A certificate revocation list.
+/// The body of a request that sets a certificate authority's revocation list (CRL).
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct NewCrl {
+#[schema(as = NewCrl)]
+pub struct SetCrlRequest {
     /// The revocation list as PEM, signed by the CA. It replaces the previous one.
     crl: String,
 }
 
 /// A registered certificate authority.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct AuthorityView {
+#[schema(as = AuthorityView)]
+pub struct CaCertificateView {
     /// The serial number, in lowercase hexadecimal.
     sn: String,
     #[serde(flatten)]
     authority: CaCertificateEntry,
 }
 
-fn authority_view(sn: &str, value: &Bytes) -> Result<AuthorityView, Problem> {
-    Ok(AuthorityView { sn: sn.to_owned(), authority: decode_entry(sn, value)? })
+fn decode_ca_certificate_view(sn: &str, value: &Bytes) -> Result<CaCertificateView, Problem> {
+    Ok(CaCertificateView { sn: sn.to_owned(), authority: decode_entry(sn, value)? })
 }
 
 /// Returns the registration code, which the verification certificate of a new CA must have as its common name.
+///
+/// The first request creates it.
 #[utoipa::path(
-    post, path = "/api/v1/ca-certificates/registration-code", tag = "access",
+    post, operation_id = "registration_code", path = "/api/v1/ca-certificates/registration-code", tag = "access",
     responses(
-        (status = 200, description = "The code; it never changes", body = RegistrationCode),
+        (status = 200, description = "The code; it never changes", body = CaRegistrationCode),
         StateConflict, ClusterUnavailable,
     )
 )]
-pub async fn registration_code(State(state): State<AdminState>) -> Result<Json<RegistrationCode>, Problem> {
+pub async fn get_or_create_registration_code(
+    State(state): State<AdminState>,
+) -> Result<Json<CaRegistrationCode>, Problem> {
     let cluster = state.cluster()?;
     let command = SetRegistryEntry {
-        section: REGISTRATION_SECTION.into(),
-        name: REGISTRATION_CODE_ENTRY.into(),
+        section: CA_REGISTRATION_CODE_SECTION.into(),
+        name: REGISTRATION_CODE_ENTRY_NAME.into(),
         value: Some(format!("{:032x}", rand::random::<u128>()).into()),
         expected: Some(ExpectedValue { value: None }),
         ..SetRegistryEntry::default()
@@ -87,7 +94,7 @@ pub async fn registration_code(State(state): State<AdminState>) -> Result<Json<R
     // The write only succeeds if there is no code yet, so a conflict means that the existing one applies.
     let created = cluster.set_registry_entry(command).await;
     match (stored_registration_code(&state)?, created) {
-        (Some(code), Ok(_) | Err(OperationError::Rejected(_))) => Ok(Json(RegistrationCode { code })),
+        (Some(code), Ok(_) | Err(OperationError::Rejected(_))) => Ok(Json(CaRegistrationCode { code })),
         (None, Ok(_)) => Err(Problem::unavailable("the code has not reached this node yet: try again")),
         (_, Err(error)) => Err(error.into()),
     }
@@ -96,27 +103,27 @@ pub async fn registration_code(State(state): State<AdminState>) -> Result<Json<R
 fn stored_registration_code(state: &AdminState) -> Result<Option<String>, Problem> {
     let roster = state.cluster()?.roster();
     Ok(roster
-        .registry_entry(REGISTRATION_SECTION, REGISTRATION_CODE_ENTRY)
+        .registry_entry(CA_REGISTRATION_CODE_SECTION, REGISTRATION_CODE_ENTRY_NAME)
         .map(|code| String::from_utf8_lossy(code).into_owned()))
 }
 
 /// Registers a certificate authority, so that devices can connect with the certificates that it issues.
 #[utoipa::path(
-    post, path = "/api/v1/ca-certificates", tag = "access", request_body = NewAuthority,
+    post, operation_id = "add_authority", path = "/api/v1/ca-certificates", tag = "access", request_body = RegisterCaRequest,
     responses(
-        (status = 201, description = "The certificate was registered", body = AuthorityView),
+        (status = 201, description = "The certificate was registered", body = CaCertificateView),
         (status = 409, description = "The certificate is already registered"),
         BadRequest, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
-pub async fn add_authority(
+pub async fn register_ca(
     State(state): State<AdminState>,
-    ApiJson(new): ApiJson<NewAuthority>,
-) -> Result<(StatusCode, Json<AuthorityView>), Problem> {
+    ApiJson(new): ApiJson<RegisterCaRequest>,
+) -> Result<(StatusCode, Json<CaCertificateView>), Problem> {
     let code = stored_registration_code(&state)?.ok_or_else(|| {
         Problem::invalid("get the registration code first: POST /api/v1/ca-certificates/registration-code")
     })?;
-    let (sn, authority) = validate_authority(&new, &code).map_err(Problem::invalid)?;
+    let (sn, authority) = validate_ca_and_build_entry(&new, &code).map_err(Problem::invalid)?;
     let command = SetRegistryEntry {
         section: CA_CERTIFICATES_SECTION.into(),
         name: sn.clone(),
@@ -125,12 +132,12 @@ pub async fn add_authority(
         ..SetRegistryEntry::default()
     };
     state.cluster()?.set_registry_entry(command).await?;
-    Ok((StatusCode::CREATED, Json(AuthorityView { sn, authority })))
+    Ok((StatusCode::CREATED, Json(CaCertificateView { sn, authority })))
 }
 
 /// Why a CA cannot be registered. Each message starts with the request field that it is about.
 #[derive(Debug, thiserror::Error)]
-enum NewAuthorityError {
+enum RegisterCaError {
     #[error("certificate: {0}")]
     InvalidCertificate(CertificateError),
     #[error("certificate: this is not the certificate of an authority (basic constraints CA:TRUE)")]
@@ -146,24 +153,27 @@ enum NewAuthorityError {
 }
 
 /// Checks the CA's certificate and the proof of possession. Returns the CA's serial number and its registry entry.
-fn validate_authority(new: &NewAuthority, code: &str) -> Result<(String, CaCertificateEntry), NewAuthorityError> {
-    let der = certificate::from_pem(&new.certificate).map_err(NewAuthorityError::InvalidCertificate)?;
-    let parsed = certificate::parse(&der).map_err(NewAuthorityError::InvalidCertificate)?;
+fn validate_ca_and_build_entry(
+    new: &RegisterCaRequest,
+    code: &str,
+) -> Result<(String, CaCertificateEntry), RegisterCaError> {
+    let der = certificate::from_pem(&new.certificate).map_err(RegisterCaError::InvalidCertificate)?;
+    let parsed = certificate::parse(&der).map_err(RegisterCaError::InvalidCertificate)?;
     if !parsed.is_ca() {
-        return Err(NewAuthorityError::NotCa);
+        return Err(RegisterCaError::NotCa);
     }
     let expires_at = certificate::expires_at_ms(&parsed);
     if expires_at <= wall_ms() {
-        return Err(NewAuthorityError::Expired);
+        return Err(RegisterCaError::Expired);
     }
     let proof = certificate::from_pem(&new.verification_certificate);
-    let proof = proof.map_err(NewAuthorityError::InvalidProof)?;
-    let proof = certificate::parse(&proof).map_err(NewAuthorityError::InvalidProof)?;
+    let proof = proof.map_err(RegisterCaError::InvalidProof)?;
+    let proof = certificate::parse(&proof).map_err(RegisterCaError::InvalidProof)?;
     if proof.verify_signature(Some(parsed.public_key())).is_err() {
-        return Err(NewAuthorityError::ProofFromOtherIssuer);
+        return Err(RegisterCaError::ProofFromOtherIssuer);
     }
     if certificate::common_name(proof.subject()) != code {
-        return Err(NewAuthorityError::ProofWithoutCode { code: code.to_owned() });
+        return Err(RegisterCaError::ProofWithoutCode { code: code.to_owned() });
     }
     let authority = CaCertificateEntry {
         certificate: new.certificate.clone(),
@@ -180,55 +190,55 @@ fn validate_authority(new: &NewAuthority, code: &str) -> Result<(String, CaCerti
 #[utoipa::path(
     get, operation_id = "authorities", path = "/api/v1/ca-certificates", tag = "access", params(ListQuery),
     responses(
-        (status = 200, description = "One page of the list", body = List<AuthorityView>),
+        (status = 200, description = "One page of the list", body = List<CaCertificateView>),
         BadRequest, NodeStarting,
     )
 )]
-pub async fn list_authorities(
+pub async fn list_ca_certificates(
     State(state): State<AdminState>,
     ApiQuery(query): ApiQuery<ListQuery>,
-) -> Result<Json<List<AuthorityView>>, Problem> {
-    list_entries(&state, CA_CERTIFICATES_SECTION, &query, authority_view)
+) -> Result<Json<List<CaCertificateView>>, Problem> {
+    list_entries(&state, CA_CERTIFICATES_SECTION, &query, decode_ca_certificate_view)
 }
 
 /// Returns a certificate authority.
 #[utoipa::path(
     get, operation_id = "authority", path = "/api/v1/ca-certificates/{sn}", tag = "access", params(("sn" = String, Path, description = "The serial number")),
     responses(
-        (status = 200, description = "The entry", body = AuthorityView),
+        (status = 200, description = "The entry", body = CaCertificateView),
         BadRequest, NotFound, NodeStarting,
     )
 )]
-pub async fn get_authority(
+pub async fn get_ca_certificate(
     State(state): State<AdminState>,
     ApiPath(sn): ApiPath<String>,
-) -> Result<Json<AuthorityView>, Problem> {
-    show_entry(&state, CA_CERTIFICATES_SECTION, &sn, authority_view)
+) -> Result<Json<CaCertificateView>, Problem> {
+    get_entry_as_json(&state, CA_CERTIFICATES_SECTION, &sn, decode_ca_certificate_view)
 }
 
 /// Removes a certificate authority.
 ///
 /// Devices with its certificates are disconnected within a second.
 #[utoipa::path(
-    delete, path = "/api/v1/ca-certificates/{sn}", tag = "access",
+    delete, operation_id = "remove_authority", path = "/api/v1/ca-certificates/{sn}", tag = "access",
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 204, description = "The entry was removed"),
         BadRequest, NotFound, StateConflict, ClusterUnavailable,
     )
 )]
-pub async fn remove_authority(
+pub async fn remove_ca_certificate(
     State(state): State<AdminState>,
     ApiPath(sn): ApiPath<String>,
 ) -> Result<StatusCode, Problem> {
     remove_entry(&state, CA_CERTIFICATES_SECTION, &sn).await
 }
 
-/// An action on a certificate authority.
+/// Whether to activate or to deactivate a certificate authority.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = Switch)]
-pub enum AuthorityAction {
+pub enum CaActivationAction {
     Activate,
     Deactivate,
 }
@@ -237,41 +247,41 @@ pub enum AuthorityAction {
 ///
 /// After deactivation, devices with its certificates are disconnected within a second.
 #[utoipa::path(
-    post, path = "/api/v1/ca-certificates/{sn}/{switch}", tag = "access",
-    params(("sn" = String, Path, description = "The serial number"), ("switch" = inline(AuthorityAction), Path, description = "The action")),
+    post, operation_id = "switch_authority", path = "/api/v1/ca-certificates/{sn}/{switch}", tag = "access",
+    params(("sn" = String, Path, description = "The serial number"), ("switch" = inline(CaActivationAction), Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
         BadRequest, NotFound, ConcurrentChange, ClusterUnavailable,
     )
 )]
-pub async fn switch_authority(
+pub async fn activate_or_deactivate_ca(
     State(state): State<AdminState>,
-    ApiPath((sn, switch)): ApiPath<(String, AuthorityAction)>,
+    ApiPath((sn, switch)): ApiPath<(String, CaActivationAction)>,
 ) -> Result<StatusCode, Problem> {
     let status = match switch {
-        AuthorityAction::Activate => CertificateStatus::Active,
-        AuthorityAction::Deactivate => CertificateStatus::Inactive,
+        CaActivationAction::Activate => CertificateStatus::Active,
+        CaActivationAction::Deactivate => CertificateStatus::Inactive,
     };
-    update_authority(&state, &sn, |authority| Ok(CaCertificateEntry { status, ..authority })).await
+    edit_and_store_ca_entry(&state, &sn, |authority| Ok(CaCertificateEntry { status, ..authority })).await
 }
 
 /// Imports the certificate revocation list of a certificate authority.
 ///
 /// Devices with revoked certificates are disconnected within a second.
 #[utoipa::path(
-    put, path = "/api/v1/ca-certificates/{sn}/crl", tag = "access", request_body = NewCrl,
+    put, operation_id = "set_crl", path = "/api/v1/ca-certificates/{sn}/crl", tag = "access", request_body = SetCrlRequest,
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 204, description = "The list was imported"),
         BadRequest, NotFound, ConcurrentChange, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
-pub async fn set_crl(
+pub async fn set_ca_revocation_list(
     State(state): State<AdminState>,
     ApiPath(sn): ApiPath<String>,
-    ApiJson(NewCrl { crl }): ApiJson<NewCrl>,
+    ApiJson(SetCrlRequest { crl }): ApiJson<SetCrlRequest>,
 ) -> Result<StatusCode, Problem> {
-    update_authority(&state, &sn, |authority| {
+    edit_and_store_ca_entry(&state, &sn, |authority| {
         let der = certificate::from_pem(&authority.certificate).map_err(Problem::invalid)?;
         let parsed = certificate::parse(&der).map_err(Problem::invalid)?;
         certificate::parse_revoked_serials(&crl, &parsed).map_err(|error| Problem::invalid(format!("crl: {error}")))?;
@@ -280,8 +290,9 @@ pub async fn set_crl(
     .await
 }
 
-/// Applies `edit` to a CA's entry. Fails with 409 if the entry was changed concurrently.
-async fn update_authority(
+/// Applies `edit` to a certificate authority's registry entry, and stores the result. Fails with 409 if the entry was
+/// changed concurrently.
+async fn edit_and_store_ca_entry(
     state: &AdminState,
     sn: &str,
     edit: impl FnOnce(CaCertificateEntry) -> Result<CaCertificateEntry, Problem>,

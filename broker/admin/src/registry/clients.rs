@@ -12,7 +12,7 @@ use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{check_name, decode_entry, encode_entry, find_entry, list_entries, show_entry};
+use super::{decode_entry, encode_entry, find_entry, get_entry_as_json, list_entries, validate_entry_name};
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
@@ -23,9 +23,10 @@ use crate::state::AdminState;
 
 const MAX_CLIENT_NAME_CHARS: usize = 128;
 
-/// A registered client.
+/// A registered MQTT client: its name, whether it may connect, how it must authenticate, and its attributes.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ClientView {
+#[schema(as = ClientView)]
+pub struct RegisteredClientView {
     /// The client's name. Case-insensitive.
     name: String,
     #[serde(flatten)]
@@ -36,39 +37,39 @@ pub struct ClientView {
     updated_at: u64,
 }
 
-fn client_view(name: &str, value: &Bytes) -> Result<ClientView, Problem> {
+fn decode_registered_client_view(name: &str, value: &Bytes) -> Result<RegisteredClientView, Problem> {
     let ClientEntry { name, created_at, updated_at, client } = decode_entry(name, value)?;
-    Ok(ClientView { name, client, created_at, updated_at })
+    Ok(RegisteredClientView { name, client, created_at, updated_at })
 }
 
 /// Lists all registered clients by name.
 #[utoipa::path(
     get, operation_id = "clients", path = "/api/v1/clients", tag = "access", params(ListQuery),
     responses(
-        (status = 200, description = "One page of the list", body = List<ClientView>),
+        (status = 200, description = "One page of the list", body = List<RegisteredClientView>),
         BadRequest, NodeStarting,
     )
 )]
-pub async fn list_clients(
+pub async fn list_registered_clients(
     State(state): State<AdminState>,
     ApiQuery(query): ApiQuery<ListQuery>,
-) -> Result<Json<List<ClientView>>, Problem> {
-    list_entries(&state, CLIENTS_SECTION, &query, client_view)
+) -> Result<Json<List<RegisteredClientView>>, Problem> {
+    list_entries(&state, CLIENTS_SECTION, &query, decode_registered_client_view)
 }
 
 /// Returns a registered client.
 #[utoipa::path(
     get, operation_id = "client", path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
     responses(
-        (status = 200, description = "The entry", body = ClientView),
+        (status = 200, description = "The entry", body = RegisteredClientView),
         BadRequest, NotFound, NodeStarting,
     )
 )]
-pub async fn get_client(
+pub async fn get_registered_client(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
-) -> Result<Json<ClientView>, Problem> {
-    show_entry(&state, CLIENTS_SECTION, &client_key(&name), client_view)
+) -> Result<Json<RegisteredClientView>, Problem> {
+    get_entry_as_json(&state, CLIENTS_SECTION, &client_key(&name), decode_registered_client_view)
 }
 
 /// Registers or updates a client.
@@ -76,7 +77,7 @@ pub async fn get_client(
 /// A connection with the client's name as its username must then authenticate as this client. The change applies to
 /// open connections within a second: those of a disabled client are closed.
 #[utoipa::path(
-    put, path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
+    put, operation_id = "set_client", path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
     request_body = ClientDefinition,
     responses(
         (status = 201, description = "The entry was created"),
@@ -85,12 +86,12 @@ pub async fn get_client(
         BadRequest, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
-pub async fn set_client(
+pub async fn upsert_registered_client(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
     ApiJson(client): ApiJson<ClientDefinition>,
 ) -> Result<StatusCode, Problem> {
-    check_name(&name, MAX_CLIENT_NAME_CHARS)?;
+    validate_entry_name(&name, MAX_CLIENT_NAME_CHARS)?;
     if name.starts_with('$') {
         return Err(Problem::bad_request("names that begin with $ are reserved for the cluster"));
     }
@@ -104,7 +105,7 @@ pub async fn set_client(
         None => ClientEntry { name, created_at: now, updated_at: now, client },
     };
     let status = if before.is_some() { StatusCode::NO_CONTENT } else { StatusCode::CREATED };
-    write_client_with_event(&state, key, before, &entry, false).await?;
+    store_or_delete_client_with_event(&state, key, before, &entry, false).await?;
     Ok(status)
 }
 
@@ -112,13 +113,13 @@ pub async fn set_client(
 ///
 /// Its connections are closed within a second.
 #[utoipa::path(
-    delete, path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
+    delete, operation_id = "remove_client", path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
     responses(
         (status = 204, description = "The entry was removed"),
         BadRequest, NotFound, ConcurrentChange, ClusterUnavailable,
     )
 )]
-pub async fn remove_client(
+pub async fn remove_registered_client_and_sessions(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
 ) -> Result<StatusCode, Problem> {
@@ -126,14 +127,15 @@ pub async fn remove_client(
     let before = find_entry(&state, CLIENTS_SECTION, &key)?;
     let entry: ClientEntry = decode_entry(&name, &before)?;
     let name = entry.name.clone();
-    write_client_with_event(&state, key, Some(before), &ClientEntry { updated_at: wall_ms(), ..entry }, true).await?;
-    end_offline_sessions(state.cluster()?, &name).await?;
+    store_or_delete_client_with_event(&state, key, Some(before), &ClientEntry { updated_at: wall_ms(), ..entry }, true)
+        .await?;
+    end_offline_sessions_of_client(state.cluster()?, &name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Ends the offline sessions of a removed client, so that nobody else can resume them. Online sessions end with their
 /// connections.
-async fn end_offline_sessions(cluster: &Cluster, name: &str) -> Result<(), Problem> {
+async fn end_offline_sessions_of_client(cluster: &Cluster, name: &str) -> Result<(), Problem> {
     let offline = SessionFilter { online: Some(false), ..SessionFilter::default() };
     // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
     let roster = cluster.roster().clone();
@@ -148,8 +150,9 @@ async fn end_offline_sessions(cluster: &Cluster, name: &str) -> Result<(), Probl
     }
 }
 
-/// Writes or deletes a client's entry if it is still `before`, together with the lifecycle event for the change.
-async fn write_client_with_event(
+/// Stores or deletes a registered client's entry, and emits the lifecycle event for that. Fails with 409 unless the
+/// stored value is still `before`.
+async fn store_or_delete_client_with_event(
     state: &AdminState,
     key: String,
     before: Option<Bytes>,

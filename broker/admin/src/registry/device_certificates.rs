@@ -12,7 +12,7 @@ use rollcall_proto::schema::roster::{CertificateEvent, CertificateStep, Expected
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{decode_entry, encode_entry, find_entry, list_entries, show_entry};
+use super::{decode_entry, encode_entry, find_entry, get_entry_as_json, list_entries};
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
@@ -26,7 +26,7 @@ use crate::state::AdminState;
 #[derive(Deserialize, ToSchema)]
 #[schema(as = NewDevice)]
 #[serde(deny_unknown_fields)]
-pub struct NewDeviceCertificate {
+pub struct RegisterDeviceCertificateRequest {
     /// The certificate, as PEM.
     certificate: String,
     /// The serial number of the registered CA that issued the certificate.
@@ -48,22 +48,22 @@ pub struct DeviceCertificateView {
     device: DeviceCertificateEntry,
 }
 
-fn certificate_view(sn: &str, value: &Bytes) -> Result<DeviceCertificateView, Problem> {
+fn decode_device_certificate_view(sn: &str, value: &Bytes) -> Result<DeviceCertificateView, Problem> {
     Ok(DeviceCertificateView { sn: sn.to_owned(), device: decode_entry(sn, value)? })
 }
 
 /// Registers a device certificate before the device first connects.
 #[utoipa::path(
-    post, operation_id = "add_device", path = "/api/v1/device-certificates", tag = "access", request_body = NewDeviceCertificate,
+    post, operation_id = "add_device", path = "/api/v1/device-certificates", tag = "access", request_body = RegisterDeviceCertificateRequest,
     responses(
         (status = 201, description = "The certificate was registered", body = DeviceCertificateView),
         (status = 409, description = "The certificate is already registered"),
         BadRequest, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
-pub async fn add_device_certificate(
+pub async fn register_device_certificate(
     State(state): State<AdminState>,
-    ApiJson(new): ApiJson<NewDeviceCertificate>,
+    ApiJson(new): ApiJson<RegisterDeviceCertificateRequest>,
 ) -> Result<(StatusCode, Json<DeviceCertificateView>), Problem> {
     let cluster = state.cluster()?;
     let authority = cluster.roster().registry_entry(CA_CERTIFICATES_SECTION, &new.ca_sn).cloned();
@@ -76,14 +76,14 @@ pub async fn add_device_certificate(
             )));
         }
     };
-    let (presented, device) = validate_certificate(new, &authority).map_err(Problem::invalid)?;
+    let (presented, device) = verify_issuer_and_build_entry(new, &authority).map_err(Problem::invalid)?;
     cluster.set_registry_entry(registration_command(&presented, &device, "")).await?;
     Ok((StatusCode::CREATED, Json(DeviceCertificateView { sn: presented.sn, device })))
 }
 
 /// Why a device certificate cannot be registered.
 #[derive(Debug, thiserror::Error)]
-enum NewDeviceCertificateError {
+enum RegisterDeviceCertificateError {
     #[error("certificate: {0}")]
     Invalid(#[from] CertificateError),
     #[error("certificate: it was not issued by {ca_sn}")]
@@ -91,16 +91,16 @@ enum NewDeviceCertificateError {
 }
 
 /// Checks that `authority` issued the certificate. Returns the parsed certificate and its registry entry.
-fn validate_certificate(
-    new: NewDeviceCertificate,
+fn verify_issuer_and_build_entry(
+    new: RegisterDeviceCertificateRequest,
     authority: &CaCertificateEntry,
-) -> Result<(PeerCertificate, DeviceCertificateEntry), NewDeviceCertificateError> {
+) -> Result<(PeerCertificate, DeviceCertificateEntry), RegisterDeviceCertificateError> {
     let der = certificate::from_pem(&new.certificate)?;
     let issuer = certificate::from_pem(&authority.certificate)?;
     let issuer = certificate::parse(&issuer)?;
     let parsed = certificate::parse(&der)?;
     if parsed.verify_signature(Some(issuer.public_key())).is_err() {
-        return Err(NewDeviceCertificateError::OtherIssuer { ca_sn: new.ca_sn });
+        return Err(RegisterDeviceCertificateError::OtherIssuer { ca_sn: new.ca_sn });
     }
     let mut presented = PeerCertificate::from_chain(&der, &[])?;
     presented.set_issuer(&new.ca_sn);
@@ -128,7 +128,7 @@ pub async fn list_device_certificates(
     State(state): State<AdminState>,
     ApiQuery(query): ApiQuery<ListQuery>,
 ) -> Result<Json<List<DeviceCertificateView>>, Problem> {
-    list_entries(&state, DEVICE_CERTIFICATES_SECTION, &query, certificate_view)
+    list_entries(&state, DEVICE_CERTIFICATES_SECTION, &query, decode_device_certificate_view)
 }
 
 /// Returns a device certificate.
@@ -144,14 +144,14 @@ pub async fn get_device_certificate(
     State(state): State<AdminState>,
     ApiPath(sn): ApiPath<String>,
 ) -> Result<Json<DeviceCertificateView>, Problem> {
-    show_entry(&state, DEVICE_CERTIFICATES_SECTION, &sn, certificate_view)
+    get_entry_as_json(&state, DEVICE_CERTIFICATES_SECTION, &sn, decode_device_certificate_view)
 }
 
-/// An action on a device certificate.
+/// Whether to activate, deactivate or revoke a device certificate.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = Change)]
-pub enum CertificateAction {
+pub enum CertificateStatusAction {
     Activate,
     Deactivate,
     /// Cannot be undone.
@@ -163,21 +163,21 @@ pub enum CertificateAction {
 /// If the certificate is no longer active, its device is disconnected within a second.
 #[utoipa::path(
     post, operation_id = "change_device", path = "/api/v1/device-certificates/{sn}/{change}", tag = "access",
-    params(("sn" = String, Path, description = "The serial number"), ("change" = inline(CertificateAction), Path, description = "The action")),
+    params(("sn" = String, Path, description = "The serial number"), ("change" = inline(CertificateStatusAction), Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
         (status = 409, description = "The certificate is revoked, or was changed concurrently"),
         BadRequest, NotFound, ClusterUnavailable,
     )
 )]
-pub async fn change_device_certificate(
+pub async fn set_device_certificate_status(
     State(state): State<AdminState>,
-    ApiPath((sn, change)): ApiPath<(String, CertificateAction)>,
+    ApiPath((sn, change)): ApiPath<(String, CertificateStatusAction)>,
 ) -> Result<StatusCode, Problem> {
     let status = match change {
-        CertificateAction::Activate => CertificateStatus::Active,
-        CertificateAction::Deactivate => CertificateStatus::Inactive,
-        CertificateAction::Revoke => CertificateStatus::Revoked,
+        CertificateStatusAction::Activate => CertificateStatus::Active,
+        CertificateStatusAction::Deactivate => CertificateStatus::Inactive,
+        CertificateStatusAction::Revoke => CertificateStatus::Revoked,
     };
     set_certificate_status_or_remove(&state, &sn, Some(status)).await
 }

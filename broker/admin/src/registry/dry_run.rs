@@ -22,11 +22,11 @@ use crate::problem::Problem;
 use crate::responses::{BadRequest, NodeStarting};
 use crate::state::AdminState;
 
-/// The registry section of the entry that would change.
+/// The kind of access control entry whose change a dry run previews.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 #[schema(as = Section)]
-pub enum DryRunSection {
+pub enum DryRunRegistrySection {
     Users,
     Policies,
     BlockRules,
@@ -39,45 +39,53 @@ pub enum DryRunSection {
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct DryRunQuery {
+pub struct AccessChangeDryRunQuery {
     #[param(inline)]
-    section: DryRunSection,
+    section: DryRunRegistrySection,
     /// The name of the entry.
     name: String,
     /// The new entry as JSON, like the body of a `PUT`. Leave it out to preview a removal, and always for users.
     entry: Option<String>,
 }
 
-impl DryRunQuery {
-    fn into_change(self) -> Result<ProposedChange, Problem> {
+impl AccessChangeDryRunQuery {
+    fn into_proposed_access_change(self) -> Result<ProposedChange, Problem> {
         let entry = self.entry.as_deref();
         let (section, value) = match self.section {
-            DryRunSection::Users if entry.is_some() => {
+            DryRunRegistrySection::Users if entry.is_some() => {
                 return Err(Problem::bad_request("entry: leave it out for users, as passwords must not be in URLs"));
             }
-            DryRunSection::Users => (USERS_SECTION, None),
-            DryRunSection::Policies => (POLICIES_SECTION, parse_and_encode_entry(entry, Policy::check)?),
-            DryRunSection::BlockRules => (BLOCK_RULES_SECTION, parse_and_encode_entry(entry, BlockRule::check)?),
-            DryRunSection::Clients => {
-                let client = parse_entry(entry, ClientDefinition::check)?;
+            DryRunRegistrySection::Users => (USERS_SECTION, None),
+            DryRunRegistrySection::Policies => {
+                (POLICIES_SECTION, validate_and_encode_proposed_entry(entry, Policy::check)?)
+            }
+            DryRunRegistrySection::BlockRules => {
+                (BLOCK_RULES_SECTION, validate_and_encode_proposed_entry(entry, BlockRule::check)?)
+            }
+            DryRunRegistrySection::Clients => {
+                let client = parse_and_validate_proposed_entry(entry, ClientDefinition::check)?;
                 let entry =
                     client.map(|client| ClientEntry { name: self.name.clone(), created_at: 0, updated_at: 0, client });
                 let value = entry.map(|entry| encode_entry(&entry)).transpose()?.flatten();
                 return Ok(ProposedChange { section: CLIENTS_SECTION, name: client_key(&self.name), value });
             }
-            DryRunSection::ClientGroups => (CLIENT_GROUPS_SECTION, parse_and_encode_entry(entry, ClientGroup::check)?),
-            DryRunSection::TopicSpaces => (TOPIC_SPACES_SECTION, parse_and_encode_entry(entry, TopicSpace::check)?),
-            DryRunSection::PermissionBindings => {
+            DryRunRegistrySection::ClientGroups => {
+                (CLIENT_GROUPS_SECTION, validate_and_encode_proposed_entry(entry, ClientGroup::check)?)
+            }
+            DryRunRegistrySection::TopicSpaces => {
+                (TOPIC_SPACES_SECTION, validate_and_encode_proposed_entry(entry, TopicSpace::check)?)
+            }
+            DryRunRegistrySection::PermissionBindings => {
                 let accept_any = |_: &PermissionBinding| Ok::<_, Infallible>(());
-                (PERMISSION_BINDINGS_SECTION, parse_and_encode_entry(entry, accept_any)?)
+                (PERMISSION_BINDINGS_SECTION, validate_and_encode_proposed_entry(entry, accept_any)?)
             }
         };
         Ok(ProposedChange { section, name: self.name, value })
     }
 }
 
-/// Parses the `entry` parameter, if there is one, and validates it with `check`.
-fn parse_entry<T: DeserializeOwned, E: Display>(
+/// Parses the proposed access control entry of a dry run from JSON, if there is one, and validates it with `check`.
+fn parse_and_validate_proposed_entry<T: DeserializeOwned, E: Display>(
     entry: Option<&str>,
     check: fn(&T) -> Result<(), E>,
 ) -> Result<Option<T>, Problem> {
@@ -87,12 +95,13 @@ fn parse_entry<T: DeserializeOwned, E: Display>(
     Ok(Some(entry))
 }
 
-/// Returns the `entry` parameter in the form in which the registry would store it.
-fn parse_and_encode_entry<T: DeserializeOwned + Serialize, E: Display>(
+/// Parses and validates the proposed access control entry of a dry run, and serializes it as the registry would store
+/// it.
+fn validate_and_encode_proposed_entry<T: DeserializeOwned + Serialize, E: Display>(
     entry: Option<&str>,
     check: fn(&T) -> Result<(), E>,
 ) -> Result<Option<Bytes>, Problem> {
-    parse_entry(entry, check)?.map_or(Ok(None), |entry| encode_entry(&entry))
+    parse_and_validate_proposed_entry(entry, check)?.map_or(Ok(None), |entry| encode_entry(&entry))
 }
 
 /// Previews which clients would be disconnected if an access control entry were changed or removed. Nothing is changed.
@@ -100,20 +109,20 @@ fn parse_and_encode_entry<T: DeserializeOwned + Serialize, E: Display>(
 /// All connections of the cluster are considered. Any change to a user disconnects its clients, because they must
 /// authenticate again.
 #[utoipa::path(
-    get, path = "/api/v1/access/dry-run", tag = "access", params(DryRunQuery),
+    get, operation_id = "dry_run", path = "/api/v1/access/dry-run", tag = "access", params(AccessChangeDryRunQuery),
     responses(
         (status = 200, description = "The clients that the change would disconnect", body = DisconnectEstimate),
         BadRequest, NodeStarting,
     )
 )]
-pub async fn dry_run(
+pub async fn preview_access_change_disconnects(
     State(state): State<AdminState>,
-    ApiQuery(query): ApiQuery<DryRunQuery>,
+    ApiQuery(query): ApiQuery<AccessChangeDryRunQuery>,
 ) -> Result<Json<DisconnectEstimate>, Problem> {
-    let change = query.into_change()?;
+    let change = query.into_proposed_access_change()?;
     let task = spawn_blocking(move || {
-        let allows = state.allows_by_default();
-        let mut result = state.directory()?.dry_run(change, allows);
+        let allows = state.is_access_allowed_by_default();
+        let mut result = state.access_directory()?.dry_run(change, allows);
         result.examples.sort_unstable();
         Ok(Json(result))
     });

@@ -27,7 +27,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::{decode_entry, encode_entry, entry_not_found, find_entry, list_entries, write_entries, write_entry};
 use crate::auth::role::Role;
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
-use crate::paging::{self, List, ListQuery, PageQuery};
+use crate::paging::{self, LimitAndCursorQuery, List, ListQuery};
 use crate::problem::Problem;
 use crate::responses::{
     BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NodeStarting, NotFound, UpgradeRequired,
@@ -36,7 +36,8 @@ use crate::state::AdminState;
 
 /// A sink and its delivery progress. Secrets are shown as `…`. Sending `…` back leaves the secret unchanged.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct SinkView {
+#[schema(as = SinkView)]
+pub struct SinkWithProgressView {
     name: String,
     #[serde(flatten)]
     sink: Sink,
@@ -70,36 +71,42 @@ pub struct DeadLetter {
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct DeadLetterQuery {
+pub struct DeadLetterSeqFilter {
     /// Only the dead letter with this `seq`.
     seq: Option<u64>,
 }
 
-/// The attributes of a message's CloudEvent that reveal neither its topic nor its payload.
-const VIEWER_VISIBLE_ATTRIBUTES: [&str; 5] = ["specversion", "id", "type", "source", "time"];
+/// The CloudEvent attributes of a dead-lettered message that viewers may see, because they reveal neither its topic nor
+/// its payload.
+const VIEWER_VISIBLE_CLOUD_EVENT_ATTRIBUTES: [&str; 5] = ["specversion", "id", "type", "source", "time"];
 
 /// Builds the view of a sink without its secrets, and without message content unless `role` may read it.
-fn sink_view(
+fn redacted_sink_view(
     cipher: &SecretCipher,
     roster: &Roster,
     last_seq: u64,
     name: &str,
     value: &Bytes,
     role: Role,
-) -> Result<SinkView, Problem> {
+) -> Result<SinkWithProgressView, Problem> {
     let SinkEntry { sink, paused, .. } = decode_entry(name, value)?;
     let mut progress = SinkProgress::read(roster, last_seq, name, &sink);
     if !role.may_read_messages() {
         progress.redact(sink.r#type);
     }
-    Ok(SinkView { name: name.to_owned(), sink: cipher.redact(sink), paused: paused.then_some(true), progress })
+    Ok(SinkWithProgressView {
+        name: name.to_owned(),
+        sink: cipher.redact(sink),
+        paused: paused.then_some(true),
+        progress,
+    })
 }
 
 /// Lists all sinks by name.
 #[utoipa::path(
     get, operation_id = "sinks", path = "/api/v1/sinks", tag = "events", params(ListQuery),
     responses(
-        (status = 200, description = "One page of the list", body = List<SinkView>),
+        (status = 200, description = "One page of the list", body = List<SinkWithProgressView>),
         BadRequest, NodeStarting,
     )
 )]
@@ -107,20 +114,20 @@ pub async fn list_sinks(
     State(state): State<AdminState>,
     Extension(role): Extension<Role>,
     ApiQuery(query): ApiQuery<ListQuery>,
-) -> Result<Json<List<SinkView>>, Problem> {
+) -> Result<Json<List<SinkWithProgressView>>, Problem> {
     let cluster = state.cluster()?;
     let last_seq = cluster.events().last();
     let roster = cluster.roster().clone();
     list_entries(&state, SINKS_SECTION, &query, |name, value| {
-        sink_view(state.secret_cipher()?, &roster, last_seq.0, name, value, role)
+        redacted_sink_view(state.sink_secret_cipher()?, &roster, last_seq.0, name, value, role)
     })
 }
 
-/// Returns a sink.
+/// Returns a sink's definition, without secrets, and its delivery progress.
 #[utoipa::path(
     get, operation_id = "sink", path = "/api/v1/sinks/{name}", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     responses(
-        (status = 200, description = "The entry", body = SinkView),
+        (status = 200, description = "The entry", body = SinkWithProgressView),
         BadRequest, NotFound, NodeStarting,
     )
 )]
@@ -128,19 +135,26 @@ pub async fn get_sink(
     State(state): State<AdminState>,
     Extension(role): Extension<Role>,
     ApiPath(name): ApiPath<String>,
-) -> Result<Json<SinkView>, Problem> {
+) -> Result<Json<SinkWithProgressView>, Problem> {
     let cluster = state.cluster()?;
     let last_seq = cluster.events().last();
     let roster = cluster.roster().clone();
-    sink_view(state.secret_cipher()?, &roster, last_seq.0, &name, &find_entry(&state, SINKS_SECTION, &name)?, role)
-        .map(Json)
+    redacted_sink_view(
+        state.sink_secret_cipher()?,
+        &roster,
+        last_seq.0,
+        &name,
+        &find_entry(&state, SINKS_SECTION, &name)?,
+        role,
+    )
+    .map(Json)
 }
 
 /// Creates or updates a sink.
 ///
 /// A new sink gets all events from now on, or those after `after`. An updated sink continues at its current position.
 #[utoipa::path(
-    put, path = "/api/v1/sinks/{name}", tag = "events", params(("name" = String, Path, description = "1 to 64 of a-z A-Z 0-9 . _ -")),
+    put, operation_id = "set_sink", path = "/api/v1/sinks/{name}", tag = "events", params(("name" = String, Path, description = "1 to 64 of a-z A-Z 0-9 . _ -")),
     request_body = Sink,
     responses(
         (status = 201, description = "The entry was created"),
@@ -148,7 +162,7 @@ pub async fn get_sink(
         BadRequest, ConcurrentChange, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
-pub async fn set_sink(
+pub async fn create_or_update_sink(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
     ApiJson(sink): ApiJson<Sink>,
@@ -156,7 +170,7 @@ pub async fn set_sink(
     if !is_valid_name(&name) {
         return Err(Problem::bad_request("a sink's name has 1 to 64 of the characters a-z A-Z 0-9 . _ -"));
     }
-    match state.sinks()?.put(&name, sink).await {
+    match state.sink_manager()?.put(&name, sink).await {
         Ok(existed) => Ok(if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED }),
         Err(PutSinkError::Invalid(reason)) => Err(Problem::invalid(reason)),
         Err(PutSinkError::Refused(reason)) => Err(reason.into()),
@@ -191,7 +205,7 @@ pub async fn remove_sink(
 /// Lists a sink's dead letters by `seq`. These are the events and messages that it did not accept.
 #[utoipa::path(
     get, operation_id = "dead_letters", path = "/api/v1/sinks/{name}/dead-letters", tag = "events",
-    params(("name" = String, Path, description = "The name of the sink"), PageQuery),
+    params(("name" = String, Path, description = "The name of the sink"), LimitAndCursorQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<DeadLetter>),
         BadRequest, NotFound, NodeStarting,
@@ -201,10 +215,10 @@ pub async fn list_dead_letters(
     State(state): State<AdminState>,
     Extension(role): Extension<Role>,
     ApiPath(name): ApiPath<String>,
-    ApiQuery(query): ApiQuery<PageQuery>,
+    ApiQuery(query): ApiQuery<LimitAndCursorQuery>,
 ) -> Result<Json<List<DeadLetter>>, Problem> {
     let SinkEntry { sink, .. } = decode_entry(&name, &find_entry(&state, SINKS_SECTION, &name)?)?;
-    let limit = paging::validate_limit(query.limit, paging::MAX_PAGE_SIZE)?;
+    let limit = paging::page_size_or_default(query.limit, paging::MAX_PAGE_SIZE)?;
     let roster: Roster = state.cluster()?.roster().clone();
     let after = query.cursor.unwrap_or_default();
     let dead = journal::read_stored_items(&roster, &name).into_iter().filter(|(seq, _)| *seq > after);
@@ -215,8 +229,10 @@ pub async fn list_dead_letters(
     for (seq, given_up_at, letter_entry) in dead.by_ref().take(limit) {
         let event = match &letter_entry.content {
             StoredContent::Message(message) if !role.may_read_messages() => {
-                let visible =
-                    message.attributes.iter().filter(|(name, _)| VIEWER_VISIBLE_ATTRIBUTES.contains(&name.as_str()));
+                let visible = message
+                    .attributes
+                    .iter()
+                    .filter(|(name, _)| VIEWER_VISIBLE_CLOUD_EVENT_ATTRIBUTES.contains(&name.as_str()));
                 to_raw_value(&visible.collect::<BTreeMap<_, _>>()).ok()
             }
             StoredContent::Message(message) => to_raw_value(&message.to_structured()).ok(),
@@ -242,28 +258,28 @@ pub async fn list_dead_letters(
     Ok(Json(List { items, next }))
 }
 
-/// The result of retrying or deleting dead letters.
+/// The number of dead letters that a request has retried or deleted.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Moved)]
-pub struct DeadLetterCount {
+pub struct AffectedDeadLetterCount {
     /// The number of dead letters that were affected.
     events: usize,
 }
 
-/// Retries dead letters, as if they had never been sent.
+/// Queues a sink's dead letters for delivery again, with their attempts reset.
 #[utoipa::path(
     post, operation_id = "retry", path = "/api/v1/sinks/{name}/dead-letters/retry", tag = "events",
-    params(("name" = String, Path, description = "The name of the sink"), DeadLetterQuery),
+    params(("name" = String, Path, description = "The name of the sink"), DeadLetterSeqFilter),
     responses(
-        (status = 200, description = "The dead letters will be retried", body = DeadLetterCount),
+        (status = 200, description = "The dead letters will be retried", body = AffectedDeadLetterCount),
         BadRequest, NotFound, ConcurrentChange, ClusterUnavailable,
     )
 )]
 pub async fn retry_dead_letters(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
-    ApiQuery(query): ApiQuery<DeadLetterQuery>,
-) -> Result<Json<DeadLetterCount>, Problem> {
+    ApiQuery(query): ApiQuery<DeadLetterSeqFilter>,
+) -> Result<Json<AffectedDeadLetterCount>, Problem> {
     find_entry(&state, SINKS_SECTION, &name)?;
     let dead = find_dead_letters(&state, &name, query.seq)?;
     let count = dead.len();
@@ -271,35 +287,35 @@ pub async fn retry_dead_letters(
         dead.into_iter().map(|(letter, letter_entry)| Ok((letter, encode_entry(&letter_entry.reset_attempts())?)));
     write_entries(&state, UNDELIVERED_SECTION, reset_letters.collect::<Result<_, Problem>>()?).await?;
     control::update_sink_entry(&state, &name, |entry| entry.revision += 1).await?;
-    Ok(Json(DeadLetterCount { events: count }))
+    Ok(Json(AffectedDeadLetterCount { events: count }))
 }
 
-/// Deletes dead letters.
+/// Deletes all dead letters of a sink, or the one with the given `seq`.
 #[utoipa::path(
     delete, operation_id = "remove_dead", path = "/api/v1/sinks/{name}/dead-letters", tag = "events",
-    params(("name" = String, Path, description = "The name of the sink"), DeadLetterQuery),
+    params(("name" = String, Path, description = "The name of the sink"), DeadLetterSeqFilter),
     responses(
-        (status = 200, description = "The dead letters were deleted", body = DeadLetterCount),
+        (status = 200, description = "The dead letters were deleted", body = AffectedDeadLetterCount),
         BadRequest, NotFound, UpgradeRequired, ClusterUnavailable,
     )
 )]
 pub async fn remove_dead_letters(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
-    ApiQuery(query): ApiQuery<DeadLetterQuery>,
-) -> Result<Json<DeadLetterCount>, Problem> {
+    ApiQuery(query): ApiQuery<DeadLetterSeqFilter>,
+) -> Result<Json<AffectedDeadLetterCount>, Problem> {
     find_entry(&state, SINKS_SECTION, &name)?;
     let dead = find_dead_letters(&state, &name, query.seq)?;
     let count = dead.len();
     write_entries(&state, UNDELIVERED_SECTION, dead.into_iter().map(|(letter, _)| (letter, None)).collect()).await?;
-    Ok(Json(DeadLetterCount { events: count }))
+    Ok(Json(AffectedDeadLetterCount { events: count }))
 }
 
-/// The query of a webhook's validation link.
+/// The query of the link with which a webhook's owner permits deliveries to it: the secret code.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct ValidationQuery {
+pub struct WebhookValidationCodeQuery {
     /// The secret code from the validation link.
     code: String,
 }
@@ -310,7 +326,7 @@ pub struct ValidationQuery {
 /// `WebHook-Allowed-Rate` limits the number of requests per minute.
 #[utoipa::path(
     get, operation_id = "validate", path = "/api/v1/sinks/{name}/validate", tag = "events",
-    params(("name" = String, Path, description = "The name of the sink"), ValidationQuery),
+    params(("name" = String, Path, description = "The name of the sink"), WebhookValidationCodeQuery),
     responses(
         (status = 200, description = "Permission was granted", body = String, content_type = "text/plain"),
         (status = 404, description = "The link is invalid or has expired"),
@@ -318,10 +334,10 @@ pub struct ValidationQuery {
         BadRequest, ClusterUnavailable,
     )
 )]
-pub async fn validate_webhook(
+pub async fn grant_webhook_delivery_permission(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
-    ApiQuery(query): ApiQuery<ValidationQuery>,
+    ApiQuery(query): ApiQuery<WebhookValidationCodeQuery>,
     headers: HeaderMap,
 ) -> Result<&'static str, Problem> {
     let invalid = || Problem::not_found("this link is not, or no longer, valid");

@@ -6,31 +6,32 @@ use rollcall_access::{BLOCK_RULES_SECTION, BlockRule};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::audit::AuditOverride;
+use crate::audit::AuditEntryOverride;
 use crate::extract::ApiJson;
 use crate::paging;
 use crate::problem::Problem;
-use crate::registry::{check_name, encode_entry, write_entries};
+use crate::registry::{encode_entry, validate_entry_name, write_entries};
 use crate::responses::{BodyNotJson, BodyTooLarge, ClusterUnavailable};
 use crate::state::AdminState;
 
-const MAX_RULE_NAME_CHARS: usize = 256;
+const MAX_BLOCK_RULE_NAME_CHARS: usize = 256;
 
-/// An action and the clients to apply it to.
+/// The body of a request that disconnects, blocks or forgets several MQTT clients.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = SeveralClients)]
 pub struct BulkActionRequest {
     #[schema(inline)]
-    action: ClientAction,
+    action: BulkClientAction,
     /// The client ids: 1 to 1000.
     clientids: Vec<String>,
 }
 
-/// The action to apply to each client.
+/// What a bulk request does to each of its clients: disconnect it, block it, or end its session.
 #[derive(Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum ClientAction {
+#[schema(as = ClientAction)]
+pub enum BulkClientAction {
     /// Close the connection. Most clients will reconnect.
     Disconnect,
     /// Add a block rule `client ID` for exactly this client. If it is connected, it is disconnected within a second.
@@ -39,7 +40,7 @@ pub enum ClientAction {
     Forget,
 }
 
-/// The result of a bulk action.
+/// How many clients a bulk disconnect, block or forget request affected.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Concerned)]
 pub struct BulkActionResponse {
@@ -57,48 +58,51 @@ pub struct BulkActionResponse {
         BodyTooLarge, BodyNotJson, ClusterUnavailable,
     )
 )]
-pub async fn apply_bulk_action(
+pub async fn disconnect_block_or_forget_clients(
     State(state): State<AdminState>,
     ApiJson(request): ApiJson<BulkActionRequest>,
-) -> Result<(Extension<AuditOverride>, Json<BulkActionResponse>), Problem> {
+) -> Result<(Extension<AuditEntryOverride>, Json<BulkActionResponse>), Problem> {
     let BulkActionRequest { action, clientids } = request;
     if !(1..=paging::MAX_PAGE_SIZE).contains(&clientids.len()) {
         return Err(Problem::invalid(format!("clientids: send 1 to {} of them", paging::MAX_PAGE_SIZE)));
     }
     let clients = match action {
-        ClientAction::Disconnect => disconnect_clients(&state, &clientids, false).await?,
-        ClientAction::Forget => disconnect_clients(&state, &clientids, true).await?,
-        ClientAction::Block => {
-            let rules = clientids.iter().map(|client_id| block_rule_entry(client_id)).collect::<Result<_, _>>()?;
+        BulkClientAction::Disconnect => disconnect_clients(&state, &clientids, false).await?,
+        BulkClientAction::Forget => disconnect_clients(&state, &clientids, true).await?,
+        BulkClientAction::Block => {
+            let rules = clientids
+                .iter()
+                .map(|client_id| build_block_rule_entry_for_client(client_id))
+                .collect::<Result<_, _>>()?;
             write_entries(&state, BLOCK_RULES_SECTION, rules).await?;
             clientids.len()
         }
     };
     let verb = match action {
-        ClientAction::Disconnect => "disconnect",
-        ClientAction::Forget => "end the sessions of",
-        ClientAction::Block => "block",
+        BulkClientAction::Disconnect => "disconnect",
+        BulkClientAction::Forget => "end the sessions of",
+        BulkClientAction::Block => "block",
     };
     let audit_detail =
-        AuditOverride::Description(format!("{verb} {} clients: {}", clientids.len(), clientids.join(", ")));
+        AuditEntryOverride::Description(format!("{verb} {} clients: {}", clientids.len(), clientids.join(", ")));
     Ok((Extension(audit_detail), Json(BulkActionResponse { clients })))
 }
 
-/// Disconnects all clients, and returns how many of them had a session.
+/// Disconnects the listed clients, and with `purge` also ends their sessions. Returns how many of them had a session.
 async fn disconnect_clients(state: &AdminState, clientids: &[String], purge: bool) -> Result<usize, Problem> {
     let cluster = state.cluster()?;
     let ended = try_join_all(clientids.iter().map(|client_id| cluster.kick(client_id, purge))).await?;
     Ok(ended.into_iter().filter(|existed| *existed).count())
 }
 
-/// Returns the name and the value of a rule that blocks exactly this client id.
-fn block_rule_entry(client_id: &str) -> Result<(String, Option<bytes::Bytes>), Problem> {
+/// Returns the registry name and the serialized value of a block rule for exactly this client id, without storing it.
+fn build_block_rule_entry_for_client(client_id: &str) -> Result<(String, Option<bytes::Bytes>), Problem> {
     let block = BlockRule::for_client(client_id).ok_or_else(|| {
         let reason =
             "its id has * or ? in it, and would stand for others too: enter a block rule for its username or address";
         Problem::invalid(format!("\"{client_id}\" cannot be blocked by itself: {reason}"))
     })?;
     let name = format!("client {client_id}");
-    check_name(&name, MAX_RULE_NAME_CHARS)?;
+    validate_entry_name(&name, MAX_BLOCK_RULE_NAME_CHARS)?;
     Ok((name, encode_entry(&block)?))
 }

@@ -18,31 +18,33 @@ use crate::relay;
 use crate::responses::BadRequest;
 use crate::state::AdminState;
 
-/// The current connection of a client.
+/// The current connection of an MQTT client: its node, traffic counters and TLS certificate.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ConnectionView {
+#[schema(as = ConnectionView)]
+pub struct ClientConnectionView {
     /// The name of the node that the client is connected to.
     node: String,
     /// The traffic received from the client.
-    received: TrafficView,
+    received: OneWayTrafficCounters,
     /// The traffic sent to the client.
-    sent: TrafficView,
+    sent: OneWayTrafficCounters,
     /// The client's TLS certificate. Null if it presented none.
     certificate: Option<PeerCertificateView>,
 }
 
-/// The traffic in one direction since the connection was opened.
+/// The messages and bytes in one direction of a client's connection, since it was opened.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct TrafficView {
+#[schema(as = TrafficView)]
+pub struct OneWayTrafficCounters {
     messages: u64,
     /// The total size of all packets, in bytes.
     bytes: u64,
 }
 
-impl From<&ConnectionCounters> for TrafficView {
+impl From<&ConnectionCounters> for OneWayTrafficCounters {
     fn from(counted: &ConnectionCounters) -> Self {
         let total = counted.total();
-        TrafficView { messages: total.messages, bytes: total.bytes }
+        OneWayTrafficCounters { messages: total.messages, bytes: total.bytes }
     }
 }
 
@@ -78,13 +80,13 @@ impl From<&PeerCertificate> for PeerCertificateView {
     get, operation_id = "connection", path = "/api/v1/sessions/{clientid}/connection", tag = "sessions",
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary")),
     responses(
-        (status = 200, description = "The connection", body = ConnectionView),
+        (status = 200, description = "The connection", body = ClientConnectionView),
         (status = 404, description = "The client is not connected"),
         (status = 503, description = "The node is still starting, or the client's node does not respond"),
         BadRequest,
     )
 )]
-pub async fn get_connection(
+pub async fn get_client_connection_details(
     State(state): State<AdminState>,
     ApiPath(client_id): ApiPath<String>,
     uri: Uri,
@@ -93,10 +95,10 @@ pub async fn get_connection(
     let not_connected = || Problem::not_found(format!("the client \"{client_id}\" is not connected"));
     let owner = cluster.roster().session(&client_id).and_then(|session| session.owner).ok_or_else(not_connected)?;
     if owner.node != cluster.node_id() {
-        return relay::forward_get(&state, owner.node, uri.path()).await;
+        return relay::forward_get_to_node(&state, owner.node, uri.path()).await;
     }
     let mailbox = state.router()?.mailbox_of(&client_id).ok_or_else(not_connected)?;
-    let connection = ConnectionView {
+    let connection = ClientConnectionView {
         node: node_name(&cluster.roster(), owner.node),
         received: (&mailbox.traffic.received).into(),
         sent: (&mailbox.traffic.sent).into(),

@@ -26,33 +26,35 @@ use utoipa::ToSchema;
 use crate::extract::ApiJson;
 use crate::paging;
 use crate::problem::Problem;
-use crate::registry::{check_name, encode_entry, write_entry};
+use crate::registry::{encode_entry, validate_entry_name, write_entry};
 use crate::responses::{BadRequest, BodyNotJson, BodyTooLarge};
 use crate::state::AdminState;
 use session::ImportedSession;
 use stored_message::{ImportItemOutcome, ImportedMessage};
 
-/// The registry section with the digests of completed import requests.
-const IMPORTS_SECTION: &str = "imports";
-/// The largest request body. A session must fit into one request, with all its messages as Base64.
+/// The registry section with the SHA-256 digests of completed import requests, by which a repeated request is
+/// recognized.
+const COMPLETED_IMPORTS_SECTION: &str = "imports";
+/// The largest body of an import request. A session must fit into one request, with all its messages as Base64.
 pub const MAX_BODY_BYTES: usize = 256 << 20;
 /// How many items of a request with sessions are imported concurrently. Each session counts as a connection while it is
 /// imported. In other requests all items are stored concurrently, so that they share log entries.
 const MAX_CONCURRENT_SESSION_IMPORTS: usize = 64;
 
-/// A batch of data from another broker.
+/// The body of an import request: retained messages, sessions, users and rules from another broker.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Import)]
 pub struct ImportRequest {
     /// Up to 1000 items, which are stored in no particular order.
-    items: Vec<ImportedItem>,
+    items: Vec<ImportRequestItem>,
 }
 
 /// One retained message, session, user, policy or block rule to import.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum ImportedItem {
+#[schema(as = ImportedItem)]
+pub enum ImportRequestItem {
     Retained(ImportedMessage),
     Session(ImportedSession),
     User { name: String, password_hash: String, superuser: bool },
@@ -60,7 +62,7 @@ pub enum ImportedItem {
     BlockRule { name: String, entry: BlockRule },
 }
 
-/// How many items were added.
+/// The result of an import request: how many items were added, already known or expired, and which ones conflicted.
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[schema(as = Imported)]
 pub struct ImportSummary {
@@ -78,7 +80,7 @@ pub struct ImportSummary {
 /// Existing data is never replaced, and the retained messages are not sent to subscribers. After an error, send the
 /// same request again. Once it has succeeded, repeating it changes nothing.
 #[utoipa::path(
-    post, path = "/api/v1/import", tag = "sessions", request_body = ImportRequest,
+    post, operation_id = "import", path = "/api/v1/import", tag = "sessions", request_body = ImportRequest,
     responses(
         (status = 200, description = "The result of the import", body = ImportSummary),
         (status = 422, description = "An item is not valid, or too large for this cluster; nothing was stored"),
@@ -86,16 +88,16 @@ pub struct ImportSummary {
         BadRequest, BodyTooLarge, BodyNotJson,
     )
 )]
-pub async fn import(
+pub async fn import_data_from_other_broker(
     State(state): State<AdminState>,
     ApiJson(body): ApiJson<Value>,
 ) -> Result<Json<ImportSummary>, Problem> {
     // Spawn a task, so that an HTTP client that disconnects cannot leave a session half imported.
-    let importing = tokio::spawn(async move { run_import(&state, body).await });
+    let importing = tokio::spawn(async move { validate_and_import_items(&state, body).await });
     importing.await.map_err(Problem::internal)?.map(Json)
 }
 
-async fn run_import(state: &AdminState, body: Value) -> Result<ImportSummary, Problem> {
+async fn validate_and_import_items(state: &AdminState, body: Value) -> Result<ImportSummary, Problem> {
     let cluster = state.cluster()?;
     cluster.readiness().map_err(Problem::not_ready)?;
     let request_digest = BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, body.to_string().as_bytes()));
@@ -103,19 +105,22 @@ async fn run_import(state: &AdminState, body: Value) -> Result<ImportSummary, Pr
     if items.len() > paging::MAX_PAGE_SIZE {
         return Err(Problem::invalid(format!("items: send at most {} of them", paging::MAX_PAGE_SIZE)));
     }
-    if items.is_empty() || cluster.roster().registry_entry(IMPORTS_SECTION, &request_digest).is_some() {
+    if items.is_empty() || cluster.roster().registry_entry(COMPLETED_IMPORTS_SECTION, &request_digest).is_some() {
         return Ok(ImportSummary { known: items.len(), ..ImportSummary::default() });
     }
     if cluster.roster().level() < MIGRATION {
         return Err(Problem::unavailable("not all nodes can read imported data yet: upgrade the older ones"));
     }
-    let has_sessions = items.iter().any(|item| matches!(item, ImportedItem::Session(_)));
+    let has_sessions = items.iter().any(|item| matches!(item, ImportRequestItem::Session(_)));
     let concurrency = if has_sessions { MAX_CONCURRENT_SESSION_IMPORTS } else { items.len() };
     let mut names = Vec::new();
     let mut tasks = Vec::new();
     for item in items {
-        let name = item.name().to_owned();
-        tasks.push(item.prepare(state).map_err(|error| Problem::invalid(format!("{name:?}: {}", error.detail())))?);
+        let name = item.topic_client_id_or_name().to_owned();
+        tasks.push(
+            item.validate_into_store_future(state)
+                .map_err(|error| Problem::invalid(format!("{name:?}: {}", error.detail())))?,
+        );
         names.push(name);
     }
     let outcomes: Vec<_> = stream::iter(tasks).buffered(concurrency).collect().boxed().await;
@@ -128,12 +133,12 @@ async fn run_import(state: &AdminState, body: Value) -> Result<ImportSummary, Pr
             ImportItemOutcome::Conflict => imported.kept.push(name),
         }
     }
-    write_entry(state, IMPORTS_SECTION, &request_digest, Some(Bytes::from_static(b"{}"))).await?;
+    write_entry(state, COMPLETED_IMPORTS_SECTION, &request_digest, Some(Bytes::from_static(b"{}"))).await?;
     Ok(imported)
 }
 
-impl ImportedItem {
-    fn name(&self) -> &str {
+impl ImportRequestItem {
+    fn topic_client_id_or_name(&self) -> &str {
         match self {
             Self::Retained(message) => &message.topic,
             Self::Session(session) => &session.client_id,
@@ -141,17 +146,26 @@ impl ImportedItem {
         }
     }
 
-    /// Validates the item, and returns a future that stores it. Nothing is stored until the future is polled.
-    fn prepare(self, state: &AdminState) -> Result<BoxFuture<'static, Result<ImportItemOutcome, Problem>>, Problem> {
+    /// Validates an item of an import request, and returns a future that stores it. Nothing is stored until the future
+    /// is polled.
+    fn validate_into_store_future(
+        self,
+        state: &AdminState,
+    ) -> Result<BoxFuture<'static, Result<ImportItemOutcome, Problem>>, Problem> {
         let cluster = state.cluster()?.clone();
         let (section, name, value) = match self {
             Self::Retained(message) => {
-                return Ok(
-                    stored_message::retain_if_absent(cluster, message.into_delivery(state.max_message_bytes)?).boxed()
-                );
+                return Ok(stored_message::store_retained_if_absent(
+                    cluster,
+                    message.into_delivery(state.max_message_bytes)?,
+                )
+                .boxed());
             }
             Self::Session(session) => {
-                return Ok(session.validate(&cluster)?.store(cluster, state.router()?.clone()).boxed());
+                return Ok(session
+                    .validate(&cluster)?
+                    .store_unless_expired_or_present(cluster, state.router()?.clone())
+                    .boxed());
             }
             Self::User { name, password_hash, superuser } => {
                 let mut account = Account::with_hash(&password_hash).map_err(Problem::invalid)?;
@@ -175,7 +189,7 @@ impl ImportedItem {
         if name.is_empty() {
             return Err(Problem::invalid("a name must not be empty"));
         }
-        check_name(&name, MAX_NAME_CHARS)?;
+        validate_entry_name(&name, MAX_NAME_CHARS)?;
         Ok(insert_registry_entry_if_absent(cluster, section, name, value).boxed())
     }
 }

@@ -36,7 +36,7 @@ const NDJSON_CONTENT_TYPE: &str = "application/x-ndjson";
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct PacketsQuery {
+pub struct RecordingDurationQuery {
     /// How long to record: 1 to 3600 seconds, 300 by default.
     seconds: Option<u64>,
 }
@@ -68,7 +68,7 @@ pub struct RecordedPacket {
 /// to 16 concurrent recordings.
 #[utoipa::path(
     get, operation_id = "packets", path = "/api/v1/sessions/{clientid}/packets", tag = "sessions",
-    params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary"), PacketsQuery),
+    params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary"), RecordingDurationQuery),
     responses(
         (status = 200, description = "A stream of packets, for the requested time", content(
             (RecordedPacket = "application/x-ndjson"), (String = "text/event-stream")
@@ -77,10 +77,10 @@ pub struct RecordedPacket {
         BadRequest,
     )
 )]
-pub async fn record_packets(
+pub async fn stream_live_client_packets(
     State(state): State<AdminState>,
     ApiPath(client_id): ApiPath<String>,
-    ApiQuery(query): ApiQuery<PacketsQuery>,
+    ApiQuery(query): ApiQuery<RecordingDurationQuery>,
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, Problem> {
@@ -97,14 +97,17 @@ pub async fn record_packets(
     let mut sources = vec![stream_local_recording(&state, reader, Instant::now() + Duration::from_secs(seconds))?];
     if !state.is_relayed {
         sources.extend(
-            live_peers(&state)?.into_iter().map(|node| stream_remote_recording(state.clone(), node, uri.clone())),
+            other_up_or_draining_nodes(&state)?
+                .into_iter()
+                .map(|node| stream_remote_recording(state.clone(), node, uri.clone())),
         );
     }
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     Ok(sse_or_ndjson_response(select_all(sources).boxed(), accept.contains(SSE_CONTENT_TYPE)))
 }
 
-/// Streams this node's recording until `deadline`, with the node's name added to each line.
+/// Streams this node's live recording of a client's packets as JSON lines until `deadline`, with the node's name added
+/// to each.
 fn stream_local_recording(
     state: &AdminState,
     reader: RecordingReader,
@@ -124,8 +127,9 @@ fn stream_local_recording(
     Ok(lines.boxed())
 }
 
-/// Returns the other nodes that the client may be connected to, now or later.
-fn live_peers(state: &AdminState) -> Result<Vec<(NodeId, String)>, Problem> {
+/// Returns the id and name of every other node that is up or draining, and so may have the recorded client's
+/// connection.
+fn other_up_or_draining_nodes(state: &AdminState) -> Result<Vec<(NodeId, String)>, Problem> {
     let cluster = state.cluster()?;
     let roster = cluster.roster();
     let is_live = |state| matches!(state, NodeState::Up | NodeState::Draining);
@@ -133,12 +137,13 @@ fn live_peers(state: &AdminState) -> Result<Vec<(NodeId, String)>, Problem> {
     Ok(others.map(|node| (node.id(), node.name.clone())).collect())
 }
 
-/// Streams another node's recording, or one `missing` line if the node cannot be reached.
+/// Streams another node's live recording of a client's packets as JSON lines, or one `missing` line if the request to
+/// that node fails.
 fn stream_remote_recording(state: AdminState, (node, name): (NodeId, String), uri: Uri) -> BoxStream<'static, String> {
     let request = async move {
         let missing = |reason: &str| stream::iter([json!({ "missing": name, "detail": reason }).to_string()]).boxed();
-        match relay::forward_get(&state, node, relay::path_and_query(&uri)).await {
-            Ok(response) if response.status().is_success() => split_lines(response.into_body()),
+        match relay::forward_get_to_node(&state, node, relay::path_and_query(&uri)).await {
+            Ok(response) if response.status().is_success() => split_body_into_lines(response.into_body()),
             Ok(response) => missing(&format!("it answers {}", response.status())),
             Err(problem) => missing(problem.detail()),
         }
@@ -146,8 +151,8 @@ fn stream_remote_recording(state: AdminState, (node, name): (NodeId, String), ur
     stream::once(request).flatten().boxed()
 }
 
-/// Splits a body, whose chunks may end anywhere, into lines.
-fn split_lines(body: Body) -> BoxStream<'static, String> {
+/// Splits a streamed HTTP body, whose chunks may end anywhere, into lines.
+fn split_body_into_lines(body: Body) -> BoxStream<'static, String> {
     let chunks = body.into_data_stream();
     let lines = stream::unfold((chunks, Vec::new()), |(mut chunks, mut rest): (_, Vec<u8>)| async move {
         loop {
@@ -163,7 +168,8 @@ fn split_lines(body: Body) -> BoxStream<'static, String> {
     lines.boxed()
 }
 
-/// Sends the lines as server-sent events, or as newline-delimited JSON.
+/// Builds a response that streams the JSON lines of a packet recording as server-sent events, or as newline-delimited
+/// JSON.
 fn sse_or_ndjson_response(lines: BoxStream<'static, String>, as_sse: bool) -> Response {
     if !as_sse {
         let headers = [(header::CONTENT_TYPE, NDJSON_CONTENT_TYPE), (header::CACHE_CONTROL, "no-cache")];

@@ -8,10 +8,10 @@ use rollcall_state::roster::{SessionFilter, SessionOrder};
 use super::SessionView;
 use crate::paging::encode_cursor;
 
-/// How long an unsorted search may run before it returns a short page.
-const MAX_SEARCH_DURATION: Duration = Duration::from_millis(100);
+/// How long an unsorted search for sessions may run before it returns a short page.
+const UNSORTED_SEARCH_TIME_BUDGET: Duration = Duration::from_millis(100);
 
-/// A request for one page of sessions.
+/// A search for one page of MQTT sessions: its filter, sort order, cursor and page size.
 pub(super) struct SessionSearch {
     pub filter: SessionFilter,
     pub order: Option<SessionOrder>,
@@ -31,15 +31,16 @@ pub(super) struct SessionSearchPage {
 }
 
 impl SessionSearch {
-    /// Runs the search. It may take long, so call it on a blocking thread.
-    pub(super) fn run(&self, cluster: &Cluster) -> SessionSearchPage {
+    /// Returns one page of matching sessions from this node's copy of the roster. It may take long, so call it on a
+    /// blocking thread.
+    pub(super) fn find_page_in_local_roster(&self, cluster: &Cluster) -> SessionSearchPage {
         match self.order {
-            Some(order) => self.run_sorted(cluster, order),
-            None => self.run_unsorted(cluster),
+            Some(order) => self.sorted_page_from_local_roster(cluster, order),
+            None => self.unsorted_page_from_local_roster(cluster),
         }
     }
 
-    fn run_sorted(&self, cluster: &Cluster, order: SessionOrder) -> SessionSearchPage {
+    fn sorted_page_from_local_roster(&self, cluster: &Cluster, order: SessionOrder) -> SessionSearchPage {
         // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
         let roster = cluster.roster().clone();
         let page = roster.list_sessions_sorted(&self.filter, order, self.after.as_deref(), self.limit);
@@ -51,8 +52,9 @@ impl SessionSearch {
         }
     }
 
-    /// Searches in steps, so that the roster is never locked for long, and stops as soon as the page is full.
-    fn run_unsorted(&self, cluster: &Cluster) -> SessionSearchPage {
+    /// Collects one unsorted page of matching sessions from the local roster. It scans in steps, so that the roster is
+    /// never locked for long, and stops when the page is full or time is up.
+    fn unsorted_page_from_local_roster(&self, cluster: &Cluster) -> SessionSearchPage {
         let started_at = Instant::now();
         let mut after = self.after.clone();
         let mut found = SessionSearchPage { items: Vec::new(), next: None, total: None, seq: u64::MAX };
@@ -64,7 +66,8 @@ impl SessionSearch {
             found.seq = found.seq.min(page.seq.0);
             found.next = page.next_cursor.as_deref().map(encode_cursor);
             after = page.next_cursor;
-            if after.is_none() || found.items.len() == self.limit || started_at.elapsed() > MAX_SEARCH_DURATION {
+            if after.is_none() || found.items.len() == self.limit || started_at.elapsed() > UNSORTED_SEARCH_TIME_BUDGET
+            {
                 return found;
             }
         }

@@ -19,18 +19,18 @@ use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 use ureq::Agent;
 
-use crate::auth::credentials::API_KEY_PREFIX;
+use crate::auth::credentials::API_KEY_PRINCIPAL_PREFIX;
 use crate::auth::role::Role;
 
-/// The timeout of each request to the provider.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the provider's discovery document is cached.
-const METADATA_TTL: Duration = Duration::from_secs(300);
-/// How far the provider's clock may differ from this node's.
-const CLOCK_LEEWAY_SECS: u64 = 60;
-/// How many sign-ins may wait for the provider at the same time.
+/// The timeout of each HTTP request to the OIDC provider.
+const PROVIDER_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the OIDC provider's discovery document is cached.
+const DISCOVERY_DOCUMENT_CACHE_TTL: Duration = Duration::from_secs(300);
+/// How far the OIDC provider's clock may differ from this node's when an ID token's validity period is checked.
+const ID_TOKEN_CLOCK_LEEWAY_SECS: u64 = 60;
+/// How many sign-ins may wait for the OIDC provider at the same time.
 const MAX_CONCURRENT_SIGN_INS: usize = 16;
-/// The length to which names and error texts from the provider are truncated.
+/// The length to which names and error texts from the OIDC provider are truncated.
 const MAX_PROVIDER_TEXT_CHARS: usize = 100;
 
 /// Why an OIDC sign-in failed. The message is shown to the user.
@@ -65,9 +65,9 @@ pub enum OidcError {
     GroupOverage { user: String, claim: String },
 }
 
-/// The provider's discovery document.
+/// The OIDC provider's discovery document: its issuer, endpoints, scopes and client authentication methods.
 #[derive(Clone, Debug, Deserialize)]
-struct ProviderMetadata {
+struct OidcDiscoveryDocument {
     issuer: String,
     authorization_endpoint: String,
     token_endpoint: String,
@@ -88,21 +88,21 @@ struct OidcTokens {
 ///
 /// They are derived from the ticket in the browser's cookie and a key that all nodes share. So any node can finish an
 /// attempt that another one started, and nobody else can.
-pub struct SignInAttempt {
+pub struct SignInAttemptSecrets {
     pub state: String,
     nonce: String,
     verifier: String,
 }
 
-impl SignInAttempt {
+impl SignInAttemptSecrets {
     fn new(key: &str, ticket: &str) -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
         let part = |name: &str| BASE64_URL.encode(hmac::sign(&key, format!("rollcall {name} {ticket}").as_bytes()));
-        SignInAttempt { state: part("state"), nonce: part("nonce"), verifier: part("verifier") }
+        SignInAttemptSecrets { state: part("state"), nonce: part("nonce"), verifier: part("verifier") }
     }
 }
 
-/// A user whom the provider has authenticated, and who has a role here.
+/// A web UI user whom the OIDC provider has authenticated, and whose groups map to a role.
 #[derive(Debug, PartialEq)]
 pub struct OidcUser {
     pub name: String,
@@ -121,7 +121,7 @@ pub struct OidcProvider {
     /// The external base URL of the web UI.
     url: String,
     /// The discovery document, and when it was fetched.
-    cached_metadata: Mutex<Option<(Instant, ProviderMetadata)>>,
+    cached_metadata: Mutex<Option<(Instant, OidcDiscoveryDocument)>>,
     /// Limits the sign-ins that wait for the provider at the same time.
     pub permits: Arc<Semaphore>,
 }
@@ -143,9 +143,9 @@ impl OidcProvider {
         })
     }
 
-    /// Returns the URL at which sign-in starts. It has the same host as the redirect URI, because the ticket cookie is
-    /// only sent there.
-    pub fn start_url(&self) -> String {
+    /// Returns the broker's own URL at which a browser starts the OIDC sign-in. It has the same host as the redirect
+    /// URI, because the ticket cookie is only sent there.
+    pub fn local_sign_in_start_url(&self) -> String {
         format!("{}/api/v1/signin/start", self.url)
     }
 
@@ -154,28 +154,29 @@ impl OidcProvider {
     }
 
     /// Returns whether browsers reach the web UI over HTTPS.
-    pub fn is_secure(&self) -> bool {
+    pub fn is_web_ui_https(&self) -> bool {
         self.url.starts_with("https://")
     }
 
     /// Returns the issuer's host name, for display.
-    pub fn host_name(&self) -> &str {
+    pub fn issuer_host_name(&self) -> &str {
         let host = self.issuer.rsplit('@').next().unwrap_or(&self.issuer);
         let host = host.split("://").nth(1).unwrap_or(host);
         host.split(['/', ':']).next().unwrap_or(host)
     }
 
-    /// Derives the secrets of the sign-in attempt that `ticket` identifies. All nodes derive the same ones.
-    pub fn derive_attempt(&self, ticket: &str) -> SignInAttempt {
-        SignInAttempt::new(self.config.session_key.as_deref().unwrap_or_default(), ticket)
+    /// Derives the `state`, `nonce` and PKCE verifier of the sign-in attempt that `ticket` identifies. All nodes derive
+    /// the same ones.
+    pub fn derive_attempt_secrets(&self, ticket: &str) -> SignInAttemptSecrets {
+        SignInAttemptSecrets::new(self.config.session_key.as_deref().unwrap_or_default(), ticket)
     }
 
     /// Returns the provider URL to which the browser is redirected for signing in.
     ///
     /// # Errors
     /// If the provider's metadata cannot be fetched or is invalid.
-    pub fn authorization_url(&self, attempt: &SignInAttempt) -> Result<String, OidcError> {
-        let provider = self.cached_or_fetched_metadata(&self.http_agent()?)?;
+    pub fn authorization_url(&self, attempt: &SignInAttemptSecrets) -> Result<String, OidcError> {
+        let provider = self.cached_or_fetched_discovery_document(&self.build_http_agent()?)?;
         let offers_groups = provider.scopes_supported.iter().any(|scope| scope == "groups");
         let default_scopes = if offers_groups { "openid profile email groups" } else { "openid profile email" };
         let challenge = BASE64_URL.encode(digest::digest(&digest::SHA256, attempt.verifier.as_bytes()));
@@ -199,42 +200,47 @@ impl OidcProvider {
     ///
     /// # Errors
     /// If a request fails, the token is invalid, or the user has no role.
-    pub fn complete_sign_in(&self, attempt: &SignInAttempt, code: &str) -> Result<OidcUser, OidcError> {
-        let agent = self.http_agent()?;
-        let provider = self.cached_or_fetched_metadata(&agent)?;
-        let tokens = self.exchange_code(&agent, &provider, attempt, code)?;
+    pub fn redeem_code_and_verify_user(
+        &self,
+        attempt: &SignInAttemptSecrets,
+        code: &str,
+    ) -> Result<OidcUser, OidcError> {
+        let agent = self.build_http_agent()?;
+        let provider = self.cached_or_fetched_discovery_document(&agent)?;
+        let tokens = self.exchange_code_for_tokens(&agent, &provider, attempt, code)?;
         // Fetch the keys every time: sign-ins are rare, and providers rotate their keys.
         let keys = web::read_ok_body(&provider.jwks_uri.as_str().into(), agent.get(&provider.jwks_uri).call())?;
         let mut claims = self.verify_id_token(&provider.issuer, &keys, &tokens.id_token, &attempt.nonce)?;
         // In the code flow, the claims of the scopes need not be in the ID token [OpenID Connect Core 1.0 §5.4].
-        let lacks_claim =
-            claim_values(&claims, self.role_claim()).is_empty() && !has_group_overage(&claims, self.role_claim());
+        let lacks_claim = claim_string_values(&claims, self.role_claim_name()).is_empty()
+            && !has_entra_group_overage(&claims, self.role_claim_name());
         if let (Some(url), Some(token), true) = (&provider.userinfo_endpoint, &tokens.access_token, lacks_claim) {
             let user_info = fetch_user_info(&agent, url, token)?;
-            merge_user_info(&mut claims, user_info)?;
+            copy_missing_claims_from_user_info(&mut claims, user_info)?;
         }
         self.user_from_claims(&claims)
     }
 
-    fn role_claim(&self) -> &str {
+    fn role_claim_name(&self) -> &str {
         self.config.role_claim.as_deref().unwrap_or("groups")
     }
 
-    fn http_agent(&self) -> Result<Agent, OidcError> {
+    fn build_http_agent(&self) -> Result<Agent, OidcError> {
         let issuer = self.config.ca.as_ref().map(|file| text::read(file).map_err(OidcError::ReadCaFile)).transpose()?;
-        Ok(web::custom_agent(REQUEST_TIMEOUT, issuer.as_deref(), 0))
+        Ok(web::custom_agent(PROVIDER_REQUEST_TIMEOUT, issuer.as_deref(), 0))
     }
 
-    /// Returns the discovery document, from the cache if that is fresh.
-    fn cached_or_fetched_metadata(&self, agent: &Agent) -> Result<ProviderMetadata, OidcError> {
+    /// Returns the OIDC discovery document from the cache if that is fresh, and otherwise fetches, validates and caches
+    /// it.
+    fn cached_or_fetched_discovery_document(&self, agent: &Agent) -> Result<OidcDiscoveryDocument, OidcError> {
         if let Some((since, metadata)) = &*self.cached_metadata.lock()
-            && since.elapsed() < METADATA_TTL
+            && since.elapsed() < DISCOVERY_DOCUMENT_CACHE_TTL
         {
             return Ok(metadata.clone());
         }
         let url = SecretUrl::from(format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/')));
         let body = web::read_ok_body(&url, agent.get(url.expose()).call())?;
-        let found: ProviderMetadata =
+        let found: OidcDiscoveryDocument =
             serde_json::from_slice(&body).map_err(|source| WebError::InvalidJson { url: url.clone(), source })?;
         if found.issuer.trim_end_matches('/') != self.issuer.trim_end_matches('/') {
             return Err(OidcError::IssuerMismatch { url, found: found.issuer });
@@ -247,12 +253,12 @@ impl OidcProvider {
         Ok(found)
     }
 
-    /// Redeems an authorization code at the token endpoint.
-    fn exchange_code(
+    /// Exchanges an authorization code for the ID token and the access token at the provider's token endpoint.
+    fn exchange_code_for_tokens(
         &self,
         agent: &Agent,
-        provider: &ProviderMetadata,
-        attempt: &SignInAttempt,
+        provider: &OidcDiscoveryDocument,
+        attempt: &SignInAttemptSecrets,
         code: &str,
     ) -> Result<OidcTokens, OidcError> {
         let redirect_uri = self.redirect_uri();
@@ -309,7 +315,7 @@ impl OidcProvider {
         let mut last_error = invalid("the provider does not have the key that signed it");
         for key in keys {
             let mut validation = Validation::new(header.alg);
-            validation.leeway = CLOCK_LEEWAY_SECS;
+            validation.leeway = ID_TOKEN_CLOCK_LEEWAY_SECS;
             validation.validate_nbf = true;
             validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
             validation.set_issuer(&[issuer]);
@@ -329,24 +335,26 @@ impl OidcProvider {
         Err(last_error)
     }
 
-    /// Derives the user's display name and role from the claims.
+    /// Derives the user's display name and role from the OIDC claims. Fails if none of the user's groups maps to a
+    /// role.
     fn user_from_claims(&self, claims: &Map<String, Value>) -> Result<OidcUser, OidcError> {
         let subject = sanitize_provider_text(claims.get("sub")).unwrap_or_default();
         let names = ["preferred_username", "email", "name"].into_iter();
         // The audit trail names tokens `http.…` and API keys `API key …`, so no user may have such a name.
         let mut names = names
             .filter_map(|name| sanitize_provider_text(claims.get(name)))
-            .filter(|name| !name.starts_with("http.") && !name.starts_with(API_KEY_PREFIX));
+            .filter(|name| !name.starts_with("http.") && !name.starts_with(API_KEY_PRINCIPAL_PREFIX));
         let name = names.next().unwrap_or_else(|| subject.clone());
-        let claim = self.role_claim();
-        let found = claim_values(claims, claim);
-        let has_role = |group: &&String| Role::from_groups(&self.config, std::slice::from_ref(group)).is_some();
-        match Role::from_groups(&self.config, &found) {
+        let claim = self.role_claim_name();
+        let found = claim_string_values(claims, claim);
+        let has_role =
+            |group: &&String| Role::highest_for_oidc_groups(&self.config, std::slice::from_ref(group)).is_some();
+        match Role::highest_for_oidc_groups(&self.config, &found) {
             // Keep only the groups with a role, because cookies are limited in size.
             Some(role) => {
                 Ok(OidcUser { name, subject, role, groups: found.iter().filter(has_role).cloned().collect() })
             }
-            None if has_group_overage(claims, claim) => {
+            None if has_entra_group_overage(claims, claim) => {
                 Err(OidcError::GroupOverage { user: name, claim: claim.to_owned() })
             }
             None => {
@@ -367,8 +375,12 @@ fn fetch_user_info(agent: &Agent, url: &str, access_token: &str) -> Result<Map<S
     Ok(serde_json::from_slice(&body).map_err(|source| WebError::InvalidJson { url, source })?)
 }
 
-/// Adds the UserInfo claims that the ID token lacks.
-fn merge_user_info(claims: &mut Map<String, Value>, mut user_info: Map<String, Value>) -> Result<(), OidcError> {
+/// Copies the claims that the ID token lacks from an already fetched UserInfo response into `claims`. Fails if the two
+/// have a different `sub`.
+fn copy_missing_claims_from_user_info(
+    claims: &mut Map<String, Value>,
+    mut user_info: Map<String, Value>,
+) -> Result<(), OidcError> {
     // [OpenID Connect Core 1.0 §5.3.2]
     if user_info.get("sub") != claims.get("sub") {
         return Err(OidcError::InvalidToken("its UserInfo is about another person".into()));
@@ -383,8 +395,9 @@ fn merge_user_info(claims: &mut Map<String, Value>, mut user_info: Map<String, V
     Ok(())
 }
 
-/// Returns whether the token refers to another source for the claim, as Entra ID does for more than 200 groups.
-fn has_group_overage(claims: &Map<String, Value>, claim: &str) -> bool {
+/// Returns whether the ID token omits the role claim and refers to another source for it, as Entra ID does for more
+/// than 200 groups.
+fn has_entra_group_overage(claims: &Map<String, Value>, claim: &str) -> bool {
     let is_elsewhere = claims.get("_claim_names").is_some_and(|names| names.get(claim).is_some());
     is_elsewhere || claim == "groups" && claims.contains_key("hasgroups") && !claims.contains_key(claim)
 }
@@ -395,16 +408,16 @@ pub fn format_oauth_error(error: &Value, description: &Value) -> String {
     texts.collect::<Vec<_>>().join(": ")
 }
 
-/// Makes a string from the provider safe to display: truncated, and without control characters. `None` if nothing
+/// Makes a string from the OIDC provider safe to display: truncated, and without control characters. `None` if nothing
 /// remains.
 fn sanitize_provider_text(value: Option<&Value>) -> Option<String> {
     let text: String = value?.as_str()?.chars().filter(|c| !c.is_control()).take(MAX_PROVIDER_TEXT_CHARS).collect();
     (!text.is_empty()).then_some(text)
 }
 
-/// Returns the values of a claim. `a.b` means the field `b` of `a`, unless a claim has that whole name. An unverified
-/// `email` has no values.
-fn claim_values(claims: &Map<String, Value>, claim: &str) -> Vec<String> {
+/// Returns the string values of an OIDC claim. `a.b` means the field `b` of `a`, unless a claim has that whole name. An
+/// unverified `email` has no values.
+fn claim_string_values(claims: &Map<String, Value>, claim: &str) -> Vec<String> {
     let is_verified = claims.get("email_verified").is_some_and(|value| *value == true || *value == "true");
     if claim == "email" && !is_verified {
         return Vec::new();
@@ -472,9 +485,12 @@ mod tests {
     #[test]
     fn user_info_is_merged_only_for_the_same_subject_and_email() {
         let mut claims = claims_from_json(json!({ "sub": "1", "email": "ann@example.org" }));
-        assert!(merge_user_info(&mut claims, claims_from_json(json!({ "sub": "2", "groups": ["ops"] }))).is_err());
+        assert!(
+            copy_missing_claims_from_user_info(&mut claims, claims_from_json(json!({ "sub": "2", "groups": ["ops"] })))
+                .is_err()
+        );
         let user_info = json!({ "sub": "1", "groups": ["ops"], "email": "eve@example.org", "email_verified": true });
-        merge_user_info(&mut claims, claims_from_json(user_info)).expect("subjects must match");
+        copy_missing_claims_from_user_info(&mut claims, claims_from_json(user_info)).expect("subjects must match");
         assert_eq!(claims, claims_from_json(json!({ "sub": "1", "email": "ann@example.org", "groups": ["ops"] })));
     }
 
@@ -507,8 +523,8 @@ mod tests {
 
     #[test]
     fn all_nodes_derive_the_same_attempt_from_a_ticket() {
-        let first_node = provider_with_role_claim("groups").derive_attempt("1.a");
-        let second_node = provider_with_role_claim("groups").derive_attempt("1.a");
+        let first_node = provider_with_role_claim("groups").derive_attempt_secrets("1.a");
+        let second_node = provider_with_role_claim("groups").derive_attempt_secrets("1.a");
         assert_eq!(
             (&first_node.state, &first_node.nonce, &first_node.verifier),
             (&second_node.state, &second_node.nonce, &second_node.verifier)
@@ -518,6 +534,6 @@ mod tests {
                 && first_node.nonce != first_node.verifier
                 && first_node.verifier.len() == 43
         );
-        assert_ne!(first_node.state, provider_with_role_claim("groups").derive_attempt("1.b").state);
+        assert_ne!(first_node.state, provider_with_role_claim("groups").derive_attempt_secrets("1.b").state);
     }
 }

@@ -81,8 +81,9 @@ mod tests {
 
     use super::*;
 
-    /// Returns the matching topics, and the number of topics visited.
-    fn scan_matching_topics(filter: &str, topics: &BTreeSet<String>) -> (Vec<String>, usize) {
+    /// Test helper: scans a whole topic set, and returns all topics that match `filter` and the number of topics
+    /// visited.
+    fn all_matches_and_visit_count(filter: &str, topics: &BTreeSet<String>) -> (Vec<String>, usize) {
         let mut found = Vec::new();
         let mut scanned = 0;
         let mut next = topics.iter().next();
@@ -118,7 +119,7 @@ mod tests {
             ("+", 1000, 1010),
             ("$SYS/#", 1000, 1004),
         ] {
-            let (matched, scanned) = scan_matching_topics(filter, &topics);
+            let (matched, scanned) = all_matches_and_visit_count(filter, &topics);
             assert_eq!(matched.len(), found, "{filter}");
             assert!(scanned <= max_scanned, "{filter} scanned {scanned}");
         }
@@ -148,7 +149,7 @@ mod tests {
         #[test]
         fn scan_finds_exactly_the_matching_topics(topics in btree_set(any_topic(), 0..60), filter in any_filter()) {
             let expected: Vec<_> = topics.iter().filter(|topic| matches(&filter, topic)).cloned().collect();
-            prop_assert_eq!(scan_matching_topics(&filter, &topics).0, expected);
+            prop_assert_eq!(all_matches_and_visit_count(&filter, &topics).0, expected);
         }
     }
 }

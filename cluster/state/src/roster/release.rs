@@ -148,7 +148,8 @@ impl Roster {
         }
     }
 
-    /// Removes an offline session and its index entries.
+    /// Removes an offline session, its index entries and its durable routes, and fires its delayed will if one is
+    /// waiting. It emits no lifecycle event.
     pub(super) fn remove_session(&mut self, client_id: &str, effects: &mut RosterEffects) {
         if let Some(entry) = self.sessions.remove(client_id) {
             let session = &entry.value;

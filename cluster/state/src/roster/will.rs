@@ -19,7 +19,8 @@ use rollcall_proto::schema::roster::{self as wire, SessionWill, WillId, WillStat
 
 use crate::sorted_map::SortedMap;
 
-/// The will of an ended connection, which has not reached all subscribers yet.
+/// The will of an ended connection, kept until it has reached all subscribers: it is waiting for its delay, being
+/// published, or published but not yet delivered everywhere.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PendingWill {
     pub client_id: Arc<str>,

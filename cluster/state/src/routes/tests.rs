@@ -17,10 +17,10 @@ fn options_with_qos(qos: u32) -> SubscriptionOptions {
 
 /// Returns the change that adds a QoS 1 subscription of a session without an inbox.
 fn add_qos1_route_change(filter: &str, client_id: &str, node: NodeId) -> RouteChange {
-    add_live(filter, client_id, node, false, 1, None)
+    add_live_route_change(filter, client_id, node, false, 1, None)
 }
 
-fn add_live(
+fn add_live_route_change(
     filter: &str,
     client_id: &str,
     node: NodeId,
@@ -36,10 +36,10 @@ fn add_live(
 }
 
 fn remove_qos1_route_change(filter: &str, client_id: &str, node: NodeId) -> RouteChange {
-    remove_live(filter, client_id, node, false, 1)
+    remove_live_route_change(filter, client_id, node, false, 1)
 }
 
-fn remove_live(filter: &str, client_id: &str, node: NodeId, durable: bool, qos: u32) -> RouteChange {
+fn remove_live_route_change(filter: &str, client_id: &str, node: NodeId, durable: bool, qos: u32) -> RouteChange {
     let filter = filter.into();
     let client_id = client_id.into();
     let owner = session_owner_on(node);
@@ -47,7 +47,7 @@ fn remove_live(filter: &str, client_id: &str, node: NodeId, durable: bool, qos: 
     RouteChange::RemoveLive { filter, client_id, owner, options, durable }
 }
 
-fn add_durable(filter: &str, client_id: &str, incarnation: Epoch, qos: u32) -> RouteChange {
+fn add_durable_route_change(filter: &str, client_id: &str, incarnation: Epoch, qos: u32) -> RouteChange {
     RouteChange::AddDurable {
         filter: filter.into(),
         client_id: client_id.into(),
@@ -56,7 +56,7 @@ fn add_durable(filter: &str, client_id: &str, incarnation: Epoch, qos: u32) -> R
     }
 }
 
-fn remove_durable(filter: &str, client_id: &str) -> RouteChange {
+fn remove_durable_route_change(filter: &str, client_id: &str) -> RouteChange {
     RouteChange::RemoveDurable { filter: filter.into(), client_id: client_id.into() }
 }
 
@@ -98,8 +98,8 @@ fn remote_node_is_routed_until_its_last_subscription_is_removed() {
 fn changed_options_do_not_add_a_subscription() {
     let mut routes = RouteTable::new(THIS_NODE);
     routes.apply_change(&add_qos1_route_change("a", "x", NodeId(2)));
-    routes.apply_change(&add_live("a", "x", NodeId(2), false, 0, Some(options_with_qos(1))));
-    routes.apply_change(&remove_live("a", "x", NodeId(2), false, 0));
+    routes.apply_change(&add_live_route_change("a", "x", NodeId(2), false, 0, Some(options_with_qos(1))));
+    routes.apply_change(&remove_live_route_change("a", "x", NodeId(2), false, 0));
     assert_eq!(local_and_remote_matches(&routes, "a"), (vec![], vec![]));
     assert!(routes.is_empty());
 }
@@ -108,44 +108,44 @@ fn changed_options_do_not_add_a_subscription() {
 fn events_are_not_routed() {
     let mut routes = RouteTable::new(THIS_NODE);
     routes.apply_change(&add_qos1_route_change("$events/#", "x", THIS_NODE));
-    routes.apply_change(&add_durable("$events/#", "x", Epoch(1), 1));
+    routes.apply_change(&add_durable_route_change("$events/#", "x", Epoch(1), 1));
     assert!(routes.is_empty());
-    routes.apply_change(&remove_durable("$events/#", "x"));
+    routes.apply_change(&remove_durable_route_change("$events/#", "x"));
     assert_eq!(local_and_remote_matches(&routes, "$events/client_connected"), (vec![], vec![]));
 }
 
 #[test]
 fn live_only_counts_subscriptions_without_inbox_delivery() {
     let mut routes = RouteTable::new(THIS_NODE);
-    routes.apply_change(&add_live("a", "kept", NodeId(2), true, 1, None));
+    routes.apply_change(&add_live_route_change("a", "kept", NodeId(2), true, 1, None));
     assert_eq!(remote_subscription_counts(&routes, "a"), (1, 0));
-    routes.apply_change(&add_live("a", "kept-at-0", NodeId(2), true, 0, None));
-    routes.apply_change(&add_live("a", "clean", NodeId(2), false, 2, None));
+    routes.apply_change(&add_live_route_change("a", "kept-at-0", NodeId(2), true, 0, None));
+    routes.apply_change(&add_live_route_change("a", "clean", NodeId(2), false, 2, None));
     assert_eq!(remote_subscription_counts(&routes, "a"), (3, 2));
-    routes.apply_change(&add_live("a", "kept", NodeId(2), true, 0, Some(options_with_qos(1))));
-    routes.apply_change(&add_live("a", "kept-at-0", NodeId(2), true, 2, Some(options_with_qos(0))));
+    routes.apply_change(&add_live_route_change("a", "kept", NodeId(2), true, 0, Some(options_with_qos(1))));
+    routes.apply_change(&add_live_route_change("a", "kept-at-0", NodeId(2), true, 2, Some(options_with_qos(0))));
     assert_eq!(remote_subscription_counts(&routes, "a"), (3, 2));
-    routes.apply_change(&remove_live("a", "kept", NodeId(2), true, 0));
-    routes.apply_change(&remove_live("a", "clean", NodeId(2), false, 2));
+    routes.apply_change(&remove_live_route_change("a", "kept", NodeId(2), true, 0));
+    routes.apply_change(&remove_live_route_change("a", "clean", NodeId(2), false, 2));
     assert_eq!(remote_subscription_counts(&routes, "a"), (1, 0));
-    routes.apply_change(&remove_live("a", "kept-at-0", NodeId(2), true, 2));
+    routes.apply_change(&remove_live_route_change("a", "kept-at-0", NodeId(2), true, 2));
     assert!(routes.is_empty());
 }
 
 #[test]
 fn durable_route_is_independent_of_owner() {
     let mut routes = RouteTable::new(THIS_NODE);
-    routes.apply_change(&add_durable("a", "x", Epoch(3), 1));
-    routes.apply_change(&add_live("a", "x", THIS_NODE, true, 1, None));
-    routes.apply_change(&add_durable("a", "x", Epoch(3), 2));
-    routes.apply_change(&remove_live("a", "x", THIS_NODE, true, 1));
+    routes.apply_change(&add_durable_route_change("a", "x", Epoch(3), 1));
+    routes.apply_change(&add_live_route_change("a", "x", THIS_NODE, true, 1, None));
+    routes.apply_change(&add_durable_route_change("a", "x", Epoch(3), 2));
+    routes.apply_change(&remove_live_route_change("a", "x", THIS_NODE, true, 1));
     let mut kept = Vec::new();
     routes.for_each_match("a", |route| {
         assert!(route.local.is_empty() && route.remote.is_empty());
         kept.extend(route.durable.iter().map(|(id, (incarnation, options))| (id.clone(), *incarnation, options.qos)));
     });
     assert_eq!(kept, [("x".into(), Epoch(3), 2)]);
-    routes.apply_change(&remove_durable("a", "x"));
+    routes.apply_change(&remove_durable_route_change("a", "x"));
     assert!(routes.is_empty());
 }
 
@@ -153,7 +153,7 @@ fn durable_route_is_independent_of_owner() {
 fn local_subscription_reports_whether_it_is_live_only() {
     let mut routes = RouteTable::new(THIS_NODE);
     for (filter, durable, qos, live_only) in [("a", true, 1, false), ("b", true, 0, true), ("c", false, 2, true)] {
-        routes.apply_change(&add_live(filter, "x", THIS_NODE, durable, qos, None));
+        routes.apply_change(&add_live_route_change(filter, "x", THIS_NODE, durable, qos, None));
         routes.for_each_match(filter, |route| assert_eq!(route.local["x"].is_live_only(), live_only, "{filter}"));
     }
 }
@@ -177,14 +177,14 @@ fn share_group_lists_local_remote_and_offline_members() {
     let mut routes = RouteTable::new(THIS_NODE);
     routes.apply_change(&add_qos1_route_change(SHARED_FILTER, "here", THIS_NODE));
     routes.apply_change(&add_qos1_route_change(SHARED_FILTER, "there", NodeId(2)));
-    routes.apply_change(&add_durable(SHARED_FILTER, "kept", Epoch(3), 1));
+    routes.apply_change(&add_durable_route_change(SHARED_FILTER, "kept", Epoch(3), 1));
     assert_eq!(share_members(&routes, "a/b"), (vec!["here".into(), "there".into()], vec!["kept".into()]));
     assert_eq!(share_members(&routes, SHARED_FILTER), (vec![], vec![]), "the share prefix is not part of the topic");
-    routes.apply_change(&add_live(SHARED_FILTER, "kept", NodeId(2), true, 1, None));
+    routes.apply_change(&add_live_route_change(SHARED_FILTER, "kept", NodeId(2), true, 1, None));
     routes.apply_change(&remove_qos1_route_change(SHARED_FILTER, "here", THIS_NODE));
     assert_eq!(share_members(&routes, "a/b"), (vec!["kept".into(), "there".into()], vec![]));
-    routes.apply_change(&remove_live(SHARED_FILTER, "kept", NodeId(2), true, 1));
-    routes.apply_change(&remove_durable(SHARED_FILTER, "kept"));
+    routes.apply_change(&remove_live_route_change(SHARED_FILTER, "kept", NodeId(2), true, 1));
+    routes.apply_change(&remove_durable_route_change(SHARED_FILTER, "kept"));
     routes.apply_change(&remove_qos1_route_change(SHARED_FILTER, "there", NodeId(2)));
     assert!(routes.is_empty());
 }

@@ -19,8 +19,9 @@ use crate::registry::{decode_entry, encode_entry, find_entry};
 use crate::responses::{BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NotFound};
 use crate::state::AdminState;
 
-/// The maximum number of attempts to write a replay's position, which fail if the sink concurrently stores a newer one.
-const MAX_REPLAY_ATTEMPTS: u32 = 5;
+/// How often a replay tries to store a sink's rewound position. An attempt fails if the sink concurrently stores a
+/// newer one.
+const MAX_REPLAY_POSITION_WRITE_ATTEMPTS: u32 = 5;
 
 /// Pauses a sink. Its events and messages are kept until it is resumed.
 #[utoipa::path(
@@ -35,7 +36,7 @@ pub async fn pause_sink(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
 ) -> Result<StatusCode, Problem> {
-    state.sinks()?.require_bridge_support().await?;
+    state.sink_manager()?.require_bridge_support().await?;
     update_sink_entry(&state, &name, |entry| entry.paused = true).await
 }
 
@@ -67,11 +68,11 @@ pub(super) async fn update_sink_entry(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The position from which to replay.
+/// The body of a request to replay a sink: the earlier position from which it delivers again.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Replay)]
-pub struct ReplayRequest {
+pub struct SinkReplayRequest {
     /// Replay after the event with this `seq`, or after the message at this position.
     after: Option<u64>,
     /// For a Kafka source, instead of `after`: the next offset to read, by `TOPIC/PARTITION`.
@@ -100,9 +101,15 @@ fn check_replay_position_range(field: &str, value: u64, first: u64, last: u64) -
     }
 }
 
-impl ReplayRequest {
-    /// Moves `position` back to the requested one. It can never move forward, so nothing is skipped.
-    fn rewind(&self, cluster: &Cluster, sink: &Sink, mut position: SinkPosition) -> Result<SinkPosition, ReplayError> {
+impl SinkReplayRequest {
+    /// Returns a sink's delivery `position`, moved back to where the replay should start. Fails if that is ahead of it,
+    /// so nothing is skipped, or is no longer stored.
+    fn rewind_sink_position(
+        &self,
+        cluster: &Cluster,
+        sink: &Sink,
+        mut position: SinkPosition,
+    ) -> Result<SinkPosition, ReplayError> {
         let is_kafka_source = sink.r#type == SinkKind::KafkaSource;
         match (self.after, self.offsets.is_empty(), is_kafka_source) {
             (Some(after), true, false) if sink.receives_events() => {
@@ -134,22 +141,22 @@ impl ReplayRequest {
 ///
 /// Events can be replayed as long as the event log has them, and messages as far back as the sink's `keep` allows.
 #[utoipa::path(
-    post, path = "/api/v1/sinks/{name}/replay", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
-    request_body = ReplayRequest,
+    post, operation_id = "replay_sink", path = "/api/v1/sinks/{name}/replay", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
+    request_body = SinkReplayRequest,
     responses(
         (status = 204, description = "The sink continues from this position"),
         (status = 422, description = "The sink cannot be rewound to this position"),
         BadRequest, NotFound, ConcurrentChange, BodyNotJson, ClusterUnavailable,
     )
 )]
-pub async fn replay_sink(
+pub async fn rewind_sink_for_replay(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
-    ApiJson(replay): ApiJson<ReplayRequest>,
+    ApiJson(replay): ApiJson<SinkReplayRequest>,
 ) -> Result<StatusCode, Problem> {
     /// A sink's delivery position as stored in the registry, with the extra fields of a pull sink preserved.
     #[derive(Default, Deserialize, Serialize)]
-    struct StoredPosition {
+    struct StoredSinkPosition {
         #[serde(flatten)]
         position: SinkPosition,
         #[serde(flatten)]
@@ -157,27 +164,28 @@ pub async fn replay_sink(
     }
     let cluster = state.cluster()?;
     let SinkEntry { sink, .. } = decode_entry(&name, &find_entry(&state, SINKS_SECTION, &name)?)?;
-    for attempt in 1..=MAX_REPLAY_ATTEMPTS {
+    for attempt in 1..=MAX_REPLAY_POSITION_WRITE_ATTEMPTS {
         let before = cluster.roster().registry_entry(POSITIONS_SECTION, &name).cloned();
-        let new = || StoredPosition {
+        let new = || StoredSinkPosition {
             position: SinkPosition::starting_after(sink.after.unwrap_or_default()),
-            ..StoredPosition::default()
+            ..StoredSinkPosition::default()
         };
         let mut stored = before.as_ref().map(|value| decode_entry(&name, value)).transpose()?.unwrap_or_else(new);
-        stored.position = replay.rewind(cluster, &sink, stored.position).map_err(Problem::invalid)?;
+        stored.position = replay.rewind_sink_position(cluster, &sink, stored.position).map_err(Problem::invalid)?;
         match cluster.compare_and_swap_registry_entry(POSITIONS_SECTION, &name, before, encode_entry(&stored)?).await {
             Ok(_) => break,
-            Err(OperationError::Rejected(_)) if attempt < MAX_REPLAY_ATTEMPTS => {}
+            Err(OperationError::Rejected(_)) if attempt < MAX_REPLAY_POSITION_WRITE_ATTEMPTS => {}
             Err(error) => return Err(error.into()),
         }
     }
     update_sink_entry(&state, &name, |entry| entry.revision += 1).await
 }
 
-/// The message for a test delivery.
+/// The topic and payload of a message that is sent to a sink to test it.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct TestMessage {
+#[schema(as = TestMessage)]
+pub struct SinkTestMessage {
     /// The topic, `rollcall/test` by default.
     topic: Option<String>,
     /// The payload, `{"test":true}` by default.
@@ -189,24 +197,25 @@ pub struct TestMessage {
 /// A bridge connects, and sends the message if its topic is bridged outward. A Kafka source only checks that it can
 /// reach its topics.
 #[utoipa::path(
-    post, path = "/api/v1/sinks/{name}/test", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
-    request_body = TestMessage,
+    post, operation_id = "test_sink", path = "/api/v1/sinks/{name}/test", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
+    request_body = SinkTestMessage,
     responses(
         (status = 204, description = "The test succeeded"),
         (status = 409, description = "The test failed; `detail` has the reason"),
         BadRequest, NotFound, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
-pub async fn test_sink(
+pub async fn send_test_message_to_sink(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
-    ApiJson(TestMessage { topic, payload }): ApiJson<TestMessage>,
+    ApiJson(SinkTestMessage { topic, payload }): ApiJson<SinkTestMessage>,
 ) -> Result<StatusCode, Problem> {
     let entry = decode_entry(&name, &find_entry(&state, SINKS_SECTION, &name)?)?;
     let topic = topic.unwrap_or_else(|| "rollcall/test".into());
     topic::validate_name(&topic).map_err(|error| Problem::invalid(format!("topic: {error}")))?;
     let message = Message::from_server(topic, payload.unwrap_or_else(|| r#"{"test":true}"#.into()), QoS::AtLeastOnce);
-    let tested = state.sinks()?.test(&name, entry, Message { publisher: "rollcall-test".into(), ..message }).await;
+    let tested =
+        state.sink_manager()?.test(&name, entry, Message { publisher: "rollcall-test".into(), ..message }).await;
     tested
         .map(|()| StatusCode::NO_CONTENT)
         .map_err(|reason| Problem::conflict(format!("the test has failed: {reason}")))

@@ -26,10 +26,10 @@ use super::stored_message::{ImportItemOutcome, ImportedMessage, MAX_SUBSCRIPTION
 use crate::problem::Problem;
 
 /// The peer address of an imported session until its real client connects.
-const PLACEHOLDER_SOCKET_ADDRESS: &str = "0.0.0.0:0";
+const IMPORTED_SESSION_PLACEHOLDER_ADDRESS: &str = "0.0.0.0:0";
 /// The session expiry interval during an import, so that a partly imported session expires if the import fails.
-const INCOMPLETE_SESSION_EXPIRY_SECS: u32 = 1;
-/// How long it may take to store one session's messages and subscriptions.
+const INCOMPLETE_IMPORT_SESSION_EXPIRY_SECS: u32 = 1;
+/// How long it may take to store one imported session's messages and subscriptions.
 const SESSION_IMPORT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A session in an import request: a persistent session from another broker, whose client is not connected.
@@ -47,7 +47,7 @@ pub struct ImportedSession {
     messages: Vec<ImportedMessage>,
 }
 
-/// A subscription of an imported session.
+/// A subscription of a session in an import request.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportedSubscription {
@@ -63,7 +63,7 @@ pub struct ImportedSubscription {
 }
 
 /// An imported session that is valid and fits into an inbox.
-pub(super) struct ValidatedSession {
+pub(super) struct ValidatedImportSession {
     client_id: String,
     username: Option<String>,
     expiry_secs: u32,
@@ -84,8 +84,9 @@ impl ImportedSubscription {
 }
 
 impl ImportedSession {
-    /// Checks the session's names, subscriptions and messages, and that the messages fit into an inbox.
-    pub(super) fn validate(self, cluster: &Cluster) -> Result<ValidatedSession, Problem> {
+    /// Checks an imported session's client id, username, subscriptions and messages, and that the messages fit into an
+    /// inbox. Returns it ready to store.
+    pub(super) fn validate(self, cluster: &Cluster) -> Result<ValidatedImportSession, Problem> {
         let Self { client_id, username, session_expiry, expires_at, subscriptions, messages } = self;
         let is_name = |name: &str| name.len() <= u16::MAX.into() && !name.contains(char::is_control);
         if client_id.is_empty() || !is_name(&client_id) || !username.as_deref().is_none_or(is_name) {
@@ -103,20 +104,25 @@ impl ImportedSession {
         }
         let subscriptions = subscriptions.into_iter().map(ImportedSubscription::validate).collect::<Result<_, _>>()?;
         let expiry_secs = session_expiry.unwrap_or(NEVER_EXPIRES).min(expires_at.map_or(NEVER_EXPIRES, seconds_until));
-        Ok(ValidatedSession { client_id, username, expiry_secs, subscriptions, messages })
+        Ok(ValidatedImportSession { client_id, username, expiry_secs, subscriptions, messages })
     }
 }
 
-impl ValidatedSession {
-    /// Stores the session, unless it has expired or the cluster already has a complete one with this client id.
-    pub(super) async fn store(self, cluster: Cluster, router: Arc<Router>) -> Result<ImportItemOutcome, Problem> {
+impl ValidatedImportSession {
+    /// Stores the imported session in the cluster, unless it has expired or the cluster already has a complete one with
+    /// this client id.
+    pub(super) async fn store_unless_expired_or_present(
+        self,
+        cluster: Cluster,
+        router: Arc<Router>,
+    ) -> Result<ImportItemOutcome, Problem> {
         let is_unfinished = match cluster.roster().session(&self.client_id) {
-            _ if self.expiry_secs <= INCOMPLETE_SESSION_EXPIRY_SECS => return Ok(ImportItemOutcome::Expired),
+            _ if self.expiry_secs <= INCOMPLETE_IMPORT_SESSION_EXPIRY_SECS => return Ok(ImportItemOutcome::Expired),
             None => false,
-            Some(session) if session.peer.peername() != PLACEHOLDER_SOCKET_ADDRESS => {
+            Some(session) if session.peer.peername() != IMPORTED_SESSION_PLACEHOLDER_ADDRESS => {
                 return Ok(ImportItemOutcome::Conflict);
             }
-            Some(session) if session.session_expiry_secs > INCOMPLETE_SESSION_EXPIRY_SECS => {
+            Some(session) if session.session_expiry_secs > INCOMPLETE_IMPORT_SESSION_EXPIRY_SECS => {
                 return Ok(ImportItemOutcome::AlreadyPresent);
             }
             Some(_) => true,
@@ -131,23 +137,28 @@ impl ValidatedSession {
             connection,
             protocol_level: 5,
             clean_start: is_unfinished,
-            session_expiry_secs: INCOMPLETE_SESSION_EXPIRY_SECS,
-            peername: PLACEHOLDER_SOCKET_ADDRESS.into(),
-            sockname: PLACEHOLDER_SOCKET_ADDRESS.into(),
+            session_expiry_secs: INCOMPLETE_IMPORT_SESSION_EXPIRY_SECS,
+            peername: IMPORTED_SESSION_PLACEHOLDER_ADDRESS.into(),
+            sockname: IMPORTED_SESSION_PLACEHOLDER_ADDRESS.into(),
             ..Claim::default()
         };
-        let outcome = self.claim_fill_and_release(&cluster, claim).await;
+        let outcome = self.claim_populate_and_release_session(&cluster, claim).await;
         router.unregister(connection);
         outcome
     }
 
-    async fn claim_fill_and_release(&self, cluster: &Cluster, claim: Claim) -> Result<ImportItemOutcome, Problem> {
+    async fn claim_populate_and_release_session(
+        &self,
+        cluster: &Cluster,
+        claim: Claim,
+    ) -> Result<ImportItemOutcome, Problem> {
         let (epoch, outcome) = match cluster.claim(claim).await? {
             ClaimOutcome::Refused(reason) => {
                 return Err(Problem::unavailable(format!("{:?} is refused: {}", self.client_id, reason_name(reason))));
             }
             ClaimOutcome::Granted { epoch, session_present: false, inbox: Some(inbox) } => {
-                let filled = timeout(SESSION_IMPORT_TIMEOUT, self.enqueue_and_subscribe(cluster, epoch, &inbox)).await;
+                let filled =
+                    timeout(SESSION_IMPORT_TIMEOUT, self.enqueue_messages_and_subscribe(cluster, epoch, &inbox)).await;
                 (epoch, filled.unwrap_or(Err(ClusterError::Timeout)).map(|()| ImportItemOutcome::Added))
             }
             // The real client connected first.
@@ -167,13 +178,14 @@ impl ValidatedSession {
         let roster = cluster.roster();
         let session = roster.session(&self.client_id);
         let is_complete = session.is_some_and(|session| {
-            session.epoch != epoch || session.session_expiry_secs > INCOMPLETE_SESSION_EXPIRY_SECS
+            session.epoch != epoch || session.session_expiry_secs > INCOMPLETE_IMPORT_SESSION_EXPIRY_SECS
         });
         if is_complete { Ok(outcome) } else { Err(ClusterError::NodeNotUp.into()) }
     }
 
-    /// Enqueues the messages and then subscribes, in this order so that no new message overtakes an old one.
-    async fn enqueue_and_subscribe(
+    /// Puts an imported session's messages into its inbox and then adds its subscriptions, in this order so that no new
+    /// message overtakes an old one.
+    async fn enqueue_messages_and_subscribe(
         &self,
         cluster: &Cluster,
         epoch: Epoch,

@@ -13,7 +13,8 @@ use utoipa::ToSchema;
 use crate::message::{MessageProperties, PayloadEncoding};
 use crate::problem::Problem;
 
-/// The result of importing one item.
+/// The result of importing one item from another broker: added, already present, expired, or in conflict with existing
+/// data.
 pub(super) enum ImportItemOutcome {
     Added,
     /// The cluster already has the same data.
@@ -23,7 +24,7 @@ pub(super) enum ImportItemOutcome {
     Conflict,
 }
 
-/// A retained message, or a message that is queued for a session.
+/// A message from another broker in an import request: a retained one, or one that is queued for a session.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportedMessage {
@@ -55,7 +56,8 @@ pub(super) fn seconds_until(time_ms: u64) -> u32 {
 }
 
 impl ImportedMessage {
-    /// Validates the message, which may have up to `max_bytes`, and converts it.
+    /// Validates an imported message, which may have up to `max_bytes`, and converts it into a delivery that can be
+    /// queued or retained.
     pub(super) fn into_delivery(self, max_bytes: u64) -> Result<Delivery, Problem> {
         let Self { topic, payload, qos, publisher, expires_at, properties, retain, subscription_ids } = self;
         topic::validate_name(&topic).map_err(|error| Problem::invalid(format!("topic: {error}")))?;
@@ -82,9 +84,12 @@ impl ImportedMessage {
     }
 }
 
-/// Retains a message unless its topic already has one. It is not sent to subscribers, which received it from the other
-/// broker.
-pub(super) async fn retain_if_absent(cluster: Cluster, delivery: Delivery) -> Result<ImportItemOutcome, Problem> {
+/// Stores an imported retained message, unless it has expired or its topic already has one. It is not sent to
+/// subscribers, which received it from the other broker.
+pub(super) async fn store_retained_if_absent(
+    cluster: Cluster,
+    delivery: Delivery,
+) -> Result<ImportItemOutcome, Problem> {
     let message = Message { retain: true, ..Arc::unwrap_or_clone(delivery.message) };
     if message.is_expired(boottime()) {
         return Ok(ImportItemOutcome::Expired);
