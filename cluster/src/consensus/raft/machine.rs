@@ -137,7 +137,9 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut has_entries = false;
         while let Some((entry, responder)) = entries.try_next().await? {
+            has_entries = true;
             let index = entry.log_id.index;
             match &entry.payload {
                 EntryPayload::Blank => {}
@@ -152,7 +154,9 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
                 responder.send(());
             }
         }
-        Ok(())
+        // openraft's apply task outlives its shutdown, so it can read the log of a shard that has just been removed.
+        // Success would claim that the entries were applied, which openraft asserts in debug builds.
+        if has_entries { Ok(()) } else { Err(io::Error::new(io::ErrorKind::NotFound, "the group's log was removed")) }
     }
 
     async fn get_snapshot_builder(&mut self) -> GroupSnapshotBuilder {

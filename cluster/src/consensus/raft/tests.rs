@@ -83,3 +83,10 @@ fn log_store_and_state_machine_pass_openraft_suite() {
         ))
         .unwrap();
 }
+
+#[tokio::test]
+async fn applying_entries_of_a_removed_log_is_an_error() {
+    let (_dir, _log, mut machine) = DiskStoreBuilder.build().await.unwrap();
+    let error = machine.apply(futures_util::stream::empty()).await.unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::NotFound);
+}
