@@ -41,7 +41,7 @@ impl TestResponse {
     }
 }
 
-fn config_with(set: &[&str]) -> Config {
+fn default_config_with_overrides(set: &[&str]) -> Config {
     let set = set.iter().map(ToString::to_string).collect();
     EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).unwrap().config
 }
@@ -49,7 +49,7 @@ fn config_with(set: &[&str]) -> Config {
 /// Returns the API state of a node that has not opened its data directory yet.
 fn starting_state(set: &[&str]) -> AdminState {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
-    AdminState::new(&config_with(set), recorder.handle(), &[]).unwrap()
+    AdminState::new(&default_config_with_overrides(set), recorder.handle(), &[]).unwrap()
 }
 
 /// A ready single-node cluster and its API state.
@@ -65,7 +65,7 @@ async fn start_node() -> ReadyNode {
     let data = format!("node.data_dir={}", dir.path().join("data").display());
     let binds = ["listeners.tcp.bind=127.0.0.1:0", "http.bind=127.0.0.1:0", "cluster.rpc_bind=127.0.0.1:0"];
     let set = [&binds[..], &[&data, "http.max_followers=1"]].concat();
-    let config = config_with(&set);
+    let config = default_config_with_overrides(&set);
     let directory = Arc::new(AccessDirectory::new(&config, None));
     let joined = JoinedNode::join(&config, directory).await.unwrap();
     let sinks = SinkManager::start(&config, &joined, SecretCipher::new(&config.node).unwrap(), None);

@@ -36,8 +36,9 @@ mod tests {
 
     /// Returns the numbers of checks and violations for something that expires 5 s after second 10.
     fn check_counts(requested_at: u64, present: bool, fault: Option<FaultKind>) -> (u64, u64) {
-        let (started_between, requested_at, responded_at) =
-            ((secs(10), secs(10)), secs(requested_at), secs(requested_at));
+        let started_between = (secs(10), secs(10));
+        let requested_at = secs(requested_at);
+        let responded_at = requested_at;
         let expiry_probes = vec![ExpiryProbe {
             description: "it".into(),
             ttl: secs(5),

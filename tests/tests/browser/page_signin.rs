@@ -155,11 +155,11 @@ async fn invalid_oidc_callback_is_rejected_with_reason() {
         assert_eq!((callback.status, &callback.cookie), (status, &None), "{expected_text}: {}", callback.text);
         assert!(callback.text.contains(expected_text), "{expected_text}: {}", callback.text);
     };
-    assert_refused("ann", 400, "not begun in this browser", |callback_url, _| {
+    assert_refused("ann", 400, "started in another browser", |callback_url, _| {
         *callback_url = callback_url.replace("state=", "state=x")
     })
     .await;
-    assert_refused("ann", 400, "not begun in this browser", |_, start_cookie| start_cookie.clear()).await;
+    assert_refused("ann", 400, "started in another browser", |_, start_cookie| start_cookie.clear()).await;
     assert_refused("ann", 403, "invalid_grant", |callback_url, _| {
         *callback_url = callback_url.replace("code=", "code=x")
     })

@@ -110,7 +110,7 @@ async fn health_reports_failing_sink_open_listener_and_expired_certificate() {
     let sink = json!({ "type": "webhook", "url": "http://127.0.0.1:1/" });
     assert_eq!(put(&cluster, "sinks/backend", sink).await, StatusCode::CREATED);
     RawClient::connect(node.mqtt(), &ClientOptions::v5("pump-7")).await.disconnect().await;
-    wait_for_health_text(&cluster, "the sink backend takes nothing", true).await;
+    wait_for_health_text(&cluster, "the sink backend is failing", true).await;
     let listed = stdout_text(&cluster.ctl(0, &["sinks", "list"], "").await);
     assert!(listed.contains("FAILING_SINCE") && listed.contains("127.0.0.1:1"), "{listed}");
     assert!(!node.log_lines("sink is failing").is_empty());

@@ -25,7 +25,7 @@ async fn http_and_jwt_backends_are_imported_and_unsupported_rules_deny() {
         "default = \"deny\"",
         "[\"jwt\", \"http\"]",
         "secret = \"hunter2\"",
-        "client_id = \"id\"",
+        "client_id_claim = \"id\"",
         "Basic ${token}",
         "name=${username}",
         "acl_url",
