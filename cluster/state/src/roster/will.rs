@@ -19,14 +19,15 @@ use rollcall_proto::schema::roster::{self as wire, SessionWill, WillId, WillStat
 
 use crate::sorted_map::SortedMap;
 
-/// The will of an ended connection, which has not reached all subscribers yet.
+/// The will of an ended connection, kept until it has reached all subscribers: it is waiting for its delay, being
+/// published, or published but not yet delivered everywhere.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PendingWill {
     pub client_id: Arc<str>,
-    /// The epoch of the connection that left it.
+    /// The epoch of the connection that left the will.
     pub epoch: Epoch,
     pub will: Arc<SessionWill>,
-    /// When its will delay interval ends.
+    /// The log time at which the will delay interval ends.
     pub due_at: LogTime,
     /// Its position in the order in which wills were published. 0 until it is published.
     pub number: u64,
