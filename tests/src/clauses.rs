@@ -150,15 +150,17 @@ pub fn coverage_errors(clauses: &[(&str, Vec<Clause>)], coverage: &TestsByClause
 }
 
 /// Renders `docs/conformance.md`.
-pub fn render_document(clauses: &[(&str, Vec<Clause>)], coverage: &TestsByClause) -> String {
+pub fn render_document(clauses: &[(&str, Vec<Clause>)]) -> String {
     let mut out = String::from(INTRODUCTION);
     for (version, version_clauses) in clauses {
         // Writing to a String cannot fail.
         let counts = format_counts(version_clauses);
-        let _ = write!(out, "\n## MQTT {version}\n\n{counts}\n\n| Clause | Statement | Tests |\n|---|---|---|\n");
-        for clause in version_clauses {
-            let evidence = format_evidence(clause, coverage);
-            let _ = writeln!(out, "| {} | {} | {evidence} |", short_id(&clause.id), clause.statement);
+        let _ = write!(
+            out,
+            "\n## MQTT {version}\n\n{counts}\n\n| Clause | Statement | Why it has no test |\n|---|---|---|\n"
+        );
+        for clause in version_clauses.iter().filter(|clause| !clause.exemption.is_empty()) {
+            let _ = writeln!(out, "| {} | {} | {} |", short_id(&clause.id), clause.statement, clause.exemption);
         }
     }
     out
@@ -176,16 +178,11 @@ fn short_id(id: &str) -> &str {
     id.trim_start_matches("MQTT-").trim_end_matches("/3.1.1")
 }
 
-fn format_evidence(clause: &Clause, coverage: &TestsByClause) -> String {
-    let Some(locations) = coverage.get(&clause.id) else { return format!("*{}*", clause.exemption) };
-    let location = |location: &TestLocation| format!("`{}`", location.function);
-    locations.iter().map(location).collect::<Vec<_>>().join("<br>")
-}
-
 const INTRODUCTION: &str = "# MQTT conformance
 
-The numbered statements of MQTT 5.0 and 3.1.1, paraphrased, with their tests or the reason why they do not apply. Most cases also run
-for MQTT 3.1. `UPDATE=1 cargo test` generates this page from `tests/clauses` and the ids in the tests.
+`tests/clauses` paraphrases every numbered statement of MQTT 5.0 and 3.1.1. A test names the statements that it covers, so
+`git grep MQTT-3.1.0-1` finds those of one. `cargo test` fails if a statement has neither a test nor a reason, and with `UPDATE=1`
+generates this page. Most cases also run for MQTT 3.1.
 ";
 
 #[cfg(test)]

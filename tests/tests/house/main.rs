@@ -135,7 +135,7 @@ fn every_mqtt_clause_has_a_test_or_reason_and_cited_clauses_exist() {
 #[test]
 fn conformance_document_is_up_to_date() {
     let path = workspace_root().join("docs/conformance.md");
-    let document = clauses::render_document(&clauses::load_clauses(), &clauses::find_tests_by_clause());
+    let document = clauses::render_document(&clauses::load_clauses());
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, &document).expect("failed to write docs/conformance.md");
     }
