@@ -36,7 +36,8 @@ REFUSED = [
     ({"initialMembers": 4, "replicaCount": 5}, ["initialMembers", "1, 3, 5"]),
     ({"config": {"cluster": {"voters": 2}}}, ["/config/cluster/voters", "1, 3, 5, 7"]),
     ({"config": {"cluster": {"replicas": 4}}}, ["/config/cluster/replicas", "1, 3, 5, 7"]),
-    ({"replicas": 3}, ["'replicas' not allowed"]), ({"config": {"sinks": {"at_once": 1, "max_concurrent_requests": 2}}}, ["sinks.at_once is the former name"]),
+    ({"replicas": 3}, ["'replicas' not allowed"]),
+    ({"config": {"sinks": {"at_once": 1, "max_concurrent_requests": 2}}}, ["sinks.at_once is the former name"]),
     ({"config": {"cluster": {"lesae": "7s"}}}, ["/config/cluster", "'lesae' not allowed"]),
     ({"config": {"cluster": {"peers": ["a:1"]}}}, ["/config/cluster", "'peers' not allowed"]),
     ({"config": {"cluster": {"lease": 7}}}, ["/config/cluster/lease", "got number, want string"]),
@@ -269,7 +270,8 @@ class Values(unittest.TestCase):
             toml = render({"resources": {"limits": {"memory": limit} if limit else {}}}).toml()
             self.assertEqual(re.findall('inbox.memory = "(.*)"', toml), [memory] if memory else [], limit)
         own = {"resources": {"limits": {"memory": "256Mi"}}, "config": {"inbox": {"memory": "9MiB"}}}
-        self.assertIn('inbox.memory = "9MiB"', render(own).toml()); self.assertIn('inbox.memory = "9MiB"', render({**own, "config": {"inbox": {"max_memory": "9MiB"}}}).toml())
+        self.assertIn('inbox.memory = "9MiB"', render(own).toml())
+        self.assertIn('inbox.memory = "9MiB"', render({**own, "config": {"inbox": {"max_memory": "9MiB"}}}).toml())
 
     def test_fewer_pods_than_once_formed_the_cluster_do_not_wait_for_the_others(self):
         container = render({"replicaCount": 1}).nodes()["spec"]["containers"][0]

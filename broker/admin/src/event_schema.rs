@@ -56,7 +56,7 @@ mod tests {
             fs::write(&path, &schema).unwrap();
         }
         let written = fs::read_to_string(&path).unwrap_or_default();
-        assert!(written == schema, "docs/events.schema.json is stale: run UPDATE=1 cargo nextest run -p rollcall");
+        assert!(written == schema, "docs/events.schema.json is stale: run UPDATE=1 cargo test");
     }
 
     #[test]

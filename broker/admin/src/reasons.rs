@@ -218,9 +218,6 @@ rollcall ctl events --client-id pump-7 --last 100
             fs::write(&path, render_reasons_markdown()).unwrap();
         }
         let written = fs::read_to_string(&path).unwrap_or_default();
-        assert!(
-            written == render_reasons_markdown(),
-            "docs/reasons.md is stale: run UPDATE=1 cargo nextest run -p rollcall"
-        );
+        assert!(written == render_reasons_markdown(), "docs/reasons.md is stale: run UPDATE=1 cargo test");
     }
 }

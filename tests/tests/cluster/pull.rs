@@ -119,7 +119,7 @@ async fn sink_counts(cluster: &TestCluster, node: usize) -> [u64; 3] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn event_is_redelivered_after_lock_expiry_until_dead_lettered() {
-    let cluster = PROFILE.start_with(1, &["sinks.lock=4s", "sinks.attempts=2"]).await;
+    let cluster = PROFILE.start_with(1, &["sinks.visibility_timeout=4s", "sinks.max_attempts=2"]).await;
     let sink = json!({ "type": "pull", "secret": SHARED_ACCESS_KEY, "types": [CONNECTED_EVENT_TYPE] });
     assert_eq!(put(&cluster, "sinks/backend", sink).await, StatusCode::CREATED);
     connect_and_disconnect(&cluster, 0, "device").await;

@@ -311,10 +311,10 @@ impl<T: BacklogItem> DeliveryQueue<T> {
     /// retried early, which starts a round of probes.
     pub(super) fn retry_early(&mut self, now_ms: u64) -> Option<Seq> {
         self.early_retry_at_ms().filter(|at| *at <= now_ms)?;
-        let longest_lane_head =
+        let head_of_fullest_lane =
             self.scheduled.iter().copied().max_by_key(|(_, seq)| self.lane_of(*seq).map_or(0, VecDeque::len))?;
         self.isolation.next_round_at_ms = now_ms + PROBE_INTERVAL_MS;
-        self.scheduled.remove(&longest_lane_head);
-        Some(longest_lane_head.1)
+        self.scheduled.remove(&head_of_fullest_lane);
+        Some(head_of_fullest_lane.1)
     }
 }

@@ -20,7 +20,7 @@ use observe::{Observation, observe_clients};
 const SCENARIO_COUNT: u64 = 200;
 const CONCURRENT_SCENARIOS: usize = 6;
 /// Raises the limit on failed logins, because all clients come from one address and many have wrong passwords.
-const NODE_SETTINGS: &[&str] = &["access.wrong_burst=1000"];
+const NODE_SETTINGS: &[&str] = &["access.failed_login_burst=1000"];
 
 /// How Mosquitto and Rollcall compared in one scenario.
 #[derive(Default)]
