@@ -56,7 +56,7 @@ def at_a_terminal(commands, patience=120):
             seen += os.read(terminal, 1 << 16).decode(errors="replace")
         except OSError:  # nobody has it open any more
             return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), seen
-        questions = re.findall(r"(?:password of \S+|once more): ", seen)
+        questions = re.findall(r"(?:password of \S+|repeat the password): ", seen)
         if len(questions) > answered:
             # Each user's is asked for twice.
             name = list(PASSWORDS)[answered // 2]

@@ -80,7 +80,8 @@ async fn chain_in_cafile_is_served_and_renewed() {
     until("the new chain is served", HANG_TIMEOUT, || async {
         let stream =
             tunnel::connect_tls(address, pki.client_config(&TLS13, None)).await.map_err(|error| error.to_string())?;
-        if stream.get_ref().1.peer_certificates() == Some(&expected) { Ok(()) } else { Err("the old chain is served") }
+        let is_renewed = stream.get_ref().1.peer_certificates() == Some(&expected);
+        is_renewed.then_some(()).ok_or_else(|| "the old chain is served".to_owned())
     })
     .await;
 
