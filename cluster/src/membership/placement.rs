@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use crate::consensus::context::NodeContext;
-use crate::consensus::groups::{GroupError, RaftGroup, group_span};
+use crate::consensus::groups::{GroupError, RaftGroup, always_enabled_group_span, group_span};
 use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::MemberInfo;
@@ -113,7 +113,7 @@ impl ShardManager {
                 self.spawn_leader_tasks(&group, replica);
                 self.absent.remove(&shard);
                 let membership = ShardMembership::new(group, self.context.clone(), self.proposals.clone());
-                let task = membership.run().instrument(group_span(shard));
+                let task = membership.run().instrument(always_enabled_group_span(shard));
                 self.context.config.supervisor.spawn("shard membership", task);
             }
             Err(GroupError::Stopping) => self.retry_later(shard),
