@@ -72,7 +72,7 @@ const blockRule = async () => {
 const user = async () => {
   await begin('New user')
   await box('User name').fill('ann')
-  await dialog.getByRole('radio', { name: 'Password' }).check()
+  await dialog.getByRole('radio', { name: 'Password', exact: true }).check()
   await dialog.getByLabel('Password', { exact: true }).last().fill('secret')
   await dialog.getByLabel('Repeat to confirm').fill('secrte')
   await see('that the passwords differ', dialog.getByText('The values do not match'))
