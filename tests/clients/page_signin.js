@@ -71,7 +71,7 @@ await use(async () => {
   await see('the nodes', row('node-2'))
   expect('buttons to drain a node', await button('Drain').count(), 0)
   await view('Access')
-  await see('who may change it', page.getByText('you need the role admin'))
+  await see('who may change it', page.getByText('Changes need the role admin'))
   await judge('access for viewers')
   await view('Messages')
   await see('who may read them', page.getByText('You need the role operator'))
