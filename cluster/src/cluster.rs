@@ -46,6 +46,7 @@ use crate::node::disk::DiskError;
 use crate::node::disk_health::DiskHealth;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::tls::NodeTlsError;
+use crate::presence::PresenceHistory;
 use crate::recovery::backup::{BackupPauseError, ClusterBackup};
 use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
@@ -156,6 +157,11 @@ impl Cluster {
     /// Returns the log of lifecycle events.
     pub fn events(&self) -> &EventFeed {
         self.inner.replica.feed()
+    }
+
+    /// Returns the history of which clients were online.
+    pub fn presence(&self) -> &Arc<PresenceHistory> {
+        &self.inner.context.presence
     }
 
     /// Returns the route lease and the node lease of the local node.
@@ -397,7 +403,7 @@ impl Cluster {
         self.inner.proposals.propose(roster_command::Kind::NodeStopped(NodeStopped {})).await.map(|_| ())
     }
 
-    /// Stops all Raft groups and syncs the event log. Everything that was acknowledged is on disk already.
+    /// Stops all Raft groups, and syncs the event log and the presence history. Everything that was acknowledged is on disk already.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.inner.groups.shutdown().await;
@@ -405,6 +411,7 @@ impl Cluster {
             if let Err(error) = run_blocking(move || replica.feed().sync()).await.flatten() {
                 tracing::error!(%error, "failed to sync event log; it will be rebuilt from the Raft log");
             }
+            self.presence().shutdown().await;
         })
     }
 

@@ -6,6 +6,7 @@
 //! - `cluster`: [`Cluster`], the handle that the broker uses, and the gRPC service for other nodes
 //! - `recovery`: backups, rebuilding a cluster from a backup or from one disk, and repairing a corrupt node
 //! - `membership`: joining and leaving, shard placement, and the roster leader's maintenance work
+//! - `presence`: keeps the local presence history up to date, and copies it between nodes
 //! - `shard`: commands to shards, and reads from local and remote replicas
 //! - `consensus`: batching and proposing commands, leases, and the glue to openraft
 //! - `transport`: connections, streams and links between nodes
@@ -20,6 +21,7 @@ mod cluster;
 mod consensus;
 mod membership;
 mod node;
+mod presence;
 mod recovery;
 mod replica;
 mod shard;
@@ -42,11 +44,12 @@ pub use consensus::groups::GroupError;
 pub use consensus::lease;
 pub use membership::balance;
 pub use node::clock::next_tick;
-pub use node::config::ClusterNodeConfig;
+pub use node::config::{ClusterNodeConfig, PresenceConfig};
 pub use node::damage::DamageStatus;
 pub use node::disk_health::DiskHealth;
 pub use node::disk_space::DiskSpaceMonitor;
 pub use node::{meters, tls};
+pub use presence::{HistoryError, PresenceHistory};
 pub use recovery::{backup, recover, restore};
 pub use replica::retained_watermarks::RetainedWatermarks;
 pub use replica::ticker::AdaptiveTicker;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_proto::message::Message;
-use rollcall_proto::schema::roster::ConnectionLimits;
+use rollcall_proto::schema::roster::{ConnectionLimits, PresenceSettings};
 use rollcall_proto::schema::shard::{InboxLimits, RetainedLimits};
 use rollcall_state::roster::{LostConnection, Roster};
 
-use crate::node::config::ClusterNodeConfig;
+use crate::node::config::{ClusterNodeConfig, PresenceConfig};
 use crate::node::meters::ClusterMetrics;
 use crate::replica::ClusterObserver;
 
@@ -58,6 +58,15 @@ pub(crate) fn test_config(route_lease: Duration) -> ClusterNodeConfig {
         reap_batch_size: 100,
         max_stored_events: 100,
         max_cached_events: 100,
+        presence: PresenceConfig {
+            settings: PresenceSettings {
+                grace_ms: 0,
+                retention_ms: 86_400_000,
+                flapping_connects: 10,
+                flapping_window_ms: 300_000,
+            },
+            max_bytes: 1 << 30,
+        },
         internal_inbox_limits: InboxLimits::default(),
         inbox_limits: InboxLimits::default(),
         inbox_memory_bytes: 1 << 20,

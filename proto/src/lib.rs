@@ -2,6 +2,7 @@
 //! protobuf messages between nodes.
 
 pub mod codec;
+pub mod glob;
 pub mod ids;
 pub mod message;
 pub mod packet;

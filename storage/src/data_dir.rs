@@ -139,6 +139,11 @@ impl DataDir {
         self.path.join("events")
     }
 
+    /// Returns the directory of the presence history.
+    pub fn presence_dir(&self) -> PathBuf {
+        self.path.join("presence")
+    }
+
     /// Returns the directory of the [`SpillStore`](crate::SpillStore).
     pub fn spill_dir(&self) -> PathBuf {
         self.path.join("bodies")

@@ -5,6 +5,7 @@
 //! be checked again.
 
 pub mod changes;
+pub mod registered;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};

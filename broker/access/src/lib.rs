@@ -4,7 +4,7 @@
 //! - `plugin`: the traits through which other crates add an [`Authenticator`], an [`Authorizer`] or a
 //!   [`DeviceRegistry`]
 //! - `certificate`: client certificates and the authorities that issue them
-//! - `client`: registered clients; `group` and `space` grant them permissions by their attributes
+//! - `client`: registered clients; `space` grants them permissions by their attributes
 //! - `policy` and `block`: single rules; `rules`: evaluates all of them for one client
 //! - `directory`: this node's view of the registry's `sections`, and of changes to them
 //! - `hash`: password hashes, including those of other brokers; `mosquitto`: Mosquitto's password and ACL files
@@ -23,7 +23,6 @@ mod directory;
 mod dry_run;
 pub mod emqx;
 pub mod files;
-mod group;
 pub mod hash;
 pub mod keys;
 pub mod mosquitto;

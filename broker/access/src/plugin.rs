@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use rollcall_proto::session::ConnectRequest;
-use rollcall_state::roster::RegistryChange;
+use rollcall_state::roster::{RegistryChange, Roster};
 
 use crate::{AccessRequest, ClientAttributes, PeerCertificate, Policy, Principal, Proof, Refusal};
 
@@ -118,4 +118,11 @@ pub trait DeviceRegistry: Send + Sync + 'static {
 
     /// Returns the attributes and policies that the device with this username gets when it connects. Dry runs use them.
     fn grants(&self, username: &str) -> Option<(ClientAttributes, Arc<[Policy]>)>;
+
+    /// Iterates over the usernames of all devices in `roster`.
+    fn usernames<'a>(&self, roster: &'a Roster) -> Box<dyn Iterator<Item = String> + 'a>;
+
+    /// Returns when the device with this username was created, in milliseconds since the Unix epoch. `None` if `roster`
+    /// has no such device.
+    fn created_at_ms(&self, roster: &Roster, username: &str) -> Option<u64>;
 }

@@ -12,8 +12,8 @@ use rollcall_proto::schema::roster::ConnectionRefused;
 use rollcall_util::clock::boottime;
 use tokio::sync::Semaphore;
 
-use super::RejectedCertificate;
 use super::buckets::{BucketRate, SourceRateLimiter};
+use super::{AccessDirectory, RejectedCertificate};
 
 /// The maximum number of events that are being proposed to the roster at once.
 const MAX_CONCURRENT_EVENTS: usize = 4;
@@ -48,13 +48,23 @@ impl RefusalReporter {
     }
 
     /// Emits the event about a refused connection, unless the rate limit is exceeded.
-    pub async fn report(&self, cluster: &Cluster, source: IpAddr, event: ConnectionRefused) {
+    pub async fn report(
+        &self,
+        cluster: &Cluster,
+        directory: &AccessDirectory,
+        source: IpAddr,
+        event: ConnectionRefused,
+    ) {
         if !self.rate_limiter.try_acquire(source, boottime()) {
             self.dropped.increment(1);
             return;
         }
+        let registered_key =
+            event.username.as_deref().and_then(|name| directory.registered_key(&cluster.roster(), name));
+        let registered_name = registered_key.unwrap_or_default();
         let username = event.username.map(|name| truncate_name(&name));
-        let event = ConnectionRefused { client_id: truncate_name(&event.client_id), username, ..event };
+        let event =
+            ConnectionRefused { client_id: truncate_name(&event.client_id), username, registered_name, ..event };
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
         if let Err(error) = cluster.record_rejected_connection(event).await {

@@ -1,12 +1,12 @@
 //! The names of the registry sections that hold access data.
 
+pub use rollcall_state::roster::presence::{CLIENT_GROUPS_SECTION, CLIENTS_SECTION};
+
 pub const USERS_SECTION: &str = "users";
 pub const POLICIES_SECTION: &str = "policies";
 pub const BLOCK_RULES_SECTION: &str = "block-rules";
 pub const CA_CERTIFICATES_SECTION: &str = "ca-certificates";
 pub const DEVICE_CERTIFICATES_SECTION: &str = "device-certificates";
-pub const CLIENTS_SECTION: &str = "clients";
-pub const CLIENT_GROUPS_SECTION: &str = "client-groups";
 pub const TOPIC_SPACES_SECTION: &str = "topic-spaces";
 pub const PERMISSION_BINDINGS_SECTION: &str = "permission-bindings";
 

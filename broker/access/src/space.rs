@@ -2,15 +2,15 @@
 
 use std::collections::HashMap;
 
+use rollcall_state::group_query::{GroupQuery, QueryError};
 use serde::{Deserialize, Serialize};
 
 use super::client::ClientEntry;
-use super::group::{GroupQuery, QueryError};
 use super::policy::{PolicyAction, ResourceError, check_resource};
 use super::{Policy, PolicyEffect};
 
-/// The built-in group that contains all registered clients.
-pub const ALL_CLIENTS_GROUP: &str = "$all";
+pub use rollcall_state::roster::presence::ALL_CLIENTS_GROUP;
+
 /// The maximum number of topic templates in a topic space.
 const MAX_TEMPLATES: usize = 10;
 

@@ -11,6 +11,8 @@ const EVENT_NAMES_BY_SCHEMA: &[(&str, &[&str])] = &[
     ("SubscriptionShape", &["client.subscribed", "client.unsubscribed"]),
     ("CertificateShape", &["certificate.registered", "certificate.changed", "certificate.rejected"]),
     ("ClientShape", &["client.updated", "client.deleted"]),
+    ("OnlineShape", &["client.online"]),
+    ("OfflineShape", &["client.offline"]),
     ("UnknownShape", &["unknown"]),
 ];
 

@@ -52,5 +52,9 @@ pub(super) async fn readyz(State(state): State<AdminState>) -> Result<Json<Probe
 pub(super) async fn get_prometheus_metrics(State(state): State<AdminState>) -> impl IntoResponse {
     let event_streams = state.max_event_streams.saturating_sub(state.event_stream_permits.available_permits());
     let current = super::metrics::render_scrape_time_metrics(state.cluster().ok(), event_streams);
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], state.metrics.render() + &current)
+    let presence = super::presence::metrics::render_presence_metrics(&state).await;
+    (
+        [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
+        state.metrics.render() + &current + &presence,
+    )
 }

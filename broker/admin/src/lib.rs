@@ -19,9 +19,11 @@ mod message_stream;
 mod metrics;
 mod openapi;
 pub mod paging;
+mod presence;
 mod problem;
 mod publish;
 mod pull;
+mod query_time;
 mod reasons;
 pub mod registry;
 mod relay;
@@ -135,6 +137,7 @@ fn openapi_documented_routes(extra_routes: ApiRoutes) -> ApiRoutes {
         .route(Viewer, routes!(audit::list_audit_entries))
         .merge(cluster_and_node_routes())
         .merge(session_and_message_routes())
+        .merge(presence_routes())
         .merge(access_control_routes())
         .merge(sink_routes())
         .merge(extra_routes)
@@ -175,6 +178,17 @@ fn session_and_message_routes() -> ApiRoutes {
             Admin,
             routes!(import::import_data_from_other_broker).layer(DefaultBodyLimit::max(import::MAX_BODY_BYTES)),
         )
+}
+
+fn presence_routes() -> ApiRoutes {
+    ApiRoutes::new()
+        .route(Viewer, routes!(presence::records::list_presence))
+        .route(Viewer, routes!(presence::records::get_presence))
+        .route(Viewer, routes!(presence::history::get_presence_history))
+        .route(Viewer, routes!(presence::groups::list_presence_groups))
+        .route(Viewer, routes!(presence::groups::get_presence_group))
+        .route(Admin, routes!(presence::groups::set_presence_group, presence::groups::remove_presence_group))
+        .route(Viewer, routes!(presence::uptime::get_presence_group_uptime))
 }
 
 fn access_control_routes() -> ApiRoutes {

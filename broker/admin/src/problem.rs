@@ -6,7 +6,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use rollcall_cluster::{ClusterError, OperationError};
+use rollcall_cluster::{ClusterError, HistoryError, OperationError};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -113,6 +113,16 @@ impl Problem {
         Self::new(StatusCode::GONE, "events-gone", "These events are no longer stored", detail)
     }
 
+    /// 410: the requested time is before the oldest one in the presence history.
+    pub fn history_gone(detail: impl Display) -> Self {
+        Self::new(StatusCode::GONE, "history-gone", "The history does not reach back that far", detail)
+    }
+
+    /// 503: this node cannot answer queries about presence at the moment.
+    pub fn history_unavailable(detail: impl Display) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "history-unavailable", "The history is not available now", detail)
+    }
+
     /// 503: this node cannot serve clients at the moment.
     pub fn not_ready(detail: impl Display) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "not-ready", "The node cannot serve clients", detail)
@@ -176,6 +186,12 @@ impl From<OperationError> for Problem {
             OperationError::Unreachable(_) => Self::unavailable(cause),
             OperationError::Unavailable(cause) => cause.into(),
         }
+    }
+}
+
+impl From<HistoryError> for Problem {
+    fn from(cause: HistoryError) -> Self {
+        Self::history_unavailable(cause)
     }
 }
 

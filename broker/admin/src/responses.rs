@@ -28,9 +28,11 @@ error_responses! {
     ConcurrentChange = (409, "The entry was changed concurrently; try again");
     StateConflict = (409, "The cluster rejects the change in its current state");
     UpgradeRequired = (409, "A node runs an earlier version that does not support this; upgrade it first");
+    HistoryGone = (410, "The time is before the oldest one in the presence history");
     BodyTooLarge = (413, "The request body is too large");
     BodyNotJson = (415, "The request body was not sent as application/json");
     InvalidBody = (422, "A field in the request body is missing, unknown or invalid");
     NodeStarting = (503, "The node is still starting");
+    HistoryUnavailable = (503, "The node is still starting or loading its presence history, or has too many queries");
     ClusterUnavailable = (503, "The node is still starting, or the cluster did not complete the request in time");
 }

@@ -342,7 +342,9 @@ pub(super) async fn disconnect_client(
 }
 
 pub(super) fn session_not_found_problem(client_id: &str) -> Problem {
-    Problem::not_found(format!("there is no session with client id \"{client_id}\"; see /api/v1/sessions"))
+    Problem::not_found(format!(
+        "there is no session with client id \"{client_id}\"; see /api/v1/sessions, and /api/v1/presence for clients that have left"
+    ))
 }
 
 /// Returns the id of the node that the `node` query parameter names. An unknown name is a 400 error.

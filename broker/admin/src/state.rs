@@ -21,6 +21,7 @@ use tokio::sync::Semaphore;
 
 use super::audit::journal::AuditJournal;
 use super::auth::credentials::AdminCredentials;
+use super::presence::PresenceQueries;
 use super::problem::Problem;
 use super::reloader::ConfigReloader;
 use super::signin::oidc::OidcProvider;
@@ -63,6 +64,8 @@ pub struct AdminState {
     pub(super) message_stream_permits: Arc<Semaphore>,
     /// Allows one backup at a time, because each keeps a copy of the whole state.
     pub(super) backup_permits: Arc<Semaphore>,
+    /// The limits and caches of queries about presence.
+    pub(super) presence: Arc<PresenceQueries>,
     /// Whether events name their node by its address or by its name (`events.node_format`).
     pub(super) event_node_format: EventNodeFormat,
     /// The size of the largest message that an inbox can hold.
@@ -105,6 +108,7 @@ impl AdminState {
             event_stream_permits: Arc::new(Semaphore::new(config.http.max_event_streams)),
             message_stream_permits: Arc::new(Semaphore::new(MAX_MESSAGE_STREAMS)),
             backup_permits: Arc::new(Semaphore::new(1)),
+            presence: Arc::default(),
             event_node_format: config.events.node_format,
             max_message_bytes: config.inbox.max_bytes,
             config_warnings: Arc::new(ArcSwap::from_pointee(collect_and_log_config_warnings(config))),

@@ -22,7 +22,7 @@ pub use access::{AccessDefault, AccessSection, HttpAuthSection, JwtLocation, Jwt
 pub use bridges::BridgeSection;
 pub use cluster::{ClusterSection, ClusterTlsSection, LimitsSection};
 pub use devices::{DeviceHttpSection, DevicesSection};
-pub use events::{EventNodeFormat, EventsSection, SystemTopicsSection};
+pub use events::{EventNodeFormat, EventsSection, PresenceSection, SystemTopicsSection};
 pub use http::{HttpSection, HttpTlsSection, OidcSection};
 pub use listeners::{
     AuthenticationMethod, ClientAuth, ClientIdPolicy, ListenerDialect, ListenerSection, ListenerTlsSection,
@@ -75,6 +75,10 @@ config_section! {
         /// The log of lifecycle events.
         #[config(section)]
         pub events: EventsSection,
+        /// The history of which clients were online, and settled events. Use the same values on all nodes: those of the
+        /// roster leader apply to the cluster. Groups are in the registry (`/api/v1/presence-groups`).
+        #[config(section)]
+        pub presence: PresenceSection,
         /// Delivery of events and messages to other systems. The sinks themselves are in the registry
         /// (`/api/v1/sinks`).
         #[config(section)]

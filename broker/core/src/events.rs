@@ -1,5 +1,7 @@
 //! The JSON format of lifecycle events, as published on `$events/…` and returned by the HTTP API.
 
+mod settled;
+
 use std::io;
 use std::sync::Arc;
 
@@ -14,6 +16,8 @@ use rollcall_proto::schema::roster::{
 };
 use serde::Serialize;
 use serde_json::Value;
+
+pub use settled::{OfflineEventJson, OnlineEventJson};
 
 /// The `detail` of a disconnect whose cause is a block rule for the client's address.
 pub const ADDRESS_BLOCKED: &str = "address blocked";
@@ -33,6 +37,8 @@ pub fn topic(event: &LifecycleEvent) -> &'static str {
         },
         Some(lifecycle_event::Body::Client(client)) if client.deleted => "$events/client_deleted",
         Some(lifecycle_event::Body::Client(_)) => "$events/client_updated",
+        Some(lifecycle_event::Body::Online(_)) => "$events/client_online",
+        Some(lifecycle_event::Body::Offline(_)) => "$events/client_offline",
         None => "$events/unknown",
     }
 }
@@ -52,6 +58,8 @@ pub fn name(event: &LifecycleEvent) -> &'static str {
         },
         Some(lifecycle_event::Body::Client(client)) if client.deleted => "client.deleted",
         Some(lifecycle_event::Body::Client(_)) => "client.updated",
+        Some(lifecycle_event::Body::Online(_)) => "client.online",
+        Some(lifecycle_event::Body::Offline(_)) => "client.offline",
         None => "unknown",
     }
 }
@@ -96,6 +104,8 @@ pub enum EventJson<'a> {
     Subscription(SubscriptionEventJson<'a>),
     Certificate(CertificateEventJson<'a>),
     Client(ClientEventJson<'a>),
+    Online(OnlineEventJson<'a>),
+    Offline(OfflineEventJson<'a>),
     Unknown(UnknownEventJson<'a>),
 }
 
@@ -240,6 +250,8 @@ impl<'a> EventJson<'a> {
                 EventJson::Certificate(certificate_json(event, node, body))
             }
             Some(lifecycle_event::Body::Client(body)) => EventJson::Client(client_json(event, node, body)),
+            Some(lifecycle_event::Body::Online(body)) => EventJson::Online(OnlineEventJson::new(event, node, body)),
+            Some(lifecycle_event::Body::Offline(body)) => EventJson::Offline(OfflineEventJson::new(event, node, body)),
             None => EventJson::Unknown(UnknownEventJson {
                 clientid: &event.client_id,
                 event: name(event),
@@ -397,8 +409,13 @@ mod tests {
     #[test]
     fn connected_event_has_compatible_fields_first_then_extensions() {
         let sockname = "10.0.0.1:1883".into();
-        let body =
-            ConnectedEvent { clean_start: true, keep_alive_secs: 60, protocol_level: 5, sockname, device: false };
+        let body = ConnectedEvent {
+            clean_start: true,
+            keep_alive_secs: 60,
+            protocol_level: 5,
+            sockname,
+            ..Default::default()
+        };
         let mut event = sample_event(lifecycle_event::Body::Connected(body));
         assert_eq!(topic(&event), "$events/client_connected");
         assert_eq!(

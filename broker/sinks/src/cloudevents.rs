@@ -16,7 +16,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 /// The CloudEvents `type` of every kind of event. [`type_of`] relies on their order.
-pub const EVENT_TYPES: [&str; 10] = [
+pub const EVENT_TYPES: [&str; 12] = [
     "Microsoft.EventGrid.MQTTClientSessionConnected",
     "Microsoft.EventGrid.MQTTClientSessionDisconnected",
     "Microsoft.EventGrid.MQTTClientCreatedOrUpdated",
@@ -27,6 +27,8 @@ pub const EVENT_TYPES: [&str; 10] = [
     "Rollcall.CertificateRegistered",
     "Rollcall.CertificateChanged",
     "Rollcall.CertificateRejected",
+    "Rollcall.MQTTClientOnline",
+    "Rollcall.MQTTClientOffline",
 ];
 
 /// Returns the CloudEvents `type` of an event, or `None` if only a newer version knows this kind of event.
@@ -45,6 +47,8 @@ pub fn type_of(event: &LifecycleEvent) -> Option<&'static str> {
             CertificateStep::Rejected => 9,
             CertificateStep::Unspecified => return None,
         },
+        lifecycle_event::Body::Online(_) => 10,
+        lifecycle_event::Body::Offline(_) => 11,
     };
     Some(EVENT_TYPES[index])
 }

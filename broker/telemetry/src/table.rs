@@ -15,6 +15,8 @@ const LEASE_LABEL: LabelSpec = label("lease", LabelValues::Fixed(&["route", "nod
 const LISTENER_LABEL: LabelSpec = label("listener", LabelValues::Dynamic("listeners"));
 const LOG_LABEL: LabelSpec = label("log", LabelValues::Fixed(&["roster", "shard"]));
 const NODE_LABEL: LabelSpec = label("node", LabelValues::Dynamic("other nodes"));
+const PRESENCE_GROUP_LABEL: LabelSpec = label("group", LabelValues::Dynamic("presence groups"));
+const PRESENCE_STATE_LABEL: LabelSpec = label("state", LabelValues::Fixed(&["online", "offline"]));
 const QOS_LABEL: LabelSpec = label("qos", LabelValues::Fixed(&["0", "1", "2"]));
 const DISCONNECT_REASON_LABEL: LabelSpec = label("reason", LabelValues::DisconnectReasons);
 const SINK_LABEL: LabelSpec = label("sink", LabelValues::Dynamic("sinks"));
@@ -220,6 +222,13 @@ table! {
     LOG_WAITING: "rollcall_log_sync_waiting_seconds", Gauge, "seconds", [],
         "How long the current sync has been running. Sampled eight times per `cluster.route_lease`.";
     LOG_DISK: "rollcall_log_disk_bytes", Gauge, "bytes", [], "Size of the write-ahead log on disk.";
+}
+"Presence" {
+    GROUP_CLIENTS: "rollcall_group_clients", Gauge, "clients", [PRESENCE_GROUP_LABEL, PRESENCE_STATE_LABEL],
+        "Members of a presence group in the whole cluster. Every node reports the same numbers.";
+    PRESENCE_DISK: "rollcall_presence_disk_bytes", Gauge, "bytes", [], "Size of the presence history on disk.";
+    PRESENCE_LAG: "rollcall_presence_lag_events", Gauge, "events", [],
+        "Events that are not in the presence history yet. They are written every five seconds.";
 }
 "Links between nodes" {
     PEER_SILENCE: "rollcall_peer_silence_seconds", Gauge, "seconds", [NODE_LABEL],

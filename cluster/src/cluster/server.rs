@@ -32,6 +32,7 @@ use crate::node::clock::wall_ms;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::downtime::DowntimeClock;
+use crate::presence::transfer::serve_history;
 use crate::recovery::backup::part::serve_backup;
 use crate::recovery::survey;
 use crate::replica::RosterReplica;
@@ -374,6 +375,15 @@ impl Node for NodeService {
             }
         });
         Ok(Response::new(Box::pin(chunks)))
+    }
+
+    type PresenceStream = ResponseStream<wire::PresenceChunk>;
+
+    async fn presence(
+        &self,
+        request: Request<wire::PresenceRequest>,
+    ) -> Result<Response<Self::PresenceStream>, Status> {
+        Ok(Response::new(Box::pin(serve_history(&self.context.presence, request.into_inner()).await?)))
     }
 
     type BackupStream = ResponseStream<wire::BackupPart>;

@@ -30,7 +30,7 @@ use crate::consensus::snapshotter::SnapshotScheduler;
 use crate::consensus::vote_guard::VoteGuard;
 use crate::membership::bootstrap::{ClusterBootstrap, peers_hash};
 use crate::membership::join::JoinHandler;
-use crate::membership::maintenance::{MaintenanceTask, fence_on_lease_expiry};
+use crate::membership::maintenance::{MaintenanceTask, fence_on_lease_expiry, wait_for_presence_grace};
 use crate::membership::placement::{PlacementController, ShardManager};
 use crate::membership::time_sync::{TimeSync, wait_for_downtime};
 use crate::membership::upgrade::FeatureLevelUpgrader;
@@ -40,6 +40,8 @@ use crate::node::damage::DamageTracker;
 use crate::node::disk::NodeStorage;
 use crate::node::downtime::DowntimeClock;
 use crate::node::tls::NodeTlsContext;
+use crate::presence::PresenceHistory;
+use crate::presence::indexer::PresenceIndexer;
 use crate::recovery::repair::{REPLICATED_DATA_LABEL, RepairTask, discard_if_replicated};
 use crate::recovery::scrub::DiskScrubber;
 use crate::recovery::survey::SurveyTask;
@@ -118,6 +120,7 @@ impl Cluster {
         log.on_sync(move |took| log_sync.record(took));
         let feed = EventFeed::new(events, config.max_cached_events, config.max_stored_events);
         let replica = Arc::new(RosterReplica::new(NodeId(data_dir.node_id()), feed, observer));
+        let presence = Arc::new(PresenceHistory::new(replica.clone(), data_dir.presence_dir()));
         let peers = PeerConnections::new(config.rpc_timeout, tls);
         let raft_config = build_config(&config.cluster_name, config.heartbeat_interval, config.election_timeout)
             .map_err(|error| ClusterStartError::InvalidTiming(error.to_string()))?;
@@ -152,6 +155,7 @@ impl Cluster {
             peers,
             leases,
             files: Arc::new(files),
+            presence,
             relay: RelayService::default(),
             disk_space,
             disk_health: watch::Sender::default(),
@@ -234,6 +238,7 @@ impl Cluster {
             barrier: barrier.subscribe(),
         };
         supervisor.spawn("wills", will_publisher.run().instrument(group_span(GroupId::ROSTER)));
+        supervisor.spawn("presence", PresenceIndexer::new(context.clone(), proposals.clone()).run());
         supervisor.spawn("shard manager", ShardManager::new(context.clone(), shards, spill, proposals).run());
         Cluster { inner: Arc::new(inner) }
     }
@@ -292,8 +297,8 @@ fn build_maintenance_task(
     }
 }
 
-/// Spawns a task that sets the returned flag once this node is up, its shard replicas have caught up, and log time
-/// includes any downtime of the cluster.
+/// Spawns a task that sets the returned flag once this node is up, its shard replicas have caught up, log time
+/// includes any downtime of the cluster, and a configured `presence.grace` is in force.
 fn spawn_catch_up(
     context: &NodeContext,
     shards: Arc<ShardRouter>,
@@ -303,9 +308,15 @@ fn spawn_catch_up(
     let replica = context.replica.clone();
     let started_at = downtime_clock.now();
     let max_wait = context.config.route_lease;
+    let has_grace = context.config.presence.settings.grace_ms > 0;
     context.config.supervisor.spawn("catching up", async move {
         if replica.epoch().wait_for(|epoch| *epoch != NodeEpoch(0)).await.is_ok() {
-            tokio::join!(shards.catch_up(), wait_for_downtime(&replica, started_at, max_wait));
+            let grace = async {
+                if has_grace {
+                    wait_for_presence_grace(&replica, max_wait).await;
+                }
+            };
+            tokio::join!(shards.catch_up(), wait_for_downtime(&replica, started_at, max_wait), grace);
             sender.send_replace(true);
         }
     });

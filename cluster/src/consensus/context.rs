@@ -11,6 +11,7 @@ use crate::consensus::lease::NodeLeases;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_health::DiskHealth;
 use crate::node::disk_space::DiskSpaceMonitor;
+use crate::presence::PresenceHistory;
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;
 use crate::transport::relay::RelayService;
@@ -24,6 +25,7 @@ pub(crate) struct NodeContext {
     pub peers: PeerConnections,
     pub leases: Arc<NodeLeases>,
     pub files: Arc<FileStore>,
+    pub presence: Arc<PresenceHistory>,
     pub relay: RelayService,
     pub disk_space: Arc<DiskSpaceMonitor>,
     pub disk_health: watch::Sender<DiskHealth>,

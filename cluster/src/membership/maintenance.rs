@@ -1,17 +1,19 @@
 //! Periodic maintenance, and fencing a node whose lease has expired.
 //!
 //! Every node schedules its snapshots and reports its zone. The roster leader also declares failed nodes down, reaps
-//! their sessions, expires sessions, places shards and raises the feature level.
+//! their sessions, expires sessions, places shards, raises the feature level, and settles and expires presence.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::Counter;
 use rollcall_proto::ids::{GroupId, LogTime, NodeEpoch};
-use rollcall_proto::schema::roster::{ExpireSessions, NodeDown, ReapOrphans, SetZone, roster_command};
+use rollcall_proto::schema::roster::{
+    ExpirePresence, ExpireSessions, NodeDown, ReapOrphans, SetZone, SettlePresence, roster_command,
+};
 use rollcall_state::page_map::PAGE_COUNT;
-use rollcall_state::roster::level::ZONES;
-use tokio::time::sleep;
+use rollcall_state::roster::level::{PRESENCE, ZONES};
+use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
 
 use crate::consensus::groups::group_span;
@@ -35,6 +37,10 @@ const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PAGES_PER_TICK: usize = PAGE_COUNT / 128;
 /// The maximum number of sessions that one `Expire` command ends.
 const MAX_SESSIONS_PER_EXPIRE: usize = 1_000;
+/// How many clients one `SettlePresence` command handles.
+const CLIENTS_PER_SETTLE: u32 = 1_000;
+/// How many `SettlePresence` commands are proposed per tick, so that a large outage does not delay the other work.
+const MAX_SETTLES_PER_TICK: usize = 50;
 
 /// The task that runs all periodic maintenance of a node.
 pub(crate) struct MaintenanceTask {
@@ -72,6 +78,7 @@ impl MaintenanceTask {
         let next_page = self.expire_sessions(page, now).await;
         self.planner.tick(term).await;
         self.upgrade.tick().await;
+        self.maintain_presence().await;
         next_page
     }
 
@@ -121,6 +128,29 @@ impl MaintenanceTask {
         next
     }
 
+    /// Copies this node's presence settings into the roster, emits the settled events that are due, and advances the
+    /// oldest time of the history.
+    async fn maintain_presence(&self) {
+        if self.replica.roster().level() < PRESENCE || *self.replica.epoch().borrow() == NodeEpoch(0) {
+            return;
+        }
+        let settings = self.config.presence.settings;
+        if self.replica.roster().presence_settings() != Some(settings) {
+            self.try_propose(roster_command::Kind::SetPresence(settings)).await;
+        }
+        let now = self.replica.clock().now();
+        let settle = SettlePresence { limit: CLIENTS_PER_SETTLE };
+        for _ in 0..MAX_SETTLES_PER_TICK {
+            let has_work = self.replica.roster().has_unsettled_presence(now);
+            if !has_work || !self.try_propose(roster_command::Kind::SettlePresence(settle)).await {
+                break;
+            }
+        }
+        if self.replica.roster().is_presence_expiry_due(now) {
+            self.try_propose(roster_command::Kind::ExpirePresence(ExpirePresence::default())).await;
+        }
+    }
+
     /// Proposes a command, and returns whether it was applied. A failure is only logged, because the next tick retries.
     async fn try_propose(&self, kind: roster_command::Kind) -> bool {
         match self.proposals.propose(kind).await {
@@ -131,6 +161,16 @@ impl MaintenanceTask {
             }
         }
     }
+}
+
+/// Waits until the roster has a default grace time, so that the first clients of a new cluster get their settled events.
+///
+/// The leader may be of an older version or have no `presence.grace`, so the wait ends after `max_wait`.
+pub(crate) async fn wait_for_presence_grace(replica: &RosterReplica, max_wait: Duration) {
+    let mut applied = replica.applied();
+    let has_grace =
+        applied.wait_for(|_| replica.roster().presence_settings().is_some_and(|settings| settings.grace_ms > 0));
+    drop(timeout(max_wait, has_grace).await);
 }
 
 /// Closes all of this node's connections whenever its node lease expires.

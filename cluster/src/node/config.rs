@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rollcall_proto::schema::roster::ConnectionLimits;
+use rollcall_proto::schema::roster::{ConnectionLimits, PresenceSettings};
 use rollcall_proto::schema::shard::{InboxLimits, RetainedLimits};
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
@@ -91,6 +91,7 @@ pub struct ClusterNodeConfig {
     pub max_stored_events: u64,
     /// `events.cache_size`: how many of the latest events are cached in memory.
     pub max_cached_events: usize,
+    pub presence: PresenceConfig,
     /// `inbox.max_messages`, `inbox.max_bytes` and `inbox.overflow`, for inboxes that are opened through this node.
     pub inbox_limits: InboxLimits,
     /// `sinks.max_messages` and `sinks.max_bytes`: the inbox limits of internal sessions.
@@ -101,6 +102,15 @@ pub struct ClusterNodeConfig {
     pub inbox_memory_bytes: u64,
     pub meters: ClusterMetrics,
     pub supervisor: Supervisor,
+}
+
+/// `presence.*`. They apply to the whole cluster while this node leads the roster.
+#[derive(Debug, Clone, Copy)]
+pub struct PresenceConfig {
+    /// The settings that the leader copies into the roster.
+    pub settings: PresenceSettings,
+    /// `presence.max_bytes`: the disk space of the history.
+    pub max_bytes: u64,
 }
 
 impl ClusterNodeConfig {

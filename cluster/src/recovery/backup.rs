@@ -14,8 +14,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::future::try_join_all;
+use rollcall_presence::PresenceExport;
 use rollcall_proto::schema::backup::backup_record::Kind;
 use rollcall_proto::schema::backup::{BackupEnd, BackupEvents, BackupGroup, BackupHeader};
+use rollcall_state::roster::level::PRESENCE;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -24,6 +26,7 @@ pub use file::{BackupReadError, BackupRecords};
 use crate::consensus::context::NodeContext;
 use crate::node::blocking::run_blocking;
 use crate::node::clock::wall_ms;
+use crate::presence::transfer::read_chunk;
 use file::BackupOutput;
 use part::{GroupCapture, GroupCaptureError, LeaderConnection};
 use rollcall_proto::ids::{GroupId, Seq};
@@ -47,6 +50,8 @@ pub struct ClusterBackup {
     context: Arc<NodeContext>,
     /// One per group, starting with the roster.
     parts: Vec<GroupCapture>,
+    /// This node's presence history, as of an event before the frozen states.
+    presence: Option<PresenceExport>,
 }
 
 impl ClusterBackup {
@@ -55,10 +60,11 @@ impl ClusterBackup {
     /// # Errors
     /// [`BackupPauseError`] if a group has no leader, or a node is too busy.
     pub(crate) async fn capture(context: &Arc<NodeContext>) -> Result<ClusterBackup, BackupPauseError> {
+        let presence = export_presence(context).await;
         let mut attempt = 1;
         loop {
             match capture_all_groups(context).await {
-                Ok(parts) => return Ok(ClusterBackup { context: context.clone(), parts }),
+                Ok(parts) => return Ok(ClusterBackup { context: context.clone(), parts, presence }),
                 Err(error) if attempt == MAX_PAUSE_ATTEMPTS => return Err(BackupPauseError(error)),
                 Err(error) => tracing::debug!(%error, attempt, "failed to pause all groups for a backup"),
             }
@@ -66,6 +72,16 @@ impl ClusterBackup {
             sleep(MAX_RETRY_DELAY.mul_f64(rand::random())).await;
         }
     }
+}
+
+/// Starts a copy of the presence history. Older versions could not restore it, so it is left out during an upgrade. A
+/// history that is not available does not prevent the backup of everything else.
+async fn export_presence(context: &NodeContext) -> Option<PresenceExport> {
+    if context.replica.roster().level() < PRESENCE {
+        return None;
+    }
+    let export = context.presence.export().await;
+    export.inspect_err(|error| tracing::warn!(%error, "taking a backup without the presence history")).ok()
 }
 
 /// Pauses all groups, and resumes them once every leader has frozen its state.
@@ -98,7 +114,7 @@ impl ClusterBackup {
     }
 
     async fn write(self, output: &mut BackupOutput) -> io::Result<()> {
-        let ClusterBackup { context, parts } = self;
+        let ClusterBackup { context, parts, presence } = self;
         let seq = parts.iter().map(|part| part.seq).max().unwrap_or(Seq(0));
         let mut last = context.replica.feed().watch();
         // This node may lag behind the roster leader, so wait until it has all events.
@@ -113,7 +129,7 @@ impl ClusterBackup {
             group_count: parts.len() as u32,
         };
         output.write_record(Kind::Header(header)).await?;
-        write_events(&context, seq, output).await?;
+        write_events(&context, presence.as_ref().map(|export| export.position().seq), seq, output).await?;
         for mut part in parts {
             let group = BackupGroup { number: part.group.0, index: part.index.0, seq: part.seq.0 };
             output.write_record(Kind::Group(group)).await?;
@@ -122,13 +138,32 @@ impl ClusterBackup {
                 output.write_record(Kind::State(chunk)).await?;
             }
         }
+        if let Some(export) = presence {
+            write_presence(export, output).await?;
+        }
         output.write_record(Kind::End(BackupEnd {})).await
     }
 }
 
-/// Copies all stored lifecycle events up to `until` into the backup.
-async fn write_events(context: &NodeContext, until: Seq, output: &mut BackupOutput) -> io::Result<()> {
-    let mut after = context.replica.feed().first().previous();
+async fn write_presence(mut export: PresenceExport, output: &mut BackupOutput) -> io::Result<()> {
+    loop {
+        let (chunk, rest) = read_chunk(export).await.map_err(io::Error::other)?;
+        let Some(rows) = chunk else { return Ok(()) };
+        output.write_record(Kind::Presence(rows)).await?;
+        export = rest;
+    }
+}
+
+/// Copies all stored lifecycle events up to `until` into the backup. `presence_seq` is the last event in its presence
+/// history, which needs all later ones.
+async fn write_events(
+    context: &NodeContext,
+    presence_seq: Option<Seq>,
+    until: Seq,
+    output: &mut BackupOutput,
+) -> io::Result<()> {
+    let before_first = context.replica.feed().first().previous();
+    let mut after = presence_seq.map_or(before_first, |seq| seq.min(before_first));
     let mut has_started = false;
     while after < until {
         let replica = context.replica.clone();
@@ -137,7 +172,8 @@ async fn write_events(context: &NodeContext, until: Seq, output: &mut BackupOutp
         events.retain(|(seq, _)| *seq <= until.0);
         let Some((first, _)) = events.first() else { break };
         let first_seq = *first;
-        if has_started && first_seq != after.next().0 {
+        let is_needed_missing = presence_seq.is_some_and(|seq| !has_started && first_seq > seq.next().0);
+        if is_needed_missing || (has_started && first_seq != after.next().0) {
             return Err(io::Error::other("events were deleted while they were read: raise events.max_stored"));
         }
         has_started = true;

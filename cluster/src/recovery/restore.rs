@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use openraft::storage::RaftLogStorage as _;
 use prost::Message as _;
+use rollcall_presence::{PresenceError, PresenceImport};
 use rollcall_proto::ids::GroupId;
 use rollcall_proto::schema::backup::backup_record::Kind;
 use rollcall_proto::schema::backup::{BackupEvents, BackupGroup};
@@ -41,6 +42,8 @@ pub enum RestoreError {
     Events(#[from] EventLogError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotStoreError),
+    #[error("its presence history cannot be restored: {0}")]
+    Presence(#[from] PresenceError),
     #[error(transparent)]
     Log(#[from] RaftLogError),
     #[error("nothing can be written to the data directory: {0}")]
@@ -59,7 +62,7 @@ pub async fn restore<R: Read>(backup: BackupRecords<R>, node: &RecoveryTarget) -
         return Err(RestoreError::NewerLevel { found: level });
     }
     let dir = DataDir::create_empty(&node.data_dir, &data_dir_identity(node))?;
-    let created_dirs = [dir.snapshots_dir(), dir.events_dir(), dir.raft_log_dir()];
+    let created_dirs = [dir.snapshots_dir(), dir.events_dir(), dir.raft_log_dir(), dir.presence_dir()];
     let restored = write_data_dir(dir, backup, node).await;
     if restored.is_err() {
         created_dirs.iter().for_each(|path| remove_dir(path));
@@ -77,7 +80,7 @@ fn remove_dir(path: &Path) {
     }
 }
 
-/// Writes the events, the snapshots and the log. No node can start on the directory until the last step is done.
+/// Writes the events, the snapshots, the presence history and the log. No node can start on the directory until the last step is done.
 async fn write_data_dir<R: Read>(
     dir: DataDir,
     mut backup: BackupRecords<R>,
@@ -91,11 +94,16 @@ async fn write_data_dir<R: Read>(
         finished_groups: vec![],
     };
     let events = EventLog::open(&dir.events_dir(), EventLogOptions::default())?;
+    let mut presence = None;
     while let Some(kind) = backup.read()? {
         match kind {
             Kind::Events(next) => append_events(&events, next)?,
             Kind::Group(group) => snapshots.begin(group)?,
             Kind::State(chunk) => snapshots.write(&chunk)?,
+            Kind::Presence(rows) => match &mut presence {
+                Some(import) => PresenceImport::write(import, &rows)?,
+                None => presence.insert(PresenceImport::begin(&dir.presence_dir())?).write(&rows)?,
+            },
             Kind::Header(_) | Kind::End(_) | Kind::Failed(_) => {
                 return Err(RestoreError::Inconsistent("its records are out of order"));
             }
@@ -108,6 +116,9 @@ async fn write_data_dir<R: Read>(
     }
     events.sync()?;
     drop(events);
+    if let Some(import) = presence {
+        import.finish()?.install()?;
+    }
     let log = RaftLog::open(&dir.raft_log_dir(), raft_log_options(&dir))?;
     for group in &groups {
         LogStore::new(log.clone(), GroupId(group.number)).purge(decode_log_id(&snapshot_log_id(group))).await?;

@@ -8,6 +8,7 @@ mod client_index;
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -50,6 +51,9 @@ const MAX_READS_PER_CONNECTION: usize = 50;
 /// How often old events are pruned while a full retention's worth is appended.
 const PRUNES_PER_RETENTION: u64 = 10;
 
+/// How many events beyond the retention are kept at most, while the presence history still needs them.
+const MAX_PINNED_EVENTS: u64 = 2_000_000;
+
 /// The append-only log of lifecycle events, with a cache of the latest and an index by client id.
 pub struct EventFeed {
     log: EventLog,
@@ -61,6 +65,8 @@ pub struct EventFeed {
     max_cached_events: usize,
     /// How many events are kept.
     retention: u64,
+    /// The events after this sequence number are not pruned yet.
+    pinned_after: AtomicU64,
     last: watch::Sender<Seq>,
     /// Notified when events wait to be written, or old ones to be pruned.
     has_backlog: Notify,
@@ -80,6 +86,7 @@ impl EventFeed {
             append_lock,
             max_cached_events,
             retention,
+            pinned_after: AtomicU64::new(u64::MAX),
             last,
             has_backlog: Notify::new(),
         }
@@ -269,7 +276,17 @@ impl EventFeed {
             self.log.append(&records)?;
         }
         self.trim_recent();
-        self.log.retain_last(self.retention)
+        let pinned = self.log.last_seq().saturating_sub(self.pinned_after.load(Ordering::Acquire));
+        self.log.retain_last(pinned.clamp(self.retention, self.retention + MAX_PINNED_EVENTS))
+    }
+
+    /// Keeps the events after `seq` on disk even beyond the retention, up to [`MAX_PINNED_EVENTS`] more. It replaces the
+    /// previous pin.
+    pub(crate) fn pin_after(&self, seq: Seq) {
+        let previous = self.pinned_after.swap(seq.0, Ordering::AcqRel);
+        if previous < seq.0 && previous < self.first().previous().0 {
+            self.has_backlog.notify_one();
+        }
     }
 
     /// Returns the files on disk, for the scrubber.

@@ -552,7 +552,9 @@ fn to_history_event(event: &roster::LifecycleEvent) -> LoggedEvent {
         Some(
             lifecycle_event::Body::Connected(_)
             | lifecycle_event::Body::Certificate(_)
-            | lifecycle_event::Body::Client(_),
+            | lifecycle_event::Body::Client(_)
+            | lifecycle_event::Body::Online(_)
+            | lifecycle_event::Body::Offline(_),
         )
         | None => (LoggedEventKind::Connected, String::new(), String::new()),
         Some(lifecycle_event::Body::Disconnected(end)) => {

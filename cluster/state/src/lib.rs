@@ -4,12 +4,14 @@
 //!   registry.
 //! - [`inbox`] has the state of a shard: retained messages and the inboxes of persistent sessions.
 //! - [`routes`], [`targets`] and [`delivery_options`] derive from the roster where a publish goes.
+//! - [`group_query`] selects registered clients by their attributes.
 //! - [`page_map`] and [`sorted_map`] are the copy-on-write maps that make snapshots cheap.
 //!
 //! `rollcall-cluster` feeds committed Raft entries to the `apply` methods, and acts on the effects that they return.
 
 pub mod delivery_options;
 pub mod flat_map;
+pub mod group_query;
 pub mod inbox;
 pub mod message;
 pub mod page_map;

@@ -1,5 +1,5 @@
 //! The roster state machine, which every node replicates: nodes, sessions, subscriptions, limits, wills, shard
-//! placements and the registry.
+//! placements, presence groups and the registry.
 //!
 //! Nodes propose batches of commands to the roster's Raft log, and every node applies them to its own [`Roster`]. Two
 //! kinds of epoch fence outdated proposers:
@@ -25,6 +25,7 @@ mod node;
 mod peer;
 mod placement;
 mod plan;
+pub mod presence;
 mod registry;
 mod release;
 mod session;
@@ -64,6 +65,7 @@ use crate::sorted_map::SortedMap;
 use effects::{ProposingNode, conflict, done, stale, unknown_command, wrap_outcome};
 use index::{ClientSessionCounts, DeviceSessions};
 use internal::InternalConnections;
+use presence::PresenceState;
 use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch, NodeId, Seq};
 use will::WillStore;
 
@@ -108,6 +110,7 @@ pub struct Roster {
     levels_above_initial: u32,
     /// Registry values by `section/name`.
     registry: SortedMap<Arc<str>, Bytes>,
+    presence: PresenceState,
 }
 
 impl Roster {
@@ -219,6 +222,9 @@ impl Roster {
             Some(Kind::SetRegistryEntry(register)) => self.set_registry_entry(proposer, register, effects),
             Some(Kind::CertificateRejected(rejected)) => self.apply_certificate_rejected(proposer, rejected, effects),
             Some(Kind::SetZone(set)) => self.set_zone(proposer, set),
+            Some(Kind::SetPresence(settings)) => self.set_presence_settings(settings),
+            Some(Kind::SettlePresence(settle)) => self.settle_presence(proposer, settle, effects),
+            Some(Kind::ExpirePresence(expire)) => self.expire_presence(expire),
             Some(Kind::NodeUp(_)) => conflict("a node that is up cannot come up"),
             Some(Kind::Recovered(_)) => conflict("a cluster that is at work is not recovered"),
             None => unknown_command(),
@@ -317,6 +323,10 @@ impl Roster {
 
     pub fn sessions(&self) -> impl Iterator<Item = &RosterSession> {
         self.sessions.iter().map(|entry| &entry.value)
+    }
+
+    pub fn sessions_with_ids(&self) -> impl Iterator<Item = (&str, &RosterSession)> {
+        self.sessions.iter().map(|entry| (&*entry.key, &entry.value))
     }
 
     /// Returns the number of sessions, online and offline.

@@ -3,7 +3,6 @@
 pub mod addresses;
 pub mod cache;
 pub mod clock;
-pub mod glob;
 pub mod pem;
 pub mod percent;
 pub mod retry;
@@ -11,3 +10,5 @@ pub mod spreadsheet;
 pub mod supervisor;
 pub mod template;
 pub mod text;
+
+pub use rollcall_proto::glob;

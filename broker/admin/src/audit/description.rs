@@ -7,11 +7,12 @@ use rollcall_util::percent;
 use crate::sessions::DisconnectClientQuery;
 
 /// For each collection under `/api/v1`, the noun that names one of its entries in an audit description.
-const COLLECTION_NOUNS: [(&str, &str); 13] = [
+const COLLECTION_NOUNS: [(&str, &str); 14] = [
     ("users", "the user"),
     ("policies", "the policy"),
     ("block-rules", "the block rule"),
     ("client-groups", "the group of clients"),
+    ("presence-groups", "the presence group"),
     ("topic-spaces", "the topic space"),
     ("permission-bindings", "the permission binding"),
     ("clients", "the registered client"),

@@ -1,12 +1,12 @@
-//! The `[events]` and `[system_topics]` sections: what the broker reports about itself and its clients.
+//! The `[events]`, `[presence]` and `[system_topics]` sections: what the broker reports about itself and its clients.
 
 use std::time::Duration;
 
 use serde::Deserialize;
 
 use crate::key::config_section;
-use crate::units::{HOUR, SECOND};
-use crate::value_type::{ValueType, choice, duration, integer};
+use crate::units::{DAY, HOUR, MIB, SECOND, TIB};
+use crate::value_type::{ValueType, choice, duration, integer, size};
 
 config_section! {
     /// The `[events]` section: how lifecycle events are stored and formatted, and the rate limit on refusal events.
@@ -31,6 +31,29 @@ config_section! {
         /// Further such events allowed per second.
         #[config(integer(1, 1_000_000), default = "100", change = Reload)]
         pub refusal_rate: u64,
+    }
+}
+
+config_section! {
+    /// The `[presence]` section: how long the history is kept, and when a client counts as offline or flapping.
+    #[derive(Copy)]
+    pub struct PresenceSection {
+        /// How long ended connections and departed clients are remembered.
+        #[config(duration(SECOND, 3_650 * DAY), default = "30d")]
+        pub retention: Duration,
+        /// Maximum disk space of the history on each node. Near it, the oldest history is dropped before its retention.
+        #[config(size(MIB, TIB), default = "1GiB")]
+        pub max_bytes: u64,
+        /// How long a client must stay away before `$events/client_offline`. `0s` turns the settled events off, except
+        /// for groups that have their own `grace`.
+        #[config(duration(0, 30 * DAY), default = "0s")]
+        pub grace: Duration,
+        /// A client that connects this often within `flapping_window` is marked as flapping.
+        #[config(integer(2, 1_000), default = "10")]
+        pub flapping_connects: u32,
+        /// The time over which connects and takeovers are counted, to find flapping clients and shared client ids.
+        #[config(duration(SECOND, DAY), default = "5m")]
+        pub flapping_window: Duration,
     }
 }
 

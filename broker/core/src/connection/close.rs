@@ -161,7 +161,8 @@ impl Connection {
                     return;
                 }
                 if let Some(event) = refusal_event {
-                    Box::pin(listener.refusal_reporter.report(&listener.cluster, peer, event)).await;
+                    let directory = &listener.access.directory;
+                    Box::pin(listener.refusal_reporter.report(&listener.cluster, directory, peer, event)).await;
                 }
                 mailbox.notify_successors(None);
             };
@@ -278,6 +279,8 @@ impl Connection {
             sockname: self.sockname(),
             reason: Reason::from(close.reason).into(),
             detail: self.event_detail(close),
+            // The reporter looks it up, and only for the refusals within its rate limit.
+            registered_name: String::new(),
         })
     }
 }

@@ -3,11 +3,12 @@
 use std::num::NonZeroU16;
 
 use bytestring::ByteString;
+use rollcall_cluster::PresenceConfig;
 use rollcall_cluster::Supervisor;
 use rollcall_cluster::tls::NodeTlsConfig;
 use rollcall_config::{self as config, Config, ListenerSection};
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::ConnectionLimits;
+use rollcall_proto::schema::roster::{ConnectionLimits, PresenceSettings};
 use rollcall_proto::schema::shard::{self, InboxLimits, RetainedLimits};
 use rollcall_proto::session::{ClientIdPolicy, KeepAliveGrace, OverflowPolicy, SessionConfig};
 use rollcall_telemetry::meters;
@@ -64,6 +65,7 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
         reap_batch_size: cluster.reap_batch_size,
         max_stored_events: config.events.max_stored,
         max_cached_events: config.events.cache_size,
+        presence: presence_config(&config.presence),
         inbox_limits,
         internal_inbox_limits: InboxLimits {
             max_messages: inbox_limits.max_messages.max(config.sinks.max_messages),
@@ -82,6 +84,17 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
         supervisor: Supervisor::default(),
         meters: meters::cluster_meters(cluster.tls.cert.is_some()),
     }
+}
+
+fn presence_config(presence: &config::PresenceSection) -> PresenceConfig {
+    let settings = PresenceSettings {
+        // The key's range fits.
+        grace_ms: presence.grace.as_millis() as u32,
+        retention_ms: presence.retention.as_millis() as u64,
+        flapping_connects: presence.flapping_connects,
+        flapping_window_ms: presence.flapping_window.as_millis() as u64,
+    };
+    PresenceConfig { settings, max_bytes: presence.max_bytes }
 }
 
 /// Returns the TLS settings for connections between nodes. Validation guarantees that all three files are set, or none.

@@ -23,8 +23,7 @@ impl Roster {
         claim: &Claim,
         effects: &mut RosterEffects,
     ) -> roster_outcome::Kind {
-        let refused = self.check_node_admission(proposer.node, claim).or_else(|| self.check_client_admission(claim));
-        if let Some(reason) = refused {
+        if let Some(reason) = self.check_admission(proposer.node, claim) {
             self.emit_refused(effects, proposer, claim, reason);
             return roster_outcome::Kind::Refused(reason.into());
         }
@@ -68,17 +67,22 @@ impl Roster {
         self.client_sessions.replace(before, Some(&session));
         self.devices.replace(&claim.client_id, before, Some(&session));
         self.internal_connections.add(&session);
+        self.count_group_connection(&claim.client_id, &session);
+        let is_newly_online = self.end_absence(proposer, &claim.client_id, &mut session, effects);
         self.sessions.insert(&claim.client_id, session);
         self.connections += 1;
         if let Some(node) = self.nodes.get_mut(&proposer.node) {
             node.connections += 1;
         }
         self.emit_connected(effects, proposer, claim, epoch);
+        if is_newly_online {
+            self.announce_online(proposer, &claim.client_id, effects);
+        }
         roster_outcome::Kind::Granted(granted)
     }
 
     /// Returns the client id of the claiming device's existing session, if it differs from the claimed one.
-    fn other_session_of_device(&self, claim: &Claim) -> Option<Arc<str>> {
+    pub(super) fn other_session_of_device(&self, claim: &Claim) -> Option<Arc<str>> {
         let name = claim.username.as_deref().filter(|_| claim.device && self.level() >= level::REGISTERED_DEVICES)?;
         self.devices.client_id(name).filter(|known| ***known != *claim.client_id).cloned()
     }
@@ -88,8 +92,7 @@ impl Roster {
     ///
     /// Returns none if the claim would be refused anyway.
     pub fn connections_to_take_over(&self, claim: &Claim, node_id: NodeId) -> Vec<ReplacedConnection> {
-        let is_refused =
-            self.check_node_admission(node_id, claim).or_else(|| self.check_client_admission(claim)).is_some();
+        let is_refused = self.check_admission(node_id, claim).is_some();
         let needs_takeover = self.level() >= level::ORDERED_TAKEOVER && !is_refused;
         if needs_takeover { self.unreported_connections(claim).collect() } else { Vec::new() }
     }
@@ -120,6 +123,13 @@ impl Roster {
             ConnectionEnd { session_expiry_secs: Some(0), ..reported_ending(claim, client_id, session.value.epoch) };
         self.disconnect(proposer, session, &ending, effects);
         self.remove_session(client_id, effects);
+    }
+
+    /// Returns the reason to refuse a claim, if there is one.
+    fn check_admission(&self, node_id: NodeId, claim: &Claim) -> Option<Reason> {
+        self.check_node_admission(node_id, claim)
+            .or_else(|| self.check_client_admission(claim))
+            .or_else(|| self.check_group_admission(claim))
     }
 
     /// Returns the reason to refuse a claim because the node is draining or a connection limit is reached.

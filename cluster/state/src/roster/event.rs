@@ -7,6 +7,7 @@ use rollcall_proto::schema::roster::{
 };
 
 use super::effects::{ProposingNode, RosterEffects, done};
+use super::presence::registered_name;
 use super::session::{ConnectionEnd, RosterSession};
 use super::{Roster, level};
 
@@ -56,6 +57,7 @@ impl Roster {
             protocol_level: claim.protocol_level,
             sockname: claim.sockname.clone(),
             device: claim.device && self.level() >= level::REGISTERED_DEVICES,
+            registered: claim.registered && self.level() >= level::PRESENCE,
         });
         self.emit(effects, claim_event(claim, proposer, epoch, body));
     }
@@ -75,6 +77,9 @@ impl Roster {
             sockname: claim.sockname.clone(),
             reason: reason.into(),
             detail: String::new(),
+            registered_name: registered_name(claim.username.as_deref(), claim.registered, claim.device)
+                .unwrap_or_default()
+                .into_owned(),
         };
         self.apply_connection_refused(proposer, &refused, effects);
     }
@@ -86,10 +91,12 @@ impl Roster {
         command: &ConnectionRefused,
         effects: &mut RosterEffects,
     ) -> roster_outcome::Kind {
+        let has_presence = self.level() >= level::PRESENCE;
         let body = lifecycle_event::Body::Disconnected(DisconnectedEvent {
             reason: command.reason,
             detail: command.detail.clone(),
             sockname: command.sockname.clone(),
+            registered_name: if has_presence { command.registered_name.clone() } else { String::new() },
             ..DisconnectedEvent::default()
         });
         let event = LifecycleEvent {
@@ -119,6 +126,8 @@ impl Roster {
             sockname: session.peer.sockname().into(),
             device: session.device,
             last_seen_ms: ending.last_seen_ms.filter(|_| session.device),
+            registered: session.registered && self.level() >= level::PRESENCE,
+            registered_name: String::new(),
         });
         self.emit(effects, session_event(client_id, session, node_label, body));
     }

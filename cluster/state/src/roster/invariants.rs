@@ -31,6 +31,7 @@ impl Roster {
         assert_eq!(devices, self.devices, "sessions by device");
         assert_eq!(internal, self.internal_connections, "internal connections");
         self.wills.check_invariants();
+        self.check_presence_invariants();
     }
 
     /// Checks that each connection is counted once: by its node while that epoch is current, and as an orphan

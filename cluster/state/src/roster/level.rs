@@ -50,6 +50,8 @@ pub const UNIQUE_IDS: u32 = SUBSCRIPTION_BUDGET;
 pub const SINK_PLACEMENT: u32 = SUBSCRIPTION_BUDGET;
 /// The feature level from which a policy may be restricted to certain listeners.
 pub const LISTENER_POLICIES: u32 = SUBSCRIPTION_BUDGET;
+/// The feature level that adds presence groups, settled events and the retention of the presence history.
+pub const PRESENCE: u32 = SUBSCRIPTION_BUDGET;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = SUBSCRIPTION_BUDGET;
 

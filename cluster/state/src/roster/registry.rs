@@ -1,6 +1,6 @@
 //! The registry: a replicated key-value store for what operators configure by name, such as users and policies.
 //!
-//! Entries are grouped into sections. The roster does not interpret their values.
+//! Entries are grouped into sections. The roster interprets only the values that define [presence groups](super::presence).
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -48,12 +48,9 @@ impl Roster {
         if before.as_ref() != value.as_ref() {
             let section = section.as_str().into();
             let name = name.as_str().into();
-            effects.registry_changes.push(RegistryChange {
-                section,
-                name,
-                before: before.clone(),
-                after: value.clone(),
-            });
+            let change = RegistryChange { section, name, before: before.clone(), after: value.clone() };
+            self.update_presence_groups(&change);
+            effects.registry_changes.push(change);
             let certificate = certificate.clone().map(lifecycle_event::Body::Certificate);
             if let Some(body) = certificate.or_else(|| client.clone().map(lifecycle_event::Body::Client)) {
                 self.emit_registry_event(proposer, body, peername, effects);

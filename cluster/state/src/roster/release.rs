@@ -110,6 +110,8 @@ impl Roster {
         let is_current = self.is_current(owner.node, owner.node_epoch);
         let reason = if is_current { ending.reason } else { self.orphan_disconnect_reason(owner) };
         let node_label = self.event_node_for(owner.node, owner.node_epoch, proposer);
+        self.uncount_group_connection(client_id, session);
+        self.begin_absence(proposer, entry, reason, effects);
         self.emit_disconnected(effects, client_id, session, node_label, &ConnectionEnd { reason, ..*ending });
         self.connections -= 1;
         self.internal_connections.remove(session);
@@ -135,6 +137,7 @@ impl Roster {
         let now = self.time;
         let Some(session) = self.sessions.get_mut(client_id) else { return };
         session.owner = None;
+        session.grace_ms = 0;
         session.disconnected_at = Some(now);
         session.session_expiry_secs = ending.session_expiry_secs_for(session);
         let epoch = session.epoch;

@@ -51,6 +51,8 @@ pub struct RosterSession {
     pub protocol_level: u8,
     pub clean_start: bool,
     pub keep_alive_secs: u16,
+    /// The grace time of a connected client whose last settled event is `client.online`. Otherwise 0.
+    pub grace_ms: u32,
     pub peer: PeerInfo,
     pub subscriptions: SubscriptionMap,
     /// The will of the current connection. When that ends, the will becomes a [`super::PendingWill`].
@@ -95,6 +97,7 @@ impl RosterSession {
             protocol_level: claim.protocol_level as u8,
             clean_start: claim.clean_start,
             keep_alive_secs: claim.keep_alive_secs as u16,
+            grace_ms: 0,
             peer: PeerInfo::new(claim.username.as_deref(), &claim.peername, &claim.sockname),
             subscriptions: resumed.map(|old| old.subscriptions.clone()).unwrap_or_default(),
             will: claim.will.as_ref().map(copy_will),

@@ -1,6 +1,6 @@
 //! Serialization of the roster for snapshots and backups.
 //!
-//! A snapshot is a header followed by one record per session, pending will and registry entry.
+//! A snapshot is a header followed by one record per session, pending will, registry entry and absence.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use rollcall_proto::schema::roster::{self as wire, RosterSnapshotHeader, Subscri
 
 use super::index::{ClientSessionCounts, DeviceSessions};
 use super::internal::InternalConnections;
+use super::presence::PresenceState;
 use super::subscription_map::SubscriptionMap;
 use super::will::WillStore;
 use super::{PeerInfo, Roster, RosterSession, SessionOwner, registry};
@@ -40,6 +41,10 @@ impl Roster {
             wills_delivered: self.wills_delivered_up_to(),
             // Omit it while it equals the log time, so that versions without this field compute the same state hash.
             wall_time_ms: if self.wall_time_ms == self.time.0 { 0 } else { self.wall_time_ms },
+            presence_settings: self.presence.settings,
+            presence_retention: self.presence.retention.as_deref().cloned(),
+            announce_from_page: self.presence.announce_from_page,
+            absence_count: self.presence.absences.len() as u64,
         };
         let mut buffer = Vec::new();
         write_record(&header, &mut buffer, out)?;
@@ -51,6 +56,9 @@ impl Roster {
         }
         for entry in self.registry_records() {
             write_record(&entry, &mut buffer, out)?;
+        }
+        for absence in self.presence.absences.records() {
+            write_record(&absence, &mut buffer, out)?;
         }
         Ok(())
     }
@@ -79,7 +87,11 @@ impl Roster {
         for _ in 0..header.registry_entry_count {
             registry::restore_entry(&mut registry, read_record(input)?);
         }
-        Ok(Roster {
+        let mut presence = PresenceState::from_header(&header);
+        for _ in 0..header.absence_count {
+            presence.absences.restore(read_record(input)?);
+        }
+        let mut roster = Roster {
             cluster_id: header.cluster_id,
             limits: header.limits.unwrap_or_default(),
             time: LogTime(header.log_time_ms),
@@ -99,7 +111,10 @@ impl Roster {
             removed_nodes: header.removed.into_iter().map(NodeId).collect(),
             levels_above_initial: header.levels_above_first,
             registry,
-        })
+            presence,
+        };
+        roster.rebuild_presence_groups();
+        Ok(roster)
     }
 }
 
@@ -131,6 +146,7 @@ impl RosterSession {
             durable: self.durable,
             registered: self.registered,
             device: self.device,
+            grace_ms: self.grace_ms,
             will: self.will.as_deref().cloned(),
         }
     }
@@ -162,6 +178,7 @@ impl RosterSession {
             durable: record.durable,
             registered: record.registered,
             device: record.device,
+            grace_ms: record.grace_ms,
             will: record.will.map(Arc::new),
         }
     }

@@ -13,6 +13,7 @@ mod nodes;
 mod overflow;
 mod placement;
 mod plan;
+mod presence;
 mod registry;
 mod releases;
 mod sorted;
@@ -234,6 +235,8 @@ fn describe_event(event: &LifecycleEvent) -> String {
         lifecycle_event::Body::Unsubscribed(from) => format!("unsubscribed {}", from.filter),
         lifecycle_event::Body::Certificate(certificate) => format!("certificate {}", certificate.sn),
         lifecycle_event::Body::Client(client) => format!("client {}", client.name),
+        lifecycle_event::Body::Online(_) => "online".into(),
+        lifecycle_event::Body::Offline(end) => format!("offline {:?}", end.reason()),
     };
     format!("{} {} {description} on {}", event.client_id, event.epoch, event.node_name)
 }

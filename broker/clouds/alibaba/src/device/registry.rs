@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rollcall_access::registry::parse_value;
 use rollcall_access::{AccessDirectory, ClientAttributes, DeviceRegistry, Policy};
-use rollcall_state::roster::RegistryChange;
+use rollcall_state::roster::{RegistryChange, Roster};
 
 use super::login::device_grants;
 use super::ticket::IotIdIndex;
@@ -108,5 +108,16 @@ impl DeviceRegistry for DeviceIndex {
 
     fn grants(&self, username: &str) -> Option<(ClientAttributes, Arc<[Policy]>)> {
         DeviceId::from_username(username).map(|id| device_grants(&id))
+    }
+
+    fn usernames<'a>(&self, roster: &'a Roster) -> Box<dyn Iterator<Item = String> + 'a> {
+        let ids =
+            roster.registry_entries(DEVICES_SECTION, None).filter_map(|(name, _)| DeviceId::from_entry_name(name));
+        Box::new(ids.map(|id| id.username()))
+    }
+
+    fn created_at_ms(&self, roster: &Roster, username: &str) -> Option<u64> {
+        let value = roster.registry_entry(DEVICES_SECTION, &DeviceId::from_username(username)?.to_string())?;
+        parse_value::<DeviceEntry>(value).map(|device| device.created_at)
     }
 }

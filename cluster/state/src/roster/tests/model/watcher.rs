@@ -77,8 +77,11 @@ impl EffectsWatcher {
             lifecycle_event::Body::Subscribed(_) | lifecycle_event::Body::Unsubscribed(_) => {
                 assert_eq!(client.online, Some(event.epoch), "{event:?}");
             }
-            lifecycle_event::Body::Certificate(_) | lifecycle_event::Body::Client(_) => {
-                panic!("the model has no registry: {event:?}")
+            lifecycle_event::Body::Certificate(_)
+            | lifecycle_event::Body::Client(_)
+            | lifecycle_event::Body::Online(_)
+            | lifecycle_event::Body::Offline(_) => {
+                panic!("the model has no registry and no grace time: {event:?}")
             }
         }
     }

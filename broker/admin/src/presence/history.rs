@@ -1,0 +1,160 @@
+//! The route for one client's connections over time, as JSON or CSV.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::response::{IntoResponse as _, Response};
+use rollcall_core::events::reason_name;
+use rollcall_core::system_topics::emqx::format_rfc3339;
+use rollcall_presence::{ConnectionInterval, HistoryRequest};
+use rollcall_util::spreadsheet::escape_cell;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{ExportFormat, QueryScope, check_range, csv_response, run_query, unknown_client_problem, wants_csv};
+use crate::extract::{ApiPath, ApiQuery};
+use crate::paging::page_size_or_default;
+use crate::problem::Problem;
+use crate::query_time::QueryClock;
+use crate::responses::{BadRequest, HistoryGone, HistoryUnavailable, NotFound};
+use crate::state::AdminState;
+
+const DEFAULT_INTERVALS_PER_PAGE: usize = 1_000;
+const MAX_INTERVALS_PER_PAGE: usize = 10_000;
+/// The maximum number of intervals in a CSV file, which is built in memory.
+const MAX_CSV_INTERVALS: usize = 500_000;
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct HistoryQuery {
+    /// The start of the range: RFC 3339, milliseconds since the Unix epoch, or a duration before now (`2h`). By default
+    /// the client's first known connect.
+    since: Option<String>,
+    /// The end of the range, in the same forms. Now by default.
+    until: Option<String>,
+    /// The page size: 1 to 10000, 1000 by default. It does not apply to CSV.
+    limit: Option<usize>,
+    /// The `next` of the previous page.
+    cursor: Option<String>,
+    /// `csv` returns all intervals of the range as a file.
+    #[param(inline)]
+    format: Option<ExportFormat>,
+}
+
+/// The connections of a client within a range of time. All times are in milliseconds since the Unix epoch.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct PresenceHistoryPage {
+    clientid: String,
+    /// The connections that overlap the range, oldest first. The first page has the newest ones.
+    intervals: Vec<PresenceInterval>,
+    /// The share of the whole range in which the client was online, from 0 to 1.
+    uptime: f64,
+    since: u64,
+    until: u64,
+    /// Whether `since` is later than requested, because the history does not reach back further.
+    truncated: bool,
+    /// Send it as `cursor`, to the same node, to get older intervals. Null if there are none.
+    next: Option<String>,
+    /// The `seq` of the last event that this answer includes.
+    seq: u64,
+}
+
+/// One connection of a client.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct PresenceInterval {
+    connected_at: u64,
+    /// Null while the connection lasts.
+    disconnected_at: Option<u64>,
+    /// Why it ended.
+    reason: Option<&'static str>,
+    /// The name of the node that the client connected to.
+    node: Option<String>,
+    /// Address and port of the client.
+    peername: String,
+}
+
+impl From<ConnectionInterval> for PresenceInterval {
+    fn from(interval: ConnectionInterval) -> Self {
+        PresenceInterval {
+            connected_at: interval.connected_at_ms,
+            disconnected_at: interval.disconnected_at_ms,
+            reason: interval.reason.map(reason_name),
+            node: interval.node,
+            peername: interval.peername,
+        }
+    }
+}
+
+/// Returns when a client was connected, why each connection ended, and its uptime.
+#[utoipa::path(
+    get, path = "/api/v1/presence/{clientid}/history", tag = "presence",
+    params(
+        ("clientid" = String, Path, description = "The client id, or the name of a registered client or device, percent-encoded"),
+        HistoryQuery,
+    ),
+    responses(
+        (status = 200, description = "The client's history", content(
+            (PresenceHistoryPage = "application/json"), (String = "text/csv")
+        )),
+        BadRequest, NotFound, HistoryGone, HistoryUnavailable,
+    )
+)]
+pub(crate) async fn get_presence_history(
+    State(state): State<AdminState>,
+    headers: HeaderMap,
+    ApiPath(client_id): ApiPath<String>,
+    ApiQuery(query): ApiQuery<HistoryQuery>,
+) -> Result<Response, Problem> {
+    let clock = QueryClock::new(state.cluster()?);
+    let since_ms = clock.parse_optional("since", query.since.as_deref())?;
+    let until_ms = clock.parse_optional("until", query.until.as_deref())?;
+    let cursor = query.cursor.as_deref().map(str::parse).transpose();
+    let cursor = cursor.map_err(|_| Problem::bad_request("cursor: send the `next` of the previous page, unchanged"))?;
+    let page_size = page_size_or_default(query.limit.or(Some(DEFAULT_INTERVALS_PER_PAGE)), MAX_INTERVALS_PER_PAGE)?;
+    let is_csv = wants_csv(query.format, &headers);
+    let limit = if is_csv { MAX_CSV_INTERVALS } else { page_size };
+    run_query(&state, QueryScope::Client, move |view, registered| {
+        let until_ms = check_range(view, since_ms, until_ms)?;
+        let history = view.history(&client_id, HistoryRequest { since_ms, until_ms, cursor, limit }, registered)?;
+        let history = history.ok_or_else(|| unknown_client_problem(&client_id, view, None))?;
+        if is_csv && history.next.is_some() {
+            let detail =
+                format!("the range has more than {MAX_CSV_INTERVALS} intervals: shorten it with since and until");
+            return Err(Problem::bad_request(detail).into());
+        }
+        if is_csv {
+            return Ok(csv_response("history", &history.client_id, intervals_as_csv(&history.intervals)));
+        }
+        let page = PresenceHistoryPage {
+            clientid: history.client_id,
+            intervals: history.intervals.into_iter().map(PresenceInterval::from).collect(),
+            uptime: history.uptime,
+            since: history.range.since_ms,
+            until: history.range.until_ms,
+            truncated: since_ms.is_some_and(|since_ms| since_ms < history.range.since_ms),
+            next: history.next.map(|cursor| cursor.to_string()),
+            seq: view.seq().0,
+        };
+        Ok(Json(page).into_response())
+    })
+    .await
+}
+
+fn intervals_as_csv(intervals: &[ConnectionInterval]) -> String {
+    let mut csv = "connected_at,disconnected_at,seconds,reason,node,peername\r\n".to_owned();
+    for interval in intervals {
+        let seconds = |end_ms: u64| format!("{:.3}", end_ms.saturating_sub(interval.connected_at_ms) as f64 / 1_000.0);
+        let cells = [
+            format_rfc3339(interval.connected_at_ms),
+            interval.disconnected_at_ms.map(format_rfc3339).unwrap_or_default(),
+            interval.disconnected_at_ms.map(seconds).unwrap_or_default(),
+            interval.reason.map(reason_name).unwrap_or_default().to_owned(),
+            escape_cell(interval.node.as_deref().unwrap_or_default()),
+            escape_cell(&interval.peername),
+        ];
+        csv += &cells.join(",");
+        csv += "\r\n";
+    }
+    csv
+}

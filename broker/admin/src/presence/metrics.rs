@@ -1,0 +1,30 @@
+//! The metrics about presence that are read at scrape time.
+
+use std::time::Duration;
+
+use rollcall_telemetry::exposition::MetricsText;
+use rollcall_telemetry::table;
+use tokio::time::timeout;
+
+use super::groups::GroupSizes;
+use crate::state::AdminState;
+
+/// How long a scrape waits for the members of the groups to be counted, before it leaves out the offline ones.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Renders the metrics in the Prometheus text format. There are none while the node is starting.
+pub(crate) async fn render_presence_metrics(state: &AdminState) -> String {
+    let Ok(cluster) = state.cluster() else { return String::new() };
+    let mut page = MetricsText::default();
+    page.add(&table::PRESENCE_DISK, cluster.presence().disk_bytes() as f64);
+    page.add(&table::PRESENCE_LAG, cluster.presence().lag_events() as f64);
+    let sizes = timeout(COUNT_TIMEOUT, GroupSizes::current(state)).await.ok().and_then(Result::ok);
+    let roster = cluster.roster();
+    let series = roster.group_connections().flat_map(|(group, online)| {
+        let offline = sizes.as_ref().and_then(|sizes| sizes.offline_count(&group.name, online));
+        let counts = [("online", Some(online)), ("offline", offline)].into_iter();
+        counts.filter_map(|(state, count)| Some(([&*group.name, state], count? as f64)))
+    });
+    page.add_labeled(&table::GROUP_CLIENTS, series);
+    page.into_text()
+}

@@ -1,0 +1,80 @@
+//! The JSON format of the settled events, which ignore absences that are shorter than a grace time.
+
+use rollcall_proto::schema::roster::{LifecycleEvent, OfflineEvent, OnlineEvent};
+use serde::Serialize;
+
+use super::{name, reason_name};
+
+/// A client has connected for the first time, or for the first time since its `client.offline`.
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = OnlineShape))]
+pub struct OnlineEventJson<'a> {
+    clientid: &'a str,
+    event: &'static str,
+    timestamp: u64,
+    node: &'a str,
+    /// Empty if the client sent no username.
+    username: &'a str,
+    peername: &'a str,
+    connected_at: u64,
+    /// The names of the client's presence groups.
+    groups: &'a [String],
+    seq: u64,
+    epoch: u64,
+}
+
+/// A client has stayed away for its grace time. The fields describe its last connection.
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = OfflineShape))]
+pub struct OfflineEventJson<'a> {
+    clientid: &'a str,
+    event: &'static str,
+    timestamp: u64,
+    node: &'a str,
+    /// Empty if the client sent no username.
+    username: &'a str,
+    peername: &'a str,
+    disconnected_at: u64,
+    reason: &'static str,
+    /// The names of the client's presence groups.
+    groups: &'a [String],
+    seq: u64,
+    epoch: u64,
+}
+
+impl<'a> OnlineEventJson<'a> {
+    pub(super) fn new(event: &'a LifecycleEvent, node: &'a str, body: &'a OnlineEvent) -> Self {
+        OnlineEventJson {
+            clientid: &event.client_id,
+            event: name(event),
+            timestamp: event.time_ms,
+            node,
+            username: event.username(),
+            peername: &event.peername,
+            connected_at: body.connected_at_ms,
+            groups: &body.groups,
+            seq: event.seq,
+            epoch: event.epoch,
+        }
+    }
+}
+
+impl<'a> OfflineEventJson<'a> {
+    pub(super) fn new(event: &'a LifecycleEvent, node: &'a str, body: &'a OfflineEvent) -> Self {
+        OfflineEventJson {
+            clientid: &event.client_id,
+            event: name(event),
+            timestamp: event.time_ms,
+            node,
+            username: event.username(),
+            peername: &event.peername,
+            disconnected_at: body.disconnected_at_ms,
+            reason: reason_name(body.reason()),
+            groups: &body.groups,
+            seq: event.seq,
+            epoch: event.epoch,
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Enumerates all clients with their state at one time, for lists, counts and the uptime of groups.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher as _, RandomState};
+
+use prost::Message as _;
+use redb::ReadableTable as _;
+use rollcall_proto::schema::roster::Reason;
+use rollcall_state::roster::presence::GroupCandidate;
+
+use crate::client::KnownClient;
+use crate::error::Result;
+use crate::rows::{ClientRow, RefusalRow, key_as_text};
+use crate::view::{FlappingWindow, known_reason};
+use crate::{PresenceView, RegisteredClient, RegisteredClients};
+
+/// Which clients a scan visits, and what it finds out about them.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct FleetScan<'a> {
+    /// The time of the states. `None` for the present.
+    pub at_ms: Option<u64>,
+    /// Whether to find out which clients are flapping.
+    pub needs_flapping: bool,
+    /// If set, those of them that have not connected are visited too.
+    pub registered: Option<&'a dyn RegisteredClients>,
+    /// Whether client ids that were only ever refused are visited too.
+    pub includes_refused: bool,
+}
+
+/// A client as a scan sees it.
+pub(crate) struct ScannedClient<'a> {
+    pub client: GroupCandidate<'a>,
+    /// The address of its latest connection or refusal.
+    pub peername: &'a str,
+    pub online: bool,
+    /// When it connected or disconnected, or else when it was registered or refused.
+    pub since_ms: u64,
+    pub reason: Option<Reason>,
+    pub is_flapping: bool,
+    pub source: ScanSource<'a>,
+}
+
+/// The borrowed form of [`KnownClient`].
+#[derive(Clone, Copy)]
+pub(crate) enum ScanSource<'a> {
+    Connected { row: &'a ClientRow, from_interval_id: u64 },
+    Registered(&'a RegisteredClient),
+    Refused,
+}
+
+impl From<ScanSource<'_>> for KnownClient {
+    fn from(source: ScanSource<'_>) -> Self {
+        match source {
+            ScanSource::Connected { row, from_interval_id } => {
+                KnownClient::Connected { row: row.clone(), from_interval_id }
+            }
+            ScanSource::Registered(client) => KnownClient::Registered(client.clone()),
+            ScanSource::Refused => KnownClient::Refused,
+        }
+    }
+}
+
+impl<'a> ScannedClient<'a> {
+    fn never_connected(client: GroupCandidate<'a>, peername: &'a str, since_ms: u64, source: ScanSource<'a>) -> Self {
+        ScannedClient { client, peername, online: false, since_ms, reason: None, is_flapping: false, source }
+    }
+}
+
+/// A client's state at one time, as far as its intervals decide it. It is small, because there is one per client.
+#[derive(Clone, Copy, Default)]
+struct IntervalState {
+    /// The last interval that had begun, or 0 if there is none.
+    interval_id: u64,
+    /// When that interval began if `online`, and otherwise when it ended.
+    since_ms: u64,
+    online: bool,
+    /// The reason of the last interval that had ended.
+    reason: u8,
+}
+
+/// The client ids and registered names that a scan has visited. It keeps only their 64-bit hashes.
+#[derive(Default)]
+struct VisitedNames {
+    hasher: RandomState,
+    hashes: HashSet<u64>,
+}
+
+/// Client ids and the keys of registered clients are different namespaces.
+#[derive(Hash)]
+enum VisitedName<'a> {
+    ClientId(&'a str),
+    RegisteredKey(&'a str),
+}
+
+impl VisitedNames {
+    /// Returns whether the name is new.
+    fn insert(&mut self, name: VisitedName<'_>) -> bool {
+        self.hashes.insert(self.hasher.hash_one(name))
+    }
+}
+
+impl PresenceView {
+    /// Calls `visit` once for each client: first for those that have connected, in the order of their ids.
+    pub(crate) fn scan_fleet(&self, scan: FleetScan<'_>, visit: &mut dyn FnMut(&ScannedClient<'_>)) -> Result<()> {
+        let registered = scan.registered.filter(|registered| registered.keys().next().is_some());
+        let refused = if scan.includes_refused { self.known_refusals(scan.at_ms)? } else { Vec::new() };
+        let has_other_sources = registered.is_some() || !refused.is_empty();
+        let mut visited = VisitedNames::default();
+        self.scan_connected(scan, &mut |scanned, row| {
+            if has_other_sources {
+                visited.insert(VisitedName::ClientId(scanned.client.client_id));
+                if let Some(key) = row.registered_key() {
+                    visited.insert(VisitedName::RegisteredKey(&key));
+                }
+            }
+            visit(scanned);
+        })?;
+
+        if let Some(registered) = registered {
+            for key in registered.keys() {
+                let is_unvisited = visited.insert(VisitedName::RegisteredKey(&key));
+                let Some(client) = is_unvisited.then(|| registered.get(&key)).flatten() else { continue };
+                let existed = scan.at_ms.is_none_or(|at_ms| client.created_at_ms <= at_ms);
+                if existed && visited.insert(VisitedName::ClientId(&client.name)) {
+                    let source = ScanSource::Registered(&client);
+                    visit(&ScannedClient::never_connected(client.candidate(), "", client.created_at_ms, source));
+                }
+            }
+        }
+
+        for (client_id, refusal) in &refused {
+            if visited.insert(VisitedName::ClientId(client_id)) {
+                let client = GroupCandidate { client_id, username: refusal.username.as_deref(), registered: false };
+                visit(&ScannedClient::never_connected(client, &refusal.peername, refusal.at_ms, ScanSource::Refused));
+            }
+        }
+        Ok(())
+    }
+
+    /// Visits the clients that had connected by the time of the scan.
+    fn scan_connected(&self, scan: FleetScan<'_>, visit: &mut dyn FnMut(&ScannedClient<'_>, &ClientRow)) -> Result<()> {
+        let states = scan.at_ms.map(|at_ms| self.interval_states_at(at_ms)).transpose()?;
+        let window = self.flapping_window(scan.at_ms);
+        let connects = if scan.needs_flapping { self.count_ended_connects(window)? } else { Vec::new() };
+        let mut row = ClientRow::default();
+        for entry in self.clients.iter()? {
+            let (key, value) = entry?;
+            row.clear();
+            row.merge(value.value())?;
+            let state = match &states {
+                Some(states) => states.get(row.number as usize).copied().unwrap_or_default(),
+                None => self.current_interval_state(&row),
+            };
+            let is_connected = row.is_connected_since(scan.at_ms.unwrap_or(u64::MAX));
+            if !is_connected && state.interval_id == 0 {
+                continue;
+            }
+            let ended_connects = connects.get(row.number as usize).copied().unwrap_or_default();
+            let recent_connects = ended_connects + u32::from(row.online && window.contains(row.since_ms));
+            let scanned = ScannedClient {
+                client: row.candidate(key_as_text(key.value())?),
+                peername: &row.peername,
+                online: is_connected || state.online,
+                since_ms: if is_connected { row.since_ms } else { state.since_ms },
+                reason: known_reason(state.reason),
+                is_flapping: recent_connects >= window.min_connects,
+                source: ScanSource::Connected { row: &row, from_interval_id: state.interval_id },
+            };
+            visit(&scanned, &row);
+        }
+        Ok(())
+    }
+
+    /// Returns the present state of a client's intervals, for which its row is enough.
+    fn current_interval_state(&self, row: &ClientRow) -> IntervalState {
+        if row.last_end_ms < self.expired_before_ms {
+            return IntervalState::default();
+        }
+        IntervalState {
+            interval_id: row.last_interval_id,
+            since_ms: row.last_end_ms,
+            online: false,
+            reason: row.last_reason as u8,
+        }
+    }
+
+    /// Replays the intervals up to `at_ms`, and returns the states by client number.
+    fn interval_states_at(&self, at_ms: u64) -> Result<Vec<IntervalState>> {
+        let mut states = vec![IntervalState::default(); self.meta.client_number_count as usize];
+        self.intervals.scan(
+            |times| times.min_ms <= at_ms,
+            |interval_id, span| {
+                let Some(state) = states.get_mut(span.client_number as usize) else { return };
+                if span.end_ms <= at_ms {
+                    *state = IntervalState { interval_id, since_ms: span.end_ms, online: false, reason: span.reason };
+                } else if span.start_ms <= at_ms {
+                    *state = IntervalState { interval_id, since_ms: span.start_ms, online: true, reason: state.reason };
+                }
+            },
+        )?;
+        Ok(states)
+    }
+
+    /// Counts, by client number, the intervals that began within the window.
+    fn count_ended_connects(&self, window: FlappingWindow) -> Result<Vec<u32>> {
+        let mut connects = vec![0; self.meta.client_number_count as usize];
+        self.intervals.scan(
+            |times| times.max_ms > window.after_ms && times.min_ms <= window.until_ms,
+            |_, span| {
+                if let Some(count) = connects.get_mut(span.client_number as usize) {
+                    *count += u32::from(window.contains(span.start_ms));
+                }
+            },
+        )?;
+        Ok(connects)
+    }
+
+    /// Returns the recently refused client ids, each with its refusal.
+    pub(crate) fn known_refusals(&self, at_ms: Option<u64>) -> Result<Vec<(String, RefusalRow)>> {
+        let mut found = Vec::new();
+        for entry in self.refusals.iter()? {
+            let (key, value) = entry?;
+            let refusal = RefusalRow::decode(value.value())?;
+            if self.is_refusal_known(&refusal, at_ms) {
+                found.push((key_as_text(key.value())?.to_owned(), refusal));
+            }
+        }
+        Ok(found)
+    }
+}

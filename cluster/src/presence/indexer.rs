@@ -1,0 +1,216 @@
+//! The task that opens or obtains the presence store, adds the events to it, and deletes what has expired.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rollcall_presence::{HistoryOrigin, PresenceError, PresenceStore, StorePosition};
+use rollcall_proto::ids::Seq;
+use rollcall_proto::schema::roster::{ExpirePresence, roster_command};
+use rollcall_state::roster::Roster;
+use rollcall_util::retry::Backoff;
+use tokio::time::{Instant, sleep};
+
+use super::transfer::fetch_older_history;
+use super::{HistoryError, PresenceHistory};
+use crate::consensus::context::NodeContext;
+use crate::consensus::propose::RosterClient;
+use crate::node::blocking::run_blocking;
+use crate::node::clock::next_tick;
+
+/// How often new events are written. A long interval makes them cheap, because a batch shares its pages and its sync.
+const WRITE_INTERVAL: Duration = Duration::from_secs(5);
+/// The delays before the store is opened again after an error.
+const REOPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(30));
+/// The delays between the requests for an older history, while this one does not begin with the cluster's first event.
+const OLDER_HISTORY_BACKOFF: Backoff = Backoff::new(WRITE_INTERVAL, Duration::from_secs(60));
+/// History is dropped early when it uses this share of `presence.max_bytes`. The rest is for the pages that a
+/// transaction copies.
+const MAX_USED_SHARE: f64 = 0.8;
+/// The smallest share of the history that is dropped then.
+const MIN_DROPPED_SHARE: f64 = 0.1;
+/// The size is measured again after this many events per MiB of `presence.max_bytes`, which add a few percent of it.
+const EVENTS_PER_SIZE_CHECK_AND_MIB: u64 = 200;
+
+/// Keeps this node's [`PresenceHistory`] up to date.
+pub(crate) struct PresenceIndexer {
+    context: Arc<NodeContext>,
+    history: Arc<PresenceHistory>,
+    proposals: RosterClient,
+    /// The size is not measured before this event.
+    next_size_check: Seq,
+    reopen_backoff: Backoff,
+}
+
+impl PresenceIndexer {
+    pub(crate) fn new(context: Arc<NodeContext>, proposals: RosterClient) -> Self {
+        let history = context.presence.clone();
+        PresenceIndexer { context, history, proposals, next_size_check: Seq(0), reopen_backoff: REOPEN_BACKOFF }
+    }
+
+    /// Runs for ever. An error never stops the node, because clients do not depend on the history.
+    pub(crate) async fn run(mut self) {
+        loop {
+            let Err(error) = self.open_and_follow().await;
+            self.history.store.send_replace(None);
+            match error {
+                HistoryError::Loading | HistoryError::Store(PresenceError::MissingEvents { .. }) => {}
+                HistoryError::Store(error) if error.is_damage() => self.set_aside_damaged_store(&error),
+                HistoryError::Store(error) => {
+                    tracing::warn!(%error, "failed to update the presence history; will retry")
+                }
+            }
+            sleep(self.reopen_backoff.next_delay()).await;
+        }
+    }
+
+    fn set_aside_damaged_store(&self, error: &PresenceError) {
+        match PresenceStore::set_aside_as_damaged(&self.history.dir) {
+            Ok(path) => {
+                tracing::error!(%error, moved_to = %path.display(), "the presence history is damaged; replacing it")
+            }
+            Err(cause) => tracing::error!(%error, %cause, "the presence history is damaged, and cannot be moved"),
+        }
+    }
+
+    /// Opens the store and follows the events, until that fails or a query has closed the store.
+    async fn open_and_follow(&mut self) -> Result<Infallible, HistoryError> {
+        let (mut store, mut position) = self.open().await?;
+        self.history.publish(store.clone(), position.seq);
+        let mut stores = self.history.store.subscribe();
+        let mut backoff = OLDER_HISTORY_BACKOFF;
+        let mut next_fetch_at = Instant::now();
+        loop {
+            if position.origin != HistoryOrigin::COMPLETE && Instant::now() >= next_fetch_at {
+                if let Some(older) = fetch_older_history(&self.context, position.origin).await {
+                    (store, position) = self.install(older).await?;
+                    self.history.publish(store.clone(), position.seq);
+                }
+                self.history.replica.feed().pin_after(position.seq);
+                next_fetch_at = Instant::now() + backoff.next_delay();
+            }
+            tokio::select! {
+                biased;
+                _ = stores.wait_for(Option::is_none) => return Err(HistoryError::Loading),
+                () = next_tick(WRITE_INTERVAL) => {}
+            }
+            position = self.write(&store, position).await?;
+            self.reopen_backoff.reset();
+            self.enforce_size_limit(&store, position).await?;
+        }
+    }
+
+    /// Returns the store on this disk if it can be continued. Otherwise copies or builds the best one that is available.
+    async fn open(&self) -> Result<(Arc<PresenceStore>, StorePosition), HistoryError> {
+        let history = &self.history;
+        history.replica.feed().pin_after(Seq(0));
+        // The roster must have a cluster, and must not be older than the event log, as it may be during a replay.
+        let is_usable = |roster: &Roster| roster.cluster_id() != 0 && roster.seq() >= history.min_continuable_seq();
+        let mut applied = history.replica.applied();
+        applied.wait_for(|_| is_usable(&history.replica.roster())).await.map_err(|_| HistoryError::Loading)?;
+
+        let dir = history.dir.clone();
+        if let Some(store) = run_blocking(move || PresenceStore::open(&dir)).await?? {
+            let position = store.position()?;
+            let is_of_this_cluster = position.cluster_id == history.replica.roster().cluster_id();
+            if is_of_this_cluster && position.seq >= history.min_continuable_seq() {
+                return Ok((Arc::new(store), position));
+            }
+            tracing::info!(seq = position.seq.0, "the event log does not continue the presence history; replacing it");
+        }
+
+        let roster = history.replica.roster().clone();
+        let origin = match history.min_continuable_seq().next() {
+            Seq(1) => HistoryOrigin::COMPLETE,
+            first_seq => HistoryOrigin { first_seq, baseline_seq: roster.seq() },
+        };
+        if origin != HistoryOrigin::COMPLETE
+            && let Some(older) = fetch_older_history(&self.context, origin).await
+        {
+            return self.install(older).await;
+        }
+        self.install(self.build(origin, roster).await?).await
+    }
+
+    /// Builds a store from the events that this node still has, and from the sessions that they do not mention.
+    async fn build(&self, origin: HistoryOrigin, roster: Roster) -> Result<PresenceStore, HistoryError> {
+        let history = self.history.clone();
+        let mut last_event = history.replica.feed().watch();
+        last_event.wait_for(|last| *last >= origin.baseline_seq).await.map_err(|_| HistoryError::Loading)?;
+        let build = move || {
+            let store = PresenceStore::create(&history.dir, roster.cluster_id(), origin)?;
+            if origin != HistoryOrigin::COMPLETE {
+                tracing::info!(first_seq = origin.first_seq.0, "starting the presence history from the stored events");
+                history.append_events(&store, origin.baseline_seq)?;
+                store.add_baseline(&roster)?;
+            }
+            Ok::<_, PresenceError>(store)
+        };
+        Ok(run_blocking(build).await??)
+    }
+
+    /// Replaces the file on disk with a new store.
+    async fn install(&self, store: PresenceStore) -> Result<(Arc<PresenceStore>, StorePosition), HistoryError> {
+        let replica = self.history.replica.clone();
+        let install = move || {
+            replica.feed().sync()?;
+            store.install()?;
+            let position = store.position()?;
+            Ok::<_, PresenceError>((Arc::new(store), position))
+        };
+        Ok(run_blocking(install).await??)
+    }
+
+    /// Adds the new events and deletes what has expired. `durable` is the position after the last call.
+    async fn write(&self, store: &Arc<PresenceStore>, durable: StorePosition) -> Result<StorePosition, HistoryError> {
+        let expired_before_ms = self.history.replica.roster().presence_expired_before_ms();
+        // A roster that is still being replayed has an outdated time, which must not make deleted history look complete.
+        let is_roster_current = self.history.replica.roster().seq() >= durable.seq;
+        let needs_pruning = is_roster_current && expired_before_ms != durable.pruned_before_ms;
+        if !needs_pruning && self.history.replica.feed().last() <= durable.seq {
+            return Ok(durable);
+        }
+        let write = move |history: &PresenceHistory, store: &PresenceStore| {
+            if needs_pruning {
+                store.prune(expired_before_ms)?;
+            }
+            history.catch_up_durably(store)
+        };
+        self.history.with_store(store, write).await
+    }
+
+    /// On the roster leader, has the whole cluster drop its oldest history if this store is nearly too large.
+    async fn enforce_size_limit(
+        &mut self,
+        store: &Arc<PresenceStore>,
+        position: StorePosition,
+    ) -> Result<(), HistoryError> {
+        let max_bytes = self.context.config.presence.max_bytes;
+        let max_used_bytes = max_bytes as f64 * MAX_USED_SHARE;
+        let is_due = position.seq >= self.next_size_check && self.context.leader_service.leader_term().is_some();
+        if !is_due || (self.history.disk_bytes() as f64) < max_used_bytes {
+            return Ok(());
+        }
+        self.next_size_check = Seq(position.seq.0 + (max_bytes >> 20) * EVENTS_PER_SIZE_CHECK_AND_MIB);
+        let used_bytes = self.history.with_store(store, |_, store| store.used_bytes()).await?;
+        if (used_bytes as f64) < max_used_bytes {
+            return Ok(());
+        }
+        let (oldest_ms, now_ms) = self.history.query(|view| Ok((view.oldest_ms(), view.now_ms()))).await?;
+        let dropped_share = (1.0 - max_used_bytes / used_bytes as f64).max(MIN_DROPPED_SHARE);
+        let before_ms = oldest_ms + (now_ms.saturating_sub(oldest_ms) as f64 * dropped_share) as u64;
+        let kept = Duration::from_secs(now_ms.saturating_sub(before_ms) / 1_000);
+        tracing::warn!(used_bytes, ?kept, "dropping presence history before its retention; raise presence.max_bytes");
+        if let Err(error) =
+            self.proposals.propose(roster_command::Kind::ExpirePresence(ExpirePresence { before_ms })).await
+        {
+            tracing::debug!(%error, "failed to shorten the presence history");
+        }
+        // The history is not spread evenly over time, so this may not have been enough. Once only the clients themselves
+        // are left, more attempts would not help.
+        if kept > WRITE_INTERVAL * 2 {
+            self.next_size_check = position.seq;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,121 @@
+//! Counts the connections of each presence group, and enforces the groups' limits.
+
+use std::sync::Arc;
+
+use rollcall_proto::schema::roster::{Claim, Reason};
+
+use super::groups::{GroupCandidate, PresenceGroup, parse_attributes};
+use crate::roster::internal::is_internal;
+use crate::roster::{RegistryChange, Roster, RosterSession};
+use crate::sorted_map::SortedMap;
+
+/// The numbers of connections, including orphans. They are rebuilt when a snapshot is read.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct GroupCounts {
+    /// In the order of the groups.
+    by_group: Vec<u64>,
+    /// By the key of a registered client, so that a change of its attributes needs no scan of the sessions. It is empty
+    /// unless a group uses a client group.
+    by_client: SortedMap<Arc<str>, u64>,
+}
+
+impl GroupCounts {
+    /// Adds `delta` connections of one client.
+    fn add(&mut self, roster: &Roster, client: GroupCandidate<'_>, delta: i64) {
+        for (index, _) in roster.indexed_groups_of(client) {
+            self.by_group[index] = self.by_group[index].saturating_add_signed(delta);
+        }
+        if roster.presence.groups.uses_client_groups
+            && let Some(key) = client.client_key()
+        {
+            match self.by_client.get(&*key).copied().unwrap_or_default().saturating_add_signed(delta) {
+                0 => self.by_client.remove(&*key),
+                count => self.by_client.insert(key.into(), count),
+            };
+        }
+    }
+}
+
+impl Roster {
+    /// Iterates over the presence groups, each with its number of connections.
+    pub fn group_connections(&self) -> impl Iterator<Item = (&PresenceGroup, u64)> {
+        self.presence.groups.iter().zip(self.presence.counts.by_group.iter().copied())
+    }
+
+    pub(in crate::roster) fn count_group_connection(&mut self, client_id: &str, session: &RosterSession) {
+        self.add_group_connections(client_id, session, 1);
+    }
+
+    pub(in crate::roster) fn uncount_group_connection(&mut self, client_id: &str, session: &RosterSession) {
+        self.add_group_connections(client_id, session, -1);
+    }
+
+    fn add_group_connections(&mut self, client_id: &str, session: &RosterSession, delta: i64) {
+        if self.presence.groups.is_empty() {
+            return;
+        }
+        let Some(client) = GroupCandidate::of_session(client_id, session) else { return };
+        let mut counts = std::mem::take(&mut self.presence.counts);
+        counts.add(self, client, delta);
+        self.presence.counts = counts;
+    }
+
+    /// Counts the connections of all groups by scanning the sessions.
+    pub(super) fn recount_group_connections(&self) -> GroupCounts {
+        let mut counts = GroupCounts { by_group: vec![0; self.presence.groups.iter().len()], ..GroupCounts::default() };
+        if self.presence.groups.is_empty() {
+            return counts;
+        }
+        let connected = self.sessions.iter().filter(|entry| entry.value.owner.is_some());
+        for client in connected.filter_map(|entry| GroupCandidate::of_session(&entry.key, &entry.value)) {
+            counts.add(self, client, 1);
+        }
+        counts
+    }
+
+    /// Moves the connections of a registered client between groups after its entry has changed. Returns whether it has
+    /// joined a group while connected.
+    pub(super) fn recount_registered_client(&mut self, change: &RegistryChange) -> bool {
+        let GroupCounts { by_group, by_client } = &mut self.presence.counts;
+        let Some(connections) = by_client.get(&*change.name).copied() else { return false };
+        let before = change.before.as_ref().and_then(parse_attributes);
+        let after = change.after.as_ref().and_then(parse_attributes);
+        let mut has_joined = false;
+        // A group that uses a client group has no patterns, so the attributes alone decide.
+        for (group, count) in self.presence.groups.iter().zip(by_group) {
+            match (group.selects_attributes(before.as_ref()), group.selects_attributes(after.as_ref())) {
+                (true, false) => *count = count.saturating_sub(connections),
+                (false, true) => {
+                    *count += connections;
+                    has_joined = true;
+                }
+                (true, true) | (false, false) => {}
+            }
+        }
+        has_joined
+    }
+
+    /// Returns the reason to refuse a claim because one of the client's groups is full.
+    ///
+    /// A connection that replaces another one of the same group does not add to its count.
+    pub(in crate::roster) fn check_group_admission(&self, claim: &Claim) -> Option<Reason> {
+        let username = claim.username.as_deref();
+        if self.presence.groups.is_empty() || is_internal(claim.registered, username) {
+            return None;
+        }
+        let client = GroupCandidate { client_id: &claim.client_id, username, registered: claim.registered };
+        let replaces_member = |group: &PresenceGroup| {
+            let other = self.other_session_of_device(claim);
+            [Some(&*claim.client_id), other.as_deref()].into_iter().flatten().any(|client_id| {
+                let session = self.sessions.get(client_id).filter(|session| session.owner.is_some());
+                let replaced = session.and_then(|session| GroupCandidate::of_session(client_id, session));
+                replaced.is_some_and(|replaced| self.is_group_member(group, replaced))
+            })
+        };
+        let is_full =
+            |(group, count): &(&PresenceGroup, u64)| group.entry.max_connections.is_some_and(|max| *count >= max);
+        let mut full_groups = self.group_connections().filter(is_full).map(|(group, _)| group);
+        let is_refused = full_groups.any(|group| self.is_group_member(group, client) && !replaces_member(group));
+        is_refused.then_some(Reason::TooManyConnection)
+    }
+}

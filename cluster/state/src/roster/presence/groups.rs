@@ -1,0 +1,219 @@
+//! Presence groups: named parts of the fleet, selected by patterns or by a group of registered clients.
+//!
+//! They are defined in the registry. The roster decides their membership itself, so that their connection limits are
+//! exact also for clients that connected before a definition changed.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rollcall_proto::glob;
+use rollcall_proto::schema::roster::{LifecycleEvent, lifecycle_event};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::group_query::GroupQuery;
+use crate::roster::{INTERNAL_USERNAME, RegistryChange, Roster, RosterSession};
+
+/// The registry section of [`PresenceGroupEntry`]s.
+pub const PRESENCE_GROUPS_SECTION: &str = "presence-groups";
+/// The registry section of registered clients, by lowercase name.
+pub const CLIENTS_SECTION: &str = "clients";
+/// The registry section of the groups of registered clients.
+pub const CLIENT_GROUPS_SECTION: &str = "client-groups";
+/// The built-in client group that contains all registered clients.
+pub const ALL_CLIENTS_GROUP: &str = "$all";
+
+/// The definition of a presence group, as stored in the registry. A member meets all criteria that are set.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PresenceGroupEntry {
+    /// A pattern with `*` and `?`.
+    pub client_id: Option<String>,
+    /// A pattern with `*` and `?`. A client without a username does not match it.
+    pub username: Option<String>,
+    /// The name of a group of registered clients.
+    pub client_group: Option<String>,
+    /// Replaces `presence.grace` for the members.
+    pub grace_ms: Option<u32>,
+    pub max_connections: Option<u64>,
+}
+
+/// A presence group whose definition has been resolved against the registry.
+#[derive(Debug, PartialEq)]
+pub struct PresenceGroup {
+    pub name: Arc<str>,
+    pub entry: PresenceGroupEntry,
+    /// The query of `entry.client_group`.
+    client_query: Option<GroupQuery>,
+}
+
+/// All presence groups, sorted by name.
+#[derive(Debug, Default, PartialEq)]
+pub struct PresenceGroups {
+    groups: Vec<PresenceGroup>,
+    /// Whether any group depends on the attributes of registered clients.
+    pub(super) uses_client_groups: bool,
+    /// Whether any group has a grace time.
+    pub(super) has_grace: bool,
+}
+
+/// What decides a client's membership in presence groups.
+#[derive(Debug, Clone, Copy)]
+pub struct GroupCandidate<'a> {
+    pub client_id: &'a str,
+    pub username: Option<&'a str>,
+    /// Whether the client has authenticated as the registered client that `username` names.
+    pub registered: bool,
+}
+
+/// The attributes of a registered client.
+pub(super) type ClientAttributes = Map<String, Value>;
+
+impl<'a> GroupCandidate<'a> {
+    /// Returns the client that a connected or disconnected event is about. `None` for other events, and for internal
+    /// sessions.
+    pub fn of_event(event: &'a LifecycleEvent) -> Option<Self> {
+        let registered = match &event.body {
+            Some(lifecycle_event::Body::Connected(body)) => body.registered,
+            Some(lifecycle_event::Body::Disconnected(body)) => body.registered,
+            Some(_) | None => return None,
+        };
+        let username = event.username.as_deref();
+        // Events from before the feature level for presence lack `registered`. Sinks have such client ids.
+        let is_internal =
+            username == Some(INTERNAL_USERNAME) && (registered || event.client_id.starts_with(INTERNAL_USERNAME));
+        (!is_internal).then_some(GroupCandidate { client_id: &event.client_id, username, registered })
+    }
+
+    /// Returns the client of a session, or `None` if the session is internal.
+    pub fn of_session(client_id: &'a str, session: &'a RosterSession) -> Option<Self> {
+        let username = session.peer.username();
+        (!session.is_internal()).then_some(GroupCandidate { client_id, username, registered: session.registered })
+    }
+
+    /// Returns the client's key in [`CLIENTS_SECTION`], if it is a registered client.
+    pub(super) fn client_key(&self) -> Option<String> {
+        self.username.filter(|_| self.registered).map(str::to_lowercase)
+    }
+}
+
+impl PresenceGroup {
+    /// Returns whether a client is a member. `attributes` is `None` unless it is a registered client.
+    pub(super) fn contains(&self, client: GroupCandidate<'_>, attributes: Option<&ClientAttributes>) -> bool {
+        let PresenceGroupEntry { client_id, username, .. } = &self.entry;
+        let matches_username = |pattern: &str| client.username.is_some_and(|name| glob::matches(pattern, name));
+        client_id.as_deref().is_none_or(|pattern| glob::matches(pattern, client.client_id))
+            && username.as_deref().is_none_or(matches_username)
+            && self.client_query.as_ref().is_none_or(|query| attributes.is_some_and(|found| query.matches(found)))
+    }
+
+    /// Returns whether this group is selected by a client group that contains a client with these attributes.
+    pub(super) fn selects_attributes(&self, attributes: Option<&ClientAttributes>) -> bool {
+        self.client_query.as_ref().zip(attributes).is_some_and(|(query, attributes)| query.matches(attributes))
+    }
+}
+
+impl PresenceGroups {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &PresenceGroup> {
+        self.groups.iter()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    pub fn get(&self, name: &str) -> Option<&PresenceGroup> {
+        self.groups.iter().find(|group| *group.name == *name)
+    }
+}
+
+impl Roster {
+    /// Returns the presence groups. It is a new `Arc` whenever a definition has changed.
+    pub fn presence_groups(&self) -> &Arc<PresenceGroups> {
+        &self.presence.groups
+    }
+
+    /// Iterates over the groups that a client is a member of.
+    pub fn groups_of<'a>(&'a self, client: GroupCandidate<'_>) -> impl Iterator<Item = &'a PresenceGroup> {
+        self.indexed_groups_of(client).map(|(_, group)| group)
+    }
+
+    /// Returns whether a client is a member of one group.
+    pub fn is_group_member(&self, group: &PresenceGroup, client: GroupCandidate<'_>) -> bool {
+        let attributes = group.client_query.as_ref().and_then(|_| self.client_attributes(client));
+        group.contains(client, attributes.as_ref())
+    }
+
+    /// Like [`Self::groups_of`], with the position of each group among all groups.
+    pub fn indexed_groups_of<'a>(
+        &'a self,
+        client: GroupCandidate<'_>,
+    ) -> impl Iterator<Item = (usize, &'a PresenceGroup)> {
+        let groups = &self.presence.groups;
+        let attributes = groups.uses_client_groups.then(|| self.client_attributes(client)).flatten();
+        groups.iter().enumerate().filter(move |(_, group)| group.contains(client, attributes.as_ref()))
+    }
+
+    fn client_attributes(&self, client: GroupCandidate<'_>) -> Option<ClientAttributes> {
+        parse_attributes(self.registry_entry(CLIENTS_SECTION, &client.client_key()?)?)
+    }
+
+    /// Brings the groups and their counts up to date after a change of the registry.
+    pub(in crate::roster) fn update_presence_groups(&mut self, change: &RegistryChange) {
+        let uses_client_groups = self.presence.groups.uses_client_groups;
+        let may_have_new_members = match &*change.section {
+            PRESENCE_GROUPS_SECTION => self.rebuild_presence_groups(),
+            CLIENT_GROUPS_SECTION if uses_client_groups => self.rebuild_presence_groups(),
+            CLIENTS_SECTION if uses_client_groups => self.recount_registered_client(change),
+            _ => false,
+        };
+        if may_have_new_members && self.presence.groups.has_grace {
+            self.presence.announce_from_page = Some(0);
+        }
+    }
+
+    /// Reads the groups from the registry. If they have changed, counts their connections again and returns true.
+    pub(in crate::roster) fn rebuild_presence_groups(&mut self) -> bool {
+        let resolve = |(name, value): (&str, &Bytes)| {
+            let entry: PresenceGroupEntry = serde_json::from_slice(value).ok()?;
+            let client_query = entry.client_group.as_deref().map(|name| self.client_group_query(name));
+            Some(PresenceGroup { name: name.into(), entry, client_query })
+        };
+        let groups: Vec<_> = self.registry_entries(PRESENCE_GROUPS_SECTION, None).filter_map(resolve).collect();
+        if groups == self.presence.groups.groups {
+            return false;
+        }
+        let uses_client_groups = groups.iter().any(|group| group.client_query.is_some());
+        let has_grace = groups.iter().any(|group| group.entry.grace_ms.is_some());
+        self.presence.groups = Arc::new(PresenceGroups { groups, uses_client_groups, has_grace });
+        self.presence.counts = self.recount_group_connections();
+        true
+    }
+
+    /// Returns the query of a client group. That of a missing group matches no client.
+    fn client_group_query(&self, name: &str) -> GroupQuery {
+        #[derive(Deserialize)]
+        struct StoredClientGroup {
+            query: String,
+        }
+        if name == ALL_CLIENTS_GROUP {
+            return GroupQuery::All(Vec::new());
+        }
+        let value = self.registry_entry(CLIENT_GROUPS_SECTION, name);
+        let stored = value.and_then(|value| serde_json::from_slice::<StoredClientGroup>(value).ok());
+        stored.and_then(|stored| GroupQuery::parse(&stored.query).ok()).unwrap_or(GroupQuery::Any(Vec::new()))
+    }
+}
+
+/// Extracts the attributes from a value in [`CLIENTS_SECTION`].
+pub(super) fn parse_attributes(value: &Bytes) -> Option<ClientAttributes> {
+    #[derive(Deserialize)]
+    struct StoredClient {
+        client: StoredDefinition,
+    }
+    #[derive(Deserialize)]
+    struct StoredDefinition {
+        #[serde(default)]
+        attributes: ClientAttributes,
+    }
+    serde_json::from_slice::<StoredClient>(value).ok().map(|stored| stored.client.attributes)
+}

@@ -1,0 +1,193 @@
+//! The settled events `client.online` and `client.offline`, which ignore absences shorter than a grace time.
+//!
+//! They alternate for each client because of one invariant: its last settled event is `client.online` exactly if it has
+//! a connected session with a nonzero `grace_ms`, or an [`Absence`].
+
+use rollcall_proto::ids::{LogTime, NodeId};
+use rollcall_proto::schema::roster::{
+    LifecycleEvent, OfflineEvent, OnlineEvent, Reason, SettlePresence, lifecycle_event, roster_outcome,
+};
+
+use super::absences::Absence;
+use super::groups::GroupCandidate;
+use crate::page_map::{PAGE_COUNT, PageEntry};
+use crate::roster::effects::{ProposingNode, RosterEffects, done, unknown_command};
+use crate::roster::event::{EventNodeLabel, session_event};
+use crate::roster::{PeerInfo, Roster, RosterSession, level};
+
+impl Roster {
+    /// Returns whether a `SettlePresence` command at the log time `now` would have work to do.
+    pub fn has_unsettled_presence(&self, now: LogTime) -> bool {
+        self.presence.announce_from_page.is_some() || self.presence.absences.first_due(now).is_some()
+    }
+
+    /// Reports the clients whose grace time has ended as offline, and those to which one has begun to apply as online.
+    pub(in crate::roster) fn settle_presence(
+        &mut self,
+        proposer: &ProposingNode,
+        settle: &SettlePresence,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
+        if self.level() < level::PRESENCE {
+            return unknown_command();
+        }
+        for _ in 0..settle.limit {
+            let Some(client_id) = self.presence.absences.first_due(self.time).cloned() else { break };
+            if let Some(absence) = self.presence.absences.remove(&client_id) {
+                self.emit_offline(proposer, &client_id, &absence, effects);
+            }
+        }
+        self.announce_connected_clients(proposer, settle.limit as usize, effects);
+        done()
+    }
+
+    /// Continues the scan for connected clients that lack their `client.online`, until `limit` sessions are examined. A
+    /// page is always finished.
+    fn announce_connected_clients(&mut self, proposer: &ProposingNode, limit: usize, effects: &mut RosterEffects) {
+        let Some(first_page) = self.presence.announce_from_page else { return };
+        let mut page = first_page as usize;
+        let mut examined = 0;
+        while page < PAGE_COUNT && examined < limit {
+            let mut unannounced = Vec::new();
+            for entry in self.sessions.page(page) {
+                examined += 1;
+                if entry.value.owner.is_some() && entry.value.grace_ms == 0 {
+                    unannounced.extend(self.grace_ms_of(&entry.key, &entry.value).map(|ms| (entry.key.clone(), ms)));
+                }
+            }
+            for (client_id, grace_ms) in unannounced {
+                if let Some(session) = self.sessions.get_mut(&client_id) {
+                    session.grace_ms = grace_ms;
+                }
+                self.announce_online(proposer, &client_id, effects);
+            }
+            page += 1;
+        }
+        self.presence.announce_from_page = (page < PAGE_COUNT).then_some(page as u32);
+    }
+
+    /// Starts the grace time of a client whose connection is ending.
+    pub(in crate::roster) fn begin_absence(
+        &mut self,
+        proposer: &ProposingNode,
+        entry: &PageEntry<RosterSession>,
+        reason: Reason,
+        effects: &mut RosterEffects,
+    ) {
+        let PageEntry { key: client_id, value: session } = entry;
+        let is_announced = session.grace_ms > 0;
+        // If no grace time applies any more, the client still gets the `client.offline` that ends its `client.online`.
+        let grace_ms = self.grace_ms_of(client_id, session).or(is_announced.then_some(session.grace_ms));
+        let Some((grace_ms, owner)) = grace_ms.zip(session.owner) else { return };
+        if !is_announced {
+            self.announce_online(proposer, client_id, effects);
+        }
+        let absence = Absence {
+            due_at: self.time.after(grace_ms.into()),
+            grace_ms,
+            epoch: session.epoch,
+            disconnected_at_ms: self.wall_time_ms,
+            reason,
+            node: owner.node,
+            peer: PeerInfo::new(session.peer.username(), session.peer.peername(), ""),
+            registered: session.registered,
+        };
+        self.presence.absences.insert(client_id.clone(), absence);
+    }
+
+    /// Ends the grace time of a client that is connecting, and sets the grace time of its new session.
+    ///
+    /// Returns whether the caller must call [`Self::announce_online`] after the connected event.
+    pub(in crate::roster) fn end_absence(
+        &mut self,
+        proposer: &ProposingNode,
+        client_id: &str,
+        session: &mut RosterSession,
+        effects: &mut RosterEffects,
+    ) -> bool {
+        let grace_ms = self.grace_ms_of(client_id, session);
+        match self.presence.absences.remove(client_id) {
+            Some(absence) if self.time < absence.due_at => {
+                session.grace_ms = grace_ms.unwrap_or(absence.grace_ms);
+                return false;
+            }
+            // The grace time has ended since the leader last checked.
+            Some(absence) => self.emit_offline(proposer, client_id, &absence, effects),
+            None => {}
+        }
+        session.grace_ms = grace_ms.unwrap_or_default();
+        grace_ms.is_some()
+    }
+
+    /// Emits `client.online` for a connected session.
+    pub(in crate::roster) fn announce_online(
+        &mut self,
+        proposer: &ProposingNode,
+        client_id: &str,
+        effects: &mut RosterEffects,
+    ) {
+        let Some(session) = self.sessions.get(client_id) else { return };
+        let Some(owner) = session.owner else { return };
+        let username = session.peer.username();
+        let groups = self.group_names(GroupCandidate { client_id, username, registered: session.registered });
+        let body = lifecycle_event::Body::Online(OnlineEvent { connected_at_ms: session.connected_at_ms, groups });
+        let event = session_event(client_id, session, self.settled_event_node(owner.node, proposer), body);
+        self.emit(effects, event);
+    }
+
+    fn emit_offline(
+        &mut self,
+        proposer: &ProposingNode,
+        client_id: &str,
+        absence: &Absence,
+        effects: &mut RosterEffects,
+    ) {
+        let username = absence.peer.username();
+        let body = lifecycle_event::Body::Offline(OfflineEvent {
+            disconnected_at_ms: absence.disconnected_at_ms,
+            reason: absence.reason.into(),
+            groups: self.group_names(GroupCandidate { client_id, username, registered: absence.registered }),
+        });
+        let node = self.settled_event_node(absence.node, proposer);
+        let event = LifecycleEvent {
+            client_id: client_id.into(),
+            epoch: absence.epoch.0,
+            node_address: node.address,
+            node_name: node.name,
+            username: username.map(Into::into),
+            peername: absence.peer.peername().into(),
+            body: Some(body),
+            ..LifecycleEvent::default()
+        };
+        self.emit(effects, event);
+    }
+
+    /// Returns the node to name in a settled event: the one that held the connection, unless it has been removed.
+    fn settled_event_node(&self, holder: NodeId, proposer: &ProposingNode) -> EventNodeLabel {
+        match self.nodes.get(&holder) {
+            Some(node) => EventNodeLabel { address: node.mqtt_address.clone(), name: node.name.clone() },
+            None => proposer.into(),
+        }
+    }
+
+    fn group_names(&self, client: GroupCandidate<'_>) -> Vec<String> {
+        self.groups_of(client).map(|group| group.name.to_string()).collect()
+    }
+
+    /// Returns `presence.grace`, which is 0 if it is not set.
+    pub(super) fn default_grace_ms(&self) -> u32 {
+        self.presence.settings.map_or(0, |settings| settings.grace_ms)
+    }
+
+    /// Returns the grace time that applies to a client: the longest of its groups, or else the default.
+    fn grace_ms_of(&self, client_id: &str, session: &RosterSession) -> Option<u32> {
+        let has_group_grace = self.presence.groups.has_grace;
+        let default_ms = self.default_grace_ms();
+        if !has_group_grace && default_ms == 0 {
+            return None;
+        }
+        let client = GroupCandidate::of_session(client_id, session)?;
+        let of_groups = has_group_grace.then(|| self.groups_of(client).filter_map(|group| group.entry.grace_ms).max());
+        Some(of_groups.flatten().unwrap_or(default_ms)).filter(|grace_ms| *grace_ms > 0)
+    }
+}
