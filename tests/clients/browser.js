@@ -1,5 +1,4 @@
-// What the scripts that use the live page in a browser share: headless Chromium, and what they say on standard output. `seen MS WHAT` is
-// something that came in sight, `complaint WHAT` a fault, and `done` the end.
+// Shared by the scripts that use the live page in headless Chromium. tests/src/browser.rs describes the lines that they print.
 import { readFile } from 'node:fs/promises'
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
@@ -7,7 +6,10 @@ import { chromium } from 'playwright-core'
 
 /** A desk and a phone, in pixels. */
 const SIZES = [{ width: 1440, height: 900 }, { width: 390, height: 844 }]
-const SOON = 30_000
+/** Maximum duration of one step. It only catches hangs: deadlines are checked by the timing form of the Rust tests. */
+const STEP_TIMEOUT_MS = 180_000
+/** The axe rules whose result depends on the colour scheme. */
+const COLOR_RULES = ['color-contrast', 'link-in-text-block']
 
 /** Opens a browser. `profile` is a folder for its files; pictures are left in `pictures`, if that is given. */
 export const open = async (profile, pictures) => {
@@ -18,33 +20,40 @@ export const open = async (profile, pictures) => {
     args: ['--disable-gpu', '--disable-background-networking', '--disable-component-update', '--disable-sync', '--no-first-run'],
   })
   const page = await context.newPage()
-  page.setDefaultTimeout(SOON)
+  page.setDefaultTimeout(STEP_TIMEOUT_MS)
   const complaints = []
   page.on('pageerror', error => complaints.push(`the page fails: ${error}`))
   // A refused request is the page's to explain; the browser's own line about it is no fault.
   page.on('console', message => { if (message.type() === 'error' && !message.text().includes('Failed to load resource')) complaints.push(`the console says: ${message.text()}`) })
 
-  /** Faults for those who cannot see, use no mouse, or have a phone: at both sizes and in both colours. */
+  /** Runs the given axe rules, or all of them, and returns a line for each violation. */
+  const findViolations = (runOnly) => page.evaluate(async runOnly => {
+    const { violations } = await axe.run(document, { runOnly, resultTypes: ['violations'], selectors: false })
+    return violations.map(({ id, nodes }) => `${id}: ${nodes.map(node => node.html).slice(0, 3).join(' ')}`)
+  }, runOnly)
+
+  /** Checks accessibility and horizontal overflow, at both sizes and in both colour schemes. */
   const judge = async (view) => {
+    // The page's content security policy blocks script tags, so axe is injected through the debugger, once per document.
+    if (!await page.evaluate(() => 'axe' in window)) await page.evaluate(axe)
     for (const size of SIZES) {
       await page.setViewportSize(size)
       for (const colorScheme of ['light', 'dark']) {
         await page.emulateMedia({ colorScheme })
-        // The page's own policy lets no other script in: this comes by the debugger.
-        await page.evaluate(axe)
-        const { violations } = await page.evaluate(() => axe.run(document, { resultTypes: ['violations'] }))
-        for (const { id, nodes } of violations) complaints.push(`${view}, ${size.width} px, ${colorScheme}: ${id}: ${nodes.map(node => node.html).slice(0, 3).join(' ')}`)
+        const violations = await findViolations(colorScheme === 'dark' ? COLOR_RULES : undefined)
+        for (const violation of violations) complaints.push(`${view}, ${size.width} px, ${colorScheme}: ${violation}`)
       }
       const wide = await page.evaluate(() => document.documentElement.scrollWidth - document.documentElement.clientWidth)
       if (wide > 0) complaints.push(`${view}, ${size.width} px: it is ${wide} px too wide`)
     }
     await page.setViewportSize(SIZES[0])
     await page.emulateMedia({ colorScheme: 'light' })
+    console.log(`audited ${view}`)
   }
 
-  const see = async (what, locator, timeout = SOON) => {
+  const see = async (what, locator) => {
     const began = performance.now()
-    await locator.first().waitFor({ timeout })
+    await locator.first().waitFor()
     console.log(`seen ${Math.round(performance.now() - began)} ${what}`)
   }
 

@@ -116,5 +116,5 @@ await use(async () => {
   await block('late')
   await see('at last that nothing is decided', page.getByRole('dialog').getByText('Not decided yet'))
   await have('restore 1')
-  await see('at last what has become of it', page.getByText('the change was not made').or(row('late')), 60_000)
+  await see('at last what has become of it', page.getByText('the change was not made').or(row('late')))
 })

@@ -1,13 +1,11 @@
-// How long the live page takes to show sessions, with many of them. Usage: page_sessions.js PROFILE URL COUNT
-// COUNT sessions are called bench-0, bench-1, … Prints a line for each look: milliseconds, and what was looked for.
+// Measures how long the live page takes to find sessions among many. The sessions are called bench-0, bench-1, …
+// Usage: page_sessions.js PROFILE URL COUNT ROUNDS
 import process from 'node:process'
 import { open } from './browser.js'
 
-const [profile, url, count] = [process.argv[2], process.argv[3], Number(process.argv[4])]
-const { page } = await open(profile)
-await page.goto(`${url}/#/clients`)
-const rows = () => page.locator('tbody tr')
-await rows().first().waitFor()
+const [profile, url] = process.argv.slice(2)
+const [count, rounds] = process.argv.slice(4, 6).map(Number)
+const { page, use } = await open(profile)
 
 /** From the page's own clock: until the table has other rows, and one of them has these words. */
 const measure = async (what, act, words) => {
@@ -27,16 +25,19 @@ const measure = async (what, act, words) => {
     })
   }, words)
   await act()
-  console.log(`${Math.round(await page.evaluate(() => window.taken))} ${what}`)
+  console.log(`seen ${Math.round(await page.evaluate(() => window.taken))} ${what}`)
 }
 
-const search = page.getByLabel('Search')
-for (let turn = 0; turn < 12; turn += 1) {
-  const one = `bench-${Math.floor(count * (turn + 0.5) / 12)}`
-  await measure(`one session: ${one}`, () => search.fill(one), one)
-  const part = `-${turn + 10}`
-  await measure(`a part of many ids: ${part}`, () => search.fill(part), part)
-  await measure('all of them', () => search.fill(''), 'bench-')
-  await measure('the next page', () => page.getByRole('button', { name: 'Next' }).click(), 'bench-')
-}
-await page.context().close()
+await use(async () => {
+  await page.goto(`${url}/#/clients`)
+  await page.locator('tbody tr').first().waitFor()
+  const search = page.getByLabel('Search')
+  for (let round = 0; round < rounds; round += 1) {
+    const one = `bench-${Math.floor(count * (round + 0.5) / rounds)}`
+    await measure(`one session: ${one}`, () => search.fill(one), one)
+    const part = `-${round + 10}`
+    await measure(`a part of many ids: ${part}`, () => search.fill(part), part)
+    await measure('all of them', () => search.fill(''), 'bench-')
+    await measure('the next page', () => page.getByRole('button', { name: 'Next' }).click(), 'bench-')
+  }
+})

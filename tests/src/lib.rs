@@ -9,6 +9,7 @@
 //! - [`access`], [`import`]: helpers for tests of permissions and of `rollcall import`
 //! - [`clauses`]: the statements of the MQTT specifications, and the tests that cover them
 //! - [`external`], [`receiver`]: third-party programs, and a fake webhook endpoint
+//! - [`browser`]: scripts that drive the live page in Chromium
 //! - [`forwarding`]: Kafka, PostgreSQL, and numbered messages for them
 //! - [`backlog`]: large queues for offline sessions
 //! - [`mod@bench`]: Rollcall and other brokers under benchmark
@@ -22,6 +23,7 @@ pub mod authority;
 pub mod backlog;
 pub mod bench;
 pub mod binary;
+pub mod browser;
 pub mod clauses;
 pub mod client;
 pub mod cluster;

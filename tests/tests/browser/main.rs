@@ -1,7 +1,7 @@
 //! Tests of the live page in a real browser. `cargo xtask` installs the Node packages and the browser.
 //!
-//! Most tests start a script that drives the browser and prints one line at a time: `seen` for a check that passed,
-//! `complaint` for one that failed, or an action that it needs the test to perform, such as `lose` to kill a node.
+//! Most tests start a script that drives the browser: see [`rollcall_tests::browser`]. They assert no speed here. The
+//! `timing` target runs `page` and `page_messages` again, at full size and with deadlines.
 
 mod page;
 mod page_clients;

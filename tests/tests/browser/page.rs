@@ -2,16 +2,15 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::process::Stdio;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use rollcall_proto::packet::QoS;
+use rollcall_tests::browser::{BrowserScript, ScriptRequest, assert_within_deadline};
 use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::external::{RunningProgram, clients_dir, command, run_bench, run_successfully};
+use rollcall_tests::external::run_bench;
+use rollcall_tests::profile::TestProfile;
 use serde_json::json;
-use tokio::io::AsyncWriteExt as _;
-use tokio::process::ChildStdin;
 use tokio::time::interval;
 
 use crate::PROFILE;
@@ -19,78 +18,51 @@ use crate::PROFILE;
 const ADMIN_TOKEN: &str = "let-me-in";
 
 /// How long the page may take to show a change: five times the documented delay.
-const UPDATE_DEADLINE: Duration = PROFILE.deadline(Duration::from_secs(5));
-
-/// Maximum time between two lines of the script's output.
-const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(90);
-
-/// Writes a line to the standard input of the browser script.
-pub async fn send_line(script: &mut ChildStdin, line: &str) {
-    script.write_all(format!("{line}\n").as_bytes()).await.expect("failed to write to script");
-}
+const UPDATE_DEADLINE: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overview_shows_live_changes_and_runs_operator_actions() {
     // The default claim timeout: the script waits for it to expire after the majority is lost.
     let mut cluster = PROFILE.start_with(3, &[&format!("http.token={ADMIN_TOKEN}"), "cluster.claim_timeout=5s"]).await;
-    let mut script = command("node", &[]);
-    script.arg(clients_dir().join("page.js")).arg(cluster.scratch_path("browser")).stdin(Stdio::piped());
-    let mut script = RunningProgram::start(script);
-    let mut script_input = script.child.stdin.take().expect("stdin is piped");
+    let mut script = BrowserScript::start("page.js", &cluster, &[]);
     let urls: Vec<String> = cluster.nodes.iter().map(|node| node.api().base().to_owned()).collect();
-    send_line(&mut script_input, &json!({ "urls": urls, "token": ADMIN_TOKEN }).to_string()).await;
-    let mut errors = Vec::new();
-    let mut check_count = 0;
+    script.send_line(&json!({ "urls": urls, "token": ADMIN_TOKEN }).to_string()).await;
     let mut clients = Vec::new();
-    loop {
-        let line = script.next_line(SCRIPT_LINE_TIMEOUT).await;
-        println!("{line}");
-        let (action, rest) = line.split_once(' ').unwrap_or((&line, ""));
-        match action {
+    while let Some(ScriptRequest { action, argument }) = script.next_request().await {
+        let number = || argument.parse::<usize>().expect("expected a number");
+        match action.as_str() {
             "connect" | "takeover" => {
                 let node = &cluster.nodes[if action == "connect" { 1 } else { 2 }];
-                let mut client = RawClient::connect(node.mqtt(), &ClientOptions::v5(rest)).await;
+                let mut client = RawClient::connect(node.mqtt(), &ClientOptions::v5(&argument)).await;
                 client.subscribe("plant/7/#", QoS::AtLeastOnce).await;
                 clients.push(client);
-                send_line(&mut script_input, "done").await;
             }
             "burst" => {
-                for number in 0..rest.parse().expect("expected a number") {
-                    let client = ClientOptions::v5(format!("burst-{number}"));
+                for index in 0..number() {
+                    let client = ClientOptions::v5(format!("burst-{index}"));
                     RawClient::connect(cluster.nodes[0].mqtt(), &client).await.disconnect().await;
                 }
-                send_line(&mut script_input, "done").await;
             }
-            "lose" | "restore" => {
-                let node = &mut cluster.nodes[rest.parse::<usize>().expect("expected a number")];
-                if action == "lose" {
-                    node.kill()
-                } else {
-                    node.spawn()
-                }
-                send_line(&mut script_input, "done").await;
-            }
-            "seen" => {
-                let (took, what) = rest.split_once(' ').expect("expected a duration and a description");
-                let took: u64 = took.parse().expect("expected milliseconds");
-                // Changes marked "at last" wait for a timeout of a client or node, so the deadline does not apply.
-                if Duration::from_millis(took) > UPDATE_DEADLINE && !what.starts_with("at last") {
-                    errors.push(format!("{what}: seen after {took} ms"));
-                }
-                check_count += 1;
-            }
-            "complaint" => errors.push(rest.to_owned()),
-            _ => break,
+            "lose" => cluster.nodes[number()].kill(),
+            "restore" => cluster.nodes[number()].spawn(),
+            _ => panic!("unknown action {action}"),
         }
+        script.send_line("done").await;
     }
-    assert!(errors.is_empty(), "{}", errors.join("\n"));
-    assert!(check_count > 10, "the script made only {check_count} checks");
+    let report = script.finish(11).await;
+    if PROFILE == TestProfile::Timing {
+        // Changes marked "at last" wait for a timeout of a client or node, so the deadline does not apply.
+        let updates = report.seen.iter().filter(|check| !check.description.starts_with("at last"));
+        assert_within_deadline(updates, UPDATE_DEADLINE);
+    }
 }
 
-/// Connects and disconnects clients forever, which causes a thousand events per second.
+/// Connects and disconnects ten clients in each round. It never returns, so that the caller decides when it ends.
+///
+/// The timing form causes a thousand events per second. The functional form causes a hundred, for at most 30 seconds.
 async fn churn_connections(node: SocketAddr) -> Infallible {
-    let mut rounds = interval(Duration::from_millis(20));
-    loop {
+    let mut rounds = interval(Duration::from_millis(PROFILE.size(200, 20)));
+    for _ in 0..PROFILE.size(150, usize::MAX) {
         rounds.tick().await;
         let clients = (0..10).map(async |number| {
             let client = ClientOptions::v5(format!("passer-{number}"));
@@ -98,31 +70,33 @@ async fn churn_connections(node: SocketAddr) -> Infallible {
         });
         join_all(clients).await;
     }
+    std::future::pending().await
 }
 
-/// Searches many sessions on the page while events stream in, and checks the 95th percentile of the search time.
+/// Searches many sessions on the page while events stream in. The timing form checks the 95th percentile of the search
+/// time.
 ///
 /// `SESSIONS=1000000` tests the documented scale. Without `SESSIONS`, the deadline is five times as long.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_are_found_within_deadline_at_scale() {
+    const SEARCHES_PER_ROUND: usize = 4;
     let configured_count = std::env::var("SESSIONS").ok();
-    let count = configured_count.as_deref().unwrap_or("10000");
-    let deadline = PROFILE.deadline(Duration::from_millis(if configured_count.is_some() { 200 } else { 1_000 }));
+    let count = configured_count.as_deref().unwrap_or(PROFILE.size("1000", "10000"));
+    let rounds: usize = PROFILE.size(2, 12);
     let cluster = PROFILE.start(1).await;
-    let report = run_bench(&cluster, &["connect", "--clients", count, "--leave-sessions"]).await;
-    println!("{report}");
-    let mut script = command("node", &[]);
-    script.arg(clients_dir().join("page_sessions.js")).arg(cluster.scratch_path("browser"));
-    script.args([cluster.nodes[0].api().base(), count]);
-    let output = tokio::select! {
-        output = run_successfully(script) => output,
+    let bench_report = run_bench(&cluster, &["connect", "--clients", count, "--leave-sessions"]).await;
+    println!("{bench_report}");
+    let api = cluster.nodes[0].api();
+    let script = BrowserScript::start("page_sessions.js", &cluster, &[api.base(), count, &rounds.to_string()]);
+    let report = tokio::select! {
+        report = script.finish(rounds * SEARCHES_PER_ROUND) => report,
         never = churn_connections(cluster.nodes[0].mqtt()) => match never {},
     };
-    let text = String::from_utf8_lossy(&output.stdout);
-    println!("{text}");
-    let took = text.lines().filter_map(|line| line.split_once(' ')?.0.parse().ok());
-    let mut took: Vec<u64> = took.collect();
-    took.sort_unstable();
-    let p95 = Duration::from_millis(took[took.len() * 95 / 100]);
-    assert!(took.len() >= 40 && p95 <= deadline, "p95 {p95:?}, the deadline is {deadline:?}: {took:?}");
+    if PROFILE == TestProfile::Timing {
+        let deadline = Duration::from_millis(if configured_count.is_some() { 200 } else { 1_000 });
+        let mut durations: Vec<Duration> = report.seen.iter().map(|check| check.duration).collect();
+        durations.sort_unstable();
+        let p95 = durations[durations.len() * 95 / 100];
+        assert!(p95 <= deadline, "p95 {p95:?}, the deadline is {deadline:?}: {durations:?}");
+    }
 }

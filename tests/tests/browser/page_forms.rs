@@ -1,18 +1,14 @@
 //! The forms of the live page, used in a browser.
 
-use std::time::Duration;
-
 use rollcall_proto::packet::QoS;
+use rollcall_tests::browser::BrowserScript;
 use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{RunningProgram, clients_dir, command};
 
-/// Maximum time between two lines of the script's output.
-const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(40);
+use crate::PROFILE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forms_show_missing_fields_and_preview_disconnects() {
-    let cluster = TestCluster::start(2).await;
+    let cluster = PROFILE.start(2).await;
     let mut clients = Vec::new();
     for number in 0..12 {
         let options = ClientOptions::v5(format!("pump-{number}"));
@@ -20,18 +16,5 @@ async fn forms_show_missing_fields_and_preview_disconnects() {
         client.subscribe("plant/7/#", QoS::AtMostOnce).await;
         clients.push(client);
     }
-    let mut script = command("node", &[]);
-    script.arg(clients_dir().join("page_forms.js")).arg(cluster.scratch_path("browser"));
-    script.arg(cluster.nodes[0].api().base()).args(std::env::var_os("PICTURES"));
-    let mut script = RunningProgram::start(script);
-    let mut errors = Vec::new();
-    loop {
-        let line = script.next_line(SCRIPT_LINE_TIMEOUT).await;
-        println!("{line}");
-        if line == "done" {
-            break;
-        }
-        errors.extend(line.strip_prefix("complaint ").map(str::to_owned));
-    }
-    assert!(errors.is_empty(), "{}", errors.join("\n"));
+    BrowserScript::start("page_forms.js", &cluster, &[cluster.nodes[0].api().base()]).finish(15).await;
 }

@@ -1,19 +1,15 @@
 //! The history, node, sink and health views of the live page, in a browser.
 
-use std::path::Path;
-use std::process::Stdio;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use reqwest::Method;
+use rollcall_tests::browser::{BrowserScript, ScriptRequest};
 use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{RunningProgram, clients_dir, command};
 use serde_json::json;
 
-use crate::page::send_line;
+use crate::PROFILE;
 
-/// Maximum time between two lines of the script's output.
-const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(40);
 const MINUTE_MS: u64 = 60_000;
 
 /// Builds the `activity` file of a node that has run for a month.
@@ -41,7 +37,7 @@ fn month_long_activity_file() -> Vec<u8> {
 /// Starts three nodes that each have a month of activity history on disk.
 async fn start_with_history() -> TestCluster {
     let mut cluster =
-        TestCluster::start_with(3, &["http.token=let-me-in", "http.grafana_url=https://grafana.example.org/"]).await;
+        PROFILE.start_with(3, &["http.token=let-me-in", "http.grafana_url=https://grafana.example.org/"]).await;
     cluster.kill_all();
     for node in &mut cluster.nodes {
         std::fs::write(node.spec.data_dir.join("activity"), month_long_activity_file()).expect("failed to write file");
@@ -60,36 +56,23 @@ async fn page_shows_history_health_and_node_details() {
     let topic_sink = json!({ "type": "topic", "topic": "presence" });
     api.request(Method::PUT, "/api/v1/sinks/presence", Some(&topic_sink)).await.expect("failed to create sink");
     RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump-7")).await.disconnect().await;
-    let mut script = command("node", &[]);
-    script.arg(clients_dir().join("page_history.js")).arg(cluster.scratch_path("browser")).stdin(Stdio::piped());
-    script.arg(api.base()).args(std::env::var_os("PICTURES").as_deref().map(Path::new));
-    let mut script = RunningProgram::start(script);
-    let mut script_input = script.child.stdin.take().expect("stdin is piped");
-    let mut errors = Vec::new();
-    let mut check_count = 0;
-    loop {
-        let line = script.next_line(SCRIPT_LINE_TIMEOUT).await;
-        println!("{line}");
-        match line.split_once(' ').unwrap_or((&line, "")) {
-            ("lose", _) => {
-                cluster.nodes[1].kill();
-                send_line(&mut script_input, "done").await;
-            }
-            ("compare", health_summary) => {
-                for arguments in [["health"], ["status"]] {
-                    let output = cluster.ctl(0, &[&["--token", "let-me-in"][..], &arguments].concat(), "").await;
-                    let output = String::from_utf8_lossy(&output.stdout).into_owned();
-                    if !output.starts_with(health_summary) {
-                        errors.push(format!("ctl {arguments:?} does not say {health_summary}: {output}"));
-                    }
+    let mut script = BrowserScript::start("page_history.js", &cluster, &[api.base()]);
+    while let Some(ScriptRequest { action, argument: health_summary }) = script.next_request().await {
+        match action.as_str() {
+            "lose" => cluster.nodes[1].kill(),
+            "compare" => {
+                for subcommand in ["health", "status"] {
+                    let output = cluster.ctl(0, &["--token", "let-me-in", subcommand], "").await;
+                    let output = String::from_utf8_lossy(&output.stdout);
+                    assert!(
+                        output.starts_with(&health_summary),
+                        "ctl {subcommand} does not say {health_summary}: {output}"
+                    );
                 }
-                send_line(&mut script_input, "done").await;
             }
-            ("complaint", what) => errors.push(what.to_owned()),
-            ("seen", _) => check_count += 1,
-            _ => break,
+            _ => panic!("unknown action {action}"),
         }
+        script.send_line("done").await;
     }
-    assert!(errors.is_empty(), "{}", errors.join("\n"));
-    assert!(check_count >= 12, "the script made only {check_count} checks");
+    script.finish(12).await;
 }

@@ -1,18 +1,23 @@
 //! Watching and publishing messages on the live page, in a browser.
 
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{clients_dir, command, run_successfully};
+use std::time::Duration;
+
+use rollcall_tests::browser::{BrowserScript, assert_within_deadline};
+use rollcall_tests::profile::TestProfile;
+
+use crate::PROFILE;
+
+/// How long a click may take to have its effect while 1,000 messages per second arrive.
+const CLICK_DEADLINE: Duration = Duration::from_millis(200);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn page_streams_and_publishes_messages() {
-    let cluster = TestCluster::start(2).await;
-    let mut script = command("node", &[]);
-    script.arg(clients_dir().join("page_messages.js")).arg(cluster.scratch_path("browser"));
-    script.args([cluster.nodes[0].api().base(), &format!("mqtt://{}", cluster.nodes[1].mqtt())]);
-    script.args(std::env::var_os("PICTURES"));
-    let output = run_successfully(script).await;
-    let text = String::from_utf8_lossy(&output.stdout);
-    println!("{text}");
-    let errors: Vec<&str> = text.lines().filter(|line| line.starts_with("complaint ")).collect();
-    assert!(errors.is_empty() && text.lines().any(|line| line == "done"), "{}", errors.join("\n"));
+    let cluster = PROFILE.start(2).await;
+    let mqtt_url = format!("mqtt://{}", cluster.nodes[1].mqtt());
+    let load = PROFILE.size("bursts", "sustained");
+    let script = BrowserScript::start("page_messages.js", &cluster, &[cluster.nodes[0].api().base(), &mqtt_url, load]);
+    let report = script.finish(15).await;
+    if PROFILE == TestProfile::Timing {
+        assert_within_deadline(&report.clicks, CLICK_DEADLINE);
+    }
 }

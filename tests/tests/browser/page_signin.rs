@@ -5,24 +5,18 @@
 mod balancer;
 mod provider;
 
-use std::process::Stdio;
-use std::time::Duration;
-
 use reqwest::header::{COOKIE, HeaderMap, LOCATION, SET_COOKIE};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, Response};
+use rollcall_tests::browser::{BrowserScript, ScriptRequest};
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{RunningProgram, clients_dir, command};
 use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
-use crate::page::send_line;
+use crate::PROFILE;
 use balancer::RoundRobinBalancer;
 use provider::{CLIENT_ID, CLIENT_SECRET, MockOidcProvider, TokenFault, USER_PASSWORD};
-
-/// Maximum time between two lines of the script's output.
-const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A cluster behind a load balancer, configured to use a mock OpenID Connect provider.
 struct SignInFixture {
@@ -55,7 +49,7 @@ impl SignInFixture {
             "http.oidc.admins=mqtt-admins".to_owned(),
             "http.oidc.viewers=staff".to_owned(),
         ];
-        let cluster = TestCluster::start_with(3, &settings.each_ref().map(String::as_str)).await;
+        let cluster = PROFILE.start_with(3, &settings.each_ref().map(String::as_str)).await;
         balancer.set_nodes(cluster.nodes.iter().map(|node| node.api().base().to_owned()).collect());
         let http = Client::builder().redirect(Policy::none()).build().expect("failed to build HTTP client");
         Self { cluster, balancer, provider, http }
@@ -119,32 +113,16 @@ async fn oidc_session_is_valid_on_every_node_until_sign_out() {
         RawClient::connect(fixture.cluster.nodes[1].mqtt(), &ClientOptions::v5("pump-7").credentials("eve", "hush"))
             .await;
 
-    let mut script = command("node", &[]);
-    script.arg(clients_dir().join("page_signin.js")).arg(fixture.cluster.scratch_path("browser")).stdin(Stdio::piped());
-    let mut script = RunningProgram::start(script);
-    let mut script_input = script.child.stdin.take().expect("stdin is piped");
-    send_line(
-        &mut script_input,
-        &json!({ "url": fixture.balancer.url, "password": USER_PASSWORD, "token": "v1ewer" }).to_string(),
-    )
-    .await;
-    let mut errors = Vec::new();
-    let mut check_count = 0;
-    loop {
-        let line = script.next_line(SCRIPT_LINE_TIMEOUT).await;
-        println!("{line}");
-        match line.split_once(' ').unwrap_or((&line, "")) {
-            ("cookie", cookie) => {
-                let statuses = fixture.statuses_with_cookie(cookie).await;
-                send_line(&mut script_input, &statuses.iter().map(u16::to_string).collect::<Vec<_>>().join(" ")).await;
-            }
-            ("seen", _) => check_count += 1,
-            ("complaint", what) => errors.push(what.to_owned()),
-            _ => break,
-        }
+    let mut script = BrowserScript::start("page_signin.js", &fixture.cluster, &[]);
+    let parameters = json!({ "url": fixture.balancer.url, "password": USER_PASSWORD, "token": "v1ewer" });
+    script.send_line(&parameters.to_string()).await;
+    while let Some(ScriptRequest { action, argument: cookie }) = script.next_request().await {
+        assert_eq!(action, "cookie");
+        let statuses = fixture.statuses_with_cookie(&cookie).await;
+        script.send_line(&statuses.iter().map(u16::to_string).collect::<Vec<_>>().join(" ")).await;
     }
-    assert!(errors.is_empty(), "{}", errors.join("\n"));
-    assert!(check_count > 10 && fixture.balancer.request_count() > 30, "the script made only {check_count} checks");
+    script.finish(11).await;
+    assert!(fixture.balancer.request_count() > 30, "the browser bypassed the load balancer");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,7 @@
 //! The tests of `cluster` and `browser` that have a load or a deadline, at full size and one at a time, and the
 //! measurements that only exist here.
 //!
-//! They need an idle machine, and `page` needs the browser.
+//! They need an idle machine, and `page` and `page_messages` need the browser.
 
 mod access;
 mod backlog;
@@ -23,6 +23,8 @@ mod node_failure;
 mod ordering;
 #[path = "../browser/page.rs"]
 mod page;
+#[path = "../browser/page_messages.rs"]
+mod page_messages;
 mod paused_nodes;
 mod power_cut;
 mod power_cycle;
