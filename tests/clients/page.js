@@ -50,9 +50,10 @@ await use(async () => {
   await page.getByRole('link', { name: 'pump-7' }).click()
   await see('its subscription', row('plant/7/#'))
   await have('takeover pump-7')
-  await see('its takeover', row('takeovered'))
-  await row('takeovered').locator('summary').click()
-  await see('what to do about it', page.getByText('give each an id of its own'))
+  const takeover = page.getByRole('region', { name: 'History' }).getByRole('row').filter({ hasText: 'takeovered' })
+  await see('its takeover', takeover)
+  await takeover.locator('summary').click()
+  await see('what to do about it', takeover.getByText('give each an id of its own'))
   await judge('client')
 
   await page.getByRole('button', { name: 'Disconnect' }).click()

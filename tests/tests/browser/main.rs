@@ -8,6 +8,7 @@ mod page_clients;
 mod page_forms;
 mod page_history;
 mod page_messages;
+mod page_presence;
 mod page_signin;
 
 use rollcall_tests::profile::TestProfile;

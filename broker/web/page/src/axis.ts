@@ -20,6 +20,8 @@ const sized = (value: number) => {
 }
 
 export const COUNT: Unit = { name: '', text: counted, steps: decimal }
+/** A mean of counts, which for a small group needs a decimal place. */
+export const MEAN_COUNT: Unit = { name: 'mean', text: value => value < 100 ? String(Math.round(value * 10) / 10) : counted(value), steps: decimal }
 export const EACH_SECOND: Unit = { name: 'each second', text: counted, steps: decimal }
 /** Of one processor: two that are busy are 200 %. */
 export const PERCENT: Unit = { name: 'of one core', text: value => `${counted(value)} %`, steps: decimal }

@@ -1,11 +1,15 @@
 // One client: what it is now, what it says, and everything that has happened to it.
 import { useEffect, useState } from 'preact/hooks'
 import { ask, query, segment, useLive, type Event, type Page, type Problem } from './api'
+import { presenceFacts, PresenceNotices, sessionlessFacts } from './client-presence'
 import { EventTable, Why } from './events'
 import type { Cluster, Session } from './answers'
 import { Packets } from './packets'
-import { Act, Badge, bytes, number, Table, Time, Trouble } from './parts'
+import { Act, Badge, bytes, Facts, number, Table, Time, Trouble, type Fact } from './parts'
+import type { PresenceRecord } from './presence-api'
+import { ClientUptime } from './presence-timeline'
 import { useMay } from './role'
+import { rangeFromUrl } from './time-range'
 
 interface Whole extends Session {
   subscriptions: { filter: string, qos: number, no_local: boolean, subscription_id: number | null }[]
@@ -25,9 +29,10 @@ const BLOCKED = 'the block rule '
 
 const expiry = (seconds: number | null) => seconds === null ? 'never ends' : seconds === 0 ? 'ends with its connection' : `ends ${number(seconds)} s after its connection`
 
-export const Client = ({ id, cluster }: { id: string, cluster?: Cluster }) => {
+export const Client = ({ id, cluster, given }: { id: string, cluster?: Cluster, given: URLSearchParams }) => {
   const live = useLive(signal => ask<Whole>(`sessions/${segment(id)}`, { signal }), id, 5_000, cluster?.seq)
   const history = useLive(signal => ask<Page<Event>>(query('events', { clientid: id, newest_first: true, limit: ROWS }), { signal }), id, 60_000, cluster?.seq)
+  const presence = useLive(signal => ask<PresenceRecord>(`presence/${segment(id)}`, { signal }), id, 5_000, cluster?.seq)
   const online = live.value?.online === true
   const connection = useLive(async signal => online ? await ask<Connection>(`sessions/${segment(id)}/connection`, { signal }) : undefined, `${id} ${live.value?.epoch} ${online}`, 2_000).value
   const access = useLive(signal => ask<{ decided_by: string }>(query('access/check', { clientid: id, action: 'connect' }), { signal }), id, 10_000, cluster?.seq)
@@ -55,7 +60,9 @@ export const Client = ({ id, cluster }: { id: string, cluster?: Cluster }) => {
   const all = [...recent, ...older.filter(event => event.seq < (recent.at(-1)?.seq ?? Infinity))]
   const session = live.value
   const gone = live.problem?.status === 404
-  const facts: [string, preact.ComponentChildren][] = session === undefined ? [] : [
+  const isUnknown = presence.problem?.status === 404
+  const record = isUnknown ? undefined : presence.value
+  const facts: Fact[] = gone ? record === undefined ? [] : sessionlessFacts(record) : session === undefined ? [] : [
     ['State', <><Badge word={session.online ? 'online' : 'offline'}/> since <Time at={session.online ? session.connected_at : session.disconnected_at}/>
       <Why reason={session.disconnect_reason} detail={session.disconnect_detail}/></>],
     ['Node', session.node ?? '–'],
@@ -68,14 +75,16 @@ export const Client = ({ id, cluster }: { id: string, cluster?: Cluster }) => {
       ['Received', counted(connection.received)],
       ['Sent', counted(connection.sent)],
       ['Certificate', connection.certificate === null ? 'it has shown none' : <>{connection.certificate.common_name}, number {connection.certificate.sn} of {connection.certificate.ca_sn}, until <Time at={connection.certificate.expires_at}/></>],
-    ] as [string, preact.ComponentChildren][],
+    ] as Fact[],
   ]
   return <>
     <h1>{id || '(empty client id)'}</h1>
     <p><a href="#/clients">All clients</a></p>
     {rule !== undefined && <p class="trouble" role="status">The block rule <strong>{rule}</strong> keeps this client out.</p>}
-    {gone ? <p>No active session. The history of earlier ones is below.</p> : <Trouble problem={live.problem}/>}
-    {!gone && <dl class="facts">{facts.map(([name, value]) => <div key={name}><dt>{name}</dt><dd>{value}</dd></div>)}</dl>}
+    {gone && isUnknown && <p>No connection or refusal of this client id is on record. Check its spelling, and whether the device reaches the broker.</p>}
+    <Trouble problem={(gone ? undefined : live.problem) ?? (isUnknown ? undefined : presence.problem)}/>
+    {record !== undefined && <PresenceNotices id={id} record={record} events={recent}/>}
+    <Facts facts={[...facts, ...record === undefined ? [] : presenceFacts(record)]}/>
     <p class="buttons">
       {online && !gone && <Act label="Disconnect" danger question={`Disconnect ${id}?`} act={() => ask(`sessions/${segment(id)}`, { method: 'DELETE' })} done={live.again}
         consequence="Closes the connection. Most clients reconnect unless they are blocked."/>}
@@ -87,6 +96,7 @@ export const Client = ({ id, cluster }: { id: string, cluster?: Cluster }) => {
       {session !== undefined && !gone && <Act label="Forget" danger question={`Forget ${id}?`} act={() => ask(`sessions/${segment(id)}?purge=true`, { method: 'DELETE' })} done={live.again}
         consequence="Disconnects the client and permanently deletes its session, subscriptions and queued messages."/>}
     </p>
+    {record !== undefined && record.since !== null && <ClientUptime id={id} record={record} range={rangeFromUrl(given)}/>}
     {session !== undefined && !gone && <>
       <section>
         <h2>Subscriptions</h2>

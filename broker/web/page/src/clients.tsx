@@ -6,6 +6,7 @@ import { clients as counted } from './consequence'
 import { Why } from './events'
 import { ManyClients } from './many'
 import { Badge, number, Pages, Table, Time, Trouble, type Order } from './parts'
+import { OfflineMatches } from './presence-table'
 
 const ROWS = 50
 const BY_ID: Order = { sort: 'clientid', descending: false }
@@ -64,7 +65,7 @@ export const Clients = ({ cluster, given }: { cluster?: Cluster, given: URLSearc
       {isSearch && <ManyClients wanted={{ ...wanted }} done={live.again}/>}
     </div>}
     <Table name="Clients" items={live.value?.items} keyOf={session => session.clientid} order={order} sortBy={order => { setOrder(order); setCursors([]) }}
-      empty={live.value?.looking ? 'Loading …' : 'No matching clients. Only clients with a session are listed.'} columns={[
+      empty={live.value?.looking ? 'Loading …' : 'No matching clients with a session.'} columns={[
         { head: 'Client id', sort: 'clientid', cell: session => <a href={`#/clients/${segment(session.clientid)}`}>{session.clientid || '(empty)'}</a> },
         { head: 'State', cell: session => <><Badge word={session.online ? 'online' : 'offline'}/><span class="more"> <Why reason={session.disconnect_reason} detail={session.disconnect_detail}/></span></> },
         { head: 'Since', sort: 'since', cell: session => <Time at={session.online ? session.connected_at : session.disconnected_at}/> },
@@ -75,5 +76,7 @@ export const Clients = ({ cluster, given }: { cluster?: Cluster, given: URLSearc
         { head: 'Subscriptions', desk: true, numeric: true, cell: session => number(session.subscription_count) },
       ]}/>
     <Pages cursors={cursors} next={live.value?.next} go={setCursors}/>
+    {wanted.text !== '' && wanted.online !== 'true' && wanted.node === '' &&
+      <OfflineMatches search={wanted.text} listedIds={live.value?.items.map(session => session.clientid)}/>}
   </>
 }

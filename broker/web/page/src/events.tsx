@@ -8,7 +8,7 @@ export interface Reason { reason: string, with_detail: boolean, why: string, rem
 let known: Promise<Reason[]> | undefined
 
 /** Why clients are disconnected, and what to do; asked for once. */
-const useReasons = () => {
+export const useReasons = () => {
   const [reasons, setReasons] = useState<Reason[]>([])
   useEffect(() => {
     known ??= ask<{ items: Reason[] }>('reasons').then(list => list.items)
@@ -17,14 +17,17 @@ const useReasons = () => {
   return reasons
 }
 
-const KINDS = ['client.connected', 'client.disconnected', 'client.subscribed', 'client.unsubscribed', 'certificate.registered',
+export const findReason = (reasons: Reason[], reason: string, detail?: string | null) =>
+  reasons.find(known => known.reason === reason && known.with_detail === !!detail) ?? reasons.find(known => known.reason === reason)
+
+const KINDS = ['client.connected', 'client.disconnected', 'client.online', 'client.offline', 'client.subscribed', 'client.unsubscribed', 'certificate.registered',
   'certificate.changed', 'certificate.rejected', 'client.updated', 'client.deleted']
 
 /** Why a client was disconnected; opened, it says what to do. */
 export const Why = ({ reason, detail }: { reason?: string | null, detail?: string | null }) => {
   const reasons = useReasons()
   if (!reason) return null
-  const known = reasons.find(known => known.reason === reason && known.with_detail === !!detail) ?? reasons.find(known => known.reason === reason)
+  const known = findReason(reasons, reason, detail)
   return <details>
     <summary><strong>{reason}</strong>{detail && `: ${detail}`}</summary>
     {known !== undefined && <p><Prose text={known.why}/>. What to do: <Prose text={known.remedy}/>.</p>}

@@ -86,6 +86,7 @@ const hasEvents = (entry: Item) => entry.type !== undefined && !hasMessages(entr
 
 const EVENTS: [string, string][] = [
   ['Microsoft.EventGrid.MQTTClientSessionConnected', 'Client connected'], ['Microsoft.EventGrid.MQTTClientSessionDisconnected', 'Client disconnected'],
+  ['Rollcall.MQTTClientOnline', 'Client online'], ['Rollcall.MQTTClientOffline', 'Client offline after its grace period'],
   ['Rollcall.MQTTConnectionRefused', 'Connection refused'], ['Rollcall.MQTTSessionSubscribed', 'Subscribed'], ['Rollcall.MQTTSessionUnsubscribed', 'Unsubscribed'],
   ['Microsoft.EventGrid.MQTTClientCreatedOrUpdated', 'Registered client changed'], ['Microsoft.EventGrid.MQTTClientDeleted', 'Registered client removed'],
   ['Rollcall.CertificateRegistered', 'Certificate added'], ['Rollcall.CertificateChanged', 'Certificate changed'], ['Rollcall.CertificateRejected', 'Certificate rejected'],

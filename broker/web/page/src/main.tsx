@@ -12,12 +12,14 @@ import { Messages } from './messages'
 import { OneNode } from './node'
 import { Overview } from './overview'
 import { number, Trouble } from './parts'
+import { FleetView } from './presence'
+import { GroupListView, GroupView } from './presence-groups'
 import { Registry, REGISTRIES } from './registry'
 import { Me, Needed, type SignIn } from './role'
 import { Account, Behind, comeBack, Login, OnlyFor } from './signin'
 import './style.css'
 
-const VIEWS: [string, string][] = [['', 'Overview'], ['clients', 'Clients'], ['messages', 'Messages'], ['events', 'Events'], ...REGISTRIES.map(({ path, title }): [string, string] => [path, title]), ['audit', 'Audit']]
+const VIEWS: [string, string][] = [['', 'Overview'], ['clients', 'Clients'], ['presence', 'Presence'], ['messages', 'Messages'], ['events', 'Events'], ...REGISTRIES.map(({ path, title }): [string, string] => [path, title]), ['audit', 'Audit']]
 
 let turns = 0
 
@@ -32,9 +34,11 @@ const place = () => {
 
 const View = ({ at, cluster }: { at: ReturnType<typeof place>, cluster?: Cluster }) => {
   const registry = REGISTRIES.find(({ path }) => path === at.view)
-  if (registry !== undefined) return <Needed.Provider value="admin"><OnlyFor role="admin"/><Registry key={registry.path} registry={registry}/></Needed.Provider>
-  if (at.view === 'clients' && at.item !== undefined) return <Client key={at.item} id={at.item} cluster={cluster}/>
+  if (registry !== undefined) return <Needed.Provider value="admin"><OnlyFor needs="admin"/><Registry key={registry.path} registry={registry}/></Needed.Provider>
+  if (at.view === 'clients' && at.item !== undefined) return <Client key={at.item} id={at.item} cluster={cluster} given={at.given}/>
   if (at.view === 'clients') return <Clients key={at.turn} cluster={cluster} given={at.given}/>
+  if (at.view === 'presence') return <FleetView key={at.turn} given={at.given}/>
+  if (at.view === 'presence-groups') return at.item === undefined ? <GroupListView/> : <GroupView key={at.item} name={at.item} given={at.given}/>
   if (at.view === 'messages') return <Behind role="operator"><Messages key={at.turn} given={at.given}/></Behind>
   if (at.view === 'events') return <Events/>
   if (at.view === 'audit') return <AuditView key={at.turn} given={at.given}/>
@@ -51,7 +55,8 @@ const App = () => {
     addEventListener('hashchange', go)
     return () => removeEventListener('hashchange', go)
   }, [])
-  const title = at.item ?? VIEWS.find(([path]) => path === at.view)?.[1] ?? 'Overview'
+  const section = at.view === 'presence-groups' ? 'presence' : at.view
+  const title = at.item ?? VIEWS.find(([path]) => path === section)?.[1] ?? 'Overview'
   useEffect(() => { document.title = `${title} – Rollcall` }, [title])
   const again = () => { live.again(); me.again() }
   if (live.problem?.status === 401) return me.value === undefined ? <Trouble problem={me.problem}/> : <Login ways={me.value} done={again}/>
@@ -60,7 +65,7 @@ const App = () => {
     <a class="skip" href="#content" onClick={event => { event.preventDefault(); document.getElementById('content')!.focus() }}>Skip to content</a>
     <header>
       <a class="name" href="#/"><img src="/icon.svg" alt="" width="24" height="24"/> Rollcall</a>
-      <nav aria-label="Views">{VIEWS.map(([path, name]) => <a key={path} href={`#/${path}`} aria-current={at.view === path ? 'page' : undefined}>{name}</a>)}</nav>
+      <nav aria-label="Views">{VIEWS.map(([path, name]) => <a key={path} href={`#/${path}`} aria-current={section === path ? 'page' : undefined}>{name}</a>)}</nav>
       {cluster !== undefined && <p class="state"><strong>{number(cluster.connections)}</strong> connected, <strong>{number(cluster.sessions)}</strong> sessions, as <strong>{cluster.node}</strong> sees it</p>}
       {me.value !== undefined && <Account me={me.value} done={again}/>}
     </header>

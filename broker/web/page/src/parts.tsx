@@ -26,13 +26,18 @@ export const Time = ({ at }: { at?: number | null }) => {
 
 /** A word that has a colour; the colour says nothing that the word does not. */
 export const Badge = ({ word }: { word: string }) => {
-  const good = ['serving', 'up', 'online', 'active', 'Enabled', 'running', 'works', 'finished', 'succeeded', 'client.connected', 'allow', 'done']
-  const bad = ['nobody can connect', 'down', 'revoked', 'Disabled', 'failed', 'client.disconnected', 'certificate.rejected', 'deny', 'cancelled', 'failing', 'late', 'silent', 'error']
+  const good = ['serving', 'up', 'online', 'active', 'Enabled', 'running', 'works', 'finished', 'succeeded', 'client.connected', 'client.online', 'allow', 'done']
+  const bad = ['nobody can connect', 'down', 'revoked', 'Disabled', 'failed', 'client.disconnected', 'client.offline', 'refused', 'flapping', 'id conflict', 'certificate.rejected', 'deny', 'cancelled', 'failing', 'late', 'silent', 'error']
   return <span class={`badge ${good.includes(word) ? 'good' : bad.includes(word) ? 'bad' : ''}`}>{word}</span>
 }
 
 export const Trouble = ({ problem }: { problem?: Problem }) =>
   problem === undefined ? null : <p class="trouble" role="alert">{problem.message}</p>
+
+export type Fact = [label: string, value: ComponentChildren]
+
+export const Facts = ({ facts }: { facts: Fact[] }) =>
+  <dl class="facts">{facts.map(([label, value]) => <div key={label}><dt>{label}</dt><dd>{value}</dd></div>)}</dl>
 
 export interface Column<T> {
   head: string, cell: (item: T) => ComponentChildren, numeric?: boolean,

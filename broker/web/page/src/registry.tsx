@@ -32,7 +32,7 @@ const look = async (path: string, search: string, cursor: string | undefined, si
 /** Whether its entries can be made here. */
 const isEditable = (list: List): list is List & Editable => list.form !== undefined
 
-const Entries = ({ list }: { list: List }) => {
+export const Entries = ({ list }: { list: List }) => {
   const may = useMay()
   const [search, setSearch] = useState('')
   const [cursors, setCursors] = useState<string[]>([])

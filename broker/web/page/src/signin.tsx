@@ -64,8 +64,8 @@ export const Account = ({ me, done }: { me: SignIn, done: () => void }) => {
 }
 
 /** Says it where somebody's role is not enough to change anything. */
-export const OnlyFor = ({ role }: { role: Role }) =>
-  useMay(role) ? null : <p class="quiet" role="note">Read-only. Changes need the role {role}.</p>
+export const OnlyFor = ({ needs }: { needs: Role }) =>
+  useMay(needs) ? null : <p class="quiet" role="note">Read-only. Changes need the role {needs}.</p>
 
 /** What somebody's role is not enough to see. */
 export const Behind = ({ role, children }: { role: Role, children: ComponentChildren }) =>
