@@ -20,7 +20,7 @@ use crate::process_stats;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Adjustable clocks start 400 days behind, like those of gateways without a battery before they have synchronized.
-const INITIAL_CLOCK_OFFSET_SECS: i64 = -400 * 86_400;
+pub const INITIAL_CLOCK_OFFSET_SECS: i64 = -400 * 86_400;
 
 /// The number of zones, if the nodes are assigned to zones.
 pub const ZONE_COUNT: usize = 3;

@@ -7,7 +7,8 @@ use anyhow::{Context as _, bail};
 use serde_json::Value;
 
 use crate::cluster::ChaosCluster;
-use crate::history::{LoggedEvent, event_digest};
+use crate::history::presence::PresenceEvent;
+use crate::history::{InvalidEvent, LoggedEvent, LoggedEventKind, event_digest};
 
 /// How long the cluster may need to log all disconnects: longer than declaring a node dead and reaping its sessions.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -28,34 +29,92 @@ pub async fn wait_until_nobody_online(cluster: &ChaosCluster) -> anyhow::Result<
     }
 }
 
-/// Returns the first node's events, and the `seq` and digest of every node's events.
-///
-/// It polls until all logs have the same length. After a timeout it returns them as they are, for P5 to report.
-pub async fn fetch_event_logs(cluster: &ChaosCluster) -> anyhow::Result<(Vec<LoggedEvent>, Vec<Vec<(u64, u64)>>)> {
-    let started = Instant::now();
-    let mut events = Vec::new();
-    let mut logs = vec![Vec::new(); cluster.size()];
-    loop {
-        for (index, log) in logs.iter_mut().enumerate() {
-            for item in fetch_events_after(cluster, index, log.last().map_or(0, |(seq, _)| *seq)).await? {
-                let event = LoggedEvent::from_json(&item)?;
-                log.push((event.seq, event_digest(&item)));
-                if index == 0 {
-                    events.push(event);
+/// The event logs of all nodes, as far as they have been read.
+pub struct EventLogs {
+    /// The first node's events.
+    pub events: Vec<LoggedEvent>,
+    /// Those of the first node's events that concern presence.
+    pub presence_events: Vec<PresenceEvent>,
+    /// For each node, the `seq` and digest of every event.
+    pub digests: Vec<Vec<(u64, u64)>>,
+}
+
+impl EventLogs {
+    pub fn new(nodes: usize) -> Self {
+        Self { events: Vec::new(), presence_events: Vec::new(), digests: vec![Vec::new(); nodes] }
+    }
+
+    /// Returns the `seq` of the first node's last event, or 0.
+    pub fn last_seq(&self) -> u64 {
+        self.events.last().map_or(0, |event| event.seq)
+    }
+
+    /// Appends an event of the HTTP API to a node's log.
+    pub fn push(&mut self, node: usize, item: &Value) -> Result<(), InvalidEvent> {
+        let event = LoggedEvent::from_json(item)?;
+        self.digests[node].push((event.seq, event_digest(item)));
+        if node == 0 {
+            self.presence_events.extend(PresenceEvent::from_json(&event, item)?);
+            self.events.push(event);
+        }
+        Ok(())
+    }
+
+    /// Makes the first node's events up to `last_seq` the log of every node, and drops the rest.
+    pub fn keep_common_prefix(&mut self, last_seq: u64) {
+        self.events.retain(|event| event.seq <= last_seq);
+        self.presence_events.retain(|event| event.logged.seq <= last_seq);
+        self.digests[0].truncate(self.events.len());
+        self.digests = vec![self.digests[0].clone(); self.digests.len()];
+    }
+
+    /// Reads every node's remaining events.
+    ///
+    /// It polls until all logs have the same length. After a timeout it leaves them as they are, for P5 to report.
+    pub async fn catch_up(&mut self, cluster: &ChaosCluster) -> anyhow::Result<()> {
+        let started = Instant::now();
+        loop {
+            for node in 0..self.digests.len() {
+                let after = self.digests[node].last().map_or(0, |(seq, _)| *seq);
+                for item in fetch_events_after(cluster, node, after).await? {
+                    self.push(node, &item)?;
                 }
             }
+            let lengths: BTreeSet<usize> = self.digests.iter().map(Vec::len).collect();
+            if lengths.len() == 1 || started.elapsed() > CONVERGENCE_TIMEOUT {
+                return Ok(());
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        let lengths: BTreeSet<usize> = logs.iter().map(Vec::len).collect();
-        if lengths.len() == 1 || started.elapsed() > CONVERGENCE_TIMEOUT {
-            return Ok((events, logs));
+    }
+
+    /// Like [`Self::catch_up`], but also waits until each `client.online` has its `client.offline`. After a timeout it
+    /// leaves the rest for P15 to report.
+    pub async fn catch_up_until_settled(&mut self, cluster: &ChaosCluster) -> anyhow::Result<()> {
+        self.catch_up(cluster).await?;
+        let started = Instant::now();
+        while self.count(LoggedEventKind::Online) > self.count(LoggedEventKind::Offline)
+            && started.elapsed() < CONVERGENCE_TIMEOUT
+        {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            self.catch_up(cluster).await?;
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        Ok(())
+    }
+
+    fn count(&self, kind: LoggedEventKind) -> usize {
+        self.events.iter().filter(|event| event.kind == kind).count()
     }
 }
 
-/// Returns the `seq` and digest of all events that one node currently has.
-pub async fn fetch_event_digests(cluster: &ChaosCluster, index: usize) -> anyhow::Result<Vec<(u64, u64)>> {
-    let events = fetch_events_after(cluster, index, 0).await?;
+/// Returns the `seq` of the last event that one node has applied.
+pub async fn fetch_last_seq(cluster: &ChaosCluster, index: usize) -> anyhow::Result<u64> {
+    u64_field(&cluster.get(index, "sessions?limit=1").await?, "seq")
+}
+
+/// Returns the `seq` and digest of all events after `seq` that one node currently has.
+pub async fn fetch_event_digests(cluster: &ChaosCluster, index: usize, seq: u64) -> anyhow::Result<Vec<(u64, u64)>> {
+    let events = fetch_events_after(cluster, index, seq).await?;
     events.iter().map(|event| Ok((u64_field(event, "seq")?, event_digest(event)))).collect()
 }
 

@@ -4,6 +4,7 @@
 
 mod connection;
 mod event;
+pub mod presence;
 mod revocation;
 mod value;
 
@@ -19,6 +20,7 @@ pub use value::{ExpiryProbe, GracefulDisconnect, RejectedLimitChange, RetainedVa
 
 use crate::durable::check::{ReceivedMessages, SentMessages};
 use crate::durable::plan::StreamPlan;
+use crate::history::presence::PresenceHistory;
 use crate::run::schedule::FaultKind;
 
 /// One injected fault, with its target nodes and times.
@@ -221,6 +223,8 @@ pub struct RunHistory {
     /// The per-node connection limits that were observed in force, each with the time and node of its first
     /// observation.
     pub limits_seen: BTreeMap<u64, (RunTime, usize)>,
+    /// The presence events and answers, unless the run leaves out P15.
+    pub presence: Option<PresenceHistory>,
     /// Descriptions of violations that clients detected on their own.
     pub findings: Vec<String>,
     /// The event log of the first node.

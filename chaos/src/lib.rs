@@ -19,6 +19,7 @@ pub mod mass;
 pub mod mqtt;
 pub mod net;
 pub mod options;
+pub mod presence;
 pub mod process_stats;
 pub mod rolling;
 pub mod run;

@@ -1,6 +1,7 @@
 //! The simulated clients of the `run` command. Each submodule is one kind of client, and records what it does and
 //! observes in the history.
 
+pub mod absentee;
 pub mod appliance;
 pub mod barrier;
 pub mod collector;
@@ -9,6 +10,7 @@ pub mod crowd;
 pub mod devices;
 pub mod event_stream;
 pub mod filler;
+pub mod limited_group;
 pub mod limits;
 pub mod list;
 pub mod listener;
@@ -16,6 +18,7 @@ pub mod member;
 pub mod meter;
 pub mod one_shot;
 pub mod operator;
+pub mod presence_reader;
 pub mod probe;
 pub mod recorded;
 pub mod retained;

@@ -119,11 +119,12 @@ async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> anyhow:
         .await
         .with_context(|| format!("the clients did not disconnect within {DISCONNECT_ALL_TIMEOUT:?}"))?;
     gather::wait_until_nobody_online(cluster).await?;
-    let (events, logs) = gather::fetch_event_logs(cluster).await?;
+    let mut logs = gather::EventLogs::new(cluster.size());
+    logs.catch_up(cluster).await?;
     gather::wait_for_identical_replicas(cluster).await?;
     let mut history = recorder.take();
-    history.events = events;
-    history.logs = logs;
+    history.events = logs.events;
+    history.logs = logs.digests;
     Ok((history, stats.reconnect_times()))
 }
 

@@ -5,9 +5,10 @@ mod client_pool;
 pub mod clients;
 mod clocks;
 mod disk_faults;
+mod event_archive;
 mod inject;
 mod membership;
-mod presence;
+mod presence_script;
 mod profile;
 mod recovery;
 mod report;
@@ -29,15 +30,17 @@ pub use recovery::{format_percentiles, percentile};
 
 use crate::cluster::{ChaosCluster, ClusterSetup, DiskMode};
 use crate::durable::workload::DurableWorkload;
+use crate::gather::EventLogs;
 use crate::history::{RunHistory, RunRecorder};
 use crate::options::ClusterArgs;
 use crate::run::client_pool::ClientPool;
 use crate::run::clients::ClientKind;
+use crate::run::event_archive::EventArchive;
 use crate::run::inject::ChaosInjector;
-use crate::run::presence::PresenceScript;
+use crate::run::presence_script::PresenceScript;
 use crate::run::profile::Scenario;
 use crate::run::schedule::{FaultKind, FaultSchedule};
-use crate::{check, gather};
+use crate::{check, gather, presence};
 
 /// Node settings with inbox limits so high that a full inbox cannot explain a lost message, even for subscribers that
 /// are offline until the end.
@@ -94,6 +97,11 @@ pub struct RunArgs {
     /// Seconds by which a revocation may be late: the nodes and all clients share this machine.
     #[arg(long, default_value_t = 1.0, value_name = "SECONDS")]
     slack: f64,
+    /// Nodes keep only this many events, so that new and repaired nodes must copy the presence history from a peer.
+    ///
+    /// It must cover about two minutes of the run, or watchers lose events during faults.
+    #[arg(long, value_name = "EVENTS", value_parser = value_parser!(u64).range(1_000..))]
+    max_stored_events: Option<u64>,
     /// Where to write the timeline: throughput, latency and faults, as SVG.
     #[arg(long, value_name = "FILE.svg")]
     out: Option<PathBuf>,
@@ -112,7 +120,7 @@ pub struct RunArgs {
 /// # Errors
 /// Fails if a promise is violated, a node panics, or too little happens to prove anything.
 pub async fn run(arguments: &RunArgs) -> anyhow::Result<()> {
-    let scenario = Scenario::new(arguments)?;
+    let mut scenario = Scenario::new(arguments)?;
     let seed = arguments.seed.unwrap_or_else(rand::random);
     let duration = scenario.duration;
     if !arguments.ports.is_empty() {
@@ -121,11 +129,11 @@ pub async fn run(arguments: &RunArgs) -> anyhow::Result<()> {
     }
     println!("chaos: seed {seed}, {:.0} s of faults, {} nodes", duration.as_secs_f64(), scenario.nodes);
 
-    let mut own_settings = BASE_SETTINGS.to_vec();
-    if scenario.clients.contains(&ClientKind::Streams) {
-        own_settings.extend(LARGE_INBOX_SETTINGS);
+    if !presence::is_supported_by(&arguments.options.rollcall)? {
+        println!("chaos: left out here: P15, as this broker has no presence history");
+        scenario.disable_presence();
     }
-    let settings = arguments.options.settings(&own_settings);
+    let settings = node_settings(arguments, &scenario);
     let setup = ClusterSetup {
         disks: scenario.disks,
         disk_mib: scenario.clients.contains(&ClientKind::Fillers).then_some(arguments.disk),
@@ -159,6 +167,20 @@ pub async fn run(arguments: &RunArgs) -> anyhow::Result<()> {
         }
     };
     cluster.finish(verdict)
+}
+
+fn node_settings(arguments: &RunArgs, scenario: &Scenario) -> Vec<String> {
+    let mut settings = BASE_SETTINGS.map(String::from).to_vec();
+    if scenario.clients.contains(&ClientKind::Streams) {
+        settings.extend(LARGE_INBOX_SETTINGS.map(String::from));
+    }
+    if scenario.checks_presence {
+        settings.extend(presence::node_settings());
+    }
+    // Later settings win.
+    settings.extend(arguments.max_stored_events.map(|max_stored| format!("events.retention={max_stored}")));
+    settings.extend(arguments.options.settings(&[]));
+    settings
 }
 
 async fn run_on_external_brokers(arguments: &RunArgs, scenario: &Scenario, seed: u64) -> anyhow::Result<()> {
@@ -199,9 +221,14 @@ async fn execute(
     let slack = Duration::try_from_secs_f64(arguments.slack).context("invalid --slack")?;
     let max_revocation_delay = PROMISED_REVOCATION_DELAY + slack;
     recorder.update(|history| (history.connection_limit, history.max_revocation_delay) = (limit, max_revocation_delay));
+    if scenario.checks_presence {
+        presence::configure(cluster, recorder).await?;
+    }
+    let archive = arguments.max_stored_events.map(|max_stored| EventArchive::start(cluster, max_stored));
     let clients = ClientPool::start(cluster, scenario, seed, recorder).await?;
     let presence_script = PresenceScript::start(cluster)?;
-    let injector = ChaosInjector::new(recorder, clients.storm_count(), clients.active_nodes());
+    let injector =
+        ChaosInjector::new(recorder, clients.storm_count(), clients.active_nodes(), arguments.max_stored_events);
     let duration = scenario.duration;
     let injected = {
         let progress = clients.print_progress(PROGRESS_INTERVAL, duration, injector.status());
@@ -221,7 +248,11 @@ async fn execute(
         recorder.update(|history| history.findings.push(format!("P6: {finding:#}")));
     }
     gather::wait_until_nobody_online(cluster).await?;
-    let (events, logs) = gather::fetch_event_logs(cluster).await?;
+    let mut logs = match archive {
+        Some(archive) => archive.finish().await?,
+        None => EventLogs::new(cluster.size()),
+    };
+    logs.catch_up_until_settled(cluster).await?;
     let watches = watchers.finish().await?;
     for node in 0..cluster.size() {
         let actual = cluster.get(node, "limits").await?["max_connections"].to_string();
@@ -234,8 +265,13 @@ async fn execute(
     gather::wait_for_identical_replicas(cluster).await?;
     let mut history = recorder.take();
     history.watches.extend(watches);
-    history.events = events;
-    history.logs = logs;
+    let last_seq = logs.last_seq();
+    history.events = logs.events;
+    history.logs = logs.digests;
+    if let Some(presence) = &mut history.presence {
+        presence.events = logs.presence_events;
+        presence::audit::query_all_nodes(cluster, presence, last_seq, &mut SmallRng::seed_from_u64(seed)).await?;
+    }
     Ok(history)
 }
 

@@ -64,6 +64,7 @@ fn check_event_log(events: &[LoggedEvent], verdict: &mut Verdict) {
                     *taken_over = event.reason == "takeovered";
                 }
             }
+            LoggedEventKind::Online | LoggedEventKind::Offline => {}
             LoggedEventKind::Subscribed | LoggedEventKind::Unsubscribed => {
                 let owned = open.get(client) == Some(&event.epoch);
                 verdict.expect(owned, || format!("a change by a connection that does not own the session: {event:?}"));

@@ -23,7 +23,10 @@ pub fn check(history: &RunHistory) -> Verdict {
             LoggedEventKind::Disconnected => {
                 online.remove(&(&event.client, event.epoch));
             }
-            LoggedEventKind::Subscribed | LoggedEventKind::Unsubscribed => {}
+            LoggedEventKind::Subscribed
+            | LoggedEventKind::Unsubscribed
+            | LoggedEventKind::Online
+            | LoggedEventKind::Offline => {}
         }
     }
     check_client_view(history, &mut verdict);

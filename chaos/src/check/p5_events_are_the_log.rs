@@ -69,7 +69,10 @@ fn check_subscriptions(history: &RunHistory, verdict: &mut Verdict) {
                 let peer = peers.get(&(event.client.as_str(), event.epoch)).copied().unwrap_or_default();
                 *logged.entry((&event.client, peer, &event.topic)).or_default() += 1;
             }
-            LoggedEventKind::Disconnected | LoggedEventKind::Unsubscribed => {}
+            LoggedEventKind::Disconnected
+            | LoggedEventKind::Unsubscribed
+            | LoggedEventKind::Online
+            | LoggedEventKind::Offline => {}
         }
     }
     // A later connection may reuse the address and subscribe to the same filter.

@@ -46,7 +46,10 @@ fn online_intervals(history: &RunHistory) -> OnlineIntervals<'_> {
                     open.1 = event.seq;
                 }
             }
-            LoggedEventKind::Subscribed | LoggedEventKind::Unsubscribed => {}
+            LoggedEventKind::Subscribed
+            | LoggedEventKind::Unsubscribed
+            | LoggedEventKind::Online
+            | LoggedEventKind::Offline => {}
         }
     }
     intervals

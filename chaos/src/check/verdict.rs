@@ -13,11 +13,13 @@ pub struct Verdict {
     pub violations: u64,
     /// Descriptions of the first violations.
     pub examples: Vec<String>,
+    /// Lines for the report that say what was compared.
+    pub notes: Vec<String>,
 }
 
 impl Verdict {
     pub fn new(promise: &'static str) -> Self {
-        Self { promise, checked: 0, violations: 0, examples: Vec::new() }
+        Self { promise, checked: 0, violations: 0, examples: Vec::new(), notes: Vec::new() }
     }
 
     /// Counts one check, and records a violation unless it `holds`.

@@ -11,6 +11,10 @@ pub enum LoggedEventKind {
     Disconnected,
     Subscribed,
     Unsubscribed,
+    /// The settled event for a first connect, or a return after `Offline`.
+    Online,
+    /// The settled event for an absence that has lasted for the grace.
+    Offline,
 }
 
 /// The fields of a lifecycle event that the checkers use.
@@ -53,15 +57,19 @@ impl LoggedEvent {
             Some("client.disconnected") => LoggedEventKind::Disconnected,
             Some("client.subscribed") => LoggedEventKind::Subscribed,
             Some("client.unsubscribed") => LoggedEventKind::Unsubscribed,
+            Some("client.online") => LoggedEventKind::Online,
+            Some("client.offline") => LoggedEventKind::Offline,
             _ => return Err(InvalidEvent::UnknownType(value.clone())),
         };
         let peer = if value["peername"].is_string() { text("peername") } else { text("peerhost") };
+        // A `client.offline` repeats the reason of its disconnect, which must not count twice.
+        let reason = if kind == LoggedEventKind::Disconnected { text("reason") } else { String::new() };
         Ok(Self {
             seq: number("seq")?,
             kind,
             client: text("clientid"),
             epoch: number("epoch")?,
-            reason: text("reason"),
+            reason,
             peer,
             topic: text("topic"),
         })

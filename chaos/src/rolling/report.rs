@@ -44,7 +44,7 @@ pub fn check_and_print(
     let logs = history.logs.len();
     println!("events: {}, at {logs} nodes\n", history.events.len());
     println!("{:<28} {:>10} {:>13}", "promises", "checked", "violations");
-    for Verdict { promise, checked, violations: count, examples } in verdicts(history) {
+    for Verdict { promise, checked, violations: count, examples, .. } in verdicts(history) {
         println!("{promise:<28} {checked:>10} {count:>13}");
         if count > 0 {
             violations.push(format!("{promise}: {}", examples.join("; ")));

@@ -6,8 +6,8 @@ use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
 
 use crate::load::{
-    LoadContext, appliance, barrier, collector, crowd, devices, filler, limits, list, meter, one_shot, operator, probe,
-    retained, rivals, shared, sleeper, takeover, wills,
+    LoadContext, absentee, appliance, barrier, collector, crowd, devices, filler, limited_group, limits, list, meter,
+    one_shot, operator, presence_reader, probe, retained, rivals, shared, sleeper, takeover, wills,
 };
 
 /// A kind of simulated client, as selected with `--clients`.
@@ -45,11 +45,22 @@ pub enum ClientKind {
     Limits,
     /// Open more connections than the limit allows.
     Crowd,
+    /// Stay offline for less or more than their presence grace.
+    Absentees,
+    /// Compete for the connections of a presence group with a limit.
+    LimitedGroup,
+    /// Query presence on random nodes.
+    PresenceReaders,
     /// Streams of messages between persistent sessions.
     Streams,
 }
 
 impl ClientKind {
+    /// Whether these clients only make sense with a broker that keeps a presence history.
+    pub fn needs_presence(self) -> bool {
+        matches!(self, Self::Absentees | Self::LimitedGroup | Self::PresenceReaders)
+    }
+
     /// Returns how many clients of this kind are started.
     fn count(self, nodes: usize) -> usize {
         match self {
@@ -62,6 +73,9 @@ impl ClientKind {
             Self::Collectors | Self::Fillers => 1,
             Self::Limits => nodes,
             Self::Crowd => 50,
+            Self::Absentees => 9,
+            Self::LimitedGroup => 6,
+            Self::PresenceReaders => 1,
             Self::Streams => 1,
         }
     }
@@ -71,11 +85,11 @@ impl ClientKind {
     fn connections_per_client(self) -> usize {
         match self {
             Self::Devices | Self::Takeovers | Self::Appliances | Self::Meters => 1,
-            Self::Collectors | Self::Fillers => 1,
+            Self::Collectors | Self::Fillers | Self::LimitedGroup => 1,
             Self::Shared => 3,
             Self::Barriers | Self::Retained | Self::Wills | Self::Rivals | Self::OneShots => 2,
             Self::Operators => operator::CLIENTS_PER_OPERATOR,
-            Self::Sleepers | Self::Limits | Self::Crowd => 0,
+            Self::Sleepers | Self::Limits | Self::Crowd | Self::Absentees | Self::PresenceReaders => 0,
             // `ClientPool::connection_limit` counts these from the stream plan.
             Self::Streams => 0,
         }
@@ -115,6 +129,9 @@ pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) ->
             ClientKind::Sleepers => start!(count, sleeper::run),
             ClientKind::Operators => start!(count, operator::run),
             ClientKind::Crowd => start!(count, crowd::run),
+            ClientKind::Absentees => start!(count, absentee::run),
+            ClientKind::LimitedGroup => start!(count, limited_group::run),
+            ClientKind::PresenceReaders => start!(count, presence_reader::run),
             // `DurableWorkload` runs these.
             ClientKind::Streams => {}
             ClientKind::Limits => {

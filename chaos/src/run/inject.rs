@@ -31,6 +31,8 @@ pub struct ChaosInjector {
     status: Arc<Mutex<String>>,
     /// How many nodes the clients use.
     pub(super) active_nodes: Arc<AtomicUsize>,
+    /// How many events each node keeps, if it deletes older ones.
+    pub(super) max_stored_events: Option<u64>,
 }
 
 impl ChaosInjector {
@@ -38,12 +40,14 @@ impl ChaosInjector {
         recorder: &Arc<RunRecorder>,
         storm_count: Arc<watch::Sender<u64>>,
         active_nodes: Arc<AtomicUsize>,
+        max_stored_events: Option<u64>,
     ) -> Self {
         Self {
             recorder: Arc::clone(recorder),
             storm_count,
             status: Arc::new(Mutex::new("no fault".into())),
             active_nodes,
+            max_stored_events,
         }
     }
 

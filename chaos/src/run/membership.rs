@@ -11,6 +11,7 @@ use crate::client::RumqttClient;
 use crate::cluster::ChaosCluster;
 use crate::gather;
 use crate::history::{DrainRecord, EventWatch};
+use crate::run::event_archive::surely_stored_after;
 use crate::run::inject::ChaosInjector;
 use crate::run::schedule::PlannedFault;
 
@@ -42,9 +43,11 @@ impl ChaosInjector {
         self.set_status(format!("node-{spare} has joined, for {:.1} s", planned.duration.as_secs_f32()));
         self.active_nodes.store(spare + 1, Ordering::Relaxed);
         tokio::time::sleep(planned.duration).await;
-        // The new node must also have all events from before it joined.
-        let seen = gather::fetch_event_digests(cluster, spare).await?;
-        let watch = EventWatch { name: format!("node-{spare}"), after: 0, allows_duplicates: false, seen };
+        // The new node must also have all stored events from before it joined.
+        let last_seq = gather::fetch_last_seq(cluster, spare).await?;
+        let after = self.max_stored_events.map_or(0, |max_stored| surely_stored_after(last_seq, max_stored));
+        let seen = gather::fetch_event_digests(cluster, spare, after).await?;
+        let watch = EventWatch { name: format!("node-{spare}"), after, allows_duplicates: false, seen };
         self.recorder.update(|history| history.watches.push(watch));
         self.active_nodes.store(spare, Ordering::Relaxed);
         let started_at = self.recorder.now();

@@ -108,6 +108,8 @@ pub struct Scenario {
     pub streams: StreamLoad,
     /// The run fails if fewer messages of the streams are acknowledged.
     pub min_acknowledged: u64,
+    /// Whether presence is configured and checked (P15).
+    pub checks_presence: bool,
 }
 
 impl Scenario {
@@ -150,7 +152,13 @@ impl Scenario {
         // the streams, so the minimum only applies without them.
         let planned_messages = u64::from(streams.rate).saturating_mul(duration.as_secs());
         let min_acknowledged = if clients == [ClientKind::Streams] { planned_messages / 10 } else { 0 };
-        Ok(Self { duration, nodes, faults, clients, disks, streams, min_acknowledged })
+        Ok(Self { duration, nodes, faults, clients, disks, streams, min_acknowledged, checks_presence: true })
+    }
+
+    /// Leaves out P15 and its clients, for a broker that has no presence history.
+    pub fn disable_presence(&mut self) {
+        self.checks_presence = false;
+        self.clients.retain(|kind| !kind.needs_presence());
     }
 }
 

@@ -107,6 +107,9 @@ fn write_promises(text: &mut String, verdicts: &[Verdict]) -> std::fmt::Result {
         let note = if *checked == 0 && *violations == 0 { "  nothing to check in this run" } else { "" };
         writeln!(text, "{promise:<28} {checked:>10} {violations:>13}{note}")?;
     }
+    for verdict in verdicts.iter().filter(|verdict| !verdict.notes.is_empty()) {
+        writeln!(text, "\n{}:\n  {}", verdict.promise, verdict.notes.join("\n  "))?;
+    }
     Ok(())
 }
 

@@ -47,6 +47,7 @@ fn long_runs() -> Vec<Step> {
     let step = |name, arguments| chaos_step(SuiteForm::Long, name, CpuLoad::Heavy, arguments);
     vec![
         step("run", "run --nodes=5 --minutes=10"),
+        step("presence", "run --minutes=10 --max-stored-events=50000"),
         step("durable", "run --profile=durable --nodes=5 --minutes=10 --all-at-once=5"),
         step("power-cuts", "run --profile=durable --minutes=10 --all-at-once=5 --power-cuts"),
         step("failover", "failover"),
