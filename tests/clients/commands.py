@@ -59,6 +59,13 @@ def openssl(line, *more):
     subprocess.run(["openssl", *line.split(), *more], cwd=FOLDER, check=True, capture_output=True)
 
 
+def wait_for_items(path, count):
+    deadline = time.monotonic() + 30
+    while len(json.load(urllib.request.urlopen(f"http://127.0.0.1:{CLUSTER['http'][0]}/api/v1/{path}"))["items"]) < count:
+        assert time.monotonic() < deadline, f"{path} has fewer than {count} items"
+        time.sleep(0.05)
+
+
 CODE = {}
 
 SECTIONS = [
@@ -75,6 +82,15 @@ SECTIONS = [
         ctl("retained clear 'plant/#'"), ctl("kick pump-7"), ctl("kick pump-8 valve-1"), ctl("packets pump-8 --for 1s", most=0),
         ctl("events --client-id pump-7 --reason kicked --last 1"), ctl("events --event client.subscribed"),
         ctl("reasons", most=9), ctl("audit --last 3"),
+    ]),
+    ("Presence", [
+        ctl("presence groups set pumps --client-id 'pump-*' --grace 5m", before=lambda: wait_for_items("presence?online=true", 3)),
+        ctl("presence groups list"),
+        ctl("presence groups show pumps"), ctl("presence"), ctl("presence --group pumps --offline"), ctl("presence --online --count"),
+        ctl("presence pump-9"), ctl("presence show pump-7"), ctl("presence history pump-7"),
+        ctl("presence uptime pumps --since 1s --points 2"), ctl("presence uptime pumps --since 1s --csv", most=1),
+        ctl("events --since 1h --event client.online --client-id pump-7", before=lambda: wait_for_items("events?event=client.online", 2)),
+        ctl("presence groups remove pumps"),
     ]),
     ("Users and policies", [
         ctl("users set ann", typed=("secret\r", "secret\r")), ctl("users import users.csv"), ctl("users list"),
@@ -173,7 +189,9 @@ def names():
         (r"(?<![0-9A-Za-z])[0-9a-f]{16}(?![0-9A-Za-z])", "5d41402abc4b2a76"),
         (r"(shown this once: |,)[0-9A-Za-z]{32}$", r"\g<1>8c7b6a5f4e3d2c1b0a9f8e7d6c5b4a39"),
         (re.escape(CODE.get("code", "no code")), "5d41402abc4b2a76b9719d911017c592"),
+        (r"(?<=uptime )[\d.]+ %", "98.500 %"),
         (r"^(seq|time|sequence): .*", r"\1: 42"),
+        (r"(?<=:\d\d  )(\d+m )?\d+m?s(?=  )", "8s"),
         (r"(?<=monday\.rollcall: )[\d.]+", "2.38"),
         (r"(^nodes: |stored on )node-.*", r"\g<1>node-0, node-1, node-2"),
         (re.escape(str(FOLDER)), "."),
@@ -182,7 +200,7 @@ def names():
 
 
 # Of tables: whatever is in them.
-MOVING = {"LEADER": "node-0", "TERM": "1", "APPLIED": "42", "RECEIVED/S": "12", "SENT/S": "34", "CPU": "2 %", "MEMORY": "61 MiB", "NODES": "node-0, node-1, node-2", "SEQ": "42", "CONNECTIONS": "1"}
+MOVING = {"LEADER": "node-0", "TERM": "1", "APPLIED": "42", "RECEIVED/S": "12", "SENT/S": "34", "CPU": "2 %", "MEMORY": "61 MiB", "NODES": "node-0, node-1, node-2", "SEQ": "42", "CONNECTIONS": "1", "MEAN_ONLINE": "2.0"}
 
 
 def tidy(text):

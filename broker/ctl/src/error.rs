@@ -25,6 +25,8 @@ pub enum CtlError {
         "--dry-run only works when you change or remove a user, a policy, a block rule or a registered client; nothing was changed"
     )]
     DryRunUnsupported,
+    #[error("the client id and the options go after the command, as in `presence show ID --at 14:00`")]
+    ArgumentBeforePresenceCommand,
     #[error("the cluster is not ready: {0}")]
     ClusterNotReady(String),
     #[error("the stream ended: {0}; `events` can continue with --after and the last seq that you have seen")]
@@ -54,4 +56,6 @@ pub enum ArgumentError {
     InvalidLimit,
     #[error("write a name, then =, then its value")]
     InvalidPair,
+    #[error("a time such as '2026-12-25 14:00', 2026-12-25, 14:00, 'yesterday 14:00', or 2h for two hours ago")]
+    InvalidTime,
 }

@@ -1,6 +1,6 @@
 //! The `events` command, which lists or follows lifecycle events.
 
-use std::io::{BufRead, BufReader, ErrorKind, IsTerminal as _};
+use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal as _};
 
 use clap::Args;
 use rollcall_terminal::{format_field, format_value, print_json};
@@ -8,12 +8,20 @@ use serde_json::Value;
 
 use super::client::{AdminClient, PAGE_SIZE, query_suffix};
 use super::error::CtlError;
+use super::time_arg::{TIME_HELP, TimeArg};
 
 #[derive(Debug, Args)]
+#[command(after_help = TIME_HELP)]
 pub(super) struct EventsArgs {
     /// Only events after this seq. By default the list starts at the oldest stored event
     #[arg(long)]
     after: Option<u64>,
+    /// Only events at or after this time
+    #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
+    since: Option<TimeArg>,
+    /// Only events at or before this time. With --follow, the command ends then
+    #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
+    until: Option<TimeArg>,
     /// Only the newest this many events
     #[arg(long, value_name = "NUMBER", conflicts_with = "after")]
     last: Option<usize>,
@@ -23,10 +31,10 @@ pub(super) struct EventsArgs {
     /// Only events about this client
     #[arg(long)]
     client_id: Option<String>,
-    /// Only events with this name, such as client.disconnected
+    /// Only events with this name, such as client.disconnected or client.offline
     #[arg(long)]
     event: Option<String>,
-    /// Only disconnects with this reason
+    /// Only client.disconnected and client.offline events with this reason
     #[arg(long)]
     reason: Option<String>,
 }
@@ -42,7 +50,8 @@ impl EventsArgs {
 impl AdminClient<'_> {
     pub(super) fn run_events(&self, args: &EventsArgs) -> Result<(), CtlError> {
         let print = self.event_printer();
-        let query = args.filter_query();
+        let query_without_since = args.filter_query() + &TimeArg::query("until", args.until.as_ref());
+        let mut query = query_without_since.clone() + &TimeArg::query("since", args.since.as_ref());
         let mut after = args.after;
         if let Some(last) = args.last {
             let (items, seq) = self.newest_events(last, &query)?;
@@ -62,6 +71,8 @@ impl AdminClient<'_> {
             let next = page["next"].as_str().and_then(|next| next.parse().ok());
             let Some(next) = next else { return Ok(()) };
             after = Some(next);
+            // A duration before now would mean a later time on each page, and skip events.
+            query.clone_from(&query_without_since);
         }
     }
 
@@ -82,14 +93,25 @@ impl AdminClient<'_> {
         Ok((items, seq.unwrap_or_default()))
     }
 
-    /// Prints events as they happen. It only returns, with an error, when the stream ends.
+    /// Prints events as they happen. It fails if the stream ends before the time of `--until`.
     fn follow_events(&self, after: Option<u64>, query: &str, print: &dyn Fn(&Value)) -> Result<(), CtlError> {
         let position = after.map(|seq| format!("&after={seq}")).unwrap_or_default();
         let response = self.send("GET", &format!("events?limit={PAGE_SIZE}{position}{query}"), "text/event-stream")?;
+        let mut is_error = false;
         for line in BufReader::new(response.into_body().into_reader()).lines() {
             let line = line.map_err(CtlError::StreamEnded)?;
-            let event = line.strip_prefix("data:").and_then(|data| serde_json::from_str(data).ok());
-            event.iter().for_each(print);
+            if line == "event: end" {
+                return Ok(());
+            }
+            is_error |= line == "event: error";
+            let data = line.strip_prefix("data:").and_then(|data| serde_json::from_str::<Value>(data).ok());
+            match data {
+                Some(problem) if is_error => {
+                    return Err(CtlError::StreamEnded(io::Error::other(format_value(&problem["detail"]))));
+                }
+                Some(event) => print(&event),
+                None => {}
+            }
         }
         Err(CtlError::StreamEnded(ErrorKind::UnexpectedEof.into()))
     }
@@ -97,7 +119,7 @@ impl AdminClient<'_> {
     /// Returns a function that prints an event as a table row on a terminal, and otherwise as JSON. For a table, it
     /// prints the header now.
     fn event_printer(&self) -> impl Fn(&Value) + use<> {
-        let as_table = !self.json && std::io::stdout().is_terminal();
+        let as_table = !self.json && io::stdout().is_terminal();
         if as_table {
             println!("{}", EVENT_TABLE_HEADER.join("  "));
         }
@@ -124,6 +146,10 @@ pub(crate) fn format_event_row(event: &Value) -> String {
     let mut details = first(&["reason", "topic", "status", "state", "peername"]);
     if let Some(detail) = event["detail"].as_str() {
         details = format!("{details}: {}", format_value(&detail.into()));
+    }
+    // A settled event is about a change that may lie a whole grace period back.
+    if event["event"] == "client.offline" {
+        details = format!("{details}, since {}", first(&["disconnected_at"]));
     }
     let cells = [
         first(&["seq"]),

@@ -13,11 +13,13 @@ mod input;
 mod messages;
 mod nodes;
 mod ota;
+mod presence;
 mod publish;
 mod retained;
 mod sessions;
 mod sinks;
 mod status;
+mod time_arg;
 #[cfg(feature = "tui")]
 pub mod top;
 mod users;
@@ -28,8 +30,6 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use rollcall_terminal::{format_value, parse_duration_arg};
 use serde_json::Value;
-
-use client::query_suffix;
 
 pub use client::{AdminClient, ConnectArgs, parse_url};
 pub use error::{ArgumentError, CtlError};
@@ -60,28 +60,11 @@ enum CtlCommand {
     /// List the nodes and their states
     Nodes,
     /// List sessions, online and offline
-    Sessions {
-        /// Only client ids that begin with this
-        #[arg(long)]
-        prefix: Option<String>,
-        /// Only client ids that contain this
-        #[arg(long)]
-        search: Option<String>,
-        /// Only clients whose username contains this
-        #[arg(long)]
-        username: Option<String>,
-        /// Only clients whose address contains this
-        #[arg(long)]
-        address: Option<String>,
-        /// Only clients connected to this node
-        #[arg(long)]
-        node: Option<String>,
-        /// Only connected clients, or with `false`, only disconnected ones
-        #[arg(long)]
-        online: Option<bool>,
-    },
+    Sessions(sessions::SessionsArgs),
     /// Show a session: its subscriptions, its queue, and its latest events
     Session { client_id: String },
+    /// Show which clients are or were online, why one is offline, and the uptime of clients and groups
+    Presence(presence::PresenceArgs),
     /// Disconnect clients
     Kick {
         #[arg(required = true, value_name = "CLIENT_ID")]
@@ -285,26 +268,20 @@ impl AdminClient<'_> {
         let node = self;
         if matches!(
             command,
-            CtlCommand::Nodes | CtlCommand::Sessions { .. } | CtlCommand::Session { .. } | CtlCommand::Activity
+            CtlCommand::Nodes
+                | CtlCommand::Sessions(_)
+                | CtlCommand::Session { .. }
+                | CtlCommand::Presence(_)
+                | CtlCommand::Activity
         ) {
             node.warn_if_no_majority();
         }
         match command {
             CtlCommand::Status => node.show_status(),
             CtlCommand::Nodes => node.list_nodes(),
-            CtlCommand::Sessions { prefix, search, username, address, node: on, online } => {
-                let online = online.map(|online| online.to_string());
-                let query = query_suffix(&[
-                    ("prefix", prefix.as_deref()),
-                    ("search", search.as_deref()),
-                    ("username", username.as_deref()),
-                    ("address", address.as_deref()),
-                    ("node", on.as_deref()),
-                    ("online", online.as_deref()),
-                ]);
-                node.print_list("sessions", &query, &["clientid", "online", "node", "epoch", "username", "peername"])
-            }
+            CtlCommand::Sessions(args) => node.list_sessions(args),
             CtlCommand::Session { client_id } => node.show_session(client_id),
+            CtlCommand::Presence(args) => node.run_presence(args),
             CtlCommand::Kick { client_ids, purge, block } => node.kick_clients(client_ids, *purge, *block),
             CtlCommand::Packets { client_id, time } => node.record_packets(client_id, *time),
             CtlCommand::Events(args) => node.run_events(args),

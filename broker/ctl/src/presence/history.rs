@@ -1,0 +1,181 @@
+//! `presence history` and `presence uptime`: reports about a range of time, as tables, JSON or CSV.
+
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
+
+use clap::Args;
+use rollcall_terminal::{TextTable, format_field, format_value};
+use rollcall_util::percent;
+use rollcall_util::text::escape_controls;
+use serde_json::{Value, json};
+
+use super::format_count;
+use crate::client::{AdminClient, PAGE_SIZE};
+use crate::error::CtlError;
+use crate::time_arg::TimeArg;
+
+#[derive(Debug, Args)]
+pub(super) struct HistoryArgs {
+    /// A client id, or the name of a registered client or device
+    client_id: String,
+    /// The start of the range, by default the client's first known connect
+    #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
+    since: Option<TimeArg>,
+    /// The end of the range, by default now
+    #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
+    until: Option<TimeArg>,
+    /// Print CSV, with one row per connection
+    #[arg(long)]
+    csv: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct UptimeArgs {
+    /// The name of a presence group
+    group: String,
+    /// The start of the range, by default 24h
+    #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
+    since: Option<TimeArg>,
+    /// The end of the range, by default now
+    #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
+    until: Option<TimeArg>,
+    /// Divide the range into this many parts, and show the mean number of online clients in each
+    #[arg(long, value_name = "NUMBER", default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    points: u16,
+    /// Print CSV, with one row per client
+    #[arg(long, conflicts_with = "points")]
+    csv: bool,
+}
+
+impl AdminClient<'_> {
+    pub(super) fn show_presence_history(&self, args: &HistoryArgs) -> Result<(), CtlError> {
+        let path = format!("presence/{}/history", percent::encode(&args.client_id));
+        let range = range_query(args.since.as_ref(), args.until.as_ref());
+        let mut history = self.get(&format!("{path}?limit={PAGE_SIZE}{range}"))?;
+        warn_if_truncated(&history);
+        let range = resolved_range_query(&history);
+        if args.csv {
+            return self.print_csv(&format!("{path}?format=csv{range}"));
+        }
+        let mut pages = vec![history["intervals"].take()];
+        while let Some(next) = history["next"].as_str() {
+            let mut page = self.get(&format!("{path}?limit={PAGE_SIZE}{range}&cursor={}", percent::encode(next)))?;
+            pages.push(page["intervals"].take());
+            history["next"] = page["next"].take();
+        }
+        // Each page is older than the one before it.
+        history["intervals"] = pages.iter().rev().filter_map(Value::as_array).flatten().cloned().collect();
+        self.print(&history, print_history);
+        Ok(())
+    }
+
+    pub(super) fn show_group_uptime(&self, args: &UptimeArgs) -> Result<(), CtlError> {
+        let path = format!("presence-groups/{}/uptime", percent::encode(&args.group));
+        let range = range_query(args.since.as_ref(), args.until.as_ref());
+        // This request also precedes a CSV export, which cannot say that its range was truncated.
+        let report = self.get(&format!("{path}?points={}{range}", args.points))?;
+        warn_if_truncated(&report);
+        if args.csv {
+            return self.print_csv(&format!("{path}?format=csv{}", resolved_range_query(&report)));
+        }
+        self.print(&report, print_group_uptime);
+        Ok(())
+    }
+
+    /// Copies a CSV response to standard output. On a terminal, control characters are escaped.
+    fn print_csv(&self, path: &str) -> Result<(), CtlError> {
+        let is_terminal = io::stdout().is_terminal();
+        let mut body = BufReader::new(self.send("GET", path, "text/csv")?.into_body().into_reader());
+        let incomplete = |cause| CtlError::Io { name: "the CSV export is incomplete".into(), cause };
+        let mut line = String::new();
+        while body.read_line(&mut line).map_err(incomplete)? > 0 {
+            if is_terminal {
+                println!("{}", escape_controls(line.trim_end_matches(['\r', '\n'])));
+            } else {
+                print!("{line}");
+            }
+            line.clear();
+        }
+        Ok(())
+    }
+}
+
+fn range_query(since: Option<&TimeArg>, until: Option<&TimeArg>) -> String {
+    TimeArg::query("since", since) + &TimeArg::query("until", until)
+}
+
+/// Returns the range that a report covers as a query suffix, so that further requests cover exactly the same one.
+fn resolved_range_query(report: &Value) -> String {
+    ["since", "until"].iter().filter_map(|name| Some(format!("&{name}={}", report[*name].as_u64()?))).collect()
+}
+
+fn warn_if_truncated(report: &Value) {
+    if report["truncated"] == true {
+        let since = format_field("since", &report["since"]);
+        eprintln!("warning: nothing is known before {since}, so the range starts there (see presence.retention)");
+    }
+}
+
+fn print_history(history: &Value) {
+    let mut table = TextTable::new(&["connected_at", "disconnected_at", "duration", "reason", "node", "peername"]);
+    let intervals = history["intervals"].as_array().map_or(&[][..], Vec::as_slice);
+    for interval in intervals {
+        let times = interval["connected_at"].as_u64().zip(interval["disconnected_at"].as_u64());
+        let mut row = interval.clone();
+        row["duration"] = json!(times.map(|(start, end)| format_elapsed(end.saturating_sub(start))));
+        table.push_json(&row);
+    }
+    let connections = format_count(intervals.len() as u64, "connection");
+    println!("{}: {connections}, {}", format_value(&history["clientid"]), describe_uptime(history));
+    print!("\n{table}");
+}
+
+fn print_group_uptime(report: &Value) {
+    let clients = format_count(report["clients"].as_u64().unwrap_or_default(), "client");
+    println!("{}: {clients}, {}", format_value(&report["name"]), describe_uptime(report));
+    let mut table = TextTable::new(&["from", "mean_online"]);
+    for point in report["curve"].as_array().into_iter().flatten() {
+        let online = point["online"].as_f64().unwrap_or_default();
+        table.push_row(vec![format_field("time", &point["at"]), format!("{online:.1}")]);
+    }
+    print!("\n{table}");
+}
+
+fn describe_uptime(report: &Value) -> String {
+    let uptime = report["uptime"].as_f64().map_or_else(|| "unknown".to_owned(), format_percentage);
+    let [since, until] = ["since", "until"].map(|name| format_field("time", &report[name]));
+    format!("uptime {uptime} from {since} to {until}")
+}
+
+/// Formats a fraction as a percentage. Only an uptime without any outage is shown as 100 %.
+fn format_percentage(fraction: f64) -> String {
+    let percentage = if fraction < 1.0 { (fraction * 100.0).min(99.999) } else { 100.0 };
+    format!("{percentage:.3} %")
+}
+
+/// Formats a length of time in its two largest units, such as `3h 12m`.
+fn format_elapsed(ms: u64) -> String {
+    let secs = ms / 1_000;
+    match secs {
+        0 => format!("{ms}ms"),
+        1..60 => format!("{secs}s"),
+        60..3_600 => format!("{}m {}s", secs / 60, secs % 60),
+        3_600..86_400 => format!("{}h {}m", secs / 3_600, secs % 3_600 / 60),
+        86_400.. => format!("{}d {}h", secs / 86_400, secs % 86_400 / 3_600),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_outage_is_not_rounded_away() {
+        assert_eq!([1.0, 0.999_999_9, 0.75].map(format_percentage), ["100.000 %", "99.999 %", "75.000 %"]);
+    }
+
+    #[test]
+    fn elapsed_time_has_its_two_largest_units() {
+        let formatted = [999, 59_999, 61_000, 11_520_000, 90_000_000].map(format_elapsed);
+        assert_eq!(formatted, ["999ms", "59s", "1m 1s", "3h 12m", "1d 1h"]);
+    }
+}

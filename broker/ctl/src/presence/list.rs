@@ -1,0 +1,123 @@
+//! `presence list`: lists and counts the presence records that match a filter.
+
+use std::time::Duration;
+
+use clap::Args;
+use rollcall_terminal::{TextTable, format_field, format_value, parse_duration_arg};
+use rollcall_util::percent;
+use serde_json::{Value, json};
+
+use super::format_count;
+use crate::client::{AdminClient, PAGE_SIZE, query_suffix};
+use crate::error::CtlError;
+use crate::time_arg::TimeArg;
+
+const COLUMNS: [&str; 9] = ["clientid", "online", "since", "reason", "node", "username", "peername", "groups", "notes"];
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(super) struct PresenceListArgs {
+    /// Only clients that are online
+    #[arg(long, conflicts_with_all = ["offline", "offline_for"])]
+    online: bool,
+    /// Only clients that are offline
+    #[arg(long)]
+    offline: bool,
+    /// Only clients that have been offline for at least this long, such as 1h
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
+    offline_for: Option<Duration>,
+    /// Only clients whose last disconnect had this reason: see `rollcall ctl reasons`
+    #[arg(long)]
+    reason: Option<String>,
+    /// Only members of this presence group
+    #[arg(long)]
+    group: Option<String>,
+    /// Only clients that reconnect unusually often
+    #[arg(long)]
+    flapping: bool,
+    /// Only clients that were refused, including unknown ones that have never connected
+    #[arg(long)]
+    refused: bool,
+    /// Only clients whose id, username or address contains this, in upper or lower case
+    #[arg(long)]
+    search: Option<String>,
+    /// List at most this many clients
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    limit: Option<u32>,
+    /// Print only the number of clients
+    #[arg(long, conflicts_with = "limit")]
+    count: bool,
+}
+
+impl PresenceListArgs {
+    /// Returns the filters as a suffix for a query string.
+    fn filter_query(&self) -> String {
+        let offline_for = self.offline_for.map(|duration| format!("{}ms", duration.as_millis()));
+        query_suffix(&[
+            ("online", self.online.then_some("true").or(self.offline.then_some("false"))),
+            ("offline_for", offline_for.as_deref()),
+            ("reason", self.reason.as_deref()),
+            ("group", self.group.as_deref()),
+            ("flapping", self.flapping.then_some("true")),
+            ("refused", self.refused.then_some("true")),
+            ("search", self.search.as_deref()),
+        ])
+    }
+}
+
+impl AdminClient<'_> {
+    pub(super) fn list_presence(&self, args: &PresenceListArgs, at: Option<&TimeArg>) -> Result<(), CtlError> {
+        let filter = args.filter_query();
+        let mut at_query = TimeArg::query("at", at);
+        if args.count {
+            let page = self.get(&format!("presence?limit=1{filter}{at_query}"))?;
+            let summary = json!({ "count": page["count"], "at": page["at"], "seq": page["seq"] });
+            self.print(&summary, |summary| println!("{}", summary["count"]));
+            return Ok(());
+        }
+        let limit = args.limit.map_or(usize::MAX, |limit| limit as usize);
+        let mut table = TextTable::new(&COLUMNS);
+        let mut listed = 0;
+        let mut cursor = String::new();
+        let last_page = loop {
+            let page_size = PAGE_SIZE.min(limit - listed);
+            let page = self.get(&format!("presence?limit={page_size}{filter}{at_query}{cursor}"))?;
+            for record in page["items"].as_array().into_iter().flatten() {
+                self.print(record, |record| table.push_json(&table_row(record)));
+                listed += 1;
+            }
+            let Some(next) = page["next"].as_str().filter(|_| listed < limit) else { break page };
+            cursor = format!("&cursor={}", percent::encode(next));
+            if at.is_some() {
+                // A duration before now would mean a later time on each page.
+                at_query = format!("&at={}", page["at"]);
+            }
+        };
+        if !self.json {
+            let count = last_page["count"].as_u64().unwrap_or_default();
+            let part = if last_page["next"].is_string() { format!("{listed} of ") } else { String::new() };
+            let time = at.map(|_| format!(" at {}", format_field("time", &last_page["at"]))).unwrap_or_default();
+            println!("{table}\n{part}{}{time}", format_count(count, "client"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns a record with the values of all [`COLUMNS`].
+fn table_row(record: &Value) -> Value {
+    let mut notes = Vec::new();
+    if !record["conflict"].is_null() {
+        notes.push("id conflict".to_owned());
+    } else if record["flapping"] == true {
+        notes.push("flapping".to_owned());
+    }
+    let refusal = &record["last_refusal"];
+    if !refusal.is_null() {
+        notes.push(format!("refused {} ({})", format_field("time", &refusal["at"]), format_value(&refusal["reason"])));
+    }
+    let mut row = record.clone();
+    row["notes"] = if notes.is_empty() { Value::Null } else { json!(notes) };
+    if record["groups"] == json!([]) {
+        row["groups"] = Value::Null;
+    }
+    row
+}
