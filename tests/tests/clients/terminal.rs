@@ -1,9 +1,11 @@
 //! The command line in a terminal, driven by scripts that compare its output with the documentation.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
+use rollcall_chaos::clock::SkewedClock;
 use rollcall_tests::binary::{rollcall_binary, workspace_root};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{clients_dir, command, python, run_bench, run_successfully};
@@ -35,6 +37,31 @@ async fn assert_script_passes(script: &str, arguments: &[&Path], input: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn getting_started_guide_works_as_written() {
     assert_script_passes("guide.py", &[rollcall_binary(), &workspace_root().join("docs/getting-started.md")], "").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn presence_guide_works_as_written() {
+    /// 2026-01-01, before the history that the script creates.
+    const START_UNIX_SECS: i64 = 1_767_225_600;
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let clock = SkewedClock::for_data_dir(&dir.path().join("node"));
+    clock.set_offset(START_UNIX_SECS - UNIX_EPOCH.elapsed().expect("system clock is before 1970").as_secs() as i64);
+    let cluster =
+        TestCluster::start_customized(1, &["presence.retention=90d"], |spec| spec.env.extend(clock.env())).await;
+    let spec = &cluster.nodes[0].spec;
+    let clock_env: BTreeMap<_, _> = clock.env().into_iter().collect();
+    let input = json!({ "folder": dir.path(), "mqtt": spec.mqtt_port, "http": spec.http_port, "clock": clock_env });
+    let guide = workspace_root().join("docs/presence.md");
+    assert_script_passes("presence_guide.py", &[rollcall_binary(), &guide], &input.to_string()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn presence_example_takes_token_reports_errors_and_counts_only_clients() {
+    let cluster = TestCluster::start_with(1, &["http.token=adm1n", "presence.grace=1s"]).await;
+    let spec = &cluster.nodes[0].spec;
+    let input = json!({ "mqtt": spec.mqtt_port, "http": spec.http_port, "token": "adm1n" });
+    let example = workspace_root().join("docs/presence.py");
+    assert_script_passes("presence_example.py", &[rollcall_binary(), &example], &input.to_string()).await;
 }
 
 /// Validates the cluster's events against `docs/events.schema.json`.
