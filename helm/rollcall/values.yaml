@@ -252,6 +252,13 @@ metrics:
     enabled: false
     # The base URL of the runbook links in alerts. Every node serves the runbooks at `/docs/runbooks`. Empty: that path at `config.http.url`, or at `http://127.0.0.1:8080` for `kubectl port-forward`.
     runbookUrl: ""
+    groupOffline:
+      # The fraction of a presence group's usually online clients that must be offline for the alert `RollcallGroupOffline`.
+      ratio: 0.4
+      # The minimum number of such clients, which keeps small groups silent.
+      minClients: 10
+      # How long they must be offline. It should exceed the time that clients take to reconnect in a rolling restart.
+      for: 5m
     labels: {}
     annotations: {}
   alertmanagerConfig:

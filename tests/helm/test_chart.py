@@ -166,8 +166,17 @@ class Rendered(unittest.TestCase):
             ({"config": {"http": {"url": "https://mqtt.example.com/"}}}, "https://mqtt.example.com"),
         ]:
             (group,) = render({**rules, **values}).get("PrometheusRule")["spec"]["groups"]
-            for alert in group["rules"]:
+            for alert in (rule for rule in group["rules"] if "alert" in rule):
                 self.assertEqual(alert["annotations"]["runbook_url"], f"{address}/docs/runbooks#{alert['alert'].lower()}")
+
+    def test_values_set_the_thresholds_of_the_group_alert(self):
+        thresholds = {"ratio": 0.25, "minClients": 2000000, "for": "15m"}
+        values = {"metrics": {"rules": {"enabled": True, "groupOffline": thresholds}}}
+        (group,) = render(values).get("PrometheusRule")["spec"]["groups"]
+        (shipped,) = yaml.safe_load(self.alerts.read_text())["groups"]
+        (changed,) = [rule for rule in group["rules"] if rule not in shipped["rules"]]
+        self.assertEqual((changed["alert"], changed["for"]), ("RollcallGroupOffline", "15m"))
+        self.assertRegex(changed["expr"], r"\* 0\.25 # ratio\s+>= 2000000 # minClients")
 
     def test_the_operator_holds_back_the_same_alerts_as_the_file_for_alertmanager(self):
         def matchers(rule, side):

@@ -22,7 +22,7 @@ inhibit_rules:
     equal: [namespace, job]
   # Without a leader, nodes wait, and so do their clients.
   - source_matchers: ['alertname = "RollcallNoLeader"']
-    target_matchers: ['alertname =~ "Rollcall(NotReady|Fenced|PeerSilent|ReplicaBehind|MessagesDropped|ConnectionsRefused|EventsMissing)"']
+    target_matchers: ['alertname =~ "Rollcall(NotReady|Fenced|PeerSilent|ReplicaBehind|MessagesDropped|ConnectionsRefused|EventsMissing|GroupOffline)"']
     equal: [namespace, job]
   # A node whose disk has failed does nothing any more.
   - source_matchers: ['alertname = "RollcallDiskFailed"']

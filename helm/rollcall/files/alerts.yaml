@@ -189,6 +189,43 @@ groups:
           description: In five minutes, {{ $value | humanize }} connections ended because their clients had been silent for too long.
           runbook: docs/runbooks.md#rollcallkeepalivetimeouts
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallkeepalivetimeouts
+      - record: rollcall:group_clients:median
+        # Every node reports the whole cluster. Nodes that are not ready may be outdated, and count only if there is no other.
+        expr: |
+          quantile by (namespace, job, group, state)
+            (0.5, rollcall_group_clients unless on (namespace, job, instance) rollcall_ready == 0)
+          or quantile by (namespace, job, group, state) (0.5, rollcall_group_clients)
+      - record: rollcall:group_online:baseline
+        # The mean number of online clients over a day, for groups that are mostly online. It is frozen while the alert fires,
+        # so that a long outage does not become the baseline, and for another hour, which covers a restart of Prometheus.
+        expr: |
+          (
+            last_over_time(rollcall:group_online:baseline[60m])
+              and on (namespace, job, group) last_over_time(ALERTS{alertname="RollcallGroupOffline",alertstate="firing"}[60m])
+          ) or (
+            avg_over_time(rollcall:group_clients:median{state="online"}[1d])
+              > ignoring (state) avg_over_time(rollcall:group_clients:median{state="offline"}[1d])
+          )
+      - record: rollcall:group_online:expected
+        # The baseline, but at most the size of the group, whose definition may have changed.
+        expr: |
+          rollcall:group_online:baseline <= sum without (state) (rollcall:group_clients:median)
+            or (sum without (state) (rollcall:group_clients:median) and rollcall:group_online:baseline)
+      - alert: RollcallGroupOffline
+        # The chart replaces the two thresholds and the duration with `metrics.rules.groupOffline`.
+        expr: |
+          rollcall:group_online:expected - ignoring (state) rollcall:group_clients:median{state="online"}
+            >= rollcall:group_online:expected * 0.4 # ratio
+            >= 10 # minClients
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A large part of the group {{ $labels.group }} of {{ $labels.job }} went offline
+          description: >-
+            {{ $value | printf "%.0f" }} fewer clients than usual are online.
+            `rollcall ctl presence --group {{ $labels.group }} --offline` lists the offline clients with their reasons.
+          runbook: docs/runbooks.md#rollcallgroupoffline
+          runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallgroupoffline
       - alert: RollcallConnectionsRefused
         expr: |
           sum by (namespace, job, instance, reason) (rate(rollcall_client_refused_total{reason!="tcp_closed"}[5m])) > 1

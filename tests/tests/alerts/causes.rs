@@ -8,11 +8,14 @@ use std::time::Duration;
 
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
+use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::access::put;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::{NumberedLoad, set_sink};
 use rollcall_tests::node::TestNode;
 use rollcall_tests::samples::{fetch_samples, sum_samples};
+use rollcall_tests::wait::until;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::json;
 use tokio::task::JoinHandle;
@@ -22,6 +25,8 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 pub const IDLE_CLIENT_COUNT: usize = 300;
 /// The number of clients that time out together. The alert needs more than ten, and more than 5 % of all clients.
 const SILENT_CLIENT_COUNT: usize = 40;
+/// The number of clients in the presence group. The alert needs ten of them to go offline.
+pub const GROUP_CLIENT_COUNT: usize = 30;
 
 /// A task that runs clients until it is dropped.
 pub struct BackgroundLoad(JoinHandle<()>);
@@ -51,6 +56,42 @@ pub async fn connect_idle_clients(node: SocketAddr) -> Vec<RawClient> {
         clients.push(RawClient::connect(node, &ClientOptions::v5(format!("staying-{number}"))).await);
     }
     clients
+}
+
+/// Creates a presence group, and keeps its clients connected to any of `nodes` until the result is dropped.
+pub async fn connect_group(cluster: &TestCluster, nodes: &[usize]) -> Vec<BackgroundLoad> {
+    let status = put(cluster, "presence-groups/north", json!({"client_id": "north-*"})).await;
+    assert!(status.is_success(), "{status}");
+    let nodes: Vec<SocketAddr> = nodes.iter().map(|node| cluster.nodes[*node].mqtt()).collect();
+    let clients = (0..GROUP_CLIENT_COUNT).map(|number| BackgroundLoad::spawn(stay_connected(nodes.clone(), number)));
+    let clients = clients.collect();
+    wait_until_group_is_online(cluster).await;
+    clients
+}
+
+/// Connects a client of the group, and tries the next node whenever it is refused or disconnected.
+async fn stay_connected(nodes: Vec<SocketAddr>, number: usize) {
+    let options = ClientOptions::v5(format!("north-{number}"));
+    let mut pace = rate_limiter(Duration::from_millis(100));
+    for node in nodes.iter().cycle().skip(number) {
+        pace.tick().await;
+        if let Ok((mut client, ack)) = RawClient::try_connect(*node, &options).await
+            && ack.reason == ReasonCode::Success
+        {
+            client.wait_for_close(Duration::from_secs(3_600)).await;
+        }
+    }
+}
+
+pub async fn wait_until_group_is_online(cluster: &TestCluster) {
+    for node in &cluster.nodes {
+        until("all clients of the group are online", HANG_TIMEOUT, || async {
+            let samples = fetch_samples(&node.api()).await;
+            let online = sum_samples(&samples, "rollcall_group_clients", &[("state", "online")]);
+            if online == GROUP_CLIENT_COUNT as f64 { Ok(()) } else { Err(format!("{online} are online")) }
+        })
+        .await;
+    }
 }
 
 /// Keeps connecting clients with a keep alive of one second that never send a packet.
@@ -109,9 +150,10 @@ pub fn cause_shard_writes(node: SocketAddr) -> BackgroundLoad {
     })
 }
 
-/// Sets the cluster's connection limit to 5 % above the number of idle clients.
+/// Sets the cluster's connection limit to 5 % above the number of idle clients and those of the group.
 pub async fn limit_connections(node: &TestNode) {
-    let limits = json!({"max_connections": IDLE_CLIENT_COUNT + IDLE_CLIENT_COUNT / 20});
+    let clients = IDLE_CLIENT_COUNT + GROUP_CLIENT_COUNT;
+    let limits = json!({"max_connections": clients + clients / 20});
     let response = node.api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("HTTP request failed");
     assert!(response.status().is_success(), "{}", response.status());
 }

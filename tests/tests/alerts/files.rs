@@ -41,9 +41,10 @@ fn panel_queries() -> Vec<(String, String)> {
     found
 }
 
-/// Substitutes the variables of a query as Grafana does with all nodes selected. The test cluster has no namespace.
+/// Substitutes the variables of a query as Grafana does with "All" selected. The test cluster has no namespace.
 fn substitute_variables(query: &str) -> String {
-    let variables = [("$__rate_interval", "5s"), ("$namespace", ""), ("$job", "rollcall"), ("$instance", ".*")];
+    let variables =
+        [("$__rate_interval", "5s"), ("$namespace", ""), ("$job", "rollcall"), ("$instance", ".*"), ("$group", ".*")];
     variables.iter().fold(query.to_owned(), |query, (name, value)| query.replace(name, value))
 }
 

@@ -4,6 +4,7 @@
 
 mod causes;
 mod files;
+mod groups;
 #[path = "../cluster/network.rs"]
 mod network;
 mod notifications;
@@ -117,6 +118,7 @@ async fn every_alert_fires_on_its_cause() {
     .await;
     // Declared after the cluster, so that the disks are unmounted before its directory is removed.
     let disks = disks.into_inner().expect("mutex poisoned");
+    let group = causes::connect_group(&cluster, &[cluster.leader().await]).await;
     let rules = std::fs::read_to_string(alerts_file()).expect("failed to read alert rules");
     let prometheus = Prometheus::start(&cluster, &minutes_to_seconds(&rules), None).await;
     assert_eq!(prometheus.fired_alerts().await.unwrap(), BTreeSet::new(), "no alert fires on a healthy cluster");
@@ -152,9 +154,10 @@ async fn every_alert_fires_on_its_cause() {
     wait_for_alerts(&prometheus, &["RollcallClockWrong"]).await;
     wait_for_alerts(&prometheus, &["RollcallSinkFailing", "RollcallDeadLetters", "RollcallSinkFilling"]).await;
     wait_for_alerts(&prometheus, &["RollcallConnectionsNearLimit", "RollcallFilesNearLimit"]).await;
-    drop(file_limit);
+    drop((file_limit, group));
     net.heal();
     cause_disk_alerts(&prometheus, &disks[healthy], &fault).await;
+    wait_for_alerts(&prometheus, &["RollcallGroupOffline"]).await;
     files::assert_panels_have_data(&prometheus).await;
     drop((idle_clients, loads));
 

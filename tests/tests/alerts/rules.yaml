@@ -497,3 +497,83 @@ tests:
               description: 7 are kept as dead letters until somebody sends them again or removes them.
               runbook: docs/runbooks.md#rollcalldeadletters
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldeadletters
+
+  - name: most of a group is offline for much longer than it was online, while one node still reports the old numbers
+    interval: 1m
+    input_series:
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="north",state="online"}', values: "100x19 20x79 95x5" }
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="north",state="offline"}', values: "0x19 80x79 5x5" }
+      - { series: 'rollcall_group_clients{job="r",instance="b",group="north",state="online"}', values: "100x19 20x79 95x5" }
+      - { series: 'rollcall_group_clients{job="r",instance="b",group="north",state="offline"}', values: "0x19 80x79 5x5" }
+      - { series: 'rollcall_group_clients{job="r",instance="c",group="north",state="online"}', values: "100x105" }
+      - { series: 'rollcall_group_clients{job="r",instance="c",group="north",state="offline"}', values: "0x105" }
+    alert_rule_test:
+      - { alertname: RollcallGroupOffline, eval_time: 24m, exp_alerts: [] }
+      - alertname: RollcallGroupOffline
+        eval_time: 26m
+        exp_alerts:
+          - exp_labels: { group: north, job: r, severity: warning }
+            exp_annotations:
+              summary: A large part of the group north of r went offline
+              description: 63 fewer clients than usual are online. `rollcall ctl presence --group north --offline` lists the offline clients with their reasons.
+              runbook: docs/runbooks.md#rollcallgroupoffline
+              runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallgroupoffline
+      - alertname: RollcallGroupOffline
+        eval_time: 99m
+        exp_alerts:
+          - exp_labels: { group: north, job: r, severity: warning }
+            exp_annotations:
+              summary: A large part of the group north of r went offline
+              description: 63 fewer clients than usual are online. `rollcall ctl presence --group north --offline` lists the offline clients with their reasons.
+              runbook: docs/runbooks.md#rollcallgroupoffline
+              runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallgroupoffline
+      - { alertname: RollcallGroupOffline, eval_time: 101m, exp_alerts: [] }
+
+  - name: groups whose online count drops without an outage
+    interval: 1m
+    input_series:
+      # Too small.
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="small",state="online"}', values: "9x29 0x20" }
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="small",state="offline"}', values: "0x29 9x20" }
+      # Devices that wake up together, and devices of which few are awake at a time.
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="asleep",state="online"}', values: "100x1 2x17 100x1 2x28" }
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="asleep",state="offline"}', values: "0x1 98x17 0x1 98x28" }
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="few-awake",state="online"}', values: "300x29 50x20" }
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="few-awake",state="offline"}', values: "700x29 950x20" }
+      # A changed definition, and newly registered devices that have not connected yet.
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="narrowed",state="online"}', values: "1000x29 95x20" }
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="narrowed",state="offline"}', values: "5x50" }
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="enlarged",state="online"}', values: "100x50" }
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="enlarged",state="offline"}', values: "0x29 900x20" }
+      # A slow rolling restart keeps a third offline, and briefly most.
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="restart",state="online"}', values: "90x29 60x6 20x2 60x6 90x3" }
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="restart",state="offline"}', values: "0x29 30x6 70x2 30x6 0x3" }
+      # A restarted node reports old numbers while it is not ready, and only one other node is scraped.
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="stale",state="online"}', values: "100x50" }
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="stale",state="offline"}', values: "0x50" }
+      - { series: 'rollcall_group_clients{job="r",instance="b",group="stale",state="online"}', values: "100x29 0x20" }
+      - { series: 'rollcall_group_clients{job="r",instance="b",group="stale",state="offline"}', values: "0x29 100x20" }
+      - { series: 'rollcall_ready{job="r",instance="b"}', values: "1x29 0x20" }
+    alert_rule_test:
+      - { alertname: RollcallGroupOffline, eval_time: 8m, exp_alerts: [] }
+      - { alertname: RollcallGroupOffline, eval_time: 27m, exp_alerts: [] }
+      - { alertname: RollcallGroupOffline, eval_time: 36m, exp_alerts: [] }
+      - { alertname: RollcallGroupOffline, eval_time: 39m, exp_alerts: [] }
+      - { alertname: RollcallGroupOffline, eval_time: 46m, exp_alerts: [] }
+
+  - name: a group is deleted during an outage
+    interval: 1m
+    input_series:
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="north",state="online"}', values: "100x19 20x6 stale" }
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="north",state="offline"}', values: "0x19 80x6 stale" }
+    alert_rule_test:
+      - alertname: RollcallGroupOffline
+        eval_time: 26m
+        exp_alerts:
+          - exp_labels: { group: north, job: r, severity: warning }
+            exp_annotations:
+              summary: A large part of the group north of r went offline
+              description: 63 fewer clients than usual are online. `rollcall ctl presence --group north --offline` lists the offline clients with their reasons.
+              runbook: docs/runbooks.md#rollcallgroupoffline
+              runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallgroupoffline
+      - { alertname: RollcallGroupOffline, eval_time: 28m, exp_alerts: [] }
