@@ -110,20 +110,20 @@ async fn run_rollcall(arguments: &[&str], node: Option<&NodeSpec>) -> Output {
     command.output().await.expect("failed to run process")
 }
 
-fn combined_output(output: &Output) -> String {
+pub fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-async fn back_up(cluster: &TestCluster, node: usize, file: &Path) -> Output {
+pub async fn back_up(cluster: &TestCluster, node: usize, file: &Path) -> Output {
     run_rollcall(&["backup", "--url", cluster.nodes[node].api().base(), "--out", &file.display().to_string()], None)
         .await
 }
 
-async fn restore(node: &NodeSpec, file: &Path) -> Output {
+pub async fn restore(node: &NodeSpec, file: &Path) -> Output {
     run_rollcall(&["restore", &file.display().to_string()], Some(node)).await
 }
 
-fn wipe_disks(cluster: &mut TestCluster) {
+pub fn wipe_disks(cluster: &mut TestCluster) {
     cluster.kill_all();
     for node in &cluster.nodes {
         std::fs::remove_dir_all(&node.spec.data_dir).expect("failed to remove data dir");

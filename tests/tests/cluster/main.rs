@@ -53,6 +53,7 @@ mod paused_nodes;
 mod permissions;
 mod power_cut;
 mod power_cycle;
+mod presence;
 mod pull;
 mod refusals;
 mod reload;

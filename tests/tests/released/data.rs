@@ -91,6 +91,15 @@ async fn assert_messages_are_kept(cluster: &TestCluster, lists: &Value) {
     }
 }
 
+async fn assert_presence_starts_from_stored_events(cluster: &TestCluster) {
+    for node in &cluster.nodes {
+        let history = node.api().get("presence/keep-01/history").await.expect("failed to get the history");
+        assert!(history["intervals"][0]["reason"].is_string(), "{history}");
+        let internal = node.api().get("presence?search=$sink").await.expect("failed to search the history");
+        assert_eq!(internal["count"], 0, "{internal}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_released_data_directory_opens_with_all_contents() {
     for archive in files_ending_with(&released_path(""), ".tar.xz") {
@@ -116,6 +125,7 @@ async fn every_released_data_directory_opens_with_all_contents() {
             })
             .await;
         }
+        assert_presence_starts_from_stored_events(&cluster).await;
         assert_messages_are_kept(&cluster, &lists).await;
     }
 }

@@ -47,7 +47,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
     for tool in ["backlog", "growth", "hostile"] {
         steps.push(Step::tool(tool, CpuLoad::Full, tool, BuildProfile::Release, &[]));
     }
-    for bench in ["codec", "inbox", "reaper", "roster"] {
+    for bench in ["codec", "history", "inbox", "reaper", "roster"] {
         steps.push(Step::new(bench, CpuLoad::Full, move |context| {
             context.run_main(context.cargo().args(["bench", "--locked", "--workspace", "--bench", bench, "--"]))
         }));
