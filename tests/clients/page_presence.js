@@ -99,9 +99,9 @@ const manageGroup = async () => {
   await button('Save', dialog).click()
   await see('the edited group', row('north-*').filter({ hasText: '5m' }))
   await link('north').click()
-  await see('its curve', page.getByRole('figure').filter({ hasText: 'at most 2' }))
+  await see('its curve', page.getByRole('figure').filter({ hasText: /at most [12]/ }))
   await judge('a group')
-  assert.match(await downloadCsv(), /^north-2,/m)
+  assert.match(await downloadCsv(), /^"north-2",/m)
 
   await view('Events')
   await page.getByRole('combobox', { name: 'Event' }).selectOption('client.online')

@@ -51,8 +51,10 @@ const FilterForm = ({ filters, at, update }: { filters: FleetFilters, at?: numbe
     {select('group', 'Group', optionsOf(groups?.items.map(({ name }) => name) ?? []))}
     {checkbox('flapping', 'Flapping')}
     {checkbox('refused', 'Refused')}
-    <TimeInput label="At time" value={at} onChange={time => update({ at: time })}/>
-    <button type="button" disabled={filters.at === ''} onClick={() => update({ at: '' })}>Now</button>
+    <div class="time-picker">
+      <TimeInput label="At time" value={at} onChange={time => update({ at: time })}/>
+      <button type="button" disabled={filters.at === ''} onClick={() => update({ at: '' })}>Now</button>
+    </div>
   </search>
 }
 

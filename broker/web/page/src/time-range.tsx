@@ -4,7 +4,9 @@ import { query } from './api'
 import { Time } from './parts'
 import type { CoveredRange } from './presence-api'
 
-const DURATION_UNITS: [string, number][] = [['d', 86_400_000], ['h', 3_600_000], ['min', 60_000], ['s', 1_000]]
+const HOUR_MS = 3_600_000
+const DAY_MS = 24 * HOUR_MS
+const DURATION_UNITS: [string, number][] = [['d', DAY_MS], ['h', HOUR_MS], ['min', 60_000], ['s', 1_000]]
 
 /** Formats a duration with its two largest units, such as `2 h 5 min`. */
 export const formatDuration = (ms: number) => {
@@ -54,7 +56,12 @@ export const TimeInput = ({ label, value, onChange }: { label: string, value?: n
 /** Both ends are times as the API takes them. An empty `until` means now. */
 export type TimeRange = { since: string, until: string }
 
-const RANGE_PRESETS = [['1h', '1 hour'], ['24h', '1 day'], ['7d', '7 days'], ['30d', '30 days']]
+const RANGE_PRESETS = [
+  { since: '1h', title: '1 hour', spanMs: HOUR_MS },
+  { since: '24h', title: '1 day', spanMs: DAY_MS },
+  { since: '7d', title: '7 days', spanMs: 7 * DAY_MS },
+  { since: '30d', title: '30 days', spanMs: 30 * DAY_MS },
+]
 const DEFAULT_SINCE = '24h'
 
 export const rangeFromUrl = (parameters: URLSearchParams): TimeRange => ({ since: parameters.get('since') ?? DEFAULT_SINCE, until: parameters.get('until') ?? '' })
@@ -62,13 +69,19 @@ export const rangeFromUrl = (parameters: URLSearchParams): TimeRange => ({ since
 /** Selects a range by changing the URL of the view at `link`, and offers the range as a CSV file. */
 export const RangePicker = ({ link, range, csv }: { link: string, range: TimeRange, csv: string }) => {
   const navigate = (change: Partial<TimeRange>) => location.replace(query(link, { ...range, ...change }))
+  // A preset counts back from now, so it could begin after the new end. It then counts back from that end.
+  const setUntil = (until: string) => {
+    const spanMs = RANGE_PRESETS.find(({ since }) => since === range.since)?.spanMs
+    if (until === '' || spanMs === undefined || Number(until) > Date.now() - spanMs) navigate({ until })
+    else navigate({ since: String(Math.max(0, Number(until) - spanMs)), until })
+  }
   return <div class="filters range">
     <nav class="choice" aria-label="Time range">
-      {RANGE_PRESETS.map(([since, title]) =>
+      {RANGE_PRESETS.map(({ since, title }) =>
         <a key={since} href={query(link, { since })} aria-current={since === range.since && range.until === '' ? 'true' : undefined}>{title}</a>)}
     </nav>
     <TimeInput label="From" value={parseTime(range.since)} onChange={since => navigate({ since })}/>
-    <TimeInput label="Until" value={parseTime(range.until)} onChange={until => navigate({ until })}/>
+    <TimeInput label="Until" value={parseTime(range.until)} onChange={setUntil}/>
     <a class="button" href={csv} download>Export CSV</a>
   </div>
 }
