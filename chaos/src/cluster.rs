@@ -332,6 +332,13 @@ impl ChaosCluster {
         value.map_or(Ok(0), |value| value.parse().with_context(|| format!("invalid value {value:?} of {name}")))
     }
 
+    /// Returns how often `text` occurs in the logs of all nodes, including those of their earlier starts.
+    pub fn count_in_logs(&self, text: &str) -> usize {
+        // The spare node has no log unless it has joined.
+        let logs = self.nodes.iter().filter_map(|node| std::fs::read(&node.process.spec.log).ok());
+        logs.map(|log| String::from_utf8_lossy(&log).matches(text).count()).sum()
+    }
+
     /// Returns the total CPU time of all running node processes.
     pub fn cpu_time(&self) -> anyhow::Result<Duration> {
         self.nodes.iter().filter_map(|node| node.process.pid()).map(process_stats::cpu_time).sum()

@@ -15,6 +15,7 @@ use crate::cluster::ChaosCluster;
 use crate::history::presence::{ListFilter, PresenceEvent, PresenceHistory, TimeRange};
 use crate::presence::api::{PresenceApi, PresenceQuery};
 
+const COPY_LOG_MESSAGE: &str = "copied the presence history";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a node may take to load its history and apply the last event.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -29,7 +30,10 @@ const MAX_BACKWARD_STEPS: usize = 8;
 const RANGES_PER_GROUP: usize = 4;
 /// One record and one partial history are requested for this many connects and disconnects of a client.
 const TRANSITIONS_PER_SAMPLE: usize = 200;
-const MAX_RANGE_MS: u64 = 60_000;
+/// Most client ids are used for a few connections at most. Only a share of them is sampled, to keep the check short.
+const SHORT_LIVED_TRANSITIONS: usize = 8;
+const SHORT_LIVED_SAMPLE_SHARE: f64 = 0.1;
+const RANGE_LENGTH_MS: std::ops::Range<u64> = 1_000..60_000;
 
 /// Sends the same queries to all permanent nodes, and adds the answers to `presence`.
 ///
@@ -74,6 +78,7 @@ pub async fn query_all_nodes(
         }
     }
     eprintln!("chaos: each node answered {} presence queries in {:.1?}", queries.len(), started.elapsed());
+    println!("chaos: nodes copied the presence history from a peer {} times", cluster.count_in_logs(COPY_LOG_MESSAGE));
     Ok(())
 }
 
@@ -93,73 +98,89 @@ async fn wait_for_seq(api: &PresenceApi, node: usize, last_seq: u64) -> anyhow::
 fn plan_queries(presence: &PresenceHistory, rng: &mut SmallRng) -> Vec<PresenceQuery> {
     let transitions: Vec<&PresenceEvent> = presence.events.iter().filter(|event| event.is_transition()).collect();
     let times: Vec<u64> = transitions.iter().map(|event| event.time_ms).collect();
-    let Some(&first_ms) = times.first() else { return Vec::new() };
-    // After a backward step of the clock, events may be older than the oldest time that the nodes answer for.
-    let sample = |times: &[u64], rng: &mut SmallRng| sample_time(times, rng).max(first_ms);
-    let mut queries = vec![PresenceQuery::List(ListFilter::default())];
-    for _ in 0..FULL_LIST_COUNT {
-        queries.push(PresenceQuery::List(ListFilter { at_ms: Some(sample(&times, rng)), ..ListFilter::default() }));
-    }
-    let backward_steps = times.windows(2).filter(|pair| pair[1] < pair[0]).take(MAX_BACKWARD_STEPS);
-    let mut list_times: Vec<u64> = backward_steps.flatten().map(|time_ms| first_ms.max(*time_ms)).collect();
-    list_times.extend((0..ONLINE_LIST_COUNT).map(|_| sample(&times, rng)));
-    for at_ms in list_times {
-        queries.push(PresenceQuery::List(ListFilter { at_ms: Some(at_ms), online: Some(true), group: None }));
-    }
+    let (Some(&oldest_ms), Some(&present_ms)) = (times.iter().min(), times.last()) else { return Vec::new() };
+    let mut planner = QueryPlanner { oldest_ms, present_ms, rng, queries: Vec::new() };
+    planner.plan_lists(&times);
     for group in &presence.groups {
-        let at_ms = Some(sample(&times, rng));
-        queries.push(PresenceQuery::List(ListFilter { at_ms, online: Some(false), group: Some(group.name) }));
-        for _ in 0..RANGES_PER_GROUP {
-            let range = range_from(sample(&times, rng), rng);
-            queries.push(PresenceQuery::GroupUptime { group: group.name, range });
-        }
+        planner.plan_group(group.name, &times);
     }
     let mut times_by_client: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for event in transitions {
         times_by_client.entry(&event.logged.client).or_default().push(event.time_ms);
     }
     for (client, times) in times_by_client {
-        plan_client_queries(client, &times, first_ms, rng, &mut queries);
+        planner.plan_client(client, &times);
     }
-    queries
+    planner.queries
 }
 
-/// Plans a client's whole history, and its record at the exact time of one of its events. A client with many events
-/// also gets further records and partial histories.
-fn plan_client_queries(
-    client: &str,
-    times: &[u64],
+/// Chooses the queries. Their times are taken from those of the connects and disconnects.
+struct QueryPlanner<'a> {
     oldest_ms: u64,
-    rng: &mut SmallRng,
-    queries: &mut Vec<PresenceQuery>,
-) {
-    let record = |at_ms| PresenceQuery::Record { client_id: client.to_owned(), at_ms };
-    let history = |range| PresenceQuery::History { client_id: client.to_owned(), range };
-    queries.push(history(None));
-    queries.push(record(times.choose(rng).map(|time_ms| oldest_ms.max(*time_ms))));
-    if times.len() <= 2 {
-        return;
-    }
-    queries.push(record(None));
-    // Before its first event, a client is unknown.
-    let known_since_ms = oldest_ms.max(times[0]);
-    for _ in 0..times.len().div_ceil(TRANSITIONS_PER_SAMPLE) {
-        let time_ms = sample_time(times, rng).max(known_since_ms);
-        queries.push(record(Some(time_ms)));
-        queries.push(history(Some(range_from(time_ms, rng))));
-    }
+    /// The time of the last disconnect. A wrong clock may have dated events later, but nodes refuse queries about the
+    /// future.
+    present_ms: u64,
+    rng: &'a mut SmallRng,
+    queries: Vec<PresenceQuery>,
 }
 
-/// Returns the exact time of a random event, the millisecond before it, or a time shortly after it.
-fn sample_time(times: &[u64], rng: &mut SmallRng) -> u64 {
-    let time_ms = times.choose(rng).copied().unwrap_or_default();
-    match rng.random_range(0..4) {
-        0 => time_ms.saturating_sub(1),
-        1 => time_ms + rng.random_range(1..1_000),
-        _ => time_ms,
+impl QueryPlanner<'_> {
+    fn plan_lists(&mut self, times: &[u64]) {
+        self.queries.push(PresenceQuery::List(ListFilter::default()));
+        for _ in 0..FULL_LIST_COUNT {
+            let at_ms = Some(self.sample_time(times, self.oldest_ms));
+            self.queries.push(PresenceQuery::List(ListFilter { at_ms, ..ListFilter::default() }));
+        }
+        let backward_steps = times.windows(2).filter(|pair| pair[1] < pair[0]).take(MAX_BACKWARD_STEPS);
+        let mut list_times: Vec<u64> = backward_steps.flatten().map(|time_ms| self.present_ms.min(*time_ms)).collect();
+        list_times.extend((0..ONLINE_LIST_COUNT).map(|_| self.sample_time(times, self.oldest_ms)));
+        for at_ms in list_times {
+            self.queries.push(PresenceQuery::List(ListFilter { at_ms: Some(at_ms), online: Some(true), group: None }));
+        }
     }
-}
 
-fn range_from(since_ms: u64, rng: &mut SmallRng) -> TimeRange {
-    TimeRange { since_ms, until_ms: since_ms + rng.random_range(1_000..MAX_RANGE_MS) }
+    fn plan_group(&mut self, group: &'static str, times: &[u64]) {
+        let at_ms = Some(self.sample_time(times, self.oldest_ms));
+        self.queries.push(PresenceQuery::List(ListFilter { at_ms, online: Some(false), group: Some(group) }));
+        for _ in 0..RANGES_PER_GROUP {
+            let since_ms = self.sample_time(times, self.oldest_ms);
+            let range = self.range_from(since_ms);
+            self.queries.push(PresenceQuery::GroupUptime { group, range });
+        }
+    }
+
+    /// Plans a client's whole history, and samples of its records and partial histories.
+    fn plan_client(&mut self, client: &str, times: &[u64]) {
+        let record = |at_ms| PresenceQuery::Record { client_id: client.to_owned(), at_ms };
+        let history = |range| PresenceQuery::History { client_id: client.to_owned(), range };
+        self.queries.push(history(None));
+        // Before its earliest event, a client is unknown.
+        let known_since_ms = times.iter().copied().min().unwrap_or_default();
+        let is_sampled = times.len() > SHORT_LIVED_TRANSITIONS || self.rng.random_bool(SHORT_LIVED_SAMPLE_SHARE);
+        if !is_sampled || known_since_ms > self.present_ms {
+            return;
+        }
+        self.queries.push(record(None));
+        for _ in 0..times.len().div_ceil(TRANSITIONS_PER_SAMPLE) {
+            let time_ms = self.sample_time(times, known_since_ms);
+            let range = self.range_from(time_ms);
+            self.queries.extend([record(Some(time_ms)), history(Some(range))]);
+        }
+    }
+
+    /// Returns the exact time of a random event, the millisecond before it, or a time shortly after it.
+    fn sample_time(&mut self, times: &[u64], min_ms: u64) -> u64 {
+        let event_ms = times.choose(self.rng).copied().unwrap_or_default();
+        let time_ms = match self.rng.random_range(0..4) {
+            0 => event_ms.saturating_sub(1),
+            1 => event_ms + self.rng.random_range(1..1_000),
+            _ => event_ms,
+        };
+        time_ms.clamp(min_ms, self.present_ms)
+    }
+
+    fn range_from(&mut self, since_ms: u64) -> TimeRange {
+        let until_ms = since_ms + self.rng.random_range(RANGE_LENGTH_MS);
+        TimeRange { since_ms, until_ms: until_ms.min(self.present_ms) }
+    }
 }

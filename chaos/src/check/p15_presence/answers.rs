@@ -157,7 +157,7 @@ impl AnswerComparison<'_> {
         };
         let subject = || format!("the history of {client_id} for {requested:?}");
         if let Some(requested) = requested {
-            self.check_range(range, requested, subject);
+            self.expect_equal(&range, &requested, || format!("the range of {}", subject()));
         }
         let overlaps = |interval: &PresenceInterval| {
             requested.is_none()
@@ -173,19 +173,10 @@ impl AnswerComparison<'_> {
         }
     }
 
-    /// Checks that a node answers for the requested range. It may end the range at its present, which is after the
-    /// last event.
-    fn check_range(&mut self, range: TimeRange, requested: TimeRange, subject: impl FnOnce() -> String) {
-        let last_event_ms = self.presence.events.last().map_or(0, |event| event.time_ms);
-        let allowed_ends = requested.until_ms.min(last_event_ms)..=requested.until_ms;
-        let matches = range.since_ms == requested.since_ms && allowed_ends.contains(&range.until_ms);
-        self.expect(matches, || format!("{} covers {range:?}", subject()));
-    }
-
     fn check_group_uptime(&mut self, group: &str, requested: TimeRange, actual: &GroupUptime) {
         let range = actual.range;
         let subject = |field: &str| format!("the {field} of the group {group} for {requested:?}");
-        self.check_range(range, requested, || subject("uptime"));
+        self.expect_equal(&range, &requested, || subject("range"));
         let members = self.timelines.values().filter(|timeline| is_member(self.presence, timeline, group));
         let had_connected =
             |timeline: &&ClientTimeline<'_>| timeline.is_online(self.answer.seq, Some(range.until_ms)).is_some();
