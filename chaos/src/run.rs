@@ -58,6 +58,8 @@ pub const BASE_SETTINGS: [&str; 5] = [
 const PROMISED_REVOCATION_DELAY: Duration = Duration::from_secs(1);
 /// No fault lasts longer than the run's duration divided by this.
 const MAX_FAULT_SHARE_DIVISOR: u32 = 4;
+/// Less than a command takes, so that the Raft log covers fewer events than `--max-stored-events`.
+const RAFT_LOG_BYTES_PER_STORED_EVENT: u64 = 70;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
@@ -100,7 +102,7 @@ pub struct RunArgs {
     /// Nodes keep only this many events, so that new and repaired nodes must copy the presence history from a peer.
     ///
     /// It must cover about two minutes of the run, or watchers lose events during faults.
-    #[arg(long, value_name = "EVENTS", value_parser = value_parser!(u64).range(1_000..))]
+    #[arg(long, value_name = "EVENTS", value_parser = value_parser!(u64).range(1_000..=100_000_000))]
     max_stored_events: Option<u64>,
     /// Where to write the timeline: throughput, latency and faults, as SVG.
     #[arg(long, value_name = "FILE.svg")]
@@ -178,7 +180,11 @@ fn node_settings(arguments: &RunArgs, scenario: &Scenario) -> Vec<String> {
         settings.extend(presence::node_settings());
     }
     // Later settings win.
-    settings.extend(arguments.max_stored_events.map(|max_stored| format!("events.retention={max_stored}")));
+    if let Some(max_stored) = arguments.max_stored_events {
+        settings.push(format!("events.retention={max_stored}"));
+        // The Raft log must be short too, or a new node would recreate all events by replaying it.
+        settings.push(format!("cluster.snapshot_threshold={}B", max_stored * RAFT_LOG_BYTES_PER_STORED_EVENT));
+    }
     settings.extend(arguments.options.settings(&[]));
     settings
 }

@@ -119,10 +119,12 @@ fn check_disconnect_position(
 /// Returns how wrong the time of an event may be that was logged between two times, or `None` if it may be anything.
 fn timestamp_tolerance(history: &RunHistory, earliest: RunTime, latest: RunTime) -> Option<Duration> {
     let past_spans = || history.spans.iter().filter(|span| span.started_at <= latest);
-    if !past_spans().any(|span| span.fault == FaultKind::ClockJump) {
+    // A node that is paused during a ping misjudges the other nodes' clocks by half of the pause.
+    let skews_clocks = |fault| matches!(fault, FaultKind::ClockJump | FaultKind::Pause | FaultKind::LongPause);
+    if !past_spans().any(|span| skews_clocks(span.fault)) {
         return Some(TIMESTAMP_TOLERANCE);
     }
-    // Once the nodes' clocks have differed, any fault can change their median, or elect a leader with an outdated one.
+    // From then on, any fault can change the median of the clocks, or elect a leader with an outdated one.
     let is_during_fault = past_spans().any(|span| span.recovered_at + TIMESTAMP_TOLERANCE >= earliest);
     (!is_during_fault).then_some(TIMESTAMP_TOLERANCE + MAX_CLOCK_STANDSTILL)
 }
