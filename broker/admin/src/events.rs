@@ -1,5 +1,8 @@
 //! The route that lists, searches and streams lifecycle events, and helpers for all server-sent event (SSE) streams.
 
+mod stream;
+mod time_range;
+
 use std::{io, sync::Arc, time::Duration};
 
 use axum::{
@@ -9,7 +12,8 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::{BufMut, Bytes, BytesMut};
-use futures_util::{Stream, StreamExt as _, stream};
+use chrono::{DateTime, SecondsFormat};
+use futures_util::{Stream, StreamExt as _};
 use rollcall_cluster::Cluster;
 use rollcall_cluster::feed::{EventFeed, RecordedEvent};
 use rollcall_config::EventNodeFormat;
@@ -17,11 +21,13 @@ use rollcall_core::events;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::schema::roster::{LifecycleEvent, lifecycle_event};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{OwnedSemaphorePermit, watch};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{extract::ApiQuery, paging, problem::Problem, state::AdminState};
+use crate::query_time::QueryClock;
 use crate::responses::BadRequest;
+use stream::{SseEventStream, StreamEnd, event_stream_response};
+use time_range::{EventTimeRange, SeqBounds};
 
 const MAX_EVENTS_PER_PAGE: usize = 10_000;
 /// How many events one request scans for matches before it returns a short page.
@@ -41,6 +47,10 @@ pub(super) struct EventsQuery {
     after: Option<u64>,
     /// Only events before this `seq`.
     before: Option<u64>,
+    /// Only events at or after this time: RFC 3339, milliseconds since 1970, or a duration before now, such as `2h`.
+    since: Option<String>,
+    /// Only events at or before this time. A stream then finishes with an event of the type `end`.
+    until: Option<String>,
     /// The page size: 1 to 10000, 100 by default. It does not apply to streams.
     limit: Option<usize>,
     /// Start at the newest event. Send `next` as `before` to get the next page.
@@ -50,12 +60,25 @@ pub(super) struct EventsQuery {
     clientid: Option<String>,
     /// Only events with this name, such as `client.disconnected`.
     event: Option<String>,
-    /// Only `client.disconnected` events with this reason.
+    /// Only `client.disconnected` and `client.offline` events with this reason.
     reason: Option<String>,
 }
 
-/// Selects lifecycle events by client id, event name and disconnect reason. A field that is `None` matches every event.
+impl EventsQuery {
+    fn time_range(&self, clock: QueryClock) -> Result<EventTimeRange, Problem> {
+        let since_ms = clock.parse_optional("since", self.since.as_deref())?;
+        let until_ms = clock.parse_optional("until", self.until.as_deref())?;
+        if since_ms.zip(until_ms).is_some_and(|(since_ms, until_ms)| since_ms > until_ms) {
+            return Err(Problem::bad_request("since must not be later than until"));
+        }
+        Ok(EventTimeRange { since_ms, until_ms })
+    }
+}
+
+/// Selects lifecycle events by time, client id, event name and disconnect reason. A field that is `None` matches every
+/// event.
 struct EventFilter {
+    times: EventTimeRange,
     clientid: Option<String>,
     event: Option<String>,
     reason: Option<String>,
@@ -65,14 +88,16 @@ impl EventFilter {
     fn matches(&self, event: &LifecycleEvent) -> bool {
         let reason = || match &event.body {
             Some(lifecycle_event::Body::Disconnected(body)) => Some(events::reason_name(body.reason())),
+            Some(lifecycle_event::Body::Offline(body)) => Some(events::reason_name(body.reason())),
             Some(_) | None => None,
         };
-        self.clientid.as_ref().is_none_or(|client_id| *client_id == event.client_id)
+        self.times.contains(event.time_ms)
+            && self.clientid.as_ref().is_none_or(|client_id| *client_id == event.client_id)
             && self.event.as_ref().is_none_or(|name| name == events::name(event))
             && self.reason.as_ref().is_none_or(|name| reason() == Some(name))
     }
 
-    /// Returns whether the filter has no conditions.
+    /// Returns whether the filter has no conditions other than times.
     fn is_unfiltered(&self) -> bool {
         self.clientid.is_none() && self.event.is_none() && self.reason.is_none()
     }
@@ -118,20 +143,41 @@ pub(super) async fn list_or_stream_events(
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let follow = accept.split(',').any(|kind| kind.trim().starts_with(SSE_CONTENT_TYPE));
     let last_id = if follow { parse_last_event_id_header(&headers)? } else { None };
-    let oldest = cluster.events().first();
-    let after = last_id.or(query.after).unwrap_or(oldest.previous().0).min(u64::MAX - 1);
-    if after + 1 < oldest.0 {
-        return Err(events_gone_problem(after, oldest.0));
-    }
-    let filter = EventFilter { clientid: query.clientid, event: query.event, reason: query.reason };
+    let times = query.time_range(QueryClock::new(&cluster))?;
+    // Read the last `seq` first, so that a client that follows the events from there misses none.
+    let last = cluster.events().last().0;
+    let bounds = times.locate(&cluster, last).await?;
+    let after = start_position(last_id.or(query.after), &bounds, cluster.events().first())?;
+    let filter = EventFilter { times, clientid: query.clientid, event: query.event, reason: query.reason };
     if !follow {
-        let before = query.before.unwrap_or(u64::MAX);
-        let search = EventSearch { filter, after, before, newest_first: query.newest_first, limit };
+        let before = query.before.unwrap_or(u64::MAX).min(bounds.before.unwrap_or(u64::MAX));
+        let search = EventSearch { filter, after, before, last, newest_first: query.newest_first, limit };
         return search_and_render_event_page(cluster, state.event_node_format, search).await;
     }
     let permit = state.event_stream_permits.clone().try_acquire_owned();
     let permit = permit.map_err(|_| Problem::too_many_event_streams(state.max_event_streams))?;
-    Ok(event_stream_response(SseEventStream::new(cluster, state.event_node_format, after, filter, permit)))
+    let now_ms = cluster.presence().now_ms();
+    let end = times.until_ms.zip(bounds.before).map(|(until_ms, seq)| StreamEnd::new(until_ms, seq, now_ms));
+    Ok(event_stream_response(SseEventStream::new(cluster, state.event_node_format, after, filter, end, permit)))
+}
+
+/// Returns the `seq` after which a request starts: the later of its cursor and its `since`. Fails with 410 if it asks
+/// for deleted events.
+fn start_position(cursor: Option<u64>, bounds: &SeqBounds, oldest: Seq) -> Result<u64, Problem> {
+    // With a cursor, the client needs no earlier events, however early its `since` is.
+    if let Some(oldest_ms) = bounds.deleted_before_ms.filter(|_| cursor.is_none()) {
+        let time = DateTime::from_timestamp_millis(oldest_ms as i64).unwrap_or_default();
+        return Err(Problem::events_gone(format!(
+            "the oldest event that is still stored is from {}; ask for a later time, use the presence history, or raise \
+             events.max_stored",
+            time.to_rfc3339_opts(SecondsFormat::Millis, true)
+        )));
+    }
+    let after = cursor.max(bounds.after).unwrap_or(oldest.previous().0).min(u64::MAX - 1);
+    if after + 1 < oldest.0 {
+        return Err(events_gone_problem(after, oldest.0));
+    }
+    Ok(after)
 }
 
 fn parse_last_event_id_header(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
@@ -152,26 +198,13 @@ fn event_log_read_problem(cause: io::Error) -> Problem {
     Problem::internal(format!("the event log cannot be read: {cause}"))
 }
 
-/// Reads up to `limit` lifecycle events after the `seq` `after` from the event log. Fails with 410 if the first of them
-/// are no longer stored.
-async fn read_events_or_fail_if_gone(
-    cluster: &Cluster,
-    after: u64,
-    limit: usize,
-) -> Result<Vec<Arc<RecordedEvent>>, Problem> {
-    let records = events::read(cluster, after, limit).await.map_err(event_log_read_problem)?;
-    match records.first() {
-        // Retention deleted the events before they were read.
-        Some(first) if first.event.seq > after + 1 => Err(events_gone_problem(after, first.event.seq)),
-        Some(_) | None => Ok(records),
-    }
-}
-
 /// A search for one page of events with a `seq` strictly between `after` and `before`.
 struct EventSearch {
     filter: EventFilter,
     after: u64,
     before: u64,
+    /// The `seq` of the node's last event when the request arrived. Later events are left out.
+    last: u64,
     newest_first: bool,
     limit: usize,
 }
@@ -180,10 +213,9 @@ struct EventSearch {
 type EventsAndNextCursor = (Vec<Arc<RecordedEvent>>, Option<u64>);
 
 impl EventSearch {
-    /// Reads one page of matching lifecycle events from the event log, up to and including the `seq` `last`. Blocks on
-    /// disk I/O.
-    fn read_matching_page(&self, feed: &EventFeed, last: u64) -> io::Result<EventsAndNextCursor> {
-        let end = self.before.min(last + 1);
+    /// Reads one page of matching lifecycle events from the event log. Blocks on disk I/O.
+    fn read_matching_page(&self, feed: &EventFeed) -> io::Result<EventsAndNextCursor> {
+        let end = self.before.min(self.last + 1);
         if let Some(client_id) = &self.filter.clientid {
             let range = self.after + 1..end;
             let (mut found, next) = feed.read_for_client(client_id, range, self.newest_first, self.limit)?;
@@ -249,10 +281,9 @@ async fn search_and_render_event_page(
 ) -> Result<Response, Problem> {
     let feed = cluster.clone();
     let after = search.after;
-    let expects_no_gap = search.filter.is_unfiltered() && !search.newest_first;
-    // Read the last `seq` first, so that a client that follows the events from there misses none.
-    let seq = cluster.events().last();
-    let found = tokio::task::spawn_blocking(move || search.read_matching_page(feed.events(), seq.0)).await;
+    let expects_no_gap = search.filter.is_unfiltered() && search.filter.times.is_unlimited() && !search.newest_first;
+    let seq = search.last;
+    let found = tokio::task::spawn_blocking(move || search.read_matching_page(feed.events())).await;
     let (records, next) = found.unwrap_or_else(|cause| Err(io::Error::other(cause))).map_err(event_log_read_problem)?;
     if let Some(first) = records.first().filter(|first| expects_no_gap && first.event.seq > after + 1) {
         // Retention deleted the events before they were read.
@@ -271,86 +302,10 @@ async fn search_and_render_event_page(
     Ok(([(header::CONTENT_TYPE, "application/json")], body.freeze()).into_response())
 }
 
-/// The state of one SSE stream of lifecycle events.
-struct SseEventStream {
-    cluster: Cluster,
-    node: EventNodeFormat,
-    /// The `seq` of the last event that was sent or filtered out.
-    after: u64,
-    filter: EventFilter,
-    last_seq: watch::Receiver<Seq>,
-    /// Set after an error was sent, which ends the stream.
-    is_finished: bool,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl SseEventStream {
-    fn new(
-        cluster: Cluster,
-        node: EventNodeFormat,
-        after: u64,
-        filter: EventFilter,
-        permit: OwnedSemaphorePermit,
-    ) -> Self {
-        let last_seq = cluster.events().watch();
-        Self { cluster, node, after, filter, last_seq, is_finished: false, _permit: permit }
-    }
-
-    /// Waits for new matching lifecycle events, and returns them as SSE text, or a keep-alive comment if the log stays
-    /// idle. Returns `None` when the stream has ended.
-    async fn next_nonempty_sse_chunk(&mut self) -> Option<Bytes> {
-        loop {
-            let chunk = self.next_batch_as_sse().await?;
-            if !chunk.is_empty() {
-                return Some(chunk);
-            }
-        }
-    }
-
-    /// Waits for one batch of new lifecycle events, and returns the matching ones as SSE text, which may be empty.
-    /// Returns a keep-alive comment after a timeout, and `None` when the stream has ended.
-    async fn next_batch_as_sse(&mut self) -> Option<Bytes> {
-        if self.is_finished {
-            return None;
-        }
-        let after = self.after;
-        match tokio::time::timeout(SSE_KEEP_ALIVE_INTERVAL, self.last_seq.wait_for(|last| last.0 > after)).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(_)) => return None,
-            Err(_) => return Some(Bytes::from_static(SSE_KEEP_ALIVE_COMMENT)),
-        }
-        let records = match read_events_or_fail_if_gone(&self.cluster, self.after, EVENT_READ_BATCH_SIZE).await {
-            Ok(records) => records,
-            Err(problem) => {
-                self.is_finished = true;
-                return Some(format!("event: error\ndata: {}\n\n", problem.to_json()).into());
-            }
-        };
-        let mut chunk = BytesMut::with_capacity(records.len() * 352);
-        for record in &records {
-            self.after = record.event.seq;
-            if !self.filter.matches(&record.event) {
-                continue;
-            }
-            chunk.put_slice(format!("id: {}\ndata: ", record.event.seq).as_bytes());
-            chunk.put_slice(record.rendered(|event| events::render(event, self.node)));
-            chunk.put_slice(b"\n\n");
-        }
-        Some(chunk.freeze())
-    }
-}
-
-fn event_stream_response(sse_stream: SseEventStream) -> Response {
-    let chunks = stream::unfold(sse_stream, |mut sse_stream| async move {
-        Some((sse_stream.next_nonempty_sse_chunk().await?, sse_stream))
-    });
-    sse_response("events", chunks)
-}
-
 /// Builds an SSE response. It starts with a comment that names `subject`, so that the client receives something
 /// immediately.
 pub(super) fn sse_response(subject: &str, chunks: impl Stream<Item = Bytes> + Send + 'static) -> Response {
-    let opening = stream::once(std::future::ready(format!(": {subject} follow\n\n").into()));
+    let opening = futures_util::stream::once(std::future::ready(format!(": {subject} follow\n\n").into()));
     let headers = [(header::CONTENT_TYPE, SSE_CONTENT_TYPE), (header::CACHE_CONTROL, "no-cache")];
     (headers, Body::from_stream(opening.chain(chunks).map(Ok::<_, std::convert::Infallible>))).into_response()
 }

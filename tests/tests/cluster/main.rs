@@ -24,6 +24,7 @@ mod disk_faults;
 mod dry_run;
 mod event_log;
 mod event_subscriptions;
+mod event_times;
 mod firmware;
 mod gateways;
 mod health;
