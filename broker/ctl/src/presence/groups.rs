@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use rollcall_terminal::{InvalidDurationArg, parse_duration_arg};
+use rollcall_util::percent;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -71,7 +72,10 @@ impl AdminClient<'_> {
                 if let Value::Object(fields) = &mut entry {
                     fields.retain(|name, value| !value.is_null() && name != "online" && name != "offline");
                 }
-                self.set_entry(SECTION, name, &entry)
+                // Unlike for other entries, the response does not say whether the group is new.
+                self.send_json("PUT", &format!("{SECTION}/{}", percent::encode(name)), &entry)?;
+                self.print_confirmation(name, "was saved");
+                Ok(())
             }
             PresenceGroupCommand::Remove { name } => self.remove_entry(SECTION, name),
         }
