@@ -140,9 +140,9 @@ def main():
     uptimes = {row["clientid"]: round(float(row["uptime"]), 2) for row in rows}
     assert uptimes == {"north-7": 1, "north-8": 0.5}, uptimes
 
-    cut_connection(north_8, "north-8")
     event = webhook_events.get(timeout=TIMEOUT_SECS)
     assert (event["type"], event["data"]["clientid"]) == ("Rollcall.MQTTClientOnline", "north-8"), event
+    cut_connection(north_8, "north-8")
     event = webhook_events.get(timeout=TIMEOUT_SECS)
     assert (event["type"], event["data"]["reason"]) == ("Rollcall.MQTTClientOffline", "tcp_closed"), event
 
