@@ -25,7 +25,7 @@ use prost::Message as _;
 use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::node::ActivitySample;
-use rollcall_proto::schema::roster::{Release, RosterBatch, RosterOutcome, roster_outcome};
+use rollcall_proto::schema::roster::{LifecycleEvent, Release, RosterBatch, RosterOutcome, roster_outcome};
 use rollcall_state::message::{self, from_body};
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_state::roster::{LostConnection, PendingWill, RegistryChange, Roster, RosterEffects};
@@ -68,6 +68,9 @@ pub trait ClusterObserver: Send + Sync + 'static {
     fn on_will(&self, message: Arc<Message>);
     /// Called when an entry of the registry has changed.
     fn on_registry_change(&self, change: &RegistryChange);
+    /// Called with the events of a batch that this process has proposed, beginning with its registration. An event is
+    /// thus reported on at most one node, and not again when the log is replayed.
+    fn on_own_batch_applied(&self, _roster: &Roster, _events: &[LifecycleEvent]) {}
     /// Returns this node's activity samples after a Unix time, oldest first and at most one step apart.
     fn activity(&self, _after_ms: u64, _step_ms: u64) -> Vec<ActivitySample> {
         Vec::new()
@@ -227,6 +230,9 @@ impl RosterReplica {
             self.wills_fired.notify_one();
         }
         self.wills_delivered.send_if_modified(|last| std::mem::replace(last, delivered) != delivered);
+        if batch.node() == self.me && self.pending.is_in_flight(batch.node_epoch(), batch.number) {
+            self.observer.on_own_batch_applied(&self.roster.read(), &effects.events);
+        }
         self.feed.append(effects.events)?;
         if batch.node() == self.me {
             self.adopt_granted_epoch(batch, &effects.outcomes);

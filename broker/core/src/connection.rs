@@ -53,6 +53,7 @@ use rollcall_proto::packet::{Packet, QoS};
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::session::{DropReason, Session, SessionAction, SessionClose, SessionConfig};
 use rollcall_proto::time::BootTime;
+use rollcall_telemetry::groups::GroupMembership;
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, sleep_until};
@@ -150,6 +151,8 @@ pub struct Connection {
     events: Option<Box<EventCursor>>,
     retained: RetainedScanQueue,
     requests: PendingRequests,
+    /// The counters of the client's presence groups. Looked up at its first message while any group exists.
+    group_membership: Option<Arc<GroupMembership>>,
     /// The deadline to which the timer is armed.
     timer_deadline: BootTime,
     /// The wake source that [`Self::wait_for_wakeup`] polls first.
@@ -227,6 +230,7 @@ impl Connection {
             events: None,
             retained: RetainedScanQueue::default(),
             requests: PendingRequests::default(),
+            group_membership: None,
             timer_deadline: TIMER_UNSET,
             next_wake_source: 0,
             reported_queue_len: 0,
@@ -241,7 +245,7 @@ impl Connection {
             self.set_timer(timer.as_mut());
             let wake_reason = self.wait_for_wakeup(timer.as_mut()).await;
             let close = self.run_turn(wake_reason);
-            self.framed.flush_traffic_counters(&self.mailbox.traffic);
+            self.flush_traffic_counters();
             if close.is_some() || self.is_close_requested() {
                 return close;
             }

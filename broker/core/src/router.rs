@@ -6,6 +6,7 @@ mod batch;
 mod destinations;
 mod direct;
 pub mod drain;
+mod group_metrics;
 pub mod internal_session;
 pub mod mailbox;
 mod observer;
@@ -37,6 +38,7 @@ use crate::router::mailbox::Mailbox;
 use batch::BatchLinks;
 pub use batch::PublishBatch;
 use destinations::{ClientDestination, PublishDestinations};
+pub use group_metrics::PresenceGroupMetrics;
 use recordings::PacketRecordings;
 use rollcall_proto::ids::{Epoch, GroupId};
 use routed::PendingConfirmation;
@@ -86,6 +88,7 @@ pub struct Router {
     /// This node's activity samples, for the live page.
     history: ActivityHistory,
     pub recordings: PacketRecordings,
+    pub group_metrics: PresenceGroupMetrics,
 }
 
 impl Router {
@@ -107,6 +110,7 @@ impl Router {
             is_rebalancing: AtomicBool::new(false),
             history,
             recordings: PacketRecordings::default(),
+            group_metrics: PresenceGroupMetrics::default(),
         })
     }
 
@@ -114,7 +118,8 @@ impl Router {
     /// then, so it may have called the router before.
     pub fn attach(&self, cluster: Cluster) {
         // Attaching twice is a bug in the caller. The first cluster is kept.
-        let _ = self.cluster.set(cluster);
+        let cluster = self.cluster.get_or_init(|| cluster);
+        self.group_metrics.update_groups(&cluster.roster());
     }
 
     /// Adds a connection. Call it before the claim, because messages can arrive as soon as the claim is applied.

@@ -1,7 +1,7 @@
 //! Logging and Prometheus metrics.
 //!
 //! - `table` declares all metrics, and `reference` renders `docs/metrics.md` from it.
-//! - `meters`, `traffic` and `probe` count and time events as they happen.
+//! - `meters`, `traffic`, `groups` and `probe` count and time events as they happen.
 //! - `exposition` and `process` produce the values that are read at scrape time.
 //! - `totals` reads counters back as numbers, for the `$SYS` topics.
 //! - `activity` keeps a history of samples, for the charts in the web UI.
@@ -10,6 +10,7 @@
 
 pub mod activity;
 pub mod exposition;
+pub mod groups;
 mod log_format;
 pub mod log_tail;
 pub mod meters;

@@ -226,6 +226,13 @@ table! {
 "Presence" {
     GROUP_CLIENTS: "rollcall_group_clients", Gauge, "clients", [PRESENCE_GROUP_LABEL, PRESENCE_STATE_LABEL],
         "Members of a presence group in the whole cluster. Every node reports the same numbers.";
+    GROUP_DISCONNECTS: "rollcall_group_disconnects_total", Counter, "connections",
+        [PRESENCE_GROUP_LABEL, DISCONNECT_REASON_LABEL],
+        "Ended connections of a presence group's members. One node counts each: a survivor, if its own has died.";
+    GROUP_MESSAGES_RECEIVED: "rollcall_group_messages_received_total", Counter, "messages", [PRESENCE_GROUP_LABEL],
+        "Messages received from a presence group's members.";
+    GROUP_MESSAGES_SENT: "rollcall_group_messages_sent_total", Counter, "messages", [PRESENCE_GROUP_LABEL],
+        "Messages sent to a presence group's members.";
     PRESENCE_DISK: "rollcall_presence_disk_bytes", Gauge, "bytes", [], "Size of the presence history on disk.";
     PRESENCE_LAG: "rollcall_presence_lag_events", Gauge, "events", [],
         "Events that are not in the presence history yet. They are written every five seconds.";

@@ -26,6 +26,7 @@ mod event_log;
 mod event_subscriptions;
 mod firmware;
 mod gateways;
+mod group_metrics;
 mod health;
 mod http;
 mod http_publish;

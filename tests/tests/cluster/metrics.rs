@@ -101,12 +101,13 @@ async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
         ("listener", vec!["tcp", "tls"]),
         ("cert", vec!["listeners.tls.tls"]),
         ("node", vec!["node-0", "node-1", "node-2"]),
-        ("group", shards.iter().map(String::as_str).chain(["roster"]).collect()),
+        ("group", shards.iter().map(String::as_str).chain(["roster", "odd"]).collect()),
         ("version", vec![version]),
         ("sink", vec!["news"]),
     ]);
     let sink = json!({ "type": "topic", "topic": "news" });
     assert_eq!(put(&cluster, "sinks/news", sink).await, StatusCode::CREATED);
+    assert_eq!(put(&cluster, "presence-groups/odd", json!({"client_id": "odd*"})).await, StatusCode::NO_CONTENT);
     let before = until("every metric is exported by some node", HANG_TIMEOUT, || async {
         let samples = scrape_all_nodes(&cluster).await;
         let exported: BTreeSet<&str> = samples.iter().flatten().map(|sample| metric_spec_of(sample).name).collect();

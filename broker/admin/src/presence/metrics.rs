@@ -26,5 +26,9 @@ pub(crate) async fn render_presence_metrics(state: &AdminState) -> String {
         counts.filter_map(|(state, count)| Some(([&*group.name, state], count? as f64)))
     });
     page.add_labeled(&table::GROUP_CLIENTS, series);
+    drop(roster);
+    if let Ok(router) = state.router() {
+        router.group_metrics.meters.collect(&mut page);
+    }
     page.into_text()
 }

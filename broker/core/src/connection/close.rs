@@ -90,7 +90,7 @@ impl Connection {
                 }
             }
         });
-        self.framed.flush_traffic_counters(&self.mailbox.traffic);
+        self.flush_traffic_counters();
         close
     }
 

@@ -331,6 +331,8 @@ impl Connection {
     /// Checks the client's access again after a registry change. Disconnects it if it may no longer be connected, or
     /// has a subscription that is no longer allowed.
     pub(super) fn reauthorize(&mut self) {
+        // The attributes of a registered client also select its presence groups.
+        self.group_membership = None;
         if let Some(dialect) = self.listener.dialect.clone() {
             dialect.on_registry_changed(ClientHandle(self));
         }

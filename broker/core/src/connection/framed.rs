@@ -296,6 +296,11 @@ impl FramedTransport {
         self.uncounted.received.add_message(message, message.qos);
     }
 
+    /// Returns the traffic since the last call of [`Self::flush_traffic_counters`].
+    pub(super) fn uncounted_traffic(&self) -> &UncountedTraffic {
+        &self.uncounted
+    }
+
     /// Adds the traffic since the last call to the node's counters and to `connection_traffic`.
     pub(super) fn flush_traffic_counters(&mut self, connection_traffic: &ConnectionTraffic) {
         self.uncounted.flush(connection_traffic);

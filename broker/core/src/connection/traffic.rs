@@ -3,9 +3,12 @@
 
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
+use rollcall_state::roster::presence::GroupCandidate;
 use rollcall_telemetry::traffic::{
     ConnectionCounters, ConnectionTraffic, TRAFFIC_RECEIVED, TRAFFIC_SENT, TrafficCounters,
 };
+
+use super::Connection;
 
 /// The traffic of one connection since its counts were last flushed.
 #[derive(Default)]
@@ -14,8 +17,9 @@ pub(super) struct UncountedTraffic {
     pub sent: DirectionCounts,
 }
 
-/// The traffic counts for one direction.
+/// The traffic counts for one direction. It is packed, because padding would add a word to every connection.
 #[derive(Default)]
+#[repr(Rust, packed(4))]
 pub(super) struct DirectionCounts {
     pub bytes: u64,
     pub packets: u32,
@@ -32,12 +36,16 @@ impl DirectionCounts {
         *payload = payload.saturating_add(message.payload.len() as u32);
     }
 
+    fn message_count(&self) -> u32 {
+        self.messages[0] + self.messages[1] + self.messages[2]
+    }
+
     fn flush(&mut self, traffic: &TrafficCounters, connection_traffic: &ConnectionCounters) {
         if self.bytes == 0 && self.packets == 0 {
             return;
         }
-        let DirectionCounts { bytes, packets, messages, payload_bytes } = std::mem::take(self);
-        connection_traffic.add(messages[0] + messages[1] + messages[2], bytes);
+        connection_traffic.add(self.message_count(), self.bytes);
+        let DirectionCounts { packets, messages, payload_bytes, .. } = std::mem::take(self);
         traffic.add_packets(packets.into());
         for qos in 0..messages.len() {
             if messages[qos] > 0 {
@@ -51,5 +59,38 @@ impl UncountedTraffic {
     pub(super) fn flush(&mut self, connection_traffic: &ConnectionTraffic) {
         self.received.flush(&TRAFFIC_RECEIVED, &connection_traffic.received);
         self.sent.flush(&TRAFFIC_SENT, &connection_traffic.sent);
+    }
+}
+
+impl Connection {
+    /// Adds the traffic since the last call to the counters of the node, the connection and its presence groups.
+    #[inline]
+    pub(super) fn flush_traffic_counters(&mut self) {
+        if self.listener.router.group_metrics.meters.has_groups() {
+            self.count_group_messages();
+        }
+        self.framed.flush_traffic_counters(&self.mailbox.traffic);
+    }
+
+    /// Adds the uncounted messages to the client's presence groups. It takes a lock only if those may have changed.
+    #[inline(never)]
+    fn count_group_messages(&mut self) {
+        let uncounted = self.framed.uncounted_traffic();
+        let received = uncounted.received.message_count();
+        let sent = uncounted.sent.message_count();
+        if received == 0 && sent == 0 {
+            return;
+        }
+        let metrics = &self.listener.router.group_metrics;
+        self.group_membership.take_if(|membership| !metrics.meters.is_current(membership));
+        let membership = self.group_membership.get_or_insert_with(|| {
+            let client = GroupCandidate {
+                client_id: self.session.client_id(),
+                username: self.session.username().map(|name| &**name),
+                registered: self.authorization.is_registered(),
+            };
+            metrics.membership(&self.listener.cluster.roster(), client)
+        });
+        membership.add_messages(received, sent);
     }
 }

@@ -9,7 +9,7 @@ use rollcall_cluster::forward::LinkMessage;
 use rollcall_proto::message::Message;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::node::ActivitySample;
-use rollcall_proto::schema::roster::Release;
+use rollcall_proto::schema::roster::{LifecycleEvent, Release};
 use rollcall_state::roster::{LostConnection, RegistryChange, Roster};
 use tokio::sync::oneshot;
 
@@ -63,6 +63,7 @@ impl ClusterObserver for Router {
     }
 
     fn on_roster_replaced(&self, roster: &Roster) {
+        self.group_metrics.update_groups(roster);
         let Some(cluster) = self.cluster.get() else { return };
         let local_node = cluster.node_id();
         let owned: std::collections::HashSet<u64> =
@@ -101,6 +102,17 @@ impl ClusterObserver for Router {
 
     fn on_registry_change(&self, change: &RegistryChange) {
         self.directory.on_entry_changed(change);
+        if let Some(cluster) = self.cluster.get() {
+            self.group_metrics.update_groups(&cluster.roster());
+        }
+    }
+
+    /// Counts disconnects on the node that proposed them. The node that an event names would not do: it may be dead
+    /// and not declared down yet, when its clients return on other nodes.
+    fn on_own_batch_applied(&self, roster: &Roster, events: &[LifecycleEvent]) {
+        // No other callback reports a snapshot that was installed before this node was up.
+        self.group_metrics.update_groups(roster);
+        self.group_metrics.count_disconnects(roster, events);
     }
 
     fn on_will(&self, message: Arc<Message>) {
