@@ -110,6 +110,12 @@ impl GroupSizes {
         .await
     }
 
+    /// Returns the last count of the current groups, however old it is, unless a new one is in progress.
+    pub(super) fn previous(state: &AdminState) -> Option<GroupSizes> {
+        let sizes = state.presence.group_sizes.try_lock().ok()?.clone()?;
+        (sizes.groups == *state.cluster().ok()?.roster().presence_groups()).then_some(sizes)
+    }
+
     /// Returns how many members of a group are offline, given how many are online.
     pub(super) fn offline_count(&self, name: &str, online: u64) -> Option<u64> {
         let (_, size) = self.groups.iter().zip(&*self.sizes).find(|(group, _)| *group.name == *name)?;

@@ -9,8 +9,9 @@ use tokio::time::timeout;
 use super::groups::GroupSizes;
 use crate::state::AdminState;
 
-/// How long a scrape waits for the members of the groups to be counted, before it leaves out the offline ones.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a scrape waits for the members of the groups to be counted, before it uses the previous count. It is
+/// short, because the other metrics matter most on a node whose disk hangs.
+const COUNT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Renders the metrics in the Prometheus text format. There are none while the node is starting.
 pub(crate) async fn render_presence_metrics(state: &AdminState) -> String {
@@ -18,7 +19,8 @@ pub(crate) async fn render_presence_metrics(state: &AdminState) -> String {
     let mut page = MetricsText::default();
     page.add(&table::PRESENCE_DISK, cluster.presence().disk_bytes() as f64);
     page.add(&table::PRESENCE_LAG, cluster.presence().lag_events() as f64);
-    let sizes = timeout(COUNT_TIMEOUT, GroupSizes::current(state)).await.ok().and_then(Result::ok);
+    let previous = GroupSizes::previous(state);
+    let sizes = timeout(COUNT_TIMEOUT, GroupSizes::current(state)).await.ok().and_then(Result::ok).or(previous);
     let roster = cluster.roster();
     let series = roster.group_connections().flat_map(|(group, online)| {
         let offline = sizes.as_ref().and_then(|sizes| sizes.offline_count(&group.name, online));
