@@ -26,7 +26,7 @@ inhibit_rules:
     equal: [namespace, job]
   # A node whose disk has failed does nothing any more.
   - source_matchers: ['alertname = "RollcallDiskFailed"']
-    target_matchers: ['alertname =~ "Rollcall(DiskLow|DiskFilling|DiskSlow|DiskStalled|NotReady|Fenced)"']
+    target_matchers: ['alertname =~ "Rollcall(DiskLow|DiskFilling|DiskSlow|DiskStalled|NotReady|Fenced|PresenceBehind)"']
     equal: [namespace, job, instance]
   # The others miss a node that is not there.
   - source_matchers: ['alertname =~ "Rollcall(DiskFailed|Down|NodeMissing|NotReady)"']

@@ -209,8 +209,9 @@ groups:
       - record: rollcall:group_online:expected
         # The baseline, but at most the size of the group, whose definition may have changed.
         expr: |
-          rollcall:group_online:baseline <= sum without (state) (rollcall:group_clients:median)
-            or (sum without (state) (rollcall:group_clients:median) and rollcall:group_online:baseline)
+          rollcall:group_clients:median{state="online"} + ignoring (state) rollcall:group_clients:median{state="offline"}
+            < rollcall:group_online:baseline
+          or rollcall:group_online:baseline
       - alert: RollcallGroupOffline
         # The chart replaces the two thresholds and the duration with `metrics.rules.groupOffline`.
         expr: |
@@ -273,6 +274,16 @@ groups:
           description: "{{ $value | humanize }} refused connections have no event. The events of accepted clients are complete."
           runbook: docs/runbooks.md#rollcalleventsmissing
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalleventsmissing
+      - alert: RollcallPresenceBehind
+        # The oldest event that is missing from the history is more than five minutes old.
+        expr: rollcall_presence_lag_events > delta(rollcall_events_seq[5m])
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not write its presence history"
+          description: It lacks {{ $value }} events. Presence queries on this node may fail. Clients are not affected.
+          runbook: docs/runbooks.md#rollcallpresencebehind
+          runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpresencebehind
       - alert: RollcallSinkFailing
         expr: max by (namespace, job, sink) (rollcall_sink_failing) == 1
         for: 5m

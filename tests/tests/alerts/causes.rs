@@ -2,6 +2,7 @@
 //!
 //! A function that returns a guard keeps its fault active until the guard is dropped.
 
+use std::fs;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use rollcall_tests::access::put;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::{NumberedLoad, set_sink};
-use rollcall_tests::node::TestNode;
+use rollcall_tests::node::{NodeSpec, TestNode};
 use rollcall_tests::samples::{fetch_samples, sum_samples};
 use rollcall_tests::wait::until;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
@@ -156,6 +157,15 @@ pub async fn limit_connections(node: &TestNode) {
     let limits = json!({"max_connections": clients + clients / 20});
     let response = node.api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("HTTP request failed");
     assert!(response.status().is_success(), "{}", response.status());
+}
+
+/// Puts a file where a node that has not started yet will create the directory of its presence history.
+pub fn block_presence_history(spec: &NodeSpec) {
+    fs::write(spec.data_dir.join("presence"), "").expect("failed to write file");
+}
+
+pub fn unblock_presence_history(spec: &NodeSpec) {
+    fs::remove_file(spec.data_dir.join("presence")).expect("failed to remove file");
 }
 
 /// Queues messages for a disabled sink.

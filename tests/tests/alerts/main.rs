@@ -114,6 +114,9 @@ async fn every_alert_fires_on_its_cause() {
         spec.env = merge_preload_envs(FaultyDisk::for_data_dir(&spec.data_dir).env(), clock.env());
         clocks.lock().expect("mutex poisoned").push(clock);
         add_alert_settings(spec, &identity);
+        if spec.name == "node-0" {
+            causes::block_presence_history(spec);
+        }
     })
     .await;
     // Declared after the cluster, so that the disks are unmounted before its directory is removed.
@@ -121,7 +124,7 @@ async fn every_alert_fires_on_its_cause() {
     let group = causes::connect_group(&cluster, &[cluster.leader().await]).await;
     let rules = std::fs::read_to_string(alerts_file()).expect("failed to read alert rules");
     let prometheus = Prometheus::start(&cluster, &minutes_to_seconds(&rules), None).await;
-    assert_eq!(prometheus.fired_alerts().await.unwrap(), BTreeSet::new(), "no alert fires on a healthy cluster");
+    assert_eq!(prometheus.fired_alerts().await.unwrap(), BTreeSet::new(), "no alert fires at the start");
     files::assert_runbooks_are_served(&cluster.nodes[0], &rules).await;
 
     causes::fill_disabled_sink(&cluster).await;
@@ -151,7 +154,8 @@ async fn every_alert_fires_on_its_cause() {
     .await;
     wait_for_alerts(&prometheus, &["RollcallConnectionsRefused", "RollcallEventsMissing", "RollcallMessagesDropped"])
         .await;
-    wait_for_alerts(&prometheus, &["RollcallClockWrong"]).await;
+    wait_for_alerts(&prometheus, &["RollcallClockWrong", "RollcallPresenceBehind"]).await;
+    causes::unblock_presence_history(&cluster.nodes[0].spec);
     wait_for_alerts(&prometheus, &["RollcallSinkFailing", "RollcallDeadLetters", "RollcallSinkFilling"]).await;
     wait_for_alerts(&prometheus, &["RollcallConnectionsNearLimit", "RollcallFilesNearLimit"]).await;
     drop((file_limit, group));

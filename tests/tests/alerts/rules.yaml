@@ -577,3 +577,22 @@ tests:
               runbook: docs/runbooks.md#rollcallgroupoffline
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallgroupoffline
       - { alertname: RollcallGroupOffline, eval_time: 28m, exp_alerts: [] }
+
+  - name: a busy node is always a few seconds behind with its presence history, and a quiet one stops writing it
+    interval: 1m
+    input_series:
+      - { series: 'rollcall_events_seq{job="r",instance="a"}', values: "0+10x25" }
+      - { series: 'rollcall_presence_lag_events{job="r",instance="a"}', values: "0x4 0+10x20" }
+      - { series: 'rollcall_events_seq{job="busy",instance="a"}', values: "0+600000x25" }
+      - { series: 'rollcall_presence_lag_events{job="busy",instance="a"}', values: "50000x25" }
+    alert_rule_test:
+      - { alertname: RollcallPresenceBehind, eval_time: 19m, exp_alerts: [] }
+      - alertname: RollcallPresenceBehind
+        eval_time: 22m
+        exp_alerts:
+          - exp_labels: { instance: a, job: r, severity: warning }
+            exp_annotations:
+              summary: a does not write its presence history
+              description: It lacks 170 events. Presence queries on this node may fail. Clients are not affected.
+              runbook: docs/runbooks.md#rollcallpresencebehind
+              runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpresencebehind
