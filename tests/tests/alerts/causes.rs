@@ -5,16 +5,18 @@
 use std::fs;
 use std::future::Future;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use reqwest::Method;
+use rollcall_chaos::net::FaultyNetwork;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::access::put;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::{NumberedLoad, set_sink};
-use rollcall_tests::node::{NodeSpec, TestNode};
+use rollcall_tests::node::TestNode;
 use rollcall_tests::samples::{fetch_samples, sum_samples};
 use rollcall_tests::wait::until;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
@@ -159,13 +161,20 @@ pub async fn limit_connections(node: &TestNode) {
     assert!(response.status().is_success(), "{}", response.status());
 }
 
-/// Puts a file where a node that has not started yet will create the directory of its presence history.
-pub fn block_presence_history(spec: &NodeSpec) {
-    fs::write(spec.data_dir.join("presence"), "").expect("failed to write file");
-}
-
-pub fn unblock_presence_history(spec: &NodeSpec) {
-    fs::remove_file(spec.data_dir.join("presence")).expect("failed to remove file");
+/// Restarts a follower with a file in place of the directory of its presence history. Returns the path of that file.
+pub async fn block_presence_history(cluster: &mut TestCluster, net: &FaultyNetwork) -> PathBuf {
+    let follower = cluster.follower().await;
+    let node = &mut cluster.nodes[follower];
+    node.kill();
+    let path = node.spec.data_dir.join("presence");
+    if path.exists() {
+        fs::remove_dir_all(&path).expect("failed to remove presence history");
+    }
+    fs::write(&path, "").expect("failed to write file");
+    node.spawn();
+    net.register_process(follower, node.pid());
+    cluster.wait_until_all_ready().await;
+    path
 }
 
 /// Queues messages for a disabled sink.

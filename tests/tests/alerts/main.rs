@@ -114,13 +114,11 @@ async fn every_alert_fires_on_its_cause() {
         spec.env = merge_preload_envs(FaultyDisk::for_data_dir(&spec.data_dir).env(), clock.env());
         clocks.lock().expect("mutex poisoned").push(clock);
         add_alert_settings(spec, &identity);
-        if spec.name == "node-0" {
-            causes::block_presence_history(spec);
-        }
     })
     .await;
     // Declared after the cluster, so that the disks are unmounted before its directory is removed.
     let disks = disks.into_inner().expect("mutex poisoned");
+    let blocking_file = causes::block_presence_history(&mut cluster, &net).await;
     let group = causes::connect_group(&cluster, &[cluster.leader().await]).await;
     let rules = std::fs::read_to_string(alerts_file()).expect("failed to read alert rules");
     let prometheus = Prometheus::start(&cluster, &minutes_to_seconds(&rules), None).await;
@@ -155,7 +153,7 @@ async fn every_alert_fires_on_its_cause() {
     wait_for_alerts(&prometheus, &["RollcallConnectionsRefused", "RollcallEventsMissing", "RollcallMessagesDropped"])
         .await;
     wait_for_alerts(&prometheus, &["RollcallClockWrong", "RollcallPresenceBehind"]).await;
-    causes::unblock_presence_history(&cluster.nodes[0].spec);
+    std::fs::remove_file(blocking_file).expect("failed to remove file");
     wait_for_alerts(&prometheus, &["RollcallSinkFailing", "RollcallDeadLetters", "RollcallSinkFilling"]).await;
     wait_for_alerts(&prometheus, &["RollcallConnectionsNearLimit", "RollcallFilesNearLimit"]).await;
     drop((file_limit, group));
