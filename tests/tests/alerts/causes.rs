@@ -2,11 +2,14 @@
 //!
 //! A function that returns a guard keeps its fault active until the guard is dropped.
 
+use std::fs;
 use std::future::Future;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use reqwest::Method;
+use rollcall_chaos::net::FaultyNetwork;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::access::put;
@@ -156,6 +159,22 @@ pub async fn limit_connections(node: &TestNode) {
     let limits = json!({"max_connections": clients + clients / 20});
     let response = node.api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("HTTP request failed");
     assert!(response.status().is_success(), "{}", response.status());
+}
+
+/// Restarts a follower with a file in place of the directory of its presence history. Returns the path of that file.
+pub async fn block_presence_history(cluster: &mut TestCluster, net: &FaultyNetwork) -> PathBuf {
+    let follower = cluster.follower().await;
+    let node = &mut cluster.nodes[follower];
+    node.kill();
+    let path = node.spec.data_dir.join("presence");
+    if path.exists() {
+        fs::remove_dir_all(&path).expect("failed to remove presence history");
+    }
+    fs::write(&path, "").expect("failed to write file");
+    node.spawn();
+    net.register_process(follower, node.pid());
+    cluster.wait_until_all_ready().await;
+    path
 }
 
 /// Queues messages for a disabled sink.

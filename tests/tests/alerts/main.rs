@@ -118,10 +118,11 @@ async fn every_alert_fires_on_its_cause() {
     .await;
     // Declared after the cluster, so that the disks are unmounted before its directory is removed.
     let disks = disks.into_inner().expect("mutex poisoned");
+    let blocking_file = causes::block_presence_history(&mut cluster, &net).await;
     let group = causes::connect_group(&cluster, &[cluster.leader().await]).await;
     let rules = std::fs::read_to_string(alerts_file()).expect("failed to read alert rules");
     let prometheus = Prometheus::start(&cluster, &minutes_to_seconds(&rules), None).await;
-    assert_eq!(prometheus.fired_alerts().await.unwrap(), BTreeSet::new(), "no alert fires on a healthy cluster");
+    assert_eq!(prometheus.fired_alerts().await.unwrap(), BTreeSet::new(), "no alert fires at the start");
     files::assert_runbooks_are_served(&cluster.nodes[0], &rules).await;
 
     causes::fill_disabled_sink(&cluster).await;
@@ -151,7 +152,8 @@ async fn every_alert_fires_on_its_cause() {
     .await;
     wait_for_alerts(&prometheus, &["RollcallConnectionsRefused", "RollcallEventsMissing", "RollcallMessagesDropped"])
         .await;
-    wait_for_alerts(&prometheus, &["RollcallClockWrong"]).await;
+    wait_for_alerts(&prometheus, &["RollcallClockWrong", "RollcallPresenceBehind"]).await;
+    std::fs::remove_file(blocking_file).expect("failed to remove file");
     wait_for_alerts(&prometheus, &["RollcallSinkFailing", "RollcallDeadLetters", "RollcallSinkFilling"]).await;
     wait_for_alerts(&prometheus, &["RollcallConnectionsNearLimit", "RollcallFilesNearLimit"]).await;
     drop((file_limit, group));

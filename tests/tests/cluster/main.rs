@@ -27,6 +27,7 @@ mod event_subscriptions;
 mod event_times;
 mod firmware;
 mod gateways;
+mod group_metrics;
 mod health;
 mod http;
 mod http_publish;
