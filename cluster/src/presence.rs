@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_presence::{PresenceError, PresenceExport, PresenceStore, PresenceView, StorePosition};
+use rollcall_presence::{EventBatch, PresenceError, PresenceExport, PresenceStore, PresenceView, StorePosition};
 use rollcall_proto::ids::Seq;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -24,8 +24,8 @@ use crate::replica::RosterReplica;
 
 /// How long a query waits for the store while it is being opened or copied.
 const STORE_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many events are indexed in one transaction. They are all in memory meanwhile.
-const MAX_EVENTS_PER_TRANSACTION: usize = 50_000;
+/// How many events are read from the event log at a time.
+const EVENTS_PER_READ: u64 = 1_000;
 
 /// Why the presence history cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -167,13 +167,22 @@ impl PresenceHistory {
     /// Adds the events up to `until` to a store, and returns its last event. It blocks on the disk.
     fn append_events(&self, store: &PresenceStore, until: Seq) -> Result<Seq, PresenceError> {
         let mut indexed = store.position()?.seq;
+        let mut batch = EventBatch::default();
         while indexed < until {
-            let count = (until.0 - indexed.0).min(MAX_EVENTS_PER_TRANSACTION as u64) as usize;
-            let records = self.replica.feed().read(indexed, count)?;
-            let events: Vec<_> = records.iter().map(|record| &record.event).collect();
-            let Some(last) = events.last() else { break };
-            store.append(&events)?;
-            indexed = Seq(last.seq);
+            let records = self.replica.feed().read(indexed, EVENTS_PER_READ.min(until.0 - indexed.0) as usize)?;
+            let expected = indexed.next().0;
+            match records.first().map(|first| first.event.seq) {
+                Some(found) if found != expected => return Err(PresenceError::MissingEvents { expected, found }),
+                Some(_) => indexed = Seq(indexed.0 + records.len() as u64),
+                None => break,
+            }
+            records.iter().for_each(|record| batch.push(&record.event));
+            if batch.is_full() {
+                store.append(&std::mem::take(&mut batch))?;
+            }
+        }
+        if !batch.is_empty() {
+            store.append(&batch)?;
         }
         Ok(indexed)
     }

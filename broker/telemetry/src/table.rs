@@ -235,7 +235,7 @@ table! {
         "Messages sent to a presence group's members.";
     PRESENCE_DISK: "rollcall_presence_disk_bytes", Gauge, "bytes", [], "Size of the presence history on disk.";
     PRESENCE_LAG: "rollcall_presence_lag_events", Gauge, "events", [],
-        "Events that are not in the presence history yet. They are written every five seconds.";
+        "Events that are not in the presence history yet. They are written every five seconds, and in a burst every minute.";
 }
 "Links between nodes" {
     PEER_SILENCE: "rollcall_peer_silence_seconds", Gauge, "seconds", [NODE_LABEL],

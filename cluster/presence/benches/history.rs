@@ -8,7 +8,8 @@ use std::error::Error;
 use std::time::{Duration, Instant};
 
 use rollcall_presence::{
-    HistoryOrigin, HistoryRequest, PresenceFilter, PresenceStore, PresenceView, RegisteredClient, RegisteredClients,
+    EventBatch, HistoryOrigin, HistoryRequest, PresenceFilter, PresenceStore, PresenceView, RegisteredClient,
+    RegisteredClients,
 };
 use rollcall_proto::schema::roster::{ConnectedEvent, DisconnectedEvent, LifecycleEvent, Reason, lifecycle_event};
 use rollcall_state::roster::Roster;
@@ -20,8 +21,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const START_MS: u64 = 1_800_000_000_000;
 const HISTORY_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
-/// As many as a node writes in one transaction under load.
-const EVENTS_PER_BATCH: usize = 50_000;
+/// The reconnects of five seconds at 500 a second. At higher rates, a node postpones its writes.
+const RECONNECTS_PER_SMALL_BATCH: u64 = 2_500;
 /// A client returns after this many others have left.
 const OFFLINE_CLIENTS: u64 = 10_000;
 /// A prime. Stepping by it visits all clients in an order that is unrelated to that of their ids.
@@ -51,7 +52,7 @@ impl RegisteredClients for NoRegistry {
 struct EventWriter {
     store: PresenceStore,
     client_count: u64,
-    batch: Vec<LifecycleEvent>,
+    batch: EventBatch,
     seq: u64,
     cpu_time: Duration,
 }
@@ -64,7 +65,7 @@ impl EventWriter {
     fn push(&mut self, step: u64, time_ms: u64, body: lifecycle_event::Body) -> BenchResult {
         let number = step % self.client_count * CLIENT_STRIDE % self.client_count;
         self.seq += 1;
-        self.batch.push(LifecycleEvent {
+        self.batch.push(&LifecycleEvent {
             seq: self.seq,
             time_ms,
             client_id: client_id(number),
@@ -81,15 +82,14 @@ impl EventWriter {
             body: Some(body),
             ..LifecycleEvent::default()
         });
-        if self.batch.len() == EVENTS_PER_BATCH { self.flush() } else { Ok(()) }
+        if self.batch.is_full() { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> BenchResult {
         let started = thread_cpu_time();
-        self.store.append(&self.batch.iter().collect::<Vec<_>>())?;
+        self.store.append(&std::mem::take(&mut self.batch))?;
         self.store.sync()?;
         self.cpu_time += thread_cpu_time() - started;
-        self.batch.clear();
         Ok(())
     }
 
@@ -109,6 +109,17 @@ impl EventWriter {
             }
         }
         self.flush()
+    }
+
+    /// Lets a few clients visit once more, and returns the CPU time of that batch per visit.
+    fn write_small_batch(&mut self) -> BenchResult<Duration> {
+        let before = self.cpu_time;
+        for step in 0..RECONNECTS_PER_SMALL_BATCH {
+            self.push(step, START_MS + HISTORY_MS, lifecycle_event::Body::Connected(ConnectedEvent::default()))?;
+            self.push(step, START_MS + HISTORY_MS, lifecycle_event::Body::Disconnected(DisconnectedEvent::default()))?;
+        }
+        self.flush()?;
+        Ok((self.cpu_time - before) / RECONNECTS_PER_SMALL_BATCH as u32)
     }
 }
 
@@ -163,10 +174,15 @@ fn main() -> BenchResult {
     let dir = tempfile::tempdir()?;
     let store = PresenceStore::create(dir.path(), 1, HistoryOrigin::COMPLETE)?;
     store.install()?;
-    let mut writer = EventWriter { store, client_count, batch: Vec::new(), seq: 0, cpu_time: Duration::ZERO };
+    let mut writer =
+        EventWriter { store, client_count, batch: EventBatch::default(), seq: 0, cpu_time: Duration::ZERO };
     writer.write_history(interval_count)?;
     println!("{client_count} clients, {interval_count} intervals, all offline at the end");
-    println!("indexing: {:.1} µs of CPU per interval", writer.cpu_time.as_secs_f64() * 1e6 / interval_count as f64);
+    println!(
+        "indexing in full batches: {:.1} µs of CPU per interval",
+        writer.cpu_time.as_secs_f64() * 1e6 / interval_count as f64
+    );
+    println!("in a batch of {RECONNECTS_PER_SMALL_BATCH}: {:.1?} per interval", writer.write_small_batch()?);
     drop(writer);
 
     let started = Instant::now();

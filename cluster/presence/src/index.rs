@@ -1,14 +1,17 @@
-//! Applies lifecycle events to the tables.
+//! Applies a batch of events to the tables.
+//!
+//! Each table is written in the order of its keys, so that each page is loaded and copied once.
 
-use std::collections::HashMap;
+use std::borrow::Cow;
 
+use prost::Message as _;
 use redb::{ReadableTable as _, ReadableTableMetadata as _, WriteTransaction};
-use rollcall_proto::schema::roster::{ConnectedEvent, DisconnectedEvent, LifecycleEvent, lifecycle_event};
-use rollcall_state::roster::presence::GroupCandidate;
-use rollcall_state::roster::{Roster, RosterSession};
+use rollcall_state::roster::Roster;
+use rollcall_state::roster::presence::registered_name;
 
+use crate::batch::{BatchExtent, ChangeKind, ClientChange, EventBatch};
 use crate::error::{PresenceError, Result};
-use crate::intervals::{IntervalSpan, IntervalWriter};
+use crate::intervals::{IntervalSpan, IntervalWriter, NewInterval, PackedAddress};
 use crate::rows::{
     CLIENTS_TABLE, ClientRow, FREE_NUMBERS_TABLE, NAMES_TABLE, NameRow, REFUSAL_ORDER_TABLE, REFUSALS_TABLE,
     RefusalRow, StoreMeta, WritableTable, key_as_number, read_row, write_row,
@@ -18,220 +21,27 @@ use crate::rows::{
 pub(crate) const MAX_REFUSED_CLIENT_IDS: u64 = 10_000;
 
 /// Indexes the events that follow `meta.seq`.
-pub(crate) fn index_events(txn: &WriteTransaction, meta: &mut StoreMeta, events: &[&LifecycleEvent]) -> Result<()> {
-    let mut clients = txn.open_table(CLIENTS_TABLE)?;
-    // Each client's row is read and written once, and in key order, so that each page is loaded and copied once.
-    let relevant = events.iter().filter_map(|event| GroupCandidate::of_event(event));
-    let mut client_ids: Vec<&str> = relevant.map(|client| client.client_id).collect();
-    client_ids.sort_unstable();
-    client_ids.dedup();
-    let mut rows: HashMap<&str, Option<ClientRow>> = HashMap::with_capacity(client_ids.len());
-    for client_id in &client_ids {
-        rows.insert(client_id, read_row(&clients, client_id.as_bytes())?);
-    }
-
-    let mut indexer = EventIndexer::open(txn, meta)?;
-    for event in events {
-        indexer.advance_to(event)?;
-        if let Some(row) = GroupCandidate::of_event(event).and_then(|client| rows.get_mut(client.client_id)) {
-            indexer.apply(event, row)?;
-        }
-    }
-    indexer.finish()?;
-
-    for client_id in client_ids {
-        if let Some(row) = &rows[client_id] {
-            write_row(&mut clients, client_id.as_bytes(), row)?;
-        }
-    }
-    Ok(())
+pub(crate) fn index_events(txn: &WriteTransaction, meta: &mut StoreMeta, batch: &EventBatch) -> Result<()> {
+    let Some(extent) = batch.extent else { return Ok(()) };
+    advance_meta(meta, extent)?;
+    update_clients(txn, meta, batch)?;
+    update_registered_names(txn, meta, batch)?;
+    remember_refused_client_ids(txn, meta, batch)
 }
 
 /// Adds a row for each session whose client has none, because it connected before the first indexed event.
 pub(crate) fn index_sessions(txn: &WriteTransaction, meta: &mut StoreMeta, roster: &Roster) -> Result<()> {
-    let mut clients = txn.open_table(CLIENTS_TABLE)?;
     meta.first_event_ms.get_or_insert(roster.wall_time_ms_at(roster.time()));
+    let mut clients = txn.open_table(CLIENTS_TABLE)?;
+    let mut names = txn.open_table(NAMES_TABLE)?;
+    let mut intervals = IntervalWriter::open(txn, meta.last_interval_id)?;
+    let mut new_rows = NewRows::open(txn)?;
     let mut sessions: Vec<_> = roster.sessions_with_ids().filter(|(_, session)| !session.is_internal()).collect();
     sessions.sort_unstable_by_key(|(client_id, _)| *client_id);
-    let mut indexer = EventIndexer::open(txn, meta)?;
     for (client_id, session) in sessions {
-        if clients.get(client_id.as_bytes())?.is_none() {
-            let row = indexer.row_of_session(roster, client_id, session)?;
-            write_row(&mut clients, client_id.as_bytes(), &row)?;
+        if clients.get(client_id.as_bytes())?.is_some() {
+            continue;
         }
-    }
-    indexer.finish()
-}
-
-/// Updates everything except the table of clients, within one transaction.
-struct EventIndexer<'txn> {
-    meta: &'txn mut StoreMeta,
-    intervals: IntervalWriter<'txn>,
-    free_numbers: WritableTable<'txn>,
-    names: WritableTable<'txn>,
-    refusals: WritableTable<'txn>,
-    refusal_order: WritableTable<'txn>,
-}
-
-impl<'txn> EventIndexer<'txn> {
-    fn open(txn: &'txn WriteTransaction, meta: &'txn mut StoreMeta) -> Result<Self> {
-        Ok(EventIndexer {
-            intervals: IntervalWriter::open(txn, meta.last_interval_id)?,
-            meta,
-            free_numbers: txn.open_table(FREE_NUMBERS_TABLE)?,
-            names: txn.open_table(NAMES_TABLE)?,
-            refusals: txn.open_table(REFUSALS_TABLE)?,
-            refusal_order: txn.open_table(REFUSAL_ORDER_TABLE)?,
-        })
-    }
-
-    fn finish(self) -> Result<()> {
-        self.meta.last_interval_id = self.intervals.finish()?;
-        Ok(())
-    }
-
-    /// Records that the store includes `event`, which must be the next one.
-    fn advance_to(&mut self, event: &LifecycleEvent) -> Result<()> {
-        let expected = self.meta.seq + 1;
-        if event.seq != expected {
-            return Err(PresenceError::MissingEvents { expected, found: event.seq });
-        }
-        self.meta.seq = event.seq;
-        self.meta.last_event_ms = event.time_ms;
-        self.meta.max_event_ms = self.meta.max_event_ms.max(event.time_ms);
-        self.meta.max_backward_step_ms = self.meta.max_backward_step_ms.max(self.meta.max_event_ms - event.time_ms);
-        self.meta.first_event_ms =
-            Some(self.meta.first_event_ms.map_or(event.time_ms, |first| first.min(event.time_ms)));
-        Ok(())
-    }
-
-    /// Applies an event to the row of its client, which is `None` if the client has never connected.
-    fn apply(&mut self, event: &LifecycleEvent, row: &mut Option<ClientRow>) -> Result<()> {
-        match &event.body {
-            Some(lifecycle_event::Body::Connected(connected)) => {
-                let row = self.row_or_new(&event.client_id, row)?;
-                self.begin_connection(row, event, connected)
-            }
-            Some(lifecycle_event::Body::Disconnected(refused)) if event.epoch == 0 => {
-                self.record_refusal(row.as_mut(), event, refused)
-            }
-            Some(lifecycle_event::Body::Disconnected(disconnected)) => {
-                let row = self.row_or_new(&event.client_id, row)?;
-                if !row.online {
-                    // It connected before the history begins.
-                    let DisconnectedEvent { registered, device, .. } = *disconnected;
-                    self.begin_connection(row, event, &ConnectedEvent { registered, device, ..Default::default() })?;
-                    row.since_ms = self.meta.first_event_ms.unwrap_or(event.time_ms);
-                }
-                self.end_connection(row, event.time_ms, disconnected.reason)
-            }
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    fn row_or_new<'row>(&mut self, client_id: &str, row: &'row mut Option<ClientRow>) -> Result<&'row mut ClientRow> {
-        match row {
-            Some(row) => Ok(row),
-            None => Ok(row.insert(self.new_row(client_id)?)),
-        }
-    }
-
-    fn new_row(&mut self, client_id: &str) -> Result<ClientRow> {
-        let number = match self.free_numbers.pop_first()? {
-            Some((key, _)) => key_as_number(key.value())? as u32,
-            None => {
-                self.meta.client_number_count += 1;
-                self.meta.client_number_count - 1
-            }
-        };
-        // Copy an earlier refusal, which the refusals of other client ids would otherwise push out.
-        let refusal = read_row(&self.refusals, client_id.as_bytes())?;
-        Ok(ClientRow { number, refusal, ..ClientRow::default() })
-    }
-
-    fn begin_connection(
-        &mut self,
-        row: &mut ClientRow,
-        event: &LifecycleEvent,
-        connected: &ConnectedEvent,
-    ) -> Result<()> {
-        row.online = true;
-        row.since_ms = event.time_ms;
-        row.has_username = event.username.is_some();
-        event.username().clone_into(&mut row.username);
-        row.registered = connected.registered;
-        row.device = connected.device;
-        row.peername.clone_from(&event.peername);
-        row.node = self.meta.node_number(&event.node_name);
-        self.link_registered_name(&event.client_id, row)
-    }
-
-    fn end_connection(&mut self, row: &mut ClientRow, end_ms: u64, reason: i32) -> Result<()> {
-        let span = IntervalSpan { client_number: row.number, start_ms: row.since_ms, end_ms, reason: reason as u8 };
-        row.last_interval_id = self.intervals.push(span, row.last_interval_id, row.node, &row.peername)?;
-        row.online = false;
-        row.since_ms = end_ms;
-        row.last_end_ms = end_ms;
-        row.last_reason = reason;
-        Ok(())
-    }
-
-    /// Makes the name of a registered client or device refer to this client id.
-    fn link_registered_name(&mut self, client_id: &str, row: &ClientRow) -> Result<()> {
-        let Some(name) = row.registered_key() else { return Ok(()) };
-        let known: NameRow = read_row(&self.names, name.as_bytes())?.unwrap_or_default();
-        if known.client_id.as_deref() == Some(client_id) {
-            return Ok(());
-        }
-        write_row(&mut self.names, name.as_bytes(), &NameRow { client_id: Some(client_id.to_owned()), ..known })
-    }
-
-    /// Notes a refusal with its client id and its registered name. It never creates or otherwise changes a client.
-    fn record_refusal(
-        &mut self,
-        row: Option<&mut ClientRow>,
-        event: &LifecycleEvent,
-        refused: &DisconnectedEvent,
-    ) -> Result<()> {
-        let refusal = RefusalRow {
-            seq: event.seq,
-            at_ms: event.time_ms,
-            reason: refused.reason,
-            username: event.username.clone(),
-            peername: event.peername.clone(),
-            node: self.meta.node_number(&event.node_name),
-        };
-        if !refused.registered_name.is_empty() {
-            let name = refused.registered_name.as_bytes();
-            let known: NameRow = read_row(&self.names, name)?.unwrap_or_default();
-            write_row(&mut self.names, name, &NameRow { refusal: Some(refusal.clone()), ..known })?;
-        }
-        // Known clients are entered too. Whether an expired client still has its row differs between nodes, and must not
-        // decide which refusals are dropped.
-        if !event.client_id.is_empty() {
-            self.remember_refused_client_id(event.client_id.as_bytes(), &refusal)?;
-        }
-        if let Some(row) = row {
-            row.refusal = Some(refusal);
-        }
-        Ok(())
-    }
-
-    fn remember_refused_client_id(&mut self, client_id: &[u8], refusal: &RefusalRow) -> Result<()> {
-        if let Some(earlier) = read_row::<RefusalRow>(&self.refusals, client_id)? {
-            self.refusal_order.remove(earlier.seq.to_be_bytes().as_slice())?;
-        }
-        write_row(&mut self.refusals, client_id, refusal)?;
-        self.refusal_order.insert(refusal.seq.to_be_bytes().as_slice(), client_id)?;
-        if self.refusal_order.len()? > MAX_REFUSED_CLIENT_IDS
-            && let Some((_, oldest)) = self.refusal_order.pop_first()?
-        {
-            self.refusals.remove(oldest.value())?;
-        }
-        Ok(())
-    }
-
-    fn row_of_session(&mut self, roster: &Roster, client_id: &str, session: &RosterSession) -> Result<ClientRow> {
         let node = session.owner.and_then(|owner| roster.node(owner.node));
         let mut row = ClientRow {
             online: true,
@@ -241,14 +51,241 @@ impl<'txn> EventIndexer<'txn> {
             registered: session.registered,
             device: session.device,
             peername: session.peer.peername().to_owned(),
-            node: node.map_or(0, |node| self.meta.node_number(&node.name)),
-            ..self.new_row(client_id)?
+            node: node.map_or(0, |node| meta.node_number(&node.name)),
+            ..new_rows.create(meta, client_id)?
         };
-        self.link_registered_name(client_id, &row)?;
         if let Some(disconnected_at) = session.disconnected_at {
+            meta.last_interval_id += 1;
             // The roster does not know the reason.
-            self.end_connection(&mut row, roster.wall_time_ms_at(disconnected_at), 0)?;
+            intervals.push(&row.end_connection(meta.last_interval_id, roster.wall_time_ms_at(disconnected_at), 0))?;
         }
-        Ok(row)
+        if let Some(key) = row.registered_key() {
+            let mut name: NameRow = read_row(&names, key.as_bytes())?.unwrap_or_default();
+            name.client_id.get_or_insert_with(|| client_id.to_owned());
+            write_row(&mut names, key.as_bytes(), &name)?;
+        }
+        write_row(&mut clients, client_id.as_bytes(), &row)?;
     }
+    intervals.finish()
+}
+
+/// Records that the store includes a batch, which must begin with the next event.
+fn advance_meta(meta: &mut StoreMeta, extent: BatchExtent) -> Result<()> {
+    let expected = meta.seq + 1;
+    if extent.first_seq != expected {
+        return Err(PresenceError::MissingEvents { expected, found: extent.first_seq });
+    }
+    let backward_step_ms = extent.max_backward_step_ms.max(meta.max_event_ms.saturating_sub(extent.min_ms));
+    meta.seq = extent.last_seq;
+    meta.last_event_ms = extent.last_ms;
+    meta.first_event_ms = Some(extent.min_ms.min(meta.first_event_ms.unwrap_or(u64::MAX)));
+    meta.max_event_ms = meta.max_event_ms.max(extent.max_ms);
+    meta.max_backward_step_ms = meta.max_backward_step_ms.max(backward_step_ms);
+    Ok(())
+}
+
+/// A change with what is needed to apply it out of order.
+struct SortedChange<'a> {
+    client_id: &'a str,
+    change: &'a ClientChange,
+    /// For a disconnect: the number of disconnects before it in the batch, which gives the id of its interval.
+    interval_offset: usize,
+}
+
+/// Updates the rows of the clients, and appends their ended connections to the log of intervals.
+fn update_clients(txn: &WriteTransaction, meta: &mut StoreMeta, batch: &EventBatch) -> Result<()> {
+    let mut sorted = Vec::with_capacity(batch.changes.len());
+    let mut interval_count = 0;
+    for change in &batch.changes {
+        sorted.push(SortedChange { client_id: batch.client_id(change), change, interval_offset: interval_count });
+        interval_count += usize::from(change.kind == ChangeKind::Disconnected);
+    }
+    // The sort is stable, so each client's changes stay in order.
+    sorted.sort_by_key(|sorted| sorted.client_id);
+
+    let mut clients = txn.open_table(CLIENTS_TABLE)?;
+    let mut new_rows = NewRows::open(txn)?;
+    let mut updater = RowUpdater { batch, meta, intervals: vec![NewInterval::default(); interval_count] };
+    let mut row = ClientRow::default();
+    let mut encoded = Vec::new();
+    for changes in sorted.chunk_by(|a, b| a.client_id == b.client_id) {
+        let client_id = changes[0].client_id;
+        let is_only_refused = changes.iter().all(|sorted| sorted.change.kind == ChangeKind::Refused);
+        let mut stored = clients.get_mut(client_id.as_bytes())?;
+        match &stored {
+            Some(stored) => {
+                row.clear();
+                row.merge(stored.value())?;
+            }
+            // A refusal never creates a client.
+            None if is_only_refused => continue,
+            None => row = new_rows.create(updater.meta, client_id)?,
+        }
+        changes.iter().for_each(|sorted| updater.apply(&mut row, sorted));
+        encoded.clear();
+        row.encode(&mut encoded).map_err(std::io::Error::other)?;
+        if let Some(stored) = &mut stored {
+            stored.insert(encoded.as_slice())?;
+        } else {
+            drop(stored);
+            clients.insert(client_id.as_bytes(), encoded.as_slice())?;
+        }
+    }
+
+    let RowUpdater { intervals, .. } = updater;
+    let mut writer = IntervalWriter::open(txn, meta.last_interval_id)?;
+    intervals.iter().try_for_each(|interval| writer.push(interval))?;
+    meta.last_interval_id += intervals.len() as u64;
+    writer.finish()
+}
+
+/// Applies the changes of one batch to the rows of their clients.
+struct RowUpdater<'a> {
+    batch: &'a EventBatch,
+    meta: &'a mut StoreMeta,
+    /// The connections that the batch ends, in the order of their disconnects.
+    intervals: Vec<NewInterval>,
+}
+
+impl RowUpdater<'_> {
+    fn apply(&mut self, row: &mut ClientRow, sorted: &SortedChange<'_>) {
+        let change = sorted.change;
+        match change.kind {
+            ChangeKind::Connected => self.begin_connection(row, change, change.time_ms),
+            ChangeKind::Disconnected => {
+                if !row.online {
+                    // It connected before the history begins.
+                    self.begin_connection(row, change, self.meta.first_event_ms.unwrap_or(change.time_ms));
+                }
+                let id = self.meta.last_interval_id + 1 + sorted.interval_offset as u64;
+                self.intervals[sorted.interval_offset] = row.end_connection(id, change.time_ms, change.reason);
+            }
+            ChangeKind::Refused => row.refusal = Some(refusal_row(self.meta, self.batch, change)),
+        }
+    }
+
+    fn begin_connection(&mut self, row: &mut ClientRow, change: &ClientChange, start_ms: u64) {
+        let texts = self.batch.texts(change);
+        row.online = true;
+        row.since_ms = start_ms;
+        row.has_username = texts.username.is_some();
+        texts.username.unwrap_or_default().clone_into(&mut row.username);
+        row.registered = change.registered;
+        row.device = change.device;
+        texts.peername.clone_into(&mut row.peername);
+        row.node = self.meta.node_number(texts.node_name);
+    }
+}
+
+impl ClientRow {
+    /// Marks the client as offline, and returns its connection as the interval with this id.
+    fn end_connection(&mut self, interval_id: u64, end_ms: u64, reason: u8) -> NewInterval {
+        let interval = NewInterval {
+            span: IntervalSpan { client_number: self.number, start_ms: self.since_ms, end_ms, reason },
+            previous_id: self.last_interval_id,
+            node: self.node,
+            address: PackedAddress::new(&self.peername),
+        };
+        self.online = false;
+        self.since_ms = end_ms;
+        self.last_interval_id = interval_id;
+        self.last_end_ms = end_ms;
+        self.last_reason = reason.into();
+        interval
+    }
+}
+
+/// Creates the rows of clients that connect for the first time.
+struct NewRows<'txn> {
+    free_numbers: WritableTable<'txn>,
+    refusals: WritableTable<'txn>,
+}
+
+impl<'txn> NewRows<'txn> {
+    fn open(txn: &'txn WriteTransaction) -> Result<Self> {
+        Ok(NewRows { free_numbers: txn.open_table(FREE_NUMBERS_TABLE)?, refusals: txn.open_table(REFUSALS_TABLE)? })
+    }
+
+    fn create(&mut self, meta: &mut StoreMeta, client_id: &str) -> Result<ClientRow> {
+        let number = match self.free_numbers.pop_first()? {
+            Some((key, _)) => key_as_number(key.value())? as u32,
+            None => {
+                meta.client_number_count += 1;
+                meta.client_number_count - 1
+            }
+        };
+        // Copy an earlier refusal, which the refusals of other client ids would otherwise push out.
+        let refusal = read_row(&self.refusals, client_id.as_bytes())?;
+        Ok(ClientRow { number, refusal, ..ClientRow::default() })
+    }
+}
+
+fn refusal_row(meta: &mut StoreMeta, batch: &EventBatch, change: &ClientChange) -> RefusalRow {
+    let texts = batch.texts(change);
+    RefusalRow {
+        seq: change.seq,
+        at_ms: change.time_ms,
+        reason: change.reason.into(),
+        username: texts.username.map(Into::into),
+        peername: texts.peername.to_owned(),
+        node: meta.node_number(texts.node_name),
+    }
+}
+
+/// Notes the latest client id and refusal of each registered client or device.
+fn update_registered_names(txn: &WriteTransaction, meta: &mut StoreMeta, batch: &EventBatch) -> Result<()> {
+    let key_of = |change: &ClientChange| match change.kind {
+        ChangeKind::Refused => Some(Cow::Borrowed(batch.texts(change).registered_name)).filter(|key| !key.is_empty()),
+        ChangeKind::Connected | ChangeKind::Disconnected => {
+            registered_name(batch.texts(change).username, change.registered, change.device)
+        }
+    };
+    let mut sorted: Vec<_> = batch.changes.iter().filter_map(|change| Some((key_of(change)?, change))).collect();
+    sorted.sort_by(|(a, _), (b, _)| a.cmp(b));
+    let mut names = txn.open_table(NAMES_TABLE)?;
+    for changes in sorted.chunk_by(|(a, _), (b, _)| a == b) {
+        let key = changes[0].0.as_bytes();
+        let stored: NameRow = read_row(&names, key)?.unwrap_or_default();
+        let mut name = stored.clone();
+        for (_, change) in changes {
+            match change.kind {
+                // Its connect is in the history, unless it came before the history begins.
+                ChangeKind::Disconnected if name.client_id.is_some() => {}
+                ChangeKind::Connected | ChangeKind::Disconnected => {
+                    name.client_id = Some(batch.client_id(change).into())
+                }
+                ChangeKind::Refused => name.refusal = Some(refusal_row(meta, batch, change)),
+            }
+        }
+        if name != stored {
+            write_row(&mut names, key, &name)?;
+        }
+    }
+    Ok(())
+}
+
+/// Enters the refused client ids into their own bounded table.
+///
+/// Known clients are entered too. Whether an expired client still has its row differs between nodes, and must not decide
+/// which refusals are dropped.
+fn remember_refused_client_ids(txn: &WriteTransaction, meta: &mut StoreMeta, batch: &EventBatch) -> Result<()> {
+    let mut refusals = txn.open_table(REFUSALS_TABLE)?;
+    let mut order = txn.open_table(REFUSAL_ORDER_TABLE)?;
+    for change in batch.changes.iter().filter(|change| change.kind == ChangeKind::Refused) {
+        let client_id = batch.client_id(change).as_bytes();
+        if client_id.is_empty() {
+            continue;
+        }
+        if let Some(earlier) = read_row::<RefusalRow>(&refusals, client_id)? {
+            order.remove(earlier.seq.to_be_bytes().as_slice())?;
+        }
+        write_row(&mut refusals, client_id, &refusal_row(meta, batch, change))?;
+        order.insert(change.seq.to_be_bytes().as_slice(), client_id)?;
+        if order.len()? > MAX_REFUSED_CLIENT_IDS
+            && let Some((_, oldest)) = order.pop_first()?
+        {
+            refusals.remove(oldest.value())?;
+        }
+    }
+    Ok(())
 }

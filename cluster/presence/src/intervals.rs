@@ -19,7 +19,7 @@ const IPV4_ADDRESS: u8 = 4;
 const IPV6_ADDRESS: u8 = 6;
 
 /// The times of one interval.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct IntervalSpan {
     pub client_number: u32,
     pub start_ms: u64,
@@ -28,7 +28,34 @@ pub(crate) struct IntervalSpan {
     pub reason: u8,
 }
 
-/// One interval with all its fields.
+/// An interval that is about to be appended.
+#[derive(Clone, Default)]
+pub(crate) struct NewInterval {
+    pub span: IntervalSpan,
+    /// The id of the same client's previous interval, or 0.
+    pub previous_id: u64,
+    pub node: u32,
+    pub address: PackedAddress,
+}
+
+/// A client's address as it is stored: a byte that names the encoding, and then the IP address and port, or a text.
+#[derive(Clone, Default)]
+pub(crate) struct PackedAddress(Box<[u8]>);
+
+impl PackedAddress {
+    pub fn new(peername: &str) -> Self {
+        let pack = |encoding: u8, ip: &[u8], port: &[u8]| PackedAddress([&[encoding], ip, port].concat().into());
+        match peername.parse() {
+            Ok(SocketAddr::V4(address)) => pack(IPV4_ADDRESS, &address.ip().octets(), &address.port().to_be_bytes()),
+            Ok(SocketAddr::V6(address)) if address.scope_id() == 0 => {
+                pack(IPV6_ADDRESS, &address.ip().octets(), &address.port().to_be_bytes())
+            }
+            Ok(SocketAddr::V6(_)) | Err(_) => pack(TEXT_ADDRESS, peername.as_bytes(), &[]),
+        }
+    }
+}
+
+/// An interval that has been read.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredInterval {
     pub span: IntervalSpan,
@@ -117,22 +144,6 @@ impl DetailBlock {
         };
         Some(SocketAddr::new(ip, u16::from_be_bytes(*port)).to_string())
     }
-
-    fn push_address(&mut self, peername: &str) {
-        let start = self.addresses.len();
-        let mut push = |encoding: u8, parts: [&[u8]; 2]| {
-            self.addresses.push(encoding);
-            parts.iter().for_each(|part| self.addresses.extend_from_slice(part));
-        };
-        match peername.parse() {
-            Ok(SocketAddr::V4(address)) => push(IPV4_ADDRESS, [&address.ip().octets(), &address.port().to_be_bytes()]),
-            Ok(SocketAddr::V6(address)) if address.scope_id() == 0 => {
-                push(IPV6_ADDRESS, [&address.ip().octets(), &address.port().to_be_bytes()]);
-            }
-            Ok(SocketAddr::V6(_)) | Err(_) => push(TEXT_ADDRESS, [peername.as_bytes(), &[]]),
-        }
-        self.address_lengths.push((self.addresses.len() - start) as u32);
-    }
 }
 
 /// Appends intervals within one transaction.
@@ -159,8 +170,9 @@ impl<'txn> IntervalWriter<'txn> {
         Ok(IntervalWriter { span_table, detail_table, spans, details, last_end_ms, last_id })
     }
 
-    /// Appends an interval, and returns its id.
-    pub fn push(&mut self, span: IntervalSpan, previous_id: u64, node: u32, peername: &str) -> Result<u64> {
+    /// Appends an interval under the next id.
+    pub fn push(&mut self, interval: &NewInterval) -> Result<()> {
+        let NewInterval { span, previous_id, node, ref address } = *interval;
         self.last_id += 1;
         self.spans.client_numbers.push(span.client_number);
         self.spans.end_deltas_ms.push(span.end_ms.wrapping_sub(self.last_end_ms) as i64);
@@ -169,22 +181,20 @@ impl<'txn> IntervalWriter<'txn> {
         self.last_end_ms = span.end_ms;
         self.details.link_distances.push(if previous_id == 0 { 0 } else { self.last_id - previous_id });
         self.details.nodes.push(node);
-        self.details.push_address(peername);
+        self.details.address_lengths.push(address.0.len() as u32);
+        self.details.addresses.extend_from_slice(&address.0);
         if self.last_id.is_multiple_of(INTERVALS_PER_BLOCK) {
             self.write_block()?;
             self.spans.clear();
             self.details.clear();
             self.last_end_ms = 0;
         }
-        Ok(self.last_id)
+        Ok(())
     }
 
-    /// Writes the unfinished block, and returns the id of the last interval.
-    pub fn finish(mut self) -> Result<u64> {
-        if !self.spans.reasons.is_empty() {
-            self.write_block()?;
-        }
-        Ok(self.last_id)
+    /// Writes the unfinished block.
+    pub fn finish(mut self) -> Result<()> {
+        if self.spans.reasons.is_empty() { Ok(()) } else { self.write_block() }
     }
 
     fn write_block(&mut self) -> Result<()> {

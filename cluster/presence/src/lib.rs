@@ -10,6 +10,7 @@
 //! Nodes delete expired rows at different times. Queries therefore ignore what the roster says has expired, whether or
 //! not it is still stored.
 
+mod batch;
 mod client;
 mod error;
 mod fleet;
@@ -26,6 +27,7 @@ mod transfer;
 mod uptime;
 mod view;
 
+pub use batch::EventBatch;
 pub use client::{ClientPresence, IdConflict, LastRefusal};
 pub use error::PresenceError;
 pub use history::{ClientHistory, ConnectionInterval, HistoryRequest};

@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase as _, WriteTransaction};
 use rollcall_proto::ids::Seq;
-use rollcall_proto::schema::roster::LifecycleEvent;
 use rollcall_state::roster::Roster;
 
 use crate::error::Result;
 use crate::rows::{ALL_TABLES, META_KEY, META_TABLE, STORE_FORMAT, StoreMeta, write_row};
-use crate::{PresenceExport, PresenceView, index, prune};
+use crate::{EventBatch, PresenceExport, PresenceView, index, prune};
 
 const STORE_FILE: &str = "history.redb";
 /// A store that is being built or received. It replaces [`STORE_FILE`] when it is complete.
@@ -171,8 +170,8 @@ impl PresenceStore {
     ///
     /// # Errors
     /// If the disk fails, or the first event is not the next one. Nothing is changed then.
-    pub fn append(&self, events: &[&LifecycleEvent]) -> Result<()> {
-        self.update(|txn, meta| index::index_events(txn, meta, events))
+    pub fn append(&self, batch: &EventBatch) -> Result<()> {
+        self.update(|txn, meta| index::index_events(txn, meta, batch))
     }
 
     /// Adds the sessions whose clients no indexed event mentions. The roster must be as of the last indexed event.

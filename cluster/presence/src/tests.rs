@@ -125,7 +125,7 @@ impl TestHistory {
     /// Indexes the new events, and returns a view.
     fn view(&self) -> PresenceView {
         let indexed = self.store.position().unwrap().seq.0 as usize;
-        self.store.append(&self.events[indexed..].iter().collect::<Vec<_>>()).unwrap();
+        self.store.append(&self.events[indexed..].iter().collect()).unwrap();
         self.store.view(self.roster.clone(), self.now_ms).unwrap()
     }
 

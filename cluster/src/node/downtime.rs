@@ -4,7 +4,8 @@
 //! the same boot, the monotonic clock tells how much time has passed. After a reboot only the wall clock can, and it
 //! may be wrong. So the leader trusts no single node, only what a majority has measured.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,11 +121,21 @@ impl DowntimeClock {
     }
 }
 
-/// Replaces the checkpoint file atomically. It is not synced, because an older checkpoint gives the same estimate.
+/// Replaces the checkpoint file atomically.
+///
+/// An older checkpoint gives the same estimate, so only the first rename is synced. But a power cut must never leave the
+/// file empty or missing, because the wall clock would then be taken for log time.
 fn write_checkpoint(checkpoint_path: &Path, checkpoint: &ClockCheckpoint) -> io::Result<()> {
+    let is_first = !checkpoint_path.try_exists()?;
     let unfinished = checkpoint_path.with_extension("tmp");
-    std::fs::write(&unfinished, checkpoint.to_text())?;
-    std::fs::rename(&unfinished, checkpoint_path)
+    let mut file = File::create(&unfinished)?;
+    file.write_all(checkpoint.to_text().as_bytes())?;
+    file.sync_all()?;
+    std::fs::rename(&unfinished, checkpoint_path)?;
+    match checkpoint_path.parent().filter(|_| is_first) {
+        Some(dir) => File::open(dir)?.sync_all(),
+        None => Ok(()),
+    }
 }
 
 /// Returns the latest time that more than half of `voters` have reached, or `None` if too few have reported one.

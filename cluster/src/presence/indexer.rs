@@ -20,6 +20,11 @@ use crate::node::clock::next_tick;
 
 /// How often new events are written. A long interval makes them cheap, because a batch shares its pages and its sync.
 const WRITE_INTERVAL: Duration = Duration::from_secs(5);
+/// While more events than this arrive per [`WRITE_INTERVAL`], writing is postponed to make the batch larger still.
+const BURST_EVENTS_PER_INTERVAL: u64 = 5_000;
+/// Writing is postponed for at most this many intervals, and until this many events are waiting.
+const MAX_POSTPONED_INTERVALS: u32 = 11;
+const MAX_POSTPONED_EVENTS: u64 = 500_000;
 /// The delays before the store is opened again after an error.
 const REOPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(30));
 /// The delays between the requests for an older history, while this one does not begin with the cluster's first event.
@@ -92,11 +97,24 @@ impl PresenceIndexer {
             tokio::select! {
                 biased;
                 _ = stores.wait_for(Option::is_none) => return Err(HistoryError::Loading),
-                () = next_tick(WRITE_INTERVAL) => {}
+                () = self.wait_for_batch() => {}
             }
             position = self.write(&store, position).await?;
             self.reopen_backoff.reset();
             self.enforce_size_limit(&store, position).await?;
+        }
+    }
+
+    /// Waits for one write interval, and for more during a burst of events, such as the reconnect of a fleet.
+    async fn wait_for_batch(&self) {
+        let feed = self.history.replica.feed();
+        for _ in 0..=MAX_POSTPONED_INTERVALS {
+            let before = feed.last();
+            next_tick(WRITE_INTERVAL).await;
+            let is_burst = feed.last().0 - before.0 > BURST_EVENTS_PER_INTERVAL;
+            if !is_burst || self.history.lag_events() >= MAX_POSTPONED_EVENTS {
+                return;
+            }
         }
     }
 

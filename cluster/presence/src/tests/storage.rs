@@ -62,7 +62,10 @@ fn missing_events_are_rejected_without_a_change() {
     let mut history = departed_clients(1);
     history.connect("skipped");
     let after_gap = history.connect("a").clone();
-    assert!(matches!(history.store.append(&[&after_gap]), Err(PresenceError::MissingEvents { expected: 3, found: 4 })));
+    assert!(matches!(
+        history.store.append(&[&after_gap].into_iter().collect()),
+        Err(PresenceError::MissingEvents { expected: 3, found: 4 })
+    ));
     assert_eq!(history.store.position().unwrap().seq, Seq(2));
 }
 
