@@ -1,10 +1,13 @@
 //! Benchmarks a history of a million clients and 20 million intervals, and fails if it misses a target.
 //!
 //! Run it with `cargo bench -p rollcall-presence --bench history`. `CLIENTS` and `INTERVALS` in the environment set
-//! other sizes. Queries are timed on a reopened store, with the file in the operating system's cache.
+//! other sizes. With `HISTORY_DIR`, the store is kept there, and reused by the next run.
+//!
+//! Queries are timed on a reopened store, with the file in the operating system's cache.
 
 use std::borrow::Cow;
 use std::error::Error;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rollcall_presence::{
@@ -162,33 +165,38 @@ fn time_fleet_queries(view: &PresenceView) -> BenchResult<Duration> {
         let started = Instant::now();
         let page =
             view.list(&PresenceFilter { at_ms, online: Some(true), ..Default::default() }, &NoRegistry, None, 100)?;
-        println!("the fleet at {percent} % of the history: {:.0?}, {} online", started.elapsed(), page.count);
+        println!("the fleet at {percent} % of the history: {:.2?}, {} online", started.elapsed(), page.count);
         slowest = slowest.max(started.elapsed());
     }
     Ok(slowest)
 }
 
-fn main() -> BenchResult {
-    let client_count = size_from_env("CLIENTS", 1_000_000)?;
-    let interval_count = size_from_env("INTERVALS", 20_000_000)?;
-    let dir = tempfile::tempdir()?;
-    let store = PresenceStore::create(dir.path(), 1, HistoryOrigin::COMPLETE)?;
+fn build_store(dir: &Path, client_count: u64, interval_count: u64) -> BenchResult {
+    let store = PresenceStore::create(dir, 1, HistoryOrigin::COMPLETE)?;
     store.install()?;
     let mut writer =
         EventWriter { store, client_count, batch: EventBatch::default(), seq: 0, cpu_time: Duration::ZERO };
     writer.write_history(interval_count)?;
+    let per_interval = writer.cpu_time.div_f64(interval_count as f64);
+    println!("CPU time to index an interval: {per_interval:.1?} in full batches");
+    println!("in a batch of {RECONNECTS_PER_SMALL_BATCH}: {:.1?}", writer.write_small_batch()?);
+    Ok(())
+}
+
+fn main() -> BenchResult {
+    let client_count = size_from_env("CLIENTS", 1_000_000)?;
+    let interval_count = size_from_env("INTERVALS", 20_000_000)?;
     println!("{client_count} clients, {interval_count} intervals, all offline at the end");
-    println!(
-        "indexing in full batches: {:.1} µs of CPU per interval",
-        writer.cpu_time.as_secs_f64() * 1e6 / interval_count as f64
-    );
-    println!("in a batch of {RECONNECTS_PER_SMALL_BATCH}: {:.1?} per interval", writer.write_small_batch()?);
-    drop(writer);
+    let temp_dir = tempfile::tempdir()?;
+    let dir = std::env::var_os("HISTORY_DIR").map_or_else(|| temp_dir.path().to_owned(), PathBuf::from);
+    if PresenceStore::file_bytes(&dir) == 0 {
+        build_store(&dir, client_count, interval_count)?;
+    }
 
     let started = Instant::now();
-    let store = PresenceStore::open(dir.path())?.ok_or("the store is missing")?;
+    let store = PresenceStore::open(&dir)?.ok_or("the store is missing")?;
     println!("opening and verifying: {:.1?}", started.elapsed());
-    let disk_bytes = PresenceStore::file_bytes(dir.path()) / interval_count;
+    let disk_bytes = PresenceStore::file_bytes(&dir) / interval_count;
     println!("disk: {disk_bytes} bytes per interval, of which {} are in use", store.used_bytes()? / interval_count);
     let view = store.view(Roster::default(), START_MS + HISTORY_MS)?;
     let [record, history] = time_client_queries(&view, client_count)?;

@@ -60,7 +60,7 @@ pub struct LastRefusal {
 #[derive(Clone, Debug)]
 pub(crate) enum KnownClient {
     /// It has connected. Its state is found by walking back from the interval with this id.
-    Connected { row: ClientRow, from_interval_id: u64 },
+    Connected { from_interval_id: u64 },
     /// It is registered, but has not connected.
     Registered(RegisteredClient),
     /// Its client id was only ever refused.
@@ -69,12 +69,7 @@ pub(crate) enum KnownClient {
 
 impl ClientRow {
     pub(crate) fn candidate<'a>(&'a self, client_id: &'a str) -> GroupCandidate<'a> {
-        GroupCandidate { client_id, username: self.username(), registered: self.registered }
-    }
-
-    /// Returns whether its current connection had begun at `at_ms`.
-    pub(crate) fn is_connected_since(&self, at_ms: u64) -> bool {
-        self.online && self.since_ms <= at_ms
+        GroupCandidate { client_id, username: self.username(), registered: self.profile.registered }
     }
 }
 
@@ -91,8 +86,8 @@ impl PresenceView {
         registered: &dyn RegisteredClients,
     ) -> Result<Option<ClientPresence>> {
         if let Some((client_id, row)) = self.find_row(name, registered)? {
-            let from_interval_id = row.last_interval_id;
-            if let Some(found) = self.describe(&client_id, &KnownClient::Connected { row, from_interval_id }, at_ms)? {
+            let from_interval_id = row.status.last_interval_id;
+            if let Some(found) = self.describe(&client_id, &KnownClient::Connected { from_interval_id }, at_ms)? {
                 return Ok(Some(found));
             }
         }
@@ -109,8 +104,8 @@ impl PresenceView {
         registered: &dyn RegisteredClients,
     ) -> Result<Option<(String, ClientRow)>> {
         let unexpired_row = |client_id: &str| -> Result<_> {
-            let row = read_row::<ClientRow>(&self.clients, client_id.as_bytes())?;
-            Ok(row.filter(|row| !row.is_expired(self.expired_before_ms)).map(|row| (client_id.to_owned(), row)))
+            let row = ClientRow::read(&self.clients, client_id)?;
+            Ok(row.filter(|row| !row.status.is_expired(self.expired_before_ms)).map(|row| (client_id.to_owned(), row)))
         };
         if let Some(found) = unexpired_row(name)? {
             return Ok(Some(found));
@@ -130,12 +125,14 @@ impl PresenceView {
         let mut record = ClientPresence { client_id: client_id.to_owned(), ..ClientPresence::default() };
         let group_names = |client| self.roster.groups_of(client).map(|group| group.name.clone()).collect();
         match known {
-            KnownClient::Connected { row, from_interval_id } => {
+            KnownClient::Connected { from_interval_id } => {
+                let Some(row) = &ClientRow::read(&self.clients, client_id)? else { return Ok(None) };
                 self.fill_connection_state(&mut record, row, *from_interval_id, at_ms)?;
                 let name = row.registered_key();
                 record.username = row.username().map(Into::into);
                 record.groups = group_names(row.candidate(client_id));
-                record.last_refusal = self.last_refusal(client_id, name.as_deref(), row.refusal.clone(), at_ms)?;
+                record.last_refusal =
+                    self.last_refusal(client_id, name.as_deref(), row.profile.refusal.clone(), at_ms)?;
                 Ok(record.since_ms.is_some().then_some(record))
             }
             KnownClient::Registered(client) => {
@@ -162,12 +159,12 @@ impl PresenceView {
         let window = self.flapping_window(at_ms);
         let at_ms = at_ms.unwrap_or(u64::MAX);
         let mut recent = RecentConnections::new(window);
-        if row.is_connected_since(at_ms) {
+        if row.status.is_connected_since(at_ms) {
             record.online = true;
-            record.since_ms = Some(row.since_ms);
-            record.peername = Some(row.peername.clone());
-            record.node = self.meta.node_name(row.node);
-            recent.add_connect(row.since_ms, &row.peername);
+            record.since_ms = Some(row.status.since_ms);
+            record.peername = Some(row.profile.peername.clone());
+            record.node = self.meta.node_name(row.profile.node);
+            recent.add_connect(row.status.since_ms, &row.profile.peername);
         }
         let mut has_reason = false;
         for found in self.intervals.walk_back(from_interval_id) {

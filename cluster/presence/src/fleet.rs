@@ -10,7 +10,7 @@ use rollcall_state::roster::presence::GroupCandidate;
 
 use crate::client::KnownClient;
 use crate::error::Result;
-use crate::rows::{ClientRow, RefusalRow, key_as_text};
+use crate::rows::{ClientRow, ClientStatus, RefusalRow, key_as_text};
 use crate::view::{FlappingWindow, known_reason};
 use crate::{PresenceView, RegisteredClient, RegisteredClients};
 
@@ -19,6 +19,10 @@ use crate::{PresenceView, RegisteredClient, RegisteredClients};
 pub(crate) struct FleetScan<'a> {
     /// The time of the states. `None` for the present.
     pub at_ms: Option<u64>,
+    /// Whether to find the reason of the last disconnect also for clients that were online at an earlier time.
+    pub needs_reason: bool,
+    /// Whether the usernames, addresses and refusals of connected clients may be left empty, which is faster.
+    pub skips_profiles: bool,
     /// Whether to find out which clients are flapping.
     pub needs_flapping: bool,
     /// If set, those of them that have not connected are visited too.
@@ -51,9 +55,7 @@ pub(crate) enum ScanSource<'a> {
 impl From<ScanSource<'_>> for KnownClient {
     fn from(source: ScanSource<'_>) -> Self {
         match source {
-            ScanSource::Connected { row, from_interval_id } => {
-                KnownClient::Connected { row: row.clone(), from_interval_id }
-            }
+            ScanSource::Connected { from_interval_id, .. } => KnownClient::Connected { from_interval_id },
             ScanSource::Registered(client) => KnownClient::Registered(client.clone()),
             ScanSource::Refused => KnownClient::Refused,
         }
@@ -106,7 +108,8 @@ impl PresenceView {
         let refused = if scan.includes_refused { self.known_refusals(scan.at_ms)? } else { Vec::new() };
         let has_other_sources = registered.is_some() || !refused.is_empty();
         let mut visited = VisitedNames::default();
-        self.scan_connected(scan, &mut |scanned, row| {
+        let skips_profiles = scan.skips_profiles && !has_other_sources;
+        self.scan_connected(FleetScan { skips_profiles, ..scan }, &mut |scanned, row| {
             if has_other_sources {
                 visited.insert(VisitedName::ClientId(scanned.client.client_id));
                 if let Some(key) = row.registered_key() {
@@ -139,29 +142,32 @@ impl PresenceView {
 
     /// Visits the clients that had connected by the time of the scan.
     fn scan_connected(&self, scan: FleetScan<'_>, visit: &mut dyn FnMut(&ScannedClient<'_>, &ClientRow)) -> Result<()> {
-        let states = scan.at_ms.map(|at_ms| self.interval_states_at(at_ms)).transpose()?;
+        let states = scan.at_ms.map(|at_ms| self.interval_states_at(at_ms, scan.needs_reason)).transpose()?;
         let window = self.flapping_window(scan.at_ms);
         let connects = if scan.needs_flapping { self.count_ended_connects(window)? } else { Vec::new() };
         let mut row = ClientRow::default();
         for entry in self.clients.iter()? {
             let (key, value) = entry?;
-            row.clear();
-            row.merge(value.value())?;
+            if scan.skips_profiles {
+                row.status = ClientStatus::of_row(value.value())?;
+            } else {
+                row.decode_from(value.value())?;
+            }
             let state = match &states {
-                Some(states) => states.get(row.number as usize).copied().unwrap_or_default(),
+                Some(states) => states.get(row.status.number as usize).copied().unwrap_or_default(),
                 None => self.current_interval_state(&row),
             };
-            let is_connected = row.is_connected_since(scan.at_ms.unwrap_or(u64::MAX));
+            let is_connected = row.status.is_connected_since(scan.at_ms.unwrap_or(u64::MAX));
             if !is_connected && state.interval_id == 0 {
                 continue;
             }
-            let ended_connects = connects.get(row.number as usize).copied().unwrap_or_default();
-            let recent_connects = ended_connects + u32::from(row.online && window.contains(row.since_ms));
+            let ended_connects = connects.get(row.status.number as usize).copied().unwrap_or_default();
+            let recent_connects = ended_connects + u32::from(row.status.online && window.contains(row.status.since_ms));
             let scanned = ScannedClient {
                 client: row.candidate(key_as_text(key.value())?),
-                peername: &row.peername,
+                peername: &row.profile.peername,
                 online: is_connected || state.online,
-                since_ms: if is_connected { row.since_ms } else { state.since_ms },
+                since_ms: if is_connected { row.status.since_ms } else { state.since_ms },
                 reason: known_reason(state.reason),
                 is_flapping: recent_connects >= window.min_connects,
                 source: ScanSource::Connected { row: &row, from_interval_id: state.interval_id },
@@ -173,29 +179,38 @@ impl PresenceView {
 
     /// Returns the present state of a client's intervals, for which its row is enough.
     fn current_interval_state(&self, row: &ClientRow) -> IntervalState {
-        if row.last_end_ms < self.expired_before_ms {
+        if row.status.last_end_ms < self.expired_before_ms {
             return IntervalState::default();
         }
         IntervalState {
-            interval_id: row.last_interval_id,
-            since_ms: row.last_end_ms,
+            interval_id: row.status.last_interval_id,
+            since_ms: row.status.last_end_ms,
             online: false,
-            reason: row.last_reason as u8,
+            reason: row.status.last_reason as u8,
         }
     }
 
-    /// Replays the intervals up to `at_ms`, and returns the states by client number.
-    fn interval_states_at(&self, at_ms: u64) -> Result<Vec<IntervalState>> {
-        let mut states = vec![IntervalState::default(); self.meta.client_number_count as usize];
-        self.intervals.scan(
+    /// Finds each client's last intervals up to `at_ms`, and returns the states by client number.
+    fn interval_states_at(&self, at_ms: u64, needs_reason: bool) -> Result<Vec<IntervalState>> {
+        let count = self.meta.client_number_count;
+        let mut states = vec![IntervalState::default(); count as usize];
+        self.intervals.search_back(
+            count,
             |times| times.min_ms <= at_ms,
             |interval_id, span| {
-                let Some(state) = states.get_mut(span.client_number as usize) else { return };
-                if span.end_ms <= at_ms {
-                    *state = IntervalState { interval_id, since_ms: span.end_ms, online: false, reason: span.reason };
-                } else if span.start_ms <= at_ms {
-                    *state = IntervalState { interval_id, since_ms: span.start_ms, online: true, reason: state.reason };
+                let has_ended = span.end_ms <= at_ms;
+                if !has_ended && span.start_ms > at_ms {
+                    return false;
                 }
+                let Some(state) = states.get_mut(span.client_number as usize) else { return true };
+                if state.interval_id == 0 {
+                    let since_ms = if has_ended { span.end_ms } else { span.start_ms };
+                    *state = IntervalState { interval_id, since_ms, online: !has_ended, reason: 0 };
+                }
+                if has_ended {
+                    state.reason = span.reason;
+                }
+                has_ended || !needs_reason
             },
         )?;
         Ok(states)
@@ -206,7 +221,7 @@ impl PresenceView {
         let mut connects = vec![0; self.meta.client_number_count as usize];
         self.intervals.scan(
             |times| times.max_ms > window.after_ms && times.min_ms <= window.until_ms,
-            |_, span| {
+            |span| {
                 if let Some(count) = connects.get_mut(span.client_number as usize) {
                     *count += u32::from(window.contains(span.start_ms));
                 }

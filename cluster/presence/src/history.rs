@@ -111,14 +111,14 @@ impl PresenceView {
 
     /// Iterates over a client's current and ended connections, each with its id.
     fn connections_newest_first(&self, row: &ClientRow) -> impl Iterator<Item = Result<(u64, ConnectionInterval)>> {
-        let open = row.online.then(|| ConnectionInterval {
-            connected_at_ms: row.since_ms,
+        let open = row.status.online.then(|| ConnectionInterval {
+            connected_at_ms: row.status.since_ms,
             disconnected_at_ms: None,
             reason: None,
-            node: self.meta.node_name(row.node),
-            peername: row.peername.clone(),
+            node: self.meta.node_name(row.profile.node),
+            peername: row.profile.peername.clone(),
         });
-        let ended = self.intervals.walk_back(row.last_interval_id).map(|found| {
+        let ended = self.intervals.walk_back(row.status.last_interval_id).map(|found| {
             let (id, interval) = found?;
             let connection = ConnectionInterval {
                 connected_at_ms: interval.span.start_ms,

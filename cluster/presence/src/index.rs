@@ -4,18 +4,18 @@
 
 use std::borrow::Cow;
 
-use prost::Message as _;
 use redb::{ReadableTable as _, ReadableTableMetadata as _, WriteTransaction};
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::presence::registered_name;
 
 use crate::batch::{BatchExtent, ChangeKind, ClientChange, EventBatch};
 use crate::error::{PresenceError, Result};
-use crate::intervals::{IntervalSpan, IntervalWriter, NewInterval, PackedAddress};
+use crate::intervals::{IntervalWriter, NewInterval, PackedAddress};
 use crate::rows::{
-    CLIENTS_TABLE, ClientRow, FREE_NUMBERS_TABLE, NAMES_TABLE, NameRow, REFUSAL_ORDER_TABLE, REFUSALS_TABLE,
-    RefusalRow, StoreMeta, WritableTable, key_as_number, read_row, write_row,
+    CLIENTS_TABLE, ClientProfile, ClientRow, ClientStatus, FREE_NUMBERS_TABLE, NAMES_TABLE, NameRow,
+    REFUSAL_ORDER_TABLE, REFUSALS_TABLE, RefusalRow, StoreMeta, WritableTable, key_as_number, read_row, write_row,
 };
+use crate::spans::IntervalSpan;
 
 /// How many refused client ids are remembered apart from the rows of known clients. The oldest is dropped first.
 pub(crate) const MAX_REFUSED_CLIENT_IDS: u64 = 10_000;
@@ -38,21 +38,23 @@ pub(crate) fn index_sessions(txn: &WriteTransaction, meta: &mut StoreMeta, roste
     let mut new_rows = NewRows::open(txn)?;
     let mut sessions: Vec<_> = roster.sessions_with_ids().filter(|(_, session)| !session.is_internal()).collect();
     sessions.sort_unstable_by_key(|(client_id, _)| *client_id);
+    let mut encoded = Vec::new();
     for (client_id, session) in sessions {
         if clients.get(client_id.as_bytes())?.is_some() {
             continue;
         }
         let node = session.owner.and_then(|owner| roster.node(owner.node));
-        let mut row = ClientRow {
-            online: true,
-            since_ms: session.connected_at_ms,
+        let mut row = new_rows.create(meta, client_id)?;
+        row.status.online = true;
+        row.status.since_ms = session.connected_at_ms;
+        row.profile = ClientProfile {
             has_username: session.peer.username().is_some(),
             username: session.peer.username().unwrap_or_default().to_owned(),
             registered: session.registered,
             device: session.device,
             peername: session.peer.peername().to_owned(),
             node: node.map_or(0, |node| meta.node_number(&node.name)),
-            ..new_rows.create(meta, client_id)?
+            refusal: row.profile.refusal,
         };
         if let Some(disconnected_at) = session.disconnected_at {
             meta.last_interval_id += 1;
@@ -64,7 +66,8 @@ pub(crate) fn index_sessions(txn: &WriteTransaction, meta: &mut StoreMeta, roste
             name.client_id.get_or_insert_with(|| client_id.to_owned());
             write_row(&mut names, key.as_bytes(), &name)?;
         }
-        write_row(&mut clients, client_id.as_bytes(), &row)?;
+        row.encode_into(&mut encoded)?;
+        clients.insert(client_id.as_bytes(), encoded.as_slice())?;
     }
     intervals.finish()
 }
@@ -113,17 +116,13 @@ fn update_clients(txn: &WriteTransaction, meta: &mut StoreMeta, batch: &EventBat
         let is_only_refused = changes.iter().all(|sorted| sorted.change.kind == ChangeKind::Refused);
         let mut stored = clients.get_mut(client_id.as_bytes())?;
         match &stored {
-            Some(stored) => {
-                row.clear();
-                row.merge(stored.value())?;
-            }
+            Some(stored) => row.decode_from(stored.value())?,
             // A refusal never creates a client.
             None if is_only_refused => continue,
             None => row = new_rows.create(updater.meta, client_id)?,
         }
         changes.iter().for_each(|sorted| updater.apply(&mut row, sorted));
-        encoded.clear();
-        row.encode(&mut encoded).map_err(std::io::Error::other)?;
+        row.encode_into(&mut encoded)?;
         if let Some(stored) = &mut stored {
             stored.insert(encoded.as_slice())?;
         } else {
@@ -153,27 +152,27 @@ impl RowUpdater<'_> {
         match change.kind {
             ChangeKind::Connected => self.begin_connection(row, change, change.time_ms),
             ChangeKind::Disconnected => {
-                if !row.online {
+                if !row.status.online {
                     // It connected before the history begins.
                     self.begin_connection(row, change, self.meta.first_event_ms.unwrap_or(change.time_ms));
                 }
                 let id = self.meta.last_interval_id + 1 + sorted.interval_offset as u64;
                 self.intervals[sorted.interval_offset] = row.end_connection(id, change.time_ms, change.reason);
             }
-            ChangeKind::Refused => row.refusal = Some(refusal_row(self.meta, self.batch, change)),
+            ChangeKind::Refused => row.profile.refusal = Some(refusal_row(self.meta, self.batch, change)),
         }
     }
 
     fn begin_connection(&mut self, row: &mut ClientRow, change: &ClientChange, start_ms: u64) {
         let texts = self.batch.texts(change);
-        row.online = true;
-        row.since_ms = start_ms;
-        row.has_username = texts.username.is_some();
-        texts.username.unwrap_or_default().clone_into(&mut row.username);
-        row.registered = change.registered;
-        row.device = change.device;
-        texts.peername.clone_into(&mut row.peername);
-        row.node = self.meta.node_number(texts.node_name);
+        row.status.online = true;
+        row.status.since_ms = start_ms;
+        row.profile.has_username = texts.username.is_some();
+        texts.username.unwrap_or_default().clone_into(&mut row.profile.username);
+        row.profile.registered = change.registered;
+        row.profile.device = change.device;
+        texts.peername.clone_into(&mut row.profile.peername);
+        row.profile.node = self.meta.node_number(texts.node_name);
     }
 }
 
@@ -181,16 +180,16 @@ impl ClientRow {
     /// Marks the client as offline, and returns its connection as the interval with this id.
     fn end_connection(&mut self, interval_id: u64, end_ms: u64, reason: u8) -> NewInterval {
         let interval = NewInterval {
-            span: IntervalSpan { client_number: self.number, start_ms: self.since_ms, end_ms, reason },
-            previous_id: self.last_interval_id,
-            node: self.node,
-            address: PackedAddress::new(&self.peername),
+            span: IntervalSpan { client_number: self.status.number, start_ms: self.status.since_ms, end_ms, reason },
+            previous_id: self.status.last_interval_id,
+            node: self.profile.node,
+            address: PackedAddress::new(&self.profile.peername),
         };
-        self.online = false;
-        self.since_ms = end_ms;
-        self.last_interval_id = interval_id;
-        self.last_end_ms = end_ms;
-        self.last_reason = reason.into();
+        self.status.online = false;
+        self.status.since_ms = end_ms;
+        self.status.last_interval_id = interval_id;
+        self.status.last_end_ms = end_ms;
+        self.status.last_reason = reason.into();
         interval
     }
 }
@@ -216,7 +215,8 @@ impl<'txn> NewRows<'txn> {
         };
         // Copy an earlier refusal, which the refusals of other client ids would otherwise push out.
         let refusal = read_row(&self.refusals, client_id.as_bytes())?;
-        Ok(ClientRow { number, refusal, ..ClientRow::default() })
+        let status = ClientStatus { number, ..ClientStatus::default() };
+        Ok(ClientRow { status, profile: ClientProfile { refusal, ..ClientProfile::default() } })
     }
 }
 

@@ -10,6 +10,7 @@ use redb::{ReadTransaction, ReadableTable, WriteTransaction};
 
 use crate::error::{PresenceError, Result};
 use crate::rows::{DETAILS_TABLE, ReadOnlyTable, SPANS_TABLE, WritableTable, key_as_number, read_row, write_row};
+use crate::spans::{BlockTimes, IntervalSpan, SpanBlock, SpanRow};
 
 /// Large enough for fast scans, and small enough to decode a whole block for one interval.
 const INTERVALS_PER_BLOCK: u64 = 64;
@@ -17,16 +18,6 @@ const INTERVALS_PER_BLOCK: u64 = 64;
 const TEXT_ADDRESS: u8 = 0;
 const IPV4_ADDRESS: u8 = 4;
 const IPV6_ADDRESS: u8 = 6;
-
-/// The times of one interval.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct IntervalSpan {
-    pub client_number: u32,
-    pub start_ms: u64,
-    /// It is before `start_ms` if the cluster's clock was set back meanwhile.
-    pub end_ms: u64,
-    pub reason: u8,
-}
 
 /// An interval that is about to be appended.
 #[derive(Clone, Default)]
@@ -65,26 +56,6 @@ pub(crate) struct StoredInterval {
     pub peername: String,
 }
 
-/// The range of the times in a block. It precedes the [`SpanBlock`] in its row, so that scans can skip it undecoded.
-#[derive(Clone, Copy)]
-pub(crate) struct BlockTimes {
-    pub min_ms: u64,
-    pub max_ms: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct SpanBlock {
-    #[prost(uint32, repeated, tag = "1")]
-    client_numbers: Vec<u32>,
-    /// Each end, minus the one before it.
-    #[prost(sint64, repeated, tag = "2")]
-    end_deltas_ms: Vec<i64>,
-    #[prost(sint64, repeated, tag = "3")]
-    durations_ms: Vec<i64>,
-    #[prost(bytes = "vec", tag = "4")]
-    reasons: Vec<u8>,
-}
-
 #[derive(Clone, PartialEq, Message)]
 struct DetailBlock {
     /// Each id, minus that of the client's previous interval. 0 if there is none.
@@ -101,32 +72,6 @@ struct DetailBlock {
 /// Returns the block of an interval, and its position in that block.
 fn locate(id: u64) -> (u64, usize) {
     ((id - 1) / INTERVALS_PER_BLOCK, ((id - 1) % INTERVALS_PER_BLOCK) as usize)
-}
-
-/// Splits a row of spans into its time range and its encoded [`SpanBlock`].
-fn split_span_row(row: &[u8]) -> Result<(BlockTimes, &[u8])> {
-    let too_short = || PresenceError::Inconsistent("a block of intervals is too short");
-    let (min_ms, rest) = row.split_first_chunk().ok_or_else(too_short)?;
-    let (max_ms, rest) = rest.split_first_chunk().ok_or_else(too_short)?;
-    Ok((BlockTimes { min_ms: u64::from_le_bytes(*min_ms), max_ms: u64::from_le_bytes(*max_ms) }, rest))
-}
-
-impl SpanBlock {
-    fn spans(&self) -> impl Iterator<Item = IntervalSpan> + '_ {
-        let columns = self.client_numbers.iter().zip(&self.end_deltas_ms).zip(&self.durations_ms).zip(&self.reasons);
-        let mut end_ms = 0_u64;
-        columns.map(move |(((&client_number, &end_delta_ms), &duration_ms), &reason)| {
-            end_ms = end_ms.wrapping_add_signed(end_delta_ms);
-            IntervalSpan { client_number, start_ms: end_ms.wrapping_sub(duration_ms as u64), end_ms, reason }
-        })
-    }
-
-    fn encode_row(&self) -> Vec<u8> {
-        let times = || self.spans().flat_map(|span| [span.start_ms, span.end_ms]);
-        let min_ms = times().min().unwrap_or_default();
-        let max_ms = times().max().unwrap_or_default();
-        [&min_ms.to_le_bytes(), &max_ms.to_le_bytes(), self.encode_to_vec().as_slice()].concat()
-    }
 }
 
 impl DetailBlock {
@@ -153,7 +98,6 @@ pub(crate) struct IntervalWriter<'txn> {
     /// The block that is being filled.
     spans: SpanBlock,
     details: DetailBlock,
-    last_end_ms: u64,
     last_id: u64,
 }
 
@@ -163,38 +107,32 @@ impl<'txn> IntervalWriter<'txn> {
         let detail_table = txn.open_table(DETAILS_TABLE)?;
         let (block, length) = locate(last_id + 1);
         let (spans, details) = read_block(&span_table, &detail_table, block)?.unwrap_or_default();
-        if spans.reasons.len() != length {
+        if spans.len() != length {
             return Err(PresenceError::Inconsistent("the last block of intervals has the wrong length"));
         }
-        let last_end_ms = spans.spans().last().map_or(0, |span| span.end_ms);
-        Ok(IntervalWriter { span_table, detail_table, spans, details, last_end_ms, last_id })
+        Ok(IntervalWriter { span_table, detail_table, spans, details, last_id })
     }
 
     /// Appends an interval under the next id.
     pub fn push(&mut self, interval: &NewInterval) -> Result<()> {
         let NewInterval { span, previous_id, node, ref address } = *interval;
         self.last_id += 1;
-        self.spans.client_numbers.push(span.client_number);
-        self.spans.end_deltas_ms.push(span.end_ms.wrapping_sub(self.last_end_ms) as i64);
-        self.spans.durations_ms.push(span.end_ms.wrapping_sub(span.start_ms) as i64);
-        self.spans.reasons.push(span.reason);
-        self.last_end_ms = span.end_ms;
+        self.spans.push(span);
         self.details.link_distances.push(if previous_id == 0 { 0 } else { self.last_id - previous_id });
         self.details.nodes.push(node);
         self.details.address_lengths.push(address.0.len() as u32);
         self.details.addresses.extend_from_slice(&address.0);
         if self.last_id.is_multiple_of(INTERVALS_PER_BLOCK) {
             self.write_block()?;
-            self.spans.clear();
+            self.spans = SpanBlock::default();
             self.details.clear();
-            self.last_end_ms = 0;
         }
         Ok(())
     }
 
     /// Writes the unfinished block.
     pub fn finish(mut self) -> Result<()> {
-        if self.spans.reasons.is_empty() { Ok(()) } else { self.write_block() }
+        if self.spans.len() == 0 { Ok(()) } else { self.write_block() }
     }
 
     fn write_block(&mut self) -> Result<()> {
@@ -211,7 +149,8 @@ fn read_block<T: ReadableTable<&'static [u8], &'static [u8]>>(
 ) -> Result<Option<(SpanBlock, DetailBlock)>> {
     let key = block.to_be_bytes();
     let Some(row) = span_table.get(key.as_slice())? else { return Ok(None) };
-    let spans = SpanBlock::decode(split_span_row(row.value())?.1)?;
+    let mut spans = SpanBlock::default();
+    spans.decode_from(SpanRow::parse(row.value())?)?;
     Ok(read_row(detail_table, &key)?.map(|details| (spans, details)))
 }
 
@@ -220,8 +159,7 @@ pub(crate) fn delete_expired_blocks(txn: &WriteTransaction, last_id: u64, expire
     let mut span_table = txn.open_table(SPANS_TABLE)?;
     let mut detail_table = txn.open_table(DETAILS_TABLE)?;
     let unfinished_block = locate(last_id + 1).0.to_be_bytes();
-    let is_expired =
-        |_: &[u8], row: &[u8]| split_span_row(row).is_ok_and(|(times, _)| times.max_ms < expired_before_ms);
+    let is_expired = |_: &[u8], row: &[u8]| SpanRow::parse(row).is_ok_and(|row| row.times.max_ms < expired_before_ms);
     for deleted in span_table.extract_if(..unfinished_block.as_slice(), is_expired)? {
         detail_table.remove(deleted?.0.value())?;
     }
@@ -242,25 +180,54 @@ impl IntervalReader {
         Ok(IntervalReader { span_table, detail_table, expired_before_ms })
     }
 
-    /// Calls `visit` with the id and span of each interval, oldest first, in the blocks that `is_relevant` accepts.
-    pub fn scan(
-        &self,
-        is_relevant: impl Fn(BlockTimes) -> bool,
-        mut visit: impl FnMut(u64, IntervalSpan),
-    ) -> Result<()> {
+    /// Calls `visit` with the span of each interval, oldest first, in the blocks that `is_relevant` accepts.
+    pub fn scan(&self, is_relevant: impl Fn(BlockTimes) -> bool, mut visit: impl FnMut(IntervalSpan)) -> Result<()> {
         let mut block = SpanBlock::default();
-        for row in self.span_table.iter()? {
-            let (key, value) = row?;
-            let (times, encoded) = split_span_row(value.value())?;
-            if !is_relevant(times) {
+        for entry in self.span_table.iter()? {
+            let (_, value) = entry?;
+            let row = SpanRow::parse(value.value())?;
+            if is_relevant(row.times) {
+                block.decode_from(row)?;
+                block.spans().filter(|span| span.end_ms >= self.expired_before_ms).for_each(&mut visit);
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls `visit` with the id and span of each interval, newest first, in the blocks that `is_relevant` accepts. Once
+    /// it has returned true for a client, that client's older intervals are skipped.
+    ///
+    /// Most blocks then have only skipped clients, and are not decoded.
+    pub fn search_back(
+        &self,
+        client_number_count: u32,
+        is_relevant: impl Fn(BlockTimes) -> bool,
+        mut visit: impl FnMut(u64, IntervalSpan) -> bool,
+    ) -> Result<()> {
+        // One bit per client, so that the set stays in the CPU's cache.
+        let mut pending = vec![u64::MAX; client_number_count.div_ceil(u64::BITS) as usize];
+        let bit_of = |number: u32| ((number / u64::BITS) as usize, 1_u64 << (number % u64::BITS));
+        let is_pending = |pending: &[u64], number| {
+            let (word, bit) = bit_of(number);
+            pending.get(word).is_some_and(|word| word & bit != 0)
+        };
+        let mut block = SpanBlock::default();
+        let mut spans = Vec::new();
+        for entry in self.span_table.iter()?.rev() {
+            let (key, value) = entry?;
+            let row = SpanRow::parse(value.value())?;
+            if !is_relevant(row.times) || !row.client_numbers().any(|number| is_pending(&pending, number)) {
                 continue;
             }
-            block.clear();
-            block.merge(encoded)?;
+            block.decode_from(row)?;
+            spans.clear();
+            spans.extend(block.spans());
             let first_id = key_as_number(key.value())? * INTERVALS_PER_BLOCK + 1;
-            for (id, span) in (first_id..).zip(block.spans()) {
-                if span.end_ms >= self.expired_before_ms {
-                    visit(id, span);
+            for (position, span) in spans.iter().enumerate().rev() {
+                let is_wanted = span.end_ms >= self.expired_before_ms && is_pending(&pending, span.client_number);
+                if is_wanted && visit(first_id + position as u64, *span) {
+                    let (word, bit) = bit_of(span.client_number);
+                    pending[word] &= !bit;
                 }
             }
         }

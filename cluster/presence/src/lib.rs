@@ -20,6 +20,7 @@ mod intervals;
 mod list;
 mod prune;
 mod rows;
+mod spans;
 mod store;
 #[cfg(test)]
 mod tests;

@@ -65,6 +65,8 @@ impl PresenceView {
         let is_about_refusals = filter.search.is_some() || filter.refused == Some(true);
         let scan = FleetScan {
             at_ms: filter.at_ms,
+            needs_reason: filter.reason.is_some(),
+            skips_profiles: filter.search.is_none() && filter.group.is_none() && filter.refused.is_none(),
             needs_flapping: filter.flapping.is_some(),
             registered: (!needs_connection).then_some(registered),
             includes_refused: is_about_refusals && !needs_connection && filter.group.is_none(),
@@ -126,7 +128,7 @@ impl PresenceView {
         refused.client_ids.contains(scanned.client.client_id)
             || match scanned.source {
                 ScanSource::Connected { row, .. } => {
-                    row.refusal.as_ref().is_some_and(|refusal| self.is_refusal_known(refusal, at_ms))
+                    row.profile.refusal.as_ref().is_some_and(|refusal| self.is_refusal_known(refusal, at_ms))
                         || row.registered_key().is_some_and(|key| is_refused_key(&key))
                 }
                 ScanSource::Registered(client) => is_refused_key(&client.key()),

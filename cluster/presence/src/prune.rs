@@ -6,7 +6,7 @@ use redb::{ReadableTable as _, WriteTransaction};
 use crate::error::Result;
 use crate::intervals::delete_expired_blocks;
 use crate::rows::{
-    CLIENTS_TABLE, ClientRow, FREE_NUMBERS_TABLE, NAMES_TABLE, NameRow, REFUSAL_ORDER_TABLE, REFUSALS_TABLE,
+    CLIENTS_TABLE, ClientStatus, FREE_NUMBERS_TABLE, NAMES_TABLE, NameRow, REFUSAL_ORDER_TABLE, REFUSALS_TABLE,
     RefusalRow, StoreMeta,
 };
 
@@ -17,10 +17,10 @@ pub(crate) fn delete_expired(txn: &WriteTransaction, meta: &mut StoreMeta, befor
 
     let mut clients = txn.open_table(CLIENTS_TABLE)?;
     let mut free_numbers = txn.open_table(FREE_NUMBERS_TABLE)?;
-    let is_expired = |_: &[u8], row: &[u8]| ClientRow::decode(row).is_ok_and(|row| row.is_expired(before_ms));
+    let is_expired = |_: &[u8], row: &[u8]| ClientStatus::of_row(row).is_ok_and(|status| status.is_expired(before_ms));
     for deleted in clients.extract_if(.., is_expired)? {
         // Its intervals may still be stored, but they have expired too, so queries never see them under a reused number.
-        let number = ClientRow::decode(deleted?.1.value())?.number;
+        let number = ClientStatus::of_row(deleted?.1.value())?.number;
         free_numbers.insert(u64::from(number).to_be_bytes().as_slice(), [].as_slice())?;
     }
 

@@ -88,40 +88,53 @@ pub(crate) struct StoreMeta {
     pub max_backward_step_ms: u64,
 }
 
-/// The current state of a client id.
-#[derive(Clone, PartialEq, Message)]
+/// The current state of a client id. Its row holds `status` with a length prefix, and then `profile`, so that a scan can
+/// leave the texts undecoded.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ClientRow {
+    pub status: ClientStatus,
+    pub profile: ClientProfile,
+}
+
+/// Whether a client is online, and how its last connection ended.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct ClientStatus {
     /// Identifies the client in its intervals.
-    #[prost(uint32, tag = "1")]
+    #[prost(fixed32, tag = "1")]
     pub number: u32,
     #[prost(bool, tag = "2")]
     pub online: bool,
     /// When it connected if it is online, and otherwise when it disconnected.
-    #[prost(uint64, tag = "3")]
+    #[prost(fixed64, tag = "3")]
     pub since_ms: u64,
-    #[prost(bool, tag = "4")]
+    /// The id of its last interval, or 0. The next two fields repeat that interval's end.
+    #[prost(uint64, tag = "4")]
+    pub last_interval_id: u64,
+    #[prost(fixed64, tag = "5")]
+    pub last_end_ms: u64,
+    #[prost(int32, tag = "6")]
+    pub last_reason: i32,
+}
+
+/// Who made a client's latest connection, from where, and its latest refusal.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ClientProfile {
+    #[prost(bool, tag = "1")]
     pub has_username: bool,
     /// Not an `Option`, so that a scan can decode all rows into one buffer.
-    #[prost(string, tag = "5")]
+    #[prost(string, tag = "2")]
     pub username: String,
-    /// Whether it last connected as a registered client.
-    #[prost(bool, tag = "6")]
+    /// Whether it connected as a registered client.
+    #[prost(bool, tag = "3")]
     pub registered: bool,
-    /// Whether it last connected as a registered device.
-    #[prost(bool, tag = "7")]
+    /// Whether it connected as a registered device.
+    #[prost(bool, tag = "4")]
     pub device: bool,
-    #[prost(string, tag = "8")]
+    #[prost(string, tag = "5")]
     pub peername: String,
-    #[prost(uint32, tag = "9")]
+    #[prost(uint32, tag = "6")]
     pub node: u32,
-    /// The id of its last interval, or 0. The next two fields repeat that interval's end.
-    #[prost(uint64, tag = "10")]
-    pub last_interval_id: u64,
-    #[prost(uint64, tag = "11")]
-    pub last_end_ms: u64,
-    #[prost(int32, tag = "12")]
-    pub last_reason: i32,
-    #[prost(message, optional, tag = "13")]
+    #[prost(message, optional, tag = "7")]
     pub refusal: Option<RefusalRow>,
 }
 
@@ -177,13 +190,46 @@ impl StoreMeta {
 }
 
 impl ClientRow {
+    pub fn read(table: &impl ReadableTable<RawBytes, RawBytes>, client_id: &str) -> Result<Option<Self>> {
+        let Some(value) = table.get(client_id.as_bytes())? else { return Ok(None) };
+        let mut row = ClientRow::default();
+        row.decode_from(value.value())?;
+        Ok(Some(row))
+    }
+
+    /// Replaces the contents with those of a stored row, and reuses the memory.
+    pub fn decode_from(&mut self, mut encoded: &[u8]) -> Result<()> {
+        self.status = ClientStatus::decode_length_delimited(&mut encoded)?;
+        self.profile.clear();
+        Ok(self.profile.merge(encoded)?)
+    }
+
+    /// Replaces the contents of `buffer` with the stored form.
+    pub fn encode_into(&self, buffer: &mut Vec<u8>) -> Result<()> {
+        buffer.clear();
+        let encoded = self.status.encode_length_delimited(buffer).and_then(|()| self.profile.encode(buffer));
+        Ok(encoded.map_err(std::io::Error::other)?)
+    }
+
     pub fn username(&self) -> Option<&str> {
-        self.has_username.then_some(&self.username)
+        self.profile.has_username.then_some(&self.profile.username)
     }
 
     /// Returns its key in [`NAMES_TABLE`], if it last connected as a registered client or device.
     pub fn registered_key(&self) -> Option<Cow<'_, str>> {
-        registered_name(self.username(), self.registered, self.device)
+        registered_name(self.username(), self.profile.registered, self.profile.device)
+    }
+}
+
+impl ClientStatus {
+    /// Decodes only the status of a stored [`ClientRow`].
+    pub fn of_row(encoded: &[u8]) -> Result<Self> {
+        Ok(ClientStatus::decode_length_delimited(encoded)?)
+    }
+
+    /// Returns whether its current connection had begun at `at_ms`.
+    pub fn is_connected_since(&self, at_ms: u64) -> bool {
+        self.online && self.since_ms <= at_ms
     }
 
     /// Returns whether the client has been offline since before `expired_before_ms`.

@@ -115,11 +115,11 @@ impl PresenceView {
             let client_id = if request.lists_members { scanned.client.client_id } else { "" };
             let mut member = MemberUptime { client_id: client_id.to_owned(), ..MemberUptime::default() };
             if let ScanSource::Connected { row, .. } = scanned.source {
-                if let Some(position) = positions.get_mut(row.number as usize) {
+                if let Some(position) = positions.get_mut(row.status.number as usize) {
                     *position = Some(members.len() as u32);
                 }
-                if row.online {
-                    member.online_ms = curve.add(row.since_ms, u64::MAX);
+                if row.status.online {
+                    member.online_ms = curve.add(row.status.since_ms, u64::MAX);
                 }
             }
             members.push(member);
@@ -127,7 +127,7 @@ impl PresenceView {
 
         self.intervals.scan(
             |times| times.max_ms >= range.since_ms && times.min_ms <= range.until_ms,
-            |_, span| {
+            |span| {
                 let Some(Some(position)) = positions.get(span.client_number as usize) else { return };
                 let member = &mut members[*position as usize];
                 member.online_ms += curve.add(span.start_ms, span.end_ms);
