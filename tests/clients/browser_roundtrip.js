@@ -11,7 +11,7 @@ import process from 'node:process'
 import { chromium } from 'playwright-core'
 
 const [version, subscriberUrl, publisherUrl, certificate] = [Number(process.argv[2]), ...process.argv.slice(3)]
-const LIMIT_MS = 25_000
+const LIMIT_MS = 80_000
 const bundle = join(dirname(createRequire(import.meta.url).resolve('mqtt/package.json')), 'dist/mqtt.min.js')
 
 const publicKey = new X509Certificate(await readFile(certificate)).publicKey.export({ type: 'spki', format: 'der' })

@@ -65,6 +65,10 @@ impl PresenceIndexer {
                     tracing::warn!(%error, "failed to update the presence history; will retry")
                 }
             }
+            if self.context.disk_space.is_low() {
+                // The Raft log needs the remaining space more than the history needs the pinned events.
+                self.history.replica.feed().pin_after(Seq(u64::MAX));
+            }
             sleep(self.reopen_backoff.next_delay()).await;
         }
     }

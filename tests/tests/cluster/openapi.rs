@@ -86,6 +86,7 @@ fn request_body_for(path: &str) -> Value {
         "/api/v1/block-rules/{name}" => json!({ "client_id": "nobody" }),
         "/api/v1/clients/{name}" => json!({ "state": "Enabled" }),
         "/api/v1/client-groups/{name}" => json!({ "query": "attributes.a = 1" }),
+        "/api/v1/presence-groups/{name}" => json!({ "client_id": "*" }),
         "/api/v1/topic-spaces/{name}" => json!({ "templates": ["a/#"] }),
         "/api/v1/permission-bindings/{name}" => {
             json!({ "client_group": "$all", "topic_space": "a", "permission": "Publisher" })

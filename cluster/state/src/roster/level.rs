@@ -51,9 +51,9 @@ pub const SINK_PLACEMENT: u32 = SUBSCRIPTION_BUDGET;
 /// The feature level from which a policy may be restricted to certain listeners.
 pub const LISTENER_POLICIES: u32 = SUBSCRIPTION_BUDGET;
 /// The feature level that adds presence groups, settled events and the retention of the presence history.
-pub const PRESENCE: u32 = SUBSCRIPTION_BUDGET;
+pub const PRESENCE: u32 = 9;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
-pub const MAX_SUPPORTED_LEVEL: u32 = SUBSCRIPTION_BUDGET;
+pub const MAX_SUPPORTED_LEVEL: u32 = PRESENCE;
 
 /// The registry key that marks a cluster which was recovered below [`UNIQUE_IDS`].
 const UNIQUE_IDS_KEY: &str = "features/unique-ids";
