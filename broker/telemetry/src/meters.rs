@@ -26,6 +26,8 @@ pub struct BrokerMeters {
     pub forwarded: Counter,
     /// Shared-subscription messages that were reassigned to another member.
     pub reassigned: Counter,
+    /// Messages that were moved from the queue of a shared subscription to its dead-letter topic.
+    pub shared_dead_letters: Counter,
     /// Samples the time from a message's arrival to its first delivery.
     pub delivery_latency: LatencyProbe,
     /// Accepted CONNECTs.
@@ -85,6 +87,7 @@ impl BrokerMeters {
             queued: table::QUEUED_MESSAGES.gauge(&[]),
             forwarded: table::MESSAGES_FORWARDED.counter(&[]),
             reassigned: table::MESSAGES_PASSED_ON.counter(&[]),
+            shared_dead_letters: table::SHARED_DEAD_LETTERS.counter(&[]),
             delivery_latency: LatencyProbe::new(
                 ["client", "node"].map(|source| table::DELIVER_SECONDS.histogram(&[source])),
             ),

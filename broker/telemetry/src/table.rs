@@ -19,6 +19,10 @@ const PRESENCE_GROUP_LABEL: LabelSpec = label("group", LabelValues::Dynamic("pre
 const PRESENCE_STATE_LABEL: LabelSpec = label("state", LabelValues::Fixed(&["online", "offline"]));
 const QOS_LABEL: LabelSpec = label("qos", LabelValues::Fixed(&["0", "1", "2"]));
 const DISCONNECT_REASON_LABEL: LabelSpec = label("reason", LabelValues::DisconnectReasons);
+const SHARED_GROUP_LABEL: LabelSpec = label(
+    "group",
+    LabelValues::Dynamic("shared subscriptions with a queue (the first 2,000 names, declared ones first)"),
+);
 const SINK_LABEL: LabelSpec = label("sink", LabelValues::Dynamic("sinks"));
 const SOURCE_LABEL: LabelSpec = label("source", LabelValues::Fixed(&["client", "node"]));
 const NODE_STATE_LABEL: LabelSpec =
@@ -158,7 +162,7 @@ table! {
         "Messages queued in memory for connected clients that read too slowly.";
     MESSAGES_FORWARDED: "rollcall_messages_forwarded_total", Counter, "messages", [], "Messages sent to other nodes.";
     MESSAGES_PASSED_ON: "rollcall_messages_passed_on_total", Counter, "messages", [],
-        "Shared-subscription messages reassigned because the first member had left or was too slow.";
+        "Shared-subscription messages reassigned because a member had left or was too slow, including redeliveries.";
 }
 "Inboxes and retained messages" {
     INBOXES: "rollcall_inboxes", Gauge, "inboxes", [],
@@ -172,6 +176,16 @@ table! {
         "Retained messages in the shards that this node leads.";
     INBOX_SPILLED: "rollcall_inbox_spilled_total", Counter, "messages", [],
         "Messages that this node spilled from memory to disk (`inbox.max_memory`).";
+}
+"Shared subscriptions" {
+    SHARED_GROUP_QUEUED: "rollcall_shared_group_queued", Gauge, "messages", [SHARED_GROUP_LABEL],
+        "Unacknowledged messages in a group's queues. Identical on every node; absent if a shard cannot be read.";
+    SHARED_GROUP_OLDEST_AGE: "rollcall_shared_group_oldest_age_seconds", Gauge, "seconds", [SHARED_GROUP_LABEL],
+        "Age of the oldest of these messages, or 0.";
+    SHARED_GROUP_ONLINE: "rollcall_shared_group_online_members", Gauge, "clients", [SHARED_GROUP_LABEL],
+        "Connected members. Identical on every node.";
+    SHARED_DEAD_LETTERS: "rollcall_shared_dead_letters_total", Counter, "messages", [],
+        "Messages that this node moved to `$dead-letter/…`.";
 }
 "Sinks and bridges" {
     SINK_LAG: "rollcall_sink_lag_events", Gauge, "events", [SINK_LABEL],
