@@ -172,8 +172,11 @@ impl SinkManager {
         let mut known_level = 0;
         loop {
             // While there are sinks, this node may have to start or stop one at any time.
-            let has_sinks = self.factory.cluster.roster().registry_entries(SINKS_SECTION, None).next().is_some();
-            ticker.tick(has_sinks).await;
+            let has_sinks = || placement::has_entries(&self.factory.cluster, SINKS_SECTION);
+            ticker.tick(has_sinks()).await;
+            if tasks.is_empty() && !has_sinks() {
+                continue;
+            }
             let roster: Roster = self.factory.cluster.roster().clone();
             tasks.retain(|name, running| {
                 roster.registry_entry(SINKS_SECTION, name).is_some() && !running.task.is_finished()

@@ -102,13 +102,20 @@ fn has_worker(definition: &Bytes) -> bool {
     parse_value::<SinkEntry>(definition).is_some_and(|entry| entry.has_worker())
 }
 
+/// Returns whether a section of the registry has any entry.
+pub fn has_entries(cluster: &Cluster, section: &str) -> bool {
+    cluster.roster().registry_entries(section, None).next().is_some()
+}
+
 /// Keeps the assignments up to date while this node leads.
 pub async fn run(cluster: Cluster) {
     let mut ticker = cluster.replica().ticker(CHECK_INTERVAL);
     let mut planner = SinkPlacementPlanner { cluster: cluster.clone(), handovers: BTreeMap::new() };
     loop {
-        let has_sinks = cluster.roster().registry_entries(SINKS_SECTION, None).next().is_some();
-        ticker.tick(has_sinks).await;
+        ticker.tick(has_entries(&cluster, SINKS_SECTION)).await;
+        if !has_entries(&cluster, SINKS_SECTION) && !has_entries(&cluster, ASSIGNMENTS_SECTION) {
+            continue;
+        }
         let roster: Roster = cluster.roster().clone();
         if cluster.leader_term().is_none() || roster.level() < SINK_PLACEMENT {
             planner.handovers.clear();

@@ -1,0 +1,39 @@
+//! The `[shared]` section: how shared subscriptions distribute and queue their messages.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use crate::key::config_section;
+use crate::units::{DAY, KIB, TIB};
+use crate::value_type::{choice, duration, integer, size};
+
+config_section! {
+    /// The `[shared]` section: the settings of shared subscriptions that their declarations do not replace.
+    pub struct SharedSection {
+        /// Which messages stay in order, with one member at a time: none, those of one publisher, or those on one topic.
+        #[config(choice(&["round_robin", "client", "topic"]), default = "round_robin")]
+        pub strategy: SharedStrategy,
+        /// How long a member may leave its oldest message from a queue unacknowledged, before another member gets it.
+        #[config(duration(Duration::from_millis(100), DAY), default = "30s")]
+        pub ack_timeout: Duration,
+        /// Failed deliveries before a message becomes a dead letter.
+        #[config(integer(1, 1_000_000), default = "10")]
+        pub max_deliveries: u32,
+        /// Maximum messages queued for a declared group, or `inbox.max_messages` if higher.
+        #[config(integer(1, 1_000_000_000), default = "1000000")]
+        pub max_messages: u64,
+        /// Like `max_messages`, in bytes.
+        #[config(size(KIB, TIB), default = "1GiB")]
+        pub max_bytes: u64,
+    }
+}
+
+/// The key by which a shared subscription keeps messages in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SharedStrategy {
+    RoundRobin,
+    Client,
+    Topic,
+}

@@ -1,0 +1,362 @@
+//! The task that serves one queue on the leader of its shard. It does the I/O for the queue's [`GroupScheduler`].
+
+use std::collections::{BTreeMap, HashMap};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::stream::{self, BoxStream, FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
+use rollcall_proto::ids::{LogTime, NodeId};
+use rollcall_proto::schema::node::{GroupAssignment, GroupAssignments, GroupReport};
+use rollcall_proto::schema::shard::{Acknowledge, shard_command};
+use rollcall_proto::time::BootTime;
+use rollcall_proto::topic::DEAD_LETTER_PREFIX;
+use rollcall_state::message::from_body;
+use rollcall_state::shared_group::scheduler::{Assignment, DeadLetter, GroupScheduler, QueueSource as _};
+use rollcall_state::shared_group::{GroupQueue, SharedGroup};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
+use tokio_stream::StreamMap;
+use tonic::Status;
+use tracing::Instrument as _;
+
+use super::MAX_QUEUED_ASSIGNMENT_FRAMES;
+use super::source::{ReplicaQueueSource, StoredMessage};
+use crate::consensus::context::NodeContext;
+use crate::consensus::error::ClusterError;
+use crate::consensus::peer_monitor::PeerMonitor;
+use crate::node::clock::boottime;
+use crate::replica::DeadLetterOutcome;
+use crate::shard::{ShardResponseFuture, ShardRouter};
+use crate::transport::peers::MAX_BATCH_BYTES;
+
+/// How often completed messages are removed from the queue, and timeouts are checked.
+const TICK_INTERVAL: Duration = Duration::from_millis(50);
+/// The same while no message is in flight.
+const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(5);
+/// How many new streams may wait for the dispatcher. Further nodes try again.
+const MAX_PENDING_STREAMS: usize = 64;
+/// The maximum number of dead letters that are being published at once.
+const MAX_CONCURRENT_DEAD_LETTERS: usize = 64;
+/// The minimum time between two warnings about one group's dead letters.
+const DEAD_LETTER_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A node's stream to a dispatcher, before the dispatcher has accepted it.
+struct NodeStream {
+    node: NodeId,
+    reports: BoxStream<'static, GroupReport>,
+    assignments: mpsc::Sender<GroupAssignments>,
+}
+
+/// The dispatchers on this node, by the inbox id of their queue. Each is started by its first stream.
+pub(crate) struct GroupDispatchers {
+    context: Arc<NodeContext>,
+    shards: Arc<ShardRouter>,
+    peer_monitor: PeerMonitor,
+    running: Mutex<HashMap<Arc<str>, mpsc::Sender<NodeStream>>>,
+}
+
+impl GroupDispatchers {
+    pub(crate) fn new(context: Arc<NodeContext>, shards: Arc<ShardRouter>, peer_monitor: PeerMonitor) -> Arc<Self> {
+        Arc::new(GroupDispatchers { context, shards, peer_monitor, running: Mutex::default() })
+    }
+
+    /// Connects a node's reports to the dispatcher that `first` names, and returns the messages for its members. The
+    /// channel closes when the dispatcher stops or drops the stream.
+    ///
+    /// # Errors
+    /// If this node does not know the queue or does not lead its shard.
+    pub(crate) fn connect(
+        self: &Arc<Self>,
+        first: GroupReport,
+        later: BoxStream<'static, GroupReport>,
+    ) -> Result<mpsc::Receiver<GroupAssignments>, Status> {
+        let open = first.open.as_ref().ok_or_else(|| Status::invalid_argument("the first report names no queue"))?;
+        let node = open.node();
+        let queue = self.context.replica.roster().queue_of_inbox(&open.inbox_id).cloned();
+        let queue = queue.ok_or_else(|| Status::unavailable("this node does not know the queue"))?;
+        let mut running = self.running.lock();
+        let streams = match running.get(&queue.inbox_id) {
+            Some(streams) => streams.clone(),
+            None => {
+                let streams = self.spawn(&queue).ok_or_else(|| Status::unavailable("this node is not the leader"))?;
+                running.insert(queue.inbox_id.clone(), streams.clone());
+                streams
+            }
+        };
+        let (assignments, receiver) = mpsc::channel(MAX_QUEUED_ASSIGNMENT_FRAMES);
+        let reports = stream::iter([first]).chain(later).boxed();
+        streams
+            .try_send(NodeStream { node, reports, assignments })
+            .map_err(|_| Status::unavailable("the dispatcher is busy or stopping"))?;
+        Ok(receiver)
+    }
+
+    /// Starts the dispatcher of a queue, if this node leads its shard.
+    fn spawn(self: &Arc<Self>, queue: &Arc<GroupQueue>) -> Option<mpsc::Sender<NodeStream>> {
+        let mut leader_term = self.shards.watch_leader_term(queue.shard)?;
+        let is_leader = *leader_term.borrow_and_update() != 0;
+        let replica = self.shards.replica(queue.shard).filter(|_| is_leader)?;
+        let strategy = self.context.config.shared.settings_of(Some(queue)).strategy;
+        let source = ReplicaQueueSource { replica, inbox_id: queue.inbox_id.clone(), strategy, error: None };
+        let dispatcher = GroupDispatcher {
+            dispatchers: self.clone(),
+            queue: queue.clone(),
+            scheduler: GroupScheduler::default(),
+            awaits_members: !source.is_empty(),
+            source,
+            started_at: Instant::now(),
+            reports: StreamMap::new(),
+            senders: BTreeMap::new(),
+            commit: None,
+            dead_letters: FuturesUnordered::new(),
+            last_dead_letter_warning: None,
+        };
+        let (streams, new_streams) = mpsc::channel(MAX_PENDING_STREAMS);
+        let span = tracing::info_span!("shared_group", subscription = &*queue.subscription);
+        let task = dispatcher.run(new_streams, leader_term).instrument(span);
+        self.context.config.supervisor.spawn("group dispatcher", task);
+        Some(streams)
+    }
+}
+
+/// Why a dispatcher stops. If the queue still has members, their links start another.
+#[derive(Debug, thiserror::Error)]
+enum StopReason {
+    #[error("the shard's leader has changed")]
+    LeaderChanged,
+    #[error("the queue has ended or has another strategy")]
+    QueueChanged,
+    #[error("the queue has no members and no messages")]
+    Unused,
+    #[error("failed to remove completed messages: {0}")]
+    Commit(#[from] ClusterError),
+    #[error("failed to read a message: {0}")]
+    Read(std::io::Error),
+}
+
+/// The state of one queue's dispatcher.
+struct GroupDispatcher {
+    dispatchers: Arc<GroupDispatchers>,
+    queue: Arc<GroupQueue>,
+    scheduler: GroupScheduler,
+    source: ReplicaQueueSource,
+    started_at: Instant,
+    /// Members may still hold messages from the previous dispatcher, so nothing is assigned until they have reported.
+    awaits_members: bool,
+    /// Each stream yields `None` when it ends.
+    reports: StreamMap<NodeId, BoxStream<'static, Option<GroupReport>>>,
+    senders: BTreeMap<NodeId, mpsc::Sender<GroupAssignments>>,
+    /// The removal of completed messages that is in flight.
+    commit: Option<ShardResponseFuture>,
+    dead_letters: FuturesUnordered<BoxFuture<'static, (DeadLetter, DeadLetterOutcome)>>,
+    last_dead_letter_warning: Option<BootTime>,
+}
+
+impl GroupDispatcher {
+    async fn run(mut self, new_streams: mpsc::Receiver<NodeStream>, leader_term: watch::Receiver<u64>) {
+        match self.serve(new_streams, leader_term).await {
+            Err(reason @ StopReason::Read(_)) => tracing::error!(%reason, "stopped dispatching; will retry"),
+            Err(reason) => tracing::debug!(%reason, "stopped dispatching"),
+        }
+        // The command goes to whichever node leads now, and saves the members some duplicates.
+        self.commit = None;
+        self.commit_completed();
+        self.dispatchers.running.lock().remove(&self.queue.inbox_id);
+    }
+
+    async fn serve(
+        &mut self,
+        mut new_streams: mpsc::Receiver<NodeStream>,
+        mut leader_term: watch::Receiver<u64>,
+    ) -> Result<Infallible, StopReason> {
+        let inbox = self.source.replica.watch_inbox(&self.queue.inbox_id);
+        let mut tick = std::pin::pin!(sleep_until(self.started_at + TICK_INTERVAL));
+        let mut is_tick_slow = false;
+        let mut has_more = false;
+        loop {
+            tokio::select! {
+                _ = leader_term.changed() => return Err(StopReason::LeaderChanged),
+                Some(stream) = new_streams.recv() => self.accept_stream(stream),
+                Some((node, report)) = self.reports.next() => self.handle_report(node, report),
+                () = inbox.changed() => {}
+                () = tokio::task::yield_now(), if has_more => {}
+                Some((letter, outcome)) = self.dead_letters.next() => self.finish_dead_letter(letter, outcome),
+                Some(committed) = OptionFuture::from(self.commit.as_mut()) => {
+                    self.commit = None;
+                    committed?;
+                }
+                () = &mut tick => {
+                    self.handle_tick()?;
+                    is_tick_slow = self.scheduler.is_idle() && !self.awaits_members;
+                    tick.as_mut().reset(Instant::now() + if is_tick_slow { IDLE_TICK_INTERVAL } else { TICK_INTERVAL });
+                }
+            }
+            has_more = self.dispatch()?;
+            if is_tick_slow && !self.scheduler.is_idle() {
+                is_tick_slow = false;
+                tick.as_mut().reset(Instant::now() + TICK_INTERVAL);
+            }
+        }
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.started_at.elapsed().as_millis() as u64
+    }
+
+    /// Replaces a node's stream. Reports that are still on the old one are dropped, since the new one repeats them.
+    fn accept_stream(&mut self, NodeStream { node, reports, assignments }: NodeStream) {
+        self.scheduler.detach_node(node, self.now_ms());
+        self.reports.insert(node, reports.map(Some).chain(stream::iter([None])).boxed());
+        self.senders.insert(node, assignments);
+    }
+
+    fn drop_stream(&mut self, node: NodeId) {
+        self.scheduler.detach_node(node, self.now_ms());
+        self.reports.remove(&node);
+        self.senders.remove(&node);
+    }
+
+    fn handle_report(&mut self, node: NodeId, report: Option<GroupReport>) {
+        let now_ms = self.now_ms();
+        match report {
+            Some(report) => self.scheduler.apply_report(node, &report, &mut self.source, now_ms),
+            None => self.drop_stream(node),
+        }
+    }
+
+    fn handle_tick(&mut self) -> Result<(), StopReason> {
+        let context = &self.dispatchers.context;
+        let lease = context.config.route_lease;
+        let is_silent = |node: &NodeId| {
+            *node != context.replica.node_id()
+                && self.dispatchers.peer_monitor.ping_status(*node).0.is_some_and(|silence| silence > lease)
+        };
+        for node in self.senders.keys().copied().filter(is_silent).collect::<Vec<_>>() {
+            self.drop_stream(node);
+        }
+        self.scheduler.handle_timeouts(self.now_ms(), lease.as_millis() as u64);
+        self.commit_completed();
+        let is_unused = self.senders.is_empty() && self.commit.is_none() && self.source.is_empty();
+        if is_unused { Err(StopReason::Unused) } else { Ok(()) }
+    }
+
+    /// Starts to remove the completed messages from the queue, unless an earlier removal is still in flight.
+    fn commit_completed(&mut self) {
+        if self.commit.is_some() {
+            return;
+        }
+        let completed = self.scheduler.take_completed();
+        if completed.is_empty() {
+            return;
+        }
+        let GroupQueue { inbox_id, incarnation, shard, .. } = &*self.queue;
+        let acknowledge = Acknowledge {
+            client_id: inbox_id.to_string(),
+            incarnation: incarnation.0,
+            completed,
+            ..Acknowledge::default()
+        };
+        self.commit = Some(self.dispatchers.shards.submit(*shard, shard_command::Kind::Acknowledge(acknowledge)));
+    }
+
+    /// Assigns and sends messages. Returns whether it must be called again without waiting.
+    fn dispatch(&mut self) -> Result<bool, StopReason> {
+        self.refresh_group()?;
+        if self.awaits_members {
+            return Ok(false);
+        }
+        let mut assignments = Vec::new();
+        let now_ms = self.now_ms();
+        let has_more = self.scheduler.assign(&mut self.source, now_ms, &mut assignments);
+        self.send(assignments);
+        let redeliveries = self.scheduler.take_redelivery_count();
+        if redeliveries > 0 {
+            self.dispatchers.context.replica.observer().on_group_redeliveries(redeliveries);
+        }
+        self.publish_dead_letters();
+        self.source.error.take().map_or(Ok(has_more), |error| Err(StopReason::Read(error)))
+    }
+
+    /// Passes the group's current settings and member count to the scheduler.
+    fn refresh_group(&mut self) -> Result<(), StopReason> {
+        let context = &self.dispatchers.context;
+        let roster = context.replica.roster();
+        let group = roster.shared_group(&self.queue.subscription);
+        let queue = group.and_then(SharedGroup::queue).filter(|queue| queue.incarnation == self.queue.incarnation);
+        let (group, queue) = group.zip(queue).ok_or(StopReason::QueueChanged)?;
+        self.scheduler.settings = context.config.shared.settings_of(Some(queue));
+        if self.scheduler.settings.strategy != self.source.strategy {
+            return Err(StopReason::QueueChanged);
+        }
+        self.scheduler.expected_members = queue.declaration.is_none().then(|| group.member_count());
+        if self.awaits_members {
+            let connected = group.member_ids().filter_map(|client_id| roster.session(client_id)?.owner).count();
+            self.awaits_members = self.scheduler.active_member_count() < connected
+                && self.started_at.elapsed() < context.config.route_lease;
+        }
+        Ok(())
+    }
+
+    /// Sends messages to the nodes of their members, in one frame per node if their size allows.
+    fn send(&mut self, assignments: Vec<Assignment<StoredMessage>>) {
+        let mut frames: BTreeMap<NodeId, (GroupAssignments, usize)> = BTreeMap::new();
+        for Assignment { member, position, dup, message: StoredMessage { body, expires_at } } in assignments {
+            let (frame, bytes) = frames.entry(member.node).or_default();
+            *bytes += body.len();
+            let expires_in_ms =
+                (expires_at != LogTime::NEVER).then(|| expires_at.since(self.source.replica.log_time_now()));
+            frame.messages.push(GroupAssignment { member: member.number, position, message: body, expires_in_ms, dup });
+            if *bytes >= MAX_BATCH_BYTES
+                && let Some((frame, _)) = frames.remove(&member.node)
+            {
+                self.send_frame(member.node, frame);
+            }
+        }
+        for (node, (frame, _)) in frames {
+            self.send_frame(node, frame);
+        }
+    }
+
+    /// Sends a frame or drops the stream, so that a member never gets a message without the ones before it.
+    fn send_frame(&mut self, node: NodeId, frame: GroupAssignments) {
+        if self.senders.get(&node).is_some_and(|sender| sender.try_send(frame).is_err()) {
+            self.drop_stream(node);
+        }
+    }
+
+    fn publish_dead_letters(&mut self) {
+        while self.dead_letters.len() < MAX_CONCURRENT_DEAD_LETTERS
+            && let Some(letter) = self.scheduler.next_dead_letter()
+        {
+            let message = self.source.get(letter.position).and_then(|item| from_body(item.message.body, None));
+            let outcome = match message {
+                Some(message) => {
+                    self.dispatchers.context.replica.observer().publish_dead_letter(&self.queue, message, letter.reason)
+                }
+                None => std::future::ready(DeadLetterOutcome::NotQueued).boxed(),
+            };
+            self.dead_letters.push(outcome.map(move |outcome| (letter, outcome)).boxed());
+        }
+    }
+
+    fn finish_dead_letter(&mut self, letter: DeadLetter, outcome: DeadLetterOutcome) {
+        self.scheduler.finish_dead_letter(letter, outcome != DeadLetterOutcome::Kept, self.now_ms());
+        let action = match outcome {
+            DeadLetterOutcome::NotQueued => return,
+            DeadLetterOutcome::Published => "published it as a dead letter",
+            DeadLetterOutcome::Dropped => "dropped it, as nobody is subscribed to the dead letters",
+            DeadLetterOutcome::Kept => "kept it, as no subscriber has accepted the dead letter",
+        };
+        let now = boottime();
+        if self.last_dead_letter_warning.is_none_or(|at| now >= at + DEAD_LETTER_WARNING_INTERVAL) {
+            self.last_dead_letter_warning = Some(now);
+            let filter = format!("{DEAD_LETTER_PREFIX}{}/#", self.queue.name());
+            let reason = letter.reason.as_str();
+            tracing::warn!(reason, dead_letters = filter, "failed to deliver a message of a shared subscription; {action}");
+        }
+    }
+}

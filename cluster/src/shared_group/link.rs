@@ -1,0 +1,169 @@
+//! The task that connects this node's members of one shared subscription to the dispatcher of its queue.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
+use rollcall_proto::ids::NodeId;
+use rollcall_proto::schema::node::{GroupAssignments, GroupReport};
+use rollcall_state::shared_group::GroupQueue;
+use rollcall_util::retry::Backoff;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use tracing::Instrument as _;
+
+use super::dispatcher::GroupDispatchers;
+use super::member::{GroupMember, GroupMemberOptions, LocalMembers};
+use crate::consensus::context::NodeContext;
+use crate::consensus::leader_client::{LeaderAddress, LeaderClient};
+use crate::node::clock::next_tick;
+
+/// How long acknowledgements may wait for others to share their report.
+const REPORT_DELAY: Duration = Duration::from_millis(10);
+/// How many reports may wait for the connection. Further changes are merged into the next one.
+const MAX_QUEUED_REPORTS: usize = 4;
+/// The delays before the dispatcher is connected again.
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+/// How often a link checks whether the shard has another leader, and whether it still has members.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a link outlives its last member, to get that member's report through.
+const LINGER_TIME: Duration = Duration::from_secs(5);
+
+/// The links of this node, by the inbox id of their queue. Each is started by its first member.
+pub(crate) struct GroupLinks {
+    context: Arc<NodeContext>,
+    dispatchers: Arc<GroupDispatchers>,
+    running: Mutex<HashMap<Arc<str>, Arc<LocalMembers>>>,
+    /// It starts at a random value, so that a dispatcher cannot confuse the members before and after a restart.
+    next_member: AtomicU64,
+}
+
+impl GroupLinks {
+    pub(crate) fn new(context: Arc<NodeContext>, dispatchers: Arc<GroupDispatchers>) -> Arc<Self> {
+        let next_member = AtomicU64::new(rand::random::<u32>().into());
+        Arc::new(GroupLinks { context, dispatchers, running: Mutex::default(), next_member })
+    }
+
+    /// Adds a member to a queue.
+    pub(crate) fn join(self: &Arc<Self>, queue: &Arc<GroupQueue>, options: GroupMemberOptions) -> GroupMember {
+        let mut running = self.running.lock();
+        let members = running.entry(queue.inbox_id.clone()).or_insert_with(|| {
+            let members = LocalMembers::new(queue.clone());
+            let link = GroupLink { links: self.clone(), members: members.clone() };
+            let span = tracing::info_span!(parent: None, "shared_group", subscription = &*queue.subscription);
+            self.context.config.supervisor.spawn("group link", link.run().instrument(span));
+            members
+        });
+        members.join(self.next_member.fetch_add(1, Ordering::Relaxed), options)
+    }
+}
+
+/// The link of one queue.
+struct GroupLink {
+    links: Arc<GroupLinks>,
+    members: Arc<LocalMembers>,
+}
+
+impl GroupLink {
+    async fn run(self) {
+        tokio::select! {
+            () = self.stay_connected() => {}
+            () = self.unregister_when_unused() => {}
+        }
+    }
+
+    /// Returns once the link has had no members for [`LINGER_TIME`], and no new one can join it.
+    async fn unregister_when_unused(&self) {
+        let mut last_used = Instant::now();
+        loop {
+            next_tick(CHECK_INTERVAL).await;
+            let mut running = self.links.running.lock();
+            if !self.members.is_empty() {
+                last_used = Instant::now();
+            } else if last_used.elapsed() >= LINGER_TIME {
+                running.remove(&self.members.queue.inbox_id);
+                return;
+            }
+        }
+    }
+
+    async fn stay_connected(&self) {
+        let mut leader_client = LeaderClient::new(self.links.context.clone(), self.members.queue.shard);
+        let mut backoff = RECONNECT_BACKOFF;
+        loop {
+            let started_at = Instant::now();
+            if let Some(leader) = leader_client.find_leader().await
+                && let Err(status) = self.exchange_with(&leader).await
+            {
+                tracing::debug!(%status, address = leader.address, "failed to connect to the group's dispatcher");
+            }
+            if started_at.elapsed() > CHECK_INTERVAL {
+                backoff.reset();
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Sends reports and receives messages over one stream, until that ends or the shard has another leader.
+    async fn exchange_with(&self, leader: &LeaderAddress) -> Result<(), Status> {
+        let (reports, receiver) = mpsc::channel(MAX_QUEUED_REPORTS);
+        let mut frames = self.open_stream(leader, receiver).await?;
+        let receiving = async {
+            while let Some(frame) = frames.next().await {
+                self.members.receive(frame);
+            }
+        };
+        tokio::select! {
+            () = receiving => {}
+            () = self.send_reports(reports) => {}
+            () = self.wait_for_other_leader(leader.node) => {}
+        }
+        Ok(())
+    }
+
+    async fn open_stream(
+        &self,
+        leader: &LeaderAddress,
+        reports: mpsc::Receiver<GroupReport>,
+    ) -> Result<BoxStream<'static, GroupAssignments>, Status> {
+        let context = &self.links.context;
+        let first = self.members.full_report(context.replica.node_id());
+        let later = ReceiverStream::new(reports);
+        if leader.node == context.replica.node_id() {
+            return Ok(ReceiverStream::new(self.links.dispatchers.connect(first, later.boxed())?).boxed());
+        }
+        let mut client =
+            context.peers.client(&leader.address).map_err(|error| Status::unavailable(error.to_string()))?;
+        let opening = timeout(context.config.rpc_timeout, client.consume_group(tokio_stream::once(first).chain(later)));
+        let frames = opening.await.map_err(|_| Status::deadline_exceeded("no response"))??.into_inner();
+        Ok(tokio_stream::StreamExt::map_while(frames, Result::ok).boxed())
+    }
+
+    async fn send_reports(&self, reports: mpsc::Sender<GroupReport>) {
+        while let Ok(permit) = reports.reserve().await {
+            self.members.report_pending.notified().await;
+            drop(timeout(REPORT_DELAY, self.members.report_urgent.notified()).await);
+            // This report also has whatever became urgent meanwhile.
+            self.members.report_urgent.notified().now_or_never();
+            if let Some(report) = self.members.take_report() {
+                permit.send(report);
+            }
+        }
+    }
+
+    /// Waits until the local replica names another leader. That is faster than the keep-alive of a silent connection.
+    async fn wait_for_other_leader(&self, leader: NodeId) {
+        let local_leader = || self.links.context.groups.get(self.members.queue.shard)?.leader();
+        // A replica that is cut off or moving away may be wrong for good, so only a change of its opinion counts.
+        let before = local_leader();
+        while local_leader().is_none_or(|current| current == leader || Some(current) == before) {
+            next_tick(CHECK_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! This node's members of one shared subscription: the messages that they were assigned, and what they have to report.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::task::Waker;
+
+use parking_lot::Mutex;
+use rollcall_proto::ids::NodeId;
+use rollcall_proto::message::Message;
+use rollcall_proto::schema::node::{
+    GroupAssignment, GroupAssignments, GroupMemberJoined, GroupMemberReport, GroupReport, GroupStreamOpen,
+};
+use rollcall_state::message::{self, from_body};
+use rollcall_state::shared_group::GroupQueue;
+use tokio::sync::Notify;
+
+use crate::node::clock::boottime;
+
+/// How many completed positions are repeated on a new stream, in case the last dispatcher has not committed them.
+const MAX_RECENT_COMPLETIONS: usize = 4_096;
+/// A member's acknowledgements are reported at once when they have freed one in this many places of its window.
+const URGENT_WINDOW_FRACTION: usize = 4;
+
+/// A message from a group's queue for one member.
+#[derive(Debug, Clone)]
+pub struct GroupMessage {
+    pub position: u64,
+    pub message: Arc<Message>,
+    /// An earlier connection of the same session was given this message.
+    pub dup: bool,
+}
+
+/// What has become of a [`GroupMessage`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Settlement {
+    /// The client has acknowledged it, or it has expired.
+    Completed,
+    /// The client may not receive it, or cannot because of its size.
+    Refused,
+    /// It was not sent, and any member may get it.
+    Returned,
+}
+
+/// What the dispatcher needs to know about a new member.
+#[derive(Debug, Clone)]
+pub struct GroupMemberOptions {
+    /// Identifies a persistent session across its connections. `None` for a clean session.
+    pub session: Option<u64>,
+    /// Whether the subscription has QoS 2.
+    pub is_exactly_once: bool,
+    /// How many unacknowledged messages the client accepts.
+    pub window: usize,
+    /// Woken when the member has new messages.
+    pub waker: Waker,
+}
+
+/// One connection's membership in a group with a queue. When it is dropped, its unsettled messages go to other members.
+pub struct GroupMember {
+    members: Arc<LocalMembers>,
+    number: u64,
+}
+
+/// The members of one queue on this node. Their connections and their link share it.
+pub(super) struct LocalMembers {
+    pub queue: Arc<GroupQueue>,
+    state: Mutex<MembersState>,
+    /// Notified when there is something to report.
+    pub report_pending: Notify,
+    /// Notified as well if that report should not be delayed.
+    pub report_urgent: Notify,
+}
+
+#[derive(Default)]
+struct MembersState {
+    members: BTreeMap<u64, MemberState>,
+    /// The changes since the last report, by member.
+    changes: BTreeMap<u64, GroupMemberReport>,
+    recent_completions: VecDeque<u64>,
+}
+
+struct MemberState {
+    options: GroupMemberOptions,
+    /// The messages that the connection has not taken yet.
+    waiting: VecDeque<GroupMessage>,
+    /// The positions of all messages that are not settled, in the order of their arrival.
+    held: VecDeque<u64>,
+}
+
+impl MemberState {
+    fn joined_report(&self, number: u64) -> GroupMemberReport {
+        let joined = GroupMemberJoined {
+            session: self.options.session.unwrap_or(0),
+            exactly_once: self.options.is_exactly_once,
+            held: self.held.iter().copied().collect(),
+        };
+        let window = self.options.window as u32;
+        GroupMemberReport { member: number, joined: Some(joined), window, ..GroupMemberReport::default() }
+    }
+}
+
+impl MembersState {
+    /// Returns the pending report of a member, with its current window.
+    fn change_of(&mut self, number: u64) -> &mut GroupMemberReport {
+        let window = self.members.get(&number).map_or(0, |member| member.options.window);
+        let change = self.changes.entry(number).or_default();
+        change.member = number;
+        change.window = window as u32;
+        change
+    }
+
+    /// Records what has become of a message. Returns whether the dispatcher should learn of it at once.
+    fn settle(&mut self, number: u64, position: u64, settlement: Settlement) -> bool {
+        let Some(member) = self.members.get_mut(&number) else { return false };
+        let Some(index) = member.held.iter().position(|held| *held == position) else { return false };
+        member.held.remove(index);
+        let is_exactly_once = member.options.is_exactly_once;
+        if settlement == Settlement::Completed {
+            if self.recent_completions.len() == MAX_RECENT_COMPLETIONS {
+                self.recent_completions.pop_front();
+            }
+            self.recent_completions.push_back(position);
+        }
+        let change = self.change_of(number);
+        match settlement {
+            Settlement::Completed => change.completed.push(position),
+            Settlement::Refused => change.refused.push(position),
+            Settlement::Returned => change.returned.push(position),
+        }
+        // At QoS 2, the next message of the key waits for this report.
+        is_exactly_once
+            || settlement != Settlement::Completed
+            || change.completed.len() * URGENT_WINDOW_FRACTION >= change.window as usize
+    }
+}
+
+impl LocalMembers {
+    pub fn new(queue: Arc<GroupQueue>) -> Arc<Self> {
+        Arc::new(LocalMembers {
+            queue,
+            state: Mutex::default(),
+            report_pending: Notify::new(),
+            report_urgent: Notify::new(),
+        })
+    }
+
+    /// Changes the state, and wakes the link if there is something new to report. `change` returns whether it is urgent.
+    fn update(&self, change: impl FnOnce(&mut MembersState) -> bool) {
+        let mut state = self.state.lock();
+        let was_pending = !state.changes.is_empty();
+        let is_urgent = change(&mut state);
+        let is_pending = !state.changes.is_empty();
+        drop(state);
+        if is_urgent {
+            self.report_urgent.notify_one();
+        }
+        if is_pending && !was_pending {
+            self.report_pending.notify_one();
+        }
+    }
+
+    /// Adds a member. Its number must be new on this node.
+    pub fn join(self: &Arc<Self>, number: u64, options: GroupMemberOptions) -> GroupMember {
+        self.update(|state| {
+            let member = MemberState { options, waiting: VecDeque::new(), held: VecDeque::new() };
+            state.changes.insert(number, member.joined_report(number));
+            state.members.insert(number, member);
+            true
+        });
+        GroupMember { members: self.clone(), number }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.state.lock().members.is_empty()
+    }
+
+    /// Returns the first report of a new stream, which describes the whole state.
+    pub fn full_report(&self, node: NodeId) -> GroupReport {
+        let mut state = self.state.lock();
+        state.changes.clear();
+        let completed = state.recent_completions.iter().copied().collect();
+        let open = GroupStreamOpen { inbox_id: self.queue.inbox_id.to_string(), node: node.0, completed };
+        let members = state.members.iter().map(|(number, member)| member.joined_report(*number)).collect();
+        GroupReport { open: Some(open), members }
+    }
+
+    /// Takes the changes since the last report, if there are any.
+    pub fn take_report(&self) -> Option<GroupReport> {
+        let changes = std::mem::take(&mut self.state.lock().changes);
+        (!changes.is_empty()).then(|| GroupReport { open: None, members: changes.into_values().collect() })
+    }
+
+    /// Passes assigned messages to their members. The dispatcher takes back those for a member that has left.
+    pub fn receive(&self, assignments: GroupAssignments) {
+        let now = boottime();
+        let mut wakers = Vec::new();
+        self.update(|state| {
+            let mut is_urgent = false;
+            for GroupAssignment { member: number, position, message, expires_in_ms, dup } in assignments.messages {
+                let Some(member) = state.members.get_mut(&number) else { continue };
+                member.held.push_back(position);
+                match from_body(message, message::expires_at(expires_in_ms, now)) {
+                    Some(_) if member.options.window == 0 => {
+                        is_urgent |= state.settle(number, position, Settlement::Returned)
+                    }
+                    Some(message) => {
+                        if member.waiting.is_empty() {
+                            wakers.push(member.options.waker.clone());
+                        }
+                        member.waiting.push_back(GroupMessage { position, message: Arc::new(message), dup });
+                    }
+                    None => is_urgent |= state.settle(number, position, Settlement::Refused),
+                }
+            }
+            is_urgent
+        });
+        wakers.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl GroupMember {
+    pub fn queue(&self) -> &Arc<GroupQueue> {
+        &self.members.queue
+    }
+
+    /// Returns whether [`Self::take_messages`] would return any.
+    pub fn has_messages(&self) -> bool {
+        self.members.state.lock().members.get(&self.number).is_some_and(|member| !member.waiting.is_empty())
+    }
+
+    /// Takes up to `limit` messages, in order. Each must be passed to [`Self::settle`] later.
+    pub fn take_messages(&self, limit: usize) -> Vec<GroupMessage> {
+        let mut state = self.members.state.lock();
+        let Some(MemberState { waiting, .. }) = state.members.get_mut(&self.number) else { return Vec::new() };
+        waiting.drain(..limit.min(waiting.len())).collect()
+    }
+
+    pub fn settle(&self, position: u64, settlement: Settlement) {
+        self.members.update(|state| state.settle(self.number, position, settlement));
+    }
+
+    /// Changes how many unacknowledged messages the member accepts.
+    ///
+    /// 0 is final: it returns the messages that were not taken. A member that resumed could get later ones before them.
+    pub fn set_window(&self, window: usize) {
+        self.members.update(|state| {
+            let Some(member) = state.members.get_mut(&self.number) else { return false };
+            member.options.window = window;
+            let unsent = if window == 0 { std::mem::take(&mut member.waiting) } else { VecDeque::new() };
+            for message in unsent {
+                state.settle(self.number, message.position, Settlement::Returned);
+            }
+            state.change_of(self.number);
+            window == 0
+        });
+    }
+}
+
+impl Drop for GroupMember {
+    fn drop(&mut self) {
+        // Return the unsent messages first, so that none of them counts as a failed delivery.
+        self.set_window(0);
+        self.members.update(|state| {
+            state.members.remove(&self.number);
+            state.change_of(self.number).left = true;
+            true
+        });
+    }
+}

@@ -1,0 +1,73 @@
+//! Reads the queue of a shared subscription from the local shard replica, for its scheduler.
+
+use std::io;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use rollcall_proto::ids::LogTime;
+use rollcall_proto::packet::QoS;
+use rollcall_proto::schema::message::WireMessage;
+use rollcall_state::shared_group::ShareStrategy;
+use rollcall_state::shared_group::scheduler::{QueueItem, QueueSource};
+
+use crate::shard::ShardReplica;
+use crate::shard::read::retry_if_body_removed;
+
+/// A message as its shard stores it.
+#[derive(Debug, Clone)]
+pub(super) struct StoredMessage {
+    pub body: Bytes,
+    pub expires_at: LogTime,
+}
+
+/// The queue of one group in the local replica.
+pub(super) struct ReplicaQueueSource {
+    pub replica: Arc<ShardReplica>,
+    pub inbox_id: Arc<str>,
+    pub strategy: ShareStrategy,
+    /// The first read error. The queue looks empty from then on, so that no later message overtakes the unreadable one.
+    pub error: Option<io::Error>,
+}
+
+impl ReplicaQueueSource {
+    pub fn is_empty(&self) -> bool {
+        self.replica.shard().inbox(&self.inbox_id).is_none_or(|inbox| inbox.is_empty())
+    }
+
+    fn read(&self, positions: &RangeInclusive<u64>) -> io::Result<Option<QueueItem<StoredMessage>>> {
+        let queued = self.replica.shard().first_message_in(&self.inbox_id, positions);
+        let Some(queued) = queued else { return Ok(None) };
+        let body = self.replica.load_body(queued.body.ok_or(io::ErrorKind::InvalidData)?)?;
+        Ok(Some(QueueItem {
+            position: queued.position,
+            key: self.key_hash(&body)?.unwrap_or(queued.position),
+            is_exactly_once: queued.entry.qos == QoS::ExactlyOnce,
+            bytes: body.len(),
+            message: StoredMessage { body, expires_at: queued.expires_at },
+        }))
+    }
+
+    fn key_hash(&self, body: &Bytes) -> io::Result<Option<u64>> {
+        if self.strategy == ShareStrategy::RoundRobin {
+            return Ok(None);
+        }
+        let message = WireMessage::decode(body.clone()).map_err(io::Error::other)?;
+        Ok(self.strategy.key_hash(&message.publisher, &message.topic))
+    }
+}
+
+impl QueueSource for ReplicaQueueSource {
+    type Message = StoredMessage;
+
+    fn first_in(&mut self, positions: RangeInclusive<u64>) -> Option<QueueItem<StoredMessage>> {
+        if self.error.is_some() {
+            return None;
+        }
+        retry_if_body_removed(|| self.read(&positions)).unwrap_or_else(|error| {
+            self.error = Some(error);
+            None
+        })
+    }
+}
