@@ -1,7 +1,7 @@
 //! [`Cluster`], the handle through which the broker uses the roster, the shards and the links to other nodes.
 //!
 //! This file has the roster commands for subscriptions, the registry and draining. The submodules add claims, inboxes,
-//! membership operations, readiness and status, and start the node.
+//! the queues of shared subscriptions, membership operations, readiness and status, and start the node.
 
 mod claim;
 pub(crate) mod durable;
@@ -9,6 +9,7 @@ pub(crate) mod files;
 mod members;
 mod readiness;
 pub(crate) mod server;
+mod shared_groups;
 mod start;
 mod status;
 
@@ -52,6 +53,7 @@ use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
 use crate::replica::retained_watermarks::RetainedWatermarks;
 use crate::shard::ShardRouter;
+use crate::shared_group::link::GroupLinks;
 use crate::transport::forward::OutboundLinks;
 
 pub use claim::ClaimOutcome;
@@ -103,6 +105,7 @@ struct ClusterInner {
     barrier: watch::Receiver<LogIndex>,
     groups: Arc<RaftGroups>,
     shards: Arc<ShardRouter>,
+    group_links: Arc<GroupLinks>,
     /// Held by the one caller of [`Cluster::wait_until_ready`] that polls, while the others queue.
     readiness_poll: tokio::sync::Mutex<()>,
     draining: AtomicBool,

@@ -7,6 +7,7 @@
 //! - `recovery`: backups, rebuilding a cluster from a backup or from one disk, and repairing a corrupt node
 //! - `membership`: joining and leaving, shard placement, and the roster leader's maintenance work
 //! - `presence`: keeps the local presence history up to date, and copies it between nodes
+//! - `shared_group`: delivers the queues of shared subscriptions to their members
 //! - `shard`: commands to shards, and reads from local and remote replicas
 //! - `consensus`: batching and proposing commands, leases, and the glue to openraft
 //! - `transport`: connections, streams and links between nodes
@@ -25,6 +26,7 @@ mod presence;
 mod recovery;
 mod replica;
 mod shard;
+mod shared_group;
 // The simulation replaces functions of Linux's C library.
 #[cfg(test)]
 #[cfg(target_os = "linux")]
@@ -53,13 +55,14 @@ pub use presence::{HistoryError, PresenceHistory};
 pub use recovery::{backup, recover, restore};
 pub use replica::retained_watermarks::RetainedWatermarks;
 pub use replica::ticker::AdaptiveTicker;
-pub use replica::{ClusterObserver, feed};
+pub use replica::{ClusterObserver, DeadLetterOutcome, feed};
 pub use rollcall_storage::{DiskSpace, FileStore, FileStoreError, PendingFile, RaftLogStats, is_sha256};
 pub use rollcall_util::supervisor::{NodeFailure, Supervisor};
 pub use shard::{
     InboxDepth, InboxMessage, InboxReader, InboxState, OrderingPermit, ReadLimit, RetainFuture, RetainedMessagePage,
     RetainedReadPoint, ShardResponse, ShardResponseFuture,
 };
+pub use shared_group::{GroupMember, GroupMemberOptions, GroupMessage, Settlement};
 pub use transport::forward;
 pub use transport::handshake_limiter::{HandshakeLimiter, HandshakePermit};
 pub use transport::relay::{RelayError, RelayHandler, RelayResponse};

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::{RwLock, RwLockReadGuard};
 use prost::Message as _;
 use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId, Seq};
@@ -30,6 +31,8 @@ use rollcall_state::message::{self, from_body};
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_state::roster::{LostConnection, PendingWill, RegistryChange, Roster, RosterEffects};
 use rollcall_state::routes::RouteTable;
+use rollcall_state::shared_group::scheduler::DeadLetterReason;
+use rollcall_state::shared_group::{GroupQueue, SharedGroup};
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::node::clock::{LogClock, boottime};
@@ -71,10 +74,36 @@ pub trait ClusterObserver: Send + Sync + 'static {
     /// Called with the events of a batch that this process has proposed, beginning with its registration. An event is
     /// thus reported on at most one node, and not again when the log is replayed.
     fn on_own_batch_applied(&self, _roster: &Roster, _events: &[LifecycleEvent]) {}
+    /// Called when a shared subscription has got a queue, which its local members must now join.
+    fn on_group_queue_created(&self, _subscription: &str) {}
+    /// Called with the number of messages from a group's queue that were assigned to a member again.
+    fn on_group_redeliveries(&self, _count: u64) {}
+    /// Publishes a message that a group could not deliver on the group's dead-letter topic.
+    fn publish_dead_letter(
+        &self,
+        _queue: &GroupQueue,
+        _message: Message,
+        _reason: DeadLetterReason,
+    ) -> BoxFuture<'static, DeadLetterOutcome> {
+        Box::pin(std::future::ready(DeadLetterOutcome::Kept))
+    }
     /// Returns this node's activity samples after a Unix time, oldest first and at most one step apart.
     fn activity(&self, _after_ms: u64, _step_ms: u64) -> Vec<ActivitySample> {
         Vec::new()
     }
+}
+
+/// What has become of a message that a shared subscription could not deliver.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeadLetterOutcome {
+    /// The subscribers of the dead-letter topic have it.
+    Published,
+    /// It was not published, and stays in the queue.
+    Kept,
+    /// Nobody is subscribed to the dead-letter topic, and no member may ever receive it.
+    Dropped,
+    /// It has left the queue in the meantime.
+    NotQueued,
 }
 
 /// The local copy of the roster, with the routing table and the event log that are derived from it.
@@ -242,15 +271,22 @@ impl RosterReplica {
     }
 
     fn apply_route_changes(&self, index: LogIndex, effects: &RosterEffects) {
-        if effects.route_changes.is_empty() {
+        if effects.route_changes.is_empty() && effects.queue_changes.is_empty() {
             return;
         }
         let mut routes = self.routes.write();
         for change in &effects.route_changes {
             routes.apply_change(change);
         }
+        for change in &effects.queue_changes {
+            routes.set_queue(&change.subscription, change.queue.clone());
+        }
         self.routes_generation.fetch_add(1, Ordering::AcqRel);
         self.route_index.store(index.0, Ordering::Release);
+        drop(routes);
+        for change in effects.queue_changes.iter().filter(|change| change.is_new) {
+            self.observer.on_group_queue_created(&change.subscription);
+        }
     }
 
     /// Passes a will to the local live sessions, with its remaining lifetime as of the log time `now`.
@@ -313,6 +349,9 @@ impl RosterReplica {
         *routes = RouteTable::new(self.me);
         for change in roster.initial_route_changes() {
             routes.apply_change(&change);
+        }
+        for queue in roster.shared_groups().filter_map(SharedGroup::queue) {
+            routes.set_queue(&queue.subscription, Some(queue.clone()));
         }
         drop(routes);
         self.routes_generation.fetch_add(1, Ordering::AcqRel);

@@ -67,6 +67,7 @@ pub(crate) fn test_config(route_lease: Duration) -> ClusterNodeConfig {
             },
             max_bytes: 1 << 30,
         },
+        shared: Default::default(),
         internal_inbox_limits: InboxLimits::default(),
         inbox_limits: InboxLimits::default(),
         inbox_memory_bytes: 1 << 20,

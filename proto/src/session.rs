@@ -23,6 +23,7 @@ pub use action::{
     SessionClose, SubscribeRequest, UnsubscribeRequest,
 };
 pub use config::{ClientIdPolicy, KeepAliveGrace, KeepAliveOutOfRange, OverflowPolicy, SessionConfig};
+pub use outbound::FIRST_GROUP_PACKET_ID;
 
 use crate::packet::{Packet, Version, Will};
 use crate::properties::ConnAckProperties;

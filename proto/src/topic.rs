@@ -6,6 +6,9 @@ pub const MAX_TOPIC_LEN: usize = 65_535;
 /// The prefix of a shared subscription's filter.
 pub const SHARE_PREFIX: &str = "$share/";
 
+/// The prefix of the topics on which the server publishes what a shared subscription could not deliver.
+pub const DEAD_LETTER_PREFIX: &str = "$dead-letter/";
+
 /// The topics under which the server publishes lifecycle events: Rollcall's own, and the device status topic of Alibaba
 /// Cloud's IoT platform.
 pub const EVENT_TOPIC_ROOTS: [&str; 2] = ["$events", "/as/mqtt/status"];

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{QoS, Will};
-use rollcall_proto::topic::TopicFilter;
+use rollcall_proto::topic::{DEAD_LETTER_PREFIX, TopicFilter};
 
 use super::files::PolicyFile;
 use super::policy::PolicyAction;
@@ -273,7 +273,10 @@ impl CompiledRules {
             return connect_decision;
         }
         let first = applicable.iter().find(|candidate| request.matches(&candidate.policy.resolve_for(principal)));
-        RuleDecision::from_first_match(first, allows_by_default || matches!(request, AccessRequest::Receive { .. }))
+        let policies = applicable.iter().map(|candidate| candidate.policy.resolve_for(principal));
+        let policies = policies.filter(ResolvedPolicy::has_topic_actions).collect();
+        let permissions = ClientPermissions { policies, allows_by_default, receives_all: false };
+        RuleDecision::from_first_match(first, permissions.default_decision(request))
     }
 }
 
@@ -301,6 +304,12 @@ pub(super) fn strip_share_prefix(filter: &str) -> &str {
     TopicFilter::parse(filter).map_or(filter, |parsed| parsed.filter)
 }
 
+/// Returns whether a subscription is for dead letters. They carry messages past the policies on their original topics,
+/// so a client that is denied anything needs an explicit permission.
+fn is_dead_letter_filter(filter: &str) -> bool {
+    strip_share_prefix(filter).starts_with(DEAD_LETTER_PREFIX)
+}
+
 /// The permissions of one connected client: its resolved policies and the default decision.
 #[derive(Clone, Debug)]
 pub struct ClientPermissions {
@@ -323,7 +332,13 @@ impl ClientPermissions {
 
     /// Returns whether the request is allowed if no policy matches it.
     pub fn default_decision(&self, request: AccessRequest<'_>) -> bool {
-        self.allows_by_default || matches!(request, AccessRequest::Receive { .. })
+        match request {
+            AccessRequest::Receive { .. } => true,
+            AccessRequest::Subscribe { filter, .. } if is_dead_letter_filter(filter) => self.is_unrestricted(),
+            AccessRequest::Connect | AccessRequest::Publish { .. } | AccessRequest::Subscribe { .. } => {
+                self.allows_by_default
+            }
+        }
     }
 
     pub fn may_receive_all(&self) -> bool {
@@ -342,9 +357,8 @@ impl ClientPermissions {
 
     /// Returns whether the client may subscribe to `filter`, which may have a `$share/GROUP/` prefix.
     pub fn may_subscribe(&self, filter: &str, qos: QoS) -> bool {
-        let filter = strip_share_prefix(filter);
-        let first = self.policies.iter().find(|policy| policy.matches_subscribe(filter, qos));
-        first.map_or(self.allows_by_default, |policy| policy.effect == PolicyEffect::Allow)
+        let request = AccessRequest::Subscribe { filter, qos };
+        self.policy_decision(request).unwrap_or_else(|| self.default_decision(request))
     }
 }
 

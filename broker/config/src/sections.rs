@@ -13,6 +13,7 @@ mod listeners;
 mod node;
 mod secret;
 mod session;
+mod shared;
 mod sinks;
 mod storage;
 
@@ -31,6 +32,7 @@ pub use listeners::{
 pub use node::{DrainSection, NodeSection, RateLimits};
 pub use secret::SecretString;
 pub use session::SessionSection;
+pub use shared::{SharedSection, SharedStrategy};
 pub use sinks::SinksSection;
 pub use storage::{DiskSection, InboxOverflowAction, InboxSection, LowSpaceAction, RetainedSection};
 
@@ -66,6 +68,10 @@ config_section! {
         /// Messages queued for a session.
         #[config(section)]
         pub inbox: InboxSection,
+        /// Shared subscriptions. Use the same values on all nodes. Declared groups (`/api/v1/shared-groups`) can have
+        /// their own.
+        #[config(section)]
+        pub shared: SharedSection,
         /// Retained messages: at most one per topic.
         #[config(section)]
         pub retained: RetainedSection,

@@ -7,8 +7,10 @@
 //!
 //! The submodules fall into three groups:
 //!
-//! - state: `framed`, `authorization`, `restrictions`, `publish_queue`, `inbox`, `events`, `retained`, `requests`
-//! - handlers: `connect`, `subscribe`, `publish`, `deliver`, `external_authorization`, `inherited`, `system`, `close`
+//! - state: `framed`, `authorization`, `restrictions`, `publish_queue`, `inbox`, `groups`, `events`, `retained`,
+//!   `requests`
+//! - handlers: `connect`, `subscribe`, `publish`, `deliver`, `group_delivery`, `external_authorization`, `inherited`,
+//!   `system`, `close`
 //! - interfaces for other crates: `client_handle`, `sessionless`, `reader`
 
 mod authorization;
@@ -19,6 +21,8 @@ mod deliver;
 mod events;
 mod external_authorization;
 mod framed;
+mod group_delivery;
+mod groups;
 mod inbox;
 mod inherited;
 mod lazy_queue;
@@ -67,6 +71,7 @@ use crate::system_topics::SystemTopics;
 use authorization::ClientAuthorization;
 use events::EventCursor;
 use framed::{EndOfStream, FramedTransport};
+use groups::GroupMemberships;
 use inbox::InboxCursor;
 use publish_queue::{DeferredInput, InboundPublish, PendingAcks, PublishQueue, Unblocked};
 use requests::{ConnectionResponse, PendingRequests};
@@ -147,6 +152,8 @@ pub struct Connection {
     pending_acks: PendingAcks,
     /// The read position in the inbox, if the session is persistent.
     inbox: Option<Box<InboxCursor>>,
+    /// Set once the client has joined a shared subscription that has a queue.
+    groups: Option<Box<GroupMemberships>>,
     /// The read position in the event log, if the client subscribes to events or `$SYS`.
     events: Option<Box<EventCursor>>,
     retained: RetainedScanQueue,
@@ -181,7 +188,7 @@ enum WakeReason {
     /// Publishes of the client were confirmed, and their acknowledgements are queued.
     PublishesAcknowledged,
     Mailbox,
-    /// The inbox, the event log or a retained scan may have messages for the client.
+    /// The inbox, a group's queue, the event log or a retained scan may have messages for the client.
     StoredMessages,
     Timer,
 }
@@ -227,6 +234,7 @@ impl Connection {
             publish_queue: PublishQueue::new(RateQuota::new(&listener.client_rates, accepted_at)),
             pending_acks: PendingAcks::default(),
             inbox: None,
+            groups: None,
             events: None,
             retained: RetainedScanQueue::default(),
             requests: PendingRequests::default(),
@@ -429,7 +437,7 @@ impl Connection {
             ConnectionResponse::DeliveryAuthorized(decision) => return self.on_delivery_authorized(decision),
             ConnectionResponse::Claimed(claimed) => self.on_claim_response(claimed),
             ConnectionResponse::Subscribed(pending, result) => self.on_subscribed(*pending, result),
-            ConnectionResponse::SubscriptionsRevoked(Ok(_)) => {}
+            ConnectionResponse::SubscriptionsRevoked(Ok(_)) => self.sync_group_memberships(),
             // The removal is retried when the session is resumed.
             ConnectionResponse::SubscriptionsRevoked(Err(error)) => {
                 let client_id = self.session.client_id();
@@ -442,6 +450,7 @@ impl Connection {
             ConnectionResponse::PubRelCommitted(id, Ok(())) => self.session.send_pubcomp(id),
             // The client resends its PUBREL on its next connection.
             ConnectionResponse::PubRelCommitted(_, Err(error)) => tracing::debug!(%error, "failed to commit PUBREL"),
+            ConnectionResponse::GroupMessageTaken(id, outcome) => self.on_group_message_taken(id, outcome),
             ConnectionResponse::RetainedPage(scan, page) => self.on_retained_page(*scan, page),
             ConnectionResponse::RetainedEnqueued => self.retained.on_page_delivered(),
             ConnectionResponse::GatewayReply(reply) => {

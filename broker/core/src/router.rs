@@ -3,6 +3,7 @@
 //! Matching uses this node's copy of the roster, which is valid while the node holds a route lease.
 
 mod batch;
+mod dead_letter;
 mod destinations;
 mod direct;
 pub mod drain;

@@ -106,13 +106,7 @@ impl Cluster {
         delivery: &Delivery,
         read_point: Option<RetainedReadPoint>,
     ) -> ShardResponseFuture {
-        let target = InboxTarget {
-            client_id: client_id.into(),
-            incarnation: incarnation.0,
-            qos: delivery.qos as u32,
-            retain: delivery.retain,
-            subscription_ids: delivery.subscription_ids.as_slice().to_vec(),
-        };
+        let target = InboxTarget::for_delivery(client_id, incarnation, delivery);
         let message = self.encode_inbox_body(&delivery.message, [&target]);
         let expires_in_ms = remaining_lifetime_ms(&delivery.message);
         let copy_as_of = read_point.map_or(0, |read_point| read_point.index.0);

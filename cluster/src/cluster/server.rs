@@ -37,8 +37,9 @@ use crate::recovery::backup::part::serve_backup;
 use crate::recovery::survey;
 use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
-use crate::shard::serve::{serve_inbox, serve_retained};
+use crate::shard::serve::{serve_group_depths, serve_inbox, serve_retained};
 use crate::shard::{ShardReplica, ShardRouter};
+use crate::shared_group::dispatcher::GroupDispatchers;
 use crate::transport::forward::InboundLinks;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
@@ -82,6 +83,7 @@ pub(crate) struct NodeService {
     pub downtime_clock: Arc<DowntimeClock>,
     pub shards: Arc<ShardRouter>,
     pub disk_space: Arc<DiskSpaceMonitor>,
+    pub group_dispatchers: Arc<GroupDispatchers>,
 }
 
 #[tonic::async_trait]
@@ -434,6 +436,27 @@ impl Node for NodeService {
             ack.ok_or_else(|| Status::aborted("superseded by a newer stream of the same node"))
         });
         Ok(Response::new(Box::pin(acks)))
+    }
+
+    type ConsumeGroupStream = ResponseStream<wire::GroupAssignments>;
+
+    async fn consume_group(
+        &self,
+        request: Request<Streaming<wire::GroupReport>>,
+    ) -> Result<Response<Self::ConsumeGroupStream>, Status> {
+        let mut reports = request.into_inner();
+        let first = reports.message().await?.ok_or_else(|| Status::invalid_argument("the group stream is empty"))?;
+        let later = tokio_stream::StreamExt::map_while(reports, Result::ok).boxed();
+        let assignments = self.group_dispatchers.connect(first, later)?;
+        Ok(Response::new(Box::pin(ReceiverStream::new(assignments).map(Ok))))
+    }
+
+    async fn group_depths(
+        &self,
+        request: Request<wire::GroupDepthsRequest>,
+    ) -> Result<Response<wire::GroupDepthsReply>, Status> {
+        let request = request.into_inner();
+        serve_group_depths(&*self.shard(request.shard())?, &request).await.map(Response::new)
     }
 }
 

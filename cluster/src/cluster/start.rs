@@ -51,6 +51,8 @@ use crate::replica::spill::SpillManager;
 use crate::replica::{ClusterObserver, RosterReplica};
 use crate::shard::ShardRouter;
 use crate::shard::wills::WillPublisher;
+use crate::shared_group::dispatcher::GroupDispatchers;
+use crate::shared_group::link::GroupLinks;
 use crate::transport::addresses::AddressBook;
 use crate::transport::forward::{InboundLinks, OutboundLinks};
 use crate::transport::log_once::LogOnce;
@@ -186,6 +188,7 @@ impl Cluster {
         let drain_requested = watch::Sender::new(false);
         spawn_disk_tasks(&context, &shards, &data_dir);
         let peer_monitor = PeerMonitor::default();
+        let group_dispatchers = GroupDispatchers::new(context.clone(), shards.clone(), peer_monitor.clone());
         let inner = ClusterInner {
             config: config.clone(),
             replica: replica.clone(),
@@ -196,6 +199,7 @@ impl Cluster {
             barrier: barrier.subscribe(),
             groups: groups.clone(),
             shards: shards.clone(),
+            group_links: GroupLinks::new(context.clone(), group_dispatchers.clone()),
             readiness_poll: tokio::sync::Mutex::default(),
             draining: AtomicBool::new(false),
             caught_up: spawn_catch_up(&context, shards.clone(), &downtime_clock),
@@ -221,6 +225,7 @@ impl Cluster {
             downtime_clock: downtime_clock.clone(),
             shards: shards.clone(),
             disk_space: disk_space.clone(),
+            group_dispatchers,
         };
         let supervisor = config.supervisor.clone();
         supervisor.spawn("node server", serve(server, connections));
@@ -229,19 +234,28 @@ impl Cluster {
         spawn_liveness_tasks(&context, peer_monitor.clone(), barrier.clone());
         let maintenance = build_maintenance_task(&context, roster, &proposals, &peer_monitor, downtime_clock);
         supervisor.spawn("maintenance", maintenance.run());
-        let will_publisher = WillPublisher {
-            config: config.clone(),
-            replica: replica.clone(),
-            leader_service: leader_service.clone(),
-            proposals: proposals.clone(),
-            shards: shards.clone(),
-            barrier: barrier.subscribe(),
-        };
-        supervisor.spawn("wills", will_publisher.run().instrument(group_span(GroupId::ROSTER)));
+        spawn_will_publisher(&context, &proposals, &shards, &barrier);
         supervisor.spawn("presence", PresenceIndexer::new(context.clone(), proposals.clone()).run());
         supervisor.spawn("shard manager", ShardManager::new(context.clone(), shards, spill, proposals).run());
         Cluster { inner: Arc::new(inner) }
     }
+}
+
+fn spawn_will_publisher(
+    context: &NodeContext,
+    proposals: &RosterClient,
+    shards: &Arc<ShardRouter>,
+    barrier: &watch::Sender<LogIndex>,
+) {
+    let will_publisher = WillPublisher {
+        config: context.config.clone(),
+        replica: context.replica.clone(),
+        leader_service: context.leader_service.clone(),
+        proposals: proposals.clone(),
+        shards: shards.clone(),
+        barrier: barrier.subscribe(),
+    };
+    context.config.supervisor.spawn("wills", will_publisher.run().instrument(group_span(GroupId::ROSTER)));
 }
 
 /// Spawns the tasks for heartbeats, pings, leases and the barrier.

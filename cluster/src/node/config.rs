@@ -8,6 +8,7 @@ use rollcall_proto::schema::roster::{ConnectionLimits, PresenceSettings};
 use rollcall_proto::schema::shard::{InboxLimits, RetainedLimits};
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
+use rollcall_state::shared_group::SharedGroupDefaults;
 use rollcall_util::supervisor::Supervisor;
 
 use crate::node::meters::ClusterMetrics;
@@ -96,6 +97,8 @@ pub struct ClusterNodeConfig {
     pub inbox_limits: InboxLimits,
     /// `sinks.max_messages` and `sinks.max_bytes`: the inbox limits of internal sessions.
     pub internal_inbox_limits: InboxLimits,
+    /// `shared.*`: the settings of shared subscriptions that their declarations do not replace.
+    pub shared: SharedGroupDefaults,
     /// `retained.max_messages` and `retained.max_bytes`, for the whole cluster.
     pub retained_limits: RetainedLimits,
     /// `inbox.max_memory`: how much memory message bodies may take before they are spilled to disk.

@@ -13,6 +13,7 @@ use rollcall_proto::schema::roster::{self, InboxOverflowed};
 use rollcall_proto::schema::shard::{CloseInbox, ForgetOrigins, OriginKind, SweepExpired, shard_command};
 use rollcall_state::inbox::OriginKey;
 use rollcall_state::page_map::PAGE_COUNT;
+use rollcall_state::shared_group::subscription_of_inbox;
 use tokio::sync::watch;
 
 use super::{ShardReplica, ShardRouter};
@@ -56,8 +57,8 @@ impl ShardCleanupTask {
         }
     }
 
-    /// Closes the inboxes in `pages` whose sessions are no longer in the roster. Inboxes that were opened after the
-    /// local roster's index are skipped.
+    /// Closes the inboxes in `pages` whose sessions or groups are no longer in the roster. Inboxes that are newer than
+    /// the local roster are skipped.
     async fn close_ended_inboxes(&self, pages: Range<usize>) {
         let roster_index = *self.roster.applied().borrow();
         let ended: Vec<CloseInbox> = {
@@ -66,8 +67,9 @@ impl ShardCleanupTask {
             let is_alive = |client_id: &str, incarnation: Epoch| {
                 roster.session(client_id).is_some_and(|session| session.durable && session.incarnation == incarnation)
             };
-            let ended = shard.inboxes(pages).filter(|(client_id, inbox)| {
-                inbox.roster_index() <= roster_index.0 && !is_alive(client_id, inbox.incarnation())
+            let ended = shard.inboxes(pages).filter(|(client_id, inbox)| match subscription_of_inbox(client_id) {
+                Some(_) => roster.has_queue_ended(client_id, inbox.incarnation()),
+                None => inbox.roster_index() <= roster_index.0 && !is_alive(client_id, inbox.incarnation()),
             });
             let close = |(client_id, inbox): (&str, &rollcall_state::inbox::Inbox)| CloseInbox {
                 client_id: client_id.to_owned(),
@@ -111,7 +113,7 @@ impl ShardCleanupTask {
                     OriginKind::ExactlyOnce => session.incarnation == source.incarnation,
                     OriginKind::Will => true,
                 });
-                if mark.updated_at < cutoff && !is_alive {
+                if mark.updated_at < cutoff && !is_alive && roster.queue_of_inbox(&source.client_id).is_none() {
                     origins.push(source.to_origin(mark.last_number()));
                 }
             }

@@ -15,6 +15,7 @@ use rollcall_state::inbox::is_client_publish;
 use rollcall_state::message::from_body;
 use rollcall_state::roster::SessionOwner;
 use rollcall_state::roster::level::{ORDERED_TAKEOVER, RETAINED_ORDER};
+use rollcall_state::shared_group::subscription_of_inbox;
 use tokio::sync::{Notify, oneshot};
 use tracing::Instrument as _;
 
@@ -179,10 +180,16 @@ impl BatchListener for ShardClient {
         let mut last_warning = self.last_overflow_warning.lock();
         if last_warning.is_none_or(|last_warning| now >= last_warning + OVERFLOW_WARNING_INTERVAL) {
             *last_warning = Some(now);
-            tracing::warn!(
-                client_id = full_client_id,
-                "dropped messages for a session, and possibly others: its inbox is full. To keep more, raise inbox.max_messages or inbox.max_bytes"
-            );
+            match full_client_id.and_then(subscription_of_inbox) {
+                Some(subscription) => tracing::warn!(
+                    subscription,
+                    "dropped messages for a shared subscription, and possibly others: its queue is full. To keep more, declare the group with a higher max_messages or max_bytes"
+                ),
+                None => tracing::warn!(
+                    client_id = full_client_id,
+                    "dropped messages for a session, and possibly others: its inbox is full. To keep more, raise inbox.max_messages or inbox.max_bytes"
+                ),
+            }
         }
     }
 }

@@ -128,7 +128,8 @@ impl ShardReplica {
         after: u64,
         limit: usize,
     ) -> io::Result<(Vec<InboxMessage>, bool)> {
-        self.retry_if_body_removed(|clock| {
+        retry_if_body_removed(|| {
+            let clock = &ClockReading::take(self);
             let waiting = self.shard().read_inbox(client_id, incarnation, after, limit);
             let count = waiting.len();
             let mut bytes = 0;
@@ -172,7 +173,8 @@ impl ShardReplica {
         limit: ReadLimit,
         before: Option<u64>,
     ) -> io::Result<RetainedMessagePage> {
-        self.retry_if_body_removed(|clock| {
+        retry_if_body_removed(|| {
+            let clock = &ClockReading::take(self);
             let page = self.shard().find_retained(filter, after, limit.messages, before, clock.log);
             let mut messages = Vec::new();
             let mut bytes = 0;
@@ -188,20 +190,20 @@ impl ShardReplica {
         })
     }
 
-    /// Repeats `read` if it fails with `NotFound`. A spilled body can be removed between its lookup and its read, and a
-    /// new lookup then gives a different result.
-    fn retry_if_body_removed<T>(&self, read: impl Fn(&ClockReading) -> io::Result<T>) -> io::Result<T> {
-        // There is no delay, so this does not block.
-        let no_delay = Backoff::new(Duration::ZERO, Duration::ZERO);
-        let is_removed = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-        retry_blocking(MAX_READ_ATTEMPTS, no_delay, is_removed, || read(&ClockReading::take(self)))
-    }
-
     fn load_message(&self, body: BodyRef, expires_at: Option<BootTime>) -> io::Result<(Arc<Message>, QueueStamp)> {
         let bytes = self.load_body(body)?;
         let message = message::from_stamped_body(bytes, expires_at).map(|(message, stamp)| (Arc::new(message), stamp));
         message.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "failed to decode stored message"))
     }
+}
+
+/// Repeats `read` if it fails with `NotFound`. A spilled body can be removed between its lookup and its read, and a new
+/// lookup then gives a different result.
+pub(crate) fn retry_if_body_removed<T>(read: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    // There is no delay, so this does not block.
+    let no_delay = Backoff::new(Duration::ZERO, Duration::ZERO);
+    let is_removed = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+    retry_blocking(MAX_READ_ATTEMPTS, no_delay, is_removed, read)
 }
 
 /// The shard's log time and the local boot time at the same moment, to convert expiry times between them.

@@ -11,7 +11,7 @@ use rollcall_proto::ids::{GroupId, LogIndex, LogTime};
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, WillId, roster_command};
 use rollcall_proto::schema::shard::{self, Enqueue, HandoffOrigin, OriginKind, SetRetained, ShardTargets};
-use rollcall_state::message::{from_body, with_nonce, with_retained_index};
+use rollcall_state::message::{from_body, with_nonce, with_queued_at, with_retained_index};
 use rollcall_state::roster::PendingWill;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_state::targets::{TargetCollector, add_target};
@@ -22,6 +22,7 @@ use crate::cluster::durable::nonce_for;
 use crate::consensus::error::ClusterError;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::propose::RosterClient;
+use crate::node::clock::wall_ms;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::shard::ShardRouter;
@@ -138,7 +139,10 @@ impl WillPublisher {
         for will in &matched {
             let Some(message) = from_body(will.will.message.clone(), None) else { continue };
             for ShardTargets { shard, targets } in self.inbox_targets(&message) {
-                let body = with_retained_index(&will.will.message, will.retained_index);
+                let mut body = with_retained_index(&will.will.message, will.retained_index);
+                if targets.iter().any(|target| target.group_limits.is_some()) {
+                    body = with_queued_at(&body, wall_ms());
+                }
                 let enqueue = Enqueue {
                     message: with_nonce(&body, nonce_for(&self.replica, &targets)),
                     targets,
@@ -170,12 +174,14 @@ impl WillPublisher {
         self.proposals.propose(roster_command::Kind::DeliveredWills(DeliveredWills { up_to })).await.map(|_| ())
     }
 
-    /// Returns the persistent sessions that should receive a will, grouped by shard.
+    /// Returns the persistent sessions and the queues of groups that should receive a will, grouped by shard.
     fn inbox_targets(&self, message: &Message) -> Vec<ShardTargets> {
         let mut collector = TargetCollector::default();
         let mut shared = Vec::new();
+        let mut queues = Vec::new();
         self.replica.routes().for_each_match(&message.topic, |route| {
             collector.add(route);
+            queues.extend(route.shared.values().filter_map(|group| group.queue_for(message).cloned()));
             let members = route.shared.values().filter_map(|group| group.member_for_will(message));
             shared.extend(members.filter_map(|(client_id, member)| member.inbox_target(client_id, message)));
         });
@@ -183,6 +189,10 @@ impl WillPublisher {
         let mut targets = collector.finish(|client_id| roster.shard_of(client_id)).for_message(message);
         for target in shared {
             add_target(&mut targets, roster.shard_of(&target.client_id), target);
+        }
+        for queue in queues {
+            let limits = self.config.shared.settings_of(Some(&queue)).inbox_limits();
+            add_target(&mut targets, queue.shard, queue.inbox_target(message, limits));
         }
         targets
     }

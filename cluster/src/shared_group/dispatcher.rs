@@ -356,7 +356,11 @@ impl GroupDispatcher {
             self.last_dead_letter_warning = Some(now);
             let filter = format!("{DEAD_LETTER_PREFIX}{}/#", self.queue.name());
             let reason = letter.reason.as_str();
-            tracing::warn!(reason, dead_letters = filter, "failed to deliver a message of a shared subscription; {action}");
+            tracing::warn!(
+                reason,
+                dead_letters = filter,
+                "failed to deliver a message of a shared subscription; {action}"
+            );
         }
     }
 }

@@ -135,6 +135,7 @@ pub(super) fn node_config(node: usize, nodes: usize, root: &std::path::Path) -> 
         // Small, so that the messages of slow subscribers are spilled to disk.
         inbox_memory_bytes: 1 << 10,
         disk_reserve_bytes: disks::DISK_BYTES,
+        shared: Default::default(),
         internal_inbox_limits: Default::default(),
         inbox_limits: rollcall_proto::schema::shard::InboxLimits {
             max_messages: 1_000_000,

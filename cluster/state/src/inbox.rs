@@ -9,7 +9,8 @@
 //!    as *handoffs* until `ConfirmHandoffs`.
 //! 4. `SweepExpired` removes expired messages, and `CloseInbox` removes the inbox once its session has ended.
 //!
-//! `SetRetained` sets or removes the retained message of a topic.
+//! `SetRetained` sets or removes the retained message of a topic. The queue of a [shared
+//! subscription](crate::shared_group) is an inbox too.
 //!
 //! [`Shard::apply`] is a pure function of the log: the same entries give the same state on every replica. It uses no
 //! clock (time comes with the entry), no random numbers and no hash order. Whether a message body is in memory or
@@ -20,6 +21,7 @@
 mod bodies;
 mod effects;
 mod entries;
+mod group_queue;
 mod invariants;
 mod origins;
 mod qos2;
@@ -174,6 +176,8 @@ impl Shard {
             Some(Kind::Close(close)) => self.close(close, effects),
             Some(Kind::Sweep(sweep)) => self.sweep(sweep, effects),
             Some(Kind::ForgetOrigins(forget)) => done(self.origins.forget(forget)),
+            Some(Kind::TakeFromGroup(take)) => self.take_from_group(take, effects),
+            Some(Kind::PurgeGroup(purge)) => self.purge_group(purge, effects),
             // A command that is unknown to this version changes nothing.
             None => stale(),
         }

@@ -4,6 +4,7 @@
 //!   registry.
 //! - [`inbox`] has the state of a shard: retained messages and the inboxes of persistent sessions.
 //! - [`routes`], [`targets`] and [`delivery_options`] derive from the roster where a publish goes.
+//! - [`shared_group`] has the queues of shared subscriptions, and decides which member gets each message.
 //! - [`group_query`] selects registered clients by their attributes.
 //! - [`page_map`] and [`sorted_map`] are the copy-on-write maps that make snapshots cheap.
 //!
@@ -17,6 +18,7 @@ pub mod message;
 pub mod page_map;
 pub mod roster;
 pub mod routes;
+pub mod shared_group;
 pub mod snapshot_records;
 pub mod sorted_map;
 pub mod targets;

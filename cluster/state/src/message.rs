@@ -91,7 +91,7 @@ pub fn from_body(body: Bytes, expires_at: Option<BootTime>) -> Option<Message> {
 /// The metadata that is added to a message when it is enqueued in an inbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueStamp {
-    /// Wall-clock time since the Unix epoch. 0 for wills, and for messages enqueued by earlier versions.
+    /// Wall-clock time since the Unix epoch. 0 for wills outside the queues of groups, and for messages enqueued by earlier versions.
     pub queued_at_ms: u64,
     /// A random number that makes the id of a message for a sink unique. 0 for all other messages.
     pub nonce: u64,
@@ -121,6 +121,11 @@ pub fn with_retained_index(body: &Bytes, retained_index: u64) -> Bytes {
 /// Returns the body with its [`QueueStamp::nonce`] set.
 pub fn with_nonce(body: &Bytes, nonce: u64) -> Bytes {
     append_fields(body, &wire::WireMessage { nonce, ..wire::WireMessage::default() })
+}
+
+/// Returns the body with its [`QueueStamp::queued_at_ms`] set.
+pub fn with_queued_at(body: &Bytes, queued_at_ms: u64) -> Bytes {
+    append_fields(body, &wire::WireMessage { queued_at_ms, ..wire::WireMessage::default() })
 }
 
 /// Overrides fields of a body without decoding it: in protobuf, an appended field replaces an earlier value.

@@ -1,5 +1,5 @@
 //! The roster state machine, which every node replicates: nodes, sessions, subscriptions, limits, wills, shard
-//! placements, presence groups and the registry.
+//! placements, presence groups, the queues of shared subscriptions and the registry.
 //!
 //! Nodes propose batches of commands to the roster's Raft log, and every node applies them to its own [`Roster`]. Two
 //! kinds of epoch fence outdated proposers:
@@ -29,6 +29,7 @@ pub mod presence;
 mod registry;
 mod release;
 mod session;
+mod shared_groups;
 mod snapshot;
 mod sorted_list;
 mod subscription;
@@ -47,7 +48,7 @@ use rollcall_proto::schema::roster::{
     RosterCommand, ShardPlacement, Stale, roster_command, roster_outcome,
 };
 
-pub use effects::{LostConnection, RegistryChange, RosterEffects, RouteChange};
+pub use effects::{LostConnection, QueueChange, RegistryChange, RosterEffects, RouteChange};
 pub use internal::INTERNAL_USERNAME;
 pub use list::{SessionFilter, SessionPage};
 pub use peer::PeerInfo;
@@ -67,6 +68,7 @@ use index::{ClientSessionCounts, DeviceSessions};
 use internal::InternalConnections;
 use presence::PresenceState;
 use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch, NodeId, Seq};
+use shared_groups::SharedGroupIndex;
 use will::WillStore;
 
 /// One node's copy of the roster. The large collections are copy-on-write, so it is cheap to clone for a snapshot or a
@@ -111,6 +113,7 @@ pub struct Roster {
     /// Registry values by `section/name`.
     registry: SortedMap<Arc<str>, Bytes>,
     presence: PresenceState,
+    shared_groups: SharedGroupIndex,
 }
 
 impl Roster {
@@ -126,6 +129,7 @@ impl Roster {
         let mut effects = RosterEffects::default();
         if batch.node_epoch == 0 {
             self.apply_startup_batch(batch, &mut effects);
+            self.update_shared_groups(0, &mut effects);
             return effects;
         }
         let Some(node) = self.nodes.get(&batch.node()).filter(|_| self.is_current(batch.node(), batch.node_epoch()))
@@ -156,6 +160,7 @@ impl Roster {
         for command in &batch.commands {
             // An earlier command of this batch may have ended the proposer's epoch.
             let is_current = self.is_current(batch.node(), batch.node_epoch());
+            let first_route_change = effects.route_changes.len();
             let kind = match is_current {
                 true if is_late && !ignores_deadline(command) => {
                     roster_outcome::Kind::DeadlineExceeded(DeadlineExceeded {})
@@ -163,6 +168,7 @@ impl Roster {
                 true => self.apply_command(&proposer, command, &mut effects),
                 false => stale(),
             };
+            self.update_shared_groups(first_route_change, &mut effects);
             effects.outcomes.push(wrap_outcome(kind));
         }
         if let Some(node) = self.nodes.get_mut(&batch.node()) {
@@ -218,7 +224,7 @@ impl Roster {
             Some(Kind::NodeRemoved(removed)) => self.apply_node_removed(removed.node(), effects),
             Some(Kind::Reap(reap)) => self.reap(proposer, reap, effects),
             Some(Kind::InitCluster(init)) => self.init_cluster(init, effects),
-            Some(Kind::RaiseLevel(raise)) => self.raise_level(raise),
+            Some(Kind::RaiseLevel(raise)) => self.raise_level(raise, effects),
             Some(Kind::SetRegistryEntry(register)) => self.set_registry_entry(proposer, register, effects),
             Some(Kind::CertificateRejected(rejected)) => self.apply_certificate_rejected(proposer, rejected, effects),
             Some(Kind::SetZone(set)) => self.set_zone(proposer, set),

@@ -17,6 +17,7 @@ use rollcall_proto::topic::TopicFilter;
 use rollcall_proto::trie::TopicTrie;
 
 use crate::roster::{RouteChange, SessionOwner};
+use crate::shared_group::GroupQueue;
 
 pub use crate::roster::is_events_filter;
 
@@ -33,9 +34,13 @@ pub struct FilterRoute {
     pub shared: BTreeMap<Arc<str>, ShareGroup>,
 }
 
-/// The members of one shared subscription, by client id. Each message goes to one of them.
+/// The route of one shared subscription. Each message goes to its queue or to one of its members.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct ShareGroup(BTreeMap<Arc<str>, ShareMember>);
+pub struct ShareGroup {
+    /// By client id.
+    members: BTreeMap<Arc<str>, ShareMember>,
+    queue: Option<Arc<GroupQueue>>,
+}
 
 /// A session that belongs to a shared subscription.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -70,6 +75,7 @@ impl ShareMember {
             qos: qos as u32,
             retain: self.retain_flag(message),
             subscription_ids: (id > 0).then_some(id).into_iter().collect(),
+            group_limits: None,
         })
     }
 }
@@ -130,7 +136,7 @@ impl RouteTable {
             is_subscribed = is_subscribed
                 || route.local.contains_key(client_id)
                 || route.durable.contains_key(client_id)
-                || route.shared.values().any(|group| group.0.contains_key(client_id));
+                || route.shared.values().any(|group| group.members.contains_key(client_id));
         });
         is_subscribed
     }
@@ -146,25 +152,29 @@ impl RouteTable {
 
     /// Applies one change from the roster. Filters for lifecycle events are ignored.
     pub fn apply_change(&mut self, change: &RouteChange) {
-        let (RouteChange::AddLive { filter, .. }
-        | RouteChange::RemoveLive { filter, .. }
-        | RouteChange::AddDurable { filter, .. }
-        | RouteChange::RemoveDurable { filter, .. }) = change;
+        let filter = change.filter();
         if is_events_filter(filter) {
             return;
         }
         // Filters were validated before they were logged.
         let Ok(TopicFilter { group, filter: key }) = TopicFilter::parse(filter) else { return };
+        let this_node = self.this_node;
+        self.update_route(key, |route| match group {
+            Some(_) => route.update_group(filter, |group| group.apply_change(change)),
+            None => route.apply_change(this_node, change),
+        });
+    }
+
+    /// Sets or removes the queue of a shared subscription.
+    pub fn set_queue(&mut self, subscription: &Arc<str>, queue: Option<Arc<GroupQueue>>) {
+        let Ok(TopicFilter { filter, .. }) = TopicFilter::parse(subscription) else { return };
+        self.update_route(filter, |route| route.update_group(subscription, |group| group.queue = queue));
+    }
+
+    /// Changes the route of a filter, and removes it if it is empty afterwards.
+    fn update_route(&mut self, key: &str, change: impl FnOnce(&mut FilterRoute)) {
         let route = self.trie.get_or_insert_with(key, FilterRoute::default);
-        if group.is_some() {
-            let group = route.shared.entry(filter.clone()).or_default();
-            group.apply_change(change);
-            if group.0.is_empty() {
-                route.shared.remove(filter);
-            }
-        } else {
-            route.apply_change(self.this_node, change);
-        }
+        change(route);
         if route.is_empty() {
             self.trie.remove(key);
         }
@@ -174,18 +184,30 @@ impl RouteTable {
 impl ShareGroup {
     /// Iterates over the members in client id order.
     pub fn members(&self) -> impl Iterator<Item = (&Arc<str>, &ShareMember)> {
-        self.0.iter()
+        self.members.iter()
+    }
+
+    pub fn queue(&self) -> Option<&Arc<GroupQueue>> {
+        self.queue.as_ref()
+    }
+
+    /// Returns the queue if the message goes through it, which is above QoS 0.
+    pub fn queue_for(&self, message: &Message) -> Option<&Arc<GroupQueue>> {
+        self.queue.as_ref().filter(|_| message.qos > QoS::AtMostOnce)
     }
 
     /// Picks the member that receives a will, preferring those that are online. Every node with the same routes picks
-    /// the same one.
+    /// the same one. There is none if the will goes through the queue.
     pub fn member_for_will(&self, will: &Message) -> Option<(&Arc<str>, &ShareMember)> {
+        if self.queue_for(will).is_some() {
+            return None;
+        }
         let is_online = |member: &(&Arc<str>, &ShareMember)| member.1.owner.is_some();
         let online = self.members().filter(is_online).count();
         // Hash the publisher, so that the choice is deterministic but differs between clients.
         let hash = will.publisher.bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
         match online {
-            0 => self.members().nth(hash % self.0.len().max(1)),
+            0 => self.members().nth(hash % self.members.len().max(1)),
             online => self.members().filter(is_online).nth(hash % online),
         }
     }
@@ -193,12 +215,12 @@ impl ShareGroup {
     fn apply_change(&mut self, change: &RouteChange) {
         match change {
             RouteChange::AddLive { client_id, owner, options, .. } => {
-                let member = self.0.entry(client_id.clone()).or_default();
+                let member = self.members.entry(client_id.clone()).or_default();
                 member.owner = Some(*owner);
                 member.options = *options;
             }
             RouteChange::AddDurable { client_id, incarnation, options, .. } => {
-                let member = self.0.entry(client_id.clone()).or_default();
+                let member = self.members.entry(client_id.clone()).or_default();
                 member.durable = Some(*incarnation);
                 member.options = *options;
             }
@@ -215,10 +237,10 @@ impl ShareGroup {
 
     /// Applies `leave` to a member, and removes the member if it then has neither a live nor a durable route.
     fn update_member_or_remove(&mut self, client_id: &Arc<str>, leave: impl FnOnce(&mut ShareMember)) {
-        let Some(member) = self.0.get_mut(client_id) else { return };
+        let Some(member) = self.members.get_mut(client_id) else { return };
         leave(member);
         if member.owner.is_none() && member.durable.is_none() {
-            self.0.remove(client_id);
+            self.members.remove(client_id);
         }
     }
 }
@@ -226,6 +248,15 @@ impl ShareGroup {
 impl FilterRoute {
     fn is_empty(&self) -> bool {
         self.local.is_empty() && self.remote.is_empty() && self.durable.is_empty() && self.shared.is_empty()
+    }
+
+    /// Changes a shared subscription, and removes it if it has neither a member nor a queue afterwards.
+    fn update_group(&mut self, subscription: &Arc<str>, change: impl FnOnce(&mut ShareGroup)) {
+        let group = self.shared.entry(subscription.clone()).or_default();
+        change(group);
+        if group.members.is_empty() && group.queue.is_none() {
+            self.shared.remove(subscription);
+        }
     }
 
     fn apply_change(&mut self, this_node: NodeId, change: &RouteChange) {

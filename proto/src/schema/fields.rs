@@ -2,6 +2,7 @@
 
 use super::{node, roster, shard};
 use crate::ids::{Epoch, GroupId, LogIndex, NodeEpoch, NodeId, Seq};
+use crate::message::Delivery;
 
 /// Generates for each listed field a method of the same name that returns it as the given newtype.
 macro_rules! fields {
@@ -44,6 +45,8 @@ fields! {
     node::FollowerReport { node: NodeId, node_epoch: NodeEpoch }
     node::LeaseGrant { index: LogIndex }
     node::ForwardOpen { node: NodeId }
+    node::GroupStreamOpen { node: NodeId }
+    node::GroupDepthsRequest { shard: GroupId, index: LogIndex }
     roster::RosterBatch { node: NodeId, node_epoch: NodeEpoch }
     roster::ShardPlacement { shard: GroupId }
     roster::NodeDown { node: NodeId, epoch: NodeEpoch }
@@ -64,6 +67,7 @@ fields! {
     roster::NodeRecord { id: NodeId, epoch: NodeEpoch }
     roster::OrphanedSessions { node: NodeId, epoch: NodeEpoch }
     roster::SessionRecord { epoch: Epoch, incarnation: Epoch }
+    roster::GroupQueueRecord { incarnation: Epoch }
     roster::OwnerRecord { node: NodeId, node_epoch: NodeEpoch }
     shard::ShardBatch { node: NodeId, node_epoch: NodeEpoch }
     shard::OpenInbox { incarnation: Epoch, epoch: Epoch, roster_index: LogIndex }
@@ -110,5 +114,19 @@ impl roster::ShardPlacement {
     /// Returns whether this placement puts a replica of the shard on `node`.
     pub fn is_on(&self, node: NodeId) -> bool {
         self.members.contains(&node.0)
+    }
+}
+
+impl shard::InboxTarget {
+    /// Creates the target that adds a delivery to the inbox of one session.
+    pub fn for_delivery(client_id: &str, incarnation: Epoch, delivery: &Delivery) -> Self {
+        shard::InboxTarget {
+            client_id: client_id.into(),
+            incarnation: incarnation.0,
+            qos: delivery.qos as u32,
+            retain: delivery.retain,
+            subscription_ids: delivery.subscription_ids.as_slice().to_vec(),
+            group_limits: None,
+        }
     }
 }

@@ -18,8 +18,11 @@ const BUSY_IN_FLIGHT_THRESHOLD: usize = 64;
 const MAX_UNCOPIED_MESSAGES: usize = 64;
 /// A payload of at least this size fills most of its read buffer, so it is shared between subscribers and never copied.
 const MIN_UNCOPIED_PAYLOAD_BYTES: usize = 64 << 10;
-/// The number of valid packet identifiers.
-const PACKET_ID_COUNT: usize = u16::MAX as usize;
+/// The packet ids from this one on are for messages from the queues of shared subscriptions. The caller assigns them in
+/// every session.
+pub const FIRST_GROUP_PACKET_ID: u16 = 49_152;
+/// The number of packet ids that a session allocates itself.
+const PACKET_ID_COUNT: usize = FIRST_GROUP_PACKET_ID as usize - 1;
 
 /// The in-flight messages to one client, and the queue of those that wait for the send window.
 ///
@@ -120,6 +123,11 @@ impl OutboundState {
         self.uses_external_ids = true;
     }
 
+    /// Returns whether the caller, and not the session, assigns this packet id.
+    fn is_external(&self, id: PacketId) -> bool {
+        self.uses_external_ids || id.get() >= FIRST_GROUP_PACKET_ID
+    }
+
     /// Allocates the next packet id. Call it only if `can_send` is true.
     fn allocate_id(&mut self, slot: OutboundSlot) -> Option<PacketId> {
         let id = u16::try_from((self.first_slot_offset + self.slots.len()) % PACKET_ID_COUNT + 1).ok()?;
@@ -130,7 +138,7 @@ impl OutboundState {
 
     /// Returns the slot of a packet id that is in flight.
     fn slot(&mut self, id: PacketId) -> Option<&mut OutboundSlot> {
-        if self.uses_external_ids {
+        if self.is_external(id) {
             return self.external_slots.get_mut(&id);
         }
         let index = (usize::from(id.get()) - 1 + PACKET_ID_COUNT - self.first_slot_offset) % PACKET_ID_COUNT;
@@ -143,7 +151,7 @@ impl OutboundState {
         {
             shared.bytes -= delivery.message.memory_bytes();
         }
-        if self.uses_external_ids {
+        if self.is_external(id) {
             self.in_flight -= usize::from(self.external_slots.remove(&id).is_some());
             return;
         }

@@ -1,5 +1,6 @@
 //! Tests of delivery to the client: the send window, the queue, expiry and acknowledgements.
 
+use rollcall_proto::session::FIRST_GROUP_PACKET_ID;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -172,14 +173,14 @@ fn packet_ids_wrap_around_without_reusing_one_in_flight() {
         let outcome = harness.session.deliver(delivery("x", QoS::AtLeastOnce), at_ms(0));
         let [SessionAction::Deliver(out)] = &harness.actions()[..] else {
             // The ids have wrapped around to the unacknowledged one, so the message is queued.
-            assert_eq!((outcome, round), (DeliveryOutcome::Queued, 65_536));
+            assert_eq!((outcome, round), (DeliveryOutcome::Queued, u32::from(FIRST_GROUP_PACKET_ID)));
             break;
         };
         last = out.packet_id.unwrap().get();
         assert_ne!(last, 1);
         harness.session.handle_packet(Packet::PubAck(success_ack(last)), at_ms(0));
     }
-    assert_eq!(last, u16::MAX);
+    assert_eq!(last, FIRST_GROUP_PACKET_ID - 1);
     let actions = harness.handle(Packet::PubAck(success_ack(1)));
     assert_eq!(outgoing_publishes(&actions)[0].packet_id, Some(id(1)), "the oldest packet id is reused");
 }

@@ -49,6 +49,24 @@ fn first_matching_policy_decides_by_priority_then_name() {
 }
 
 #[test]
+fn client_that_is_denied_anything_needs_a_permission_for_dead_letters() {
+    let rules = compile_policies(&[
+        ("secret", r#"{"effect":"deny","actions":["sub"],"resources":["secret/#"],"client_id":"limited"}"#),
+        ("operator", r#"{"effect":"allow","actions":["sub"],"resources":["$dead-letter/#"],"username":"operator"}"#),
+    ]);
+    let filter = "$share/audit/$dead-letter/workers/#";
+    for (client_id, username, is_allowed) in
+        [("free", None, true), ("limited", None, false), ("limited", Some("operator"), true)]
+    {
+        let principal = proven_principal(client_id, username);
+        let permissions = rules.admit(principal, true, 0).expect("client should be admitted");
+        assert_eq!(permissions.may_subscribe(filter, QoS::AtLeastOnce), is_allowed, "{client_id} {username:?}");
+        let request = AccessRequest::Subscribe { filter, qos: QoS::AtLeastOnce };
+        assert_eq!(rules.decide(principal, true, 0, request).is_allowed, is_allowed, "{client_id} {username:?}");
+    }
+}
+
+#[test]
 fn decision_names_the_deciding_rule() {
     let policies = [("own", r#"{"effect":"allow","actions":["pub","sub"],"resources":["home/${ClientId}/#"]}"#)];
     let block = serde_json::from_str(r#"{"client_id":"bad"}"#).expect("invalid block rule");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use crate::key::config_section;
-use crate::units::{DAY, KIB, TIB};
+use crate::units::{DAY, KIB, SECOND, TIB};
 use crate::value_type::{choice, duration, integer, size};
 
 config_section! {
@@ -15,7 +15,7 @@ config_section! {
         #[config(choice(&["round_robin", "client", "topic"]), default = "round_robin")]
         pub strategy: SharedStrategy,
         /// How long a member may leave its oldest message from a queue unacknowledged, before another member gets it.
-        #[config(duration(Duration::from_millis(100), DAY), default = "30s")]
+        #[config(duration(SECOND / 10, DAY), default = "30s")]
         pub ack_timeout: Duration,
         /// Failed deliveries before a message becomes a dead letter.
         #[config(integer(1, 1_000_000), default = "10")]

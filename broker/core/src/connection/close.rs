@@ -132,6 +132,8 @@ impl Connection {
         let refusal_event = self.refusal_event(&close);
         let peer = self.peername.ip();
         let undelivered = self.take_undelivered_shared();
+        // Leave the queues now, so that other members get this one's messages while the session is being released.
+        self.groups = None;
 
         let Connection { framed, listener, mut requests, mailbox, retained, pending_acks, .. } = self;
         let (transport, output) = framed.into_parts();

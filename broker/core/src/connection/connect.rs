@@ -227,6 +227,9 @@ impl Connection {
             reader.state().inbound_qos2_ids.iter().copied().filter_map(PacketId::new).collect();
         self.session.accept_connection_with_inbox(session_present, awaiting_pubrel, boottime());
         self.inbox = Some(Box::new(InboxCursor::new(reader)));
+        if session_present {
+            self.sync_group_memberships();
+        }
     }
 
     /// Restores a resumed session's subscriptions to events. Above QoS 0 they continue at the stored position, and at

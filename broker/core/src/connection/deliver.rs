@@ -1,11 +1,11 @@
 //! Delivery of messages to the client, and the commit of its acknowledgements.
 //!
-//! Live messages are pushed through the mailbox. Stored messages (inbox, events, retained) are pulled only as fast as
+//! Live messages are pushed through the mailbox. Stored messages (inbox, groups, events, retained) are pulled only as fast as
 //! the client consumes them.
 
 use futures_util::future::join_all;
 use rollcall_access::AccessRequest;
-use rollcall_cluster::{ClusterError, RetainedMessagePage};
+use rollcall_cluster::{ClusterError, RetainedMessagePage, Settlement};
 use rollcall_proto::message::{Delivery, OutgoingPublish};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_proto::reason::DisconnectReason;
@@ -14,6 +14,7 @@ use rollcall_proto::time::BootTime;
 use rollcall_util::clock::boottime;
 
 use super::Connection;
+use super::groups::is_group_packet_id;
 use super::inbox::InboxCursor;
 use super::requests::ConnectionResponse;
 use super::restrictions::PermissionCheck;
@@ -26,6 +27,9 @@ impl Connection {
         let online = self.session.is_online();
         if self.mailbox.take_recording_started() {
             self.refresh_recordings();
+        }
+        if online && self.mailbox.take_groups_changed() {
+            self.sync_group_memberships();
         }
         let takes_messages = online && !self.authorization.has_pending_deliveries();
         let close_request =
@@ -105,10 +109,22 @@ impl Connection {
             && !self.authorization.has_pending_deliveries()
     }
 
-    /// Sends the pending inbox messages and events, and requests the next page of retained messages, as far as the
-    /// client has capacity.
+    /// Sends the pending messages of the inbox and the groups' queues, and events, and requests the next page of
+    /// retained messages, as far as the client has capacity.
     pub(super) fn send_stored_messages(&mut self) {
-        self.send_inbox_messages();
+        match &mut self.groups {
+            None => self.send_inbox_messages(),
+            Some(groups) => {
+                groups.goes_first = !groups.goes_first;
+                if groups.goes_first {
+                    self.send_group_messages();
+                    self.send_inbox_messages();
+                } else {
+                    self.send_inbox_messages();
+                    self.send_group_messages();
+                }
+            }
+        }
         self.send_events();
         if self.may_scan_retained() {
             self.request_retained_page();
@@ -140,6 +156,11 @@ impl Connection {
             };
             let dup = self.inbox.as_ref().is_some_and(|inbox| inbox.is_redelivery(message.position));
             let qos = message.qos;
+            if qos == QoS::ExactlyOnce
+                && let Some(groups) = &mut self.groups
+            {
+                groups.on_inbox_message(id, &body);
+            }
             let retain = message.retain;
             let subscription_ids = message.subscription_ids;
             let delivery = Delivery { message: body, qos, retain, dup, subscription_ids, share: None };
@@ -190,8 +211,8 @@ impl Connection {
         }
     }
 
-    /// Delivers a message whose packet id was assigned by the inbox or the event cursor instead of the session.
-    fn deliver_with_packet_id(&mut self, id: PacketId, delivery: Delivery, now: BootTime) {
+    /// Delivers a message whose packet id was assigned by the inbox, a group or the event cursor instead of the session.
+    pub(super) fn deliver_with_packet_id(&mut self, id: PacketId, delivery: Delivery, now: BootTime) {
         if self.authorization.is_restricted() {
             self.authorize_and_deliver(Some(id), delivery, now);
         } else {
@@ -201,6 +222,9 @@ impl Connection {
 
     /// Passes an authorized message with an assigned packet id to the session, and settles it if it is dropped.
     pub(super) fn send_with_packet_id(&mut self, id: PacketId, delivery: Delivery, now: BootTime) {
+        if is_group_packet_id(id) {
+            return self.send_group_message(id, delivery, now);
+        }
         match self.session.deliver_with_id(delivery, id, now) {
             DeliveryOutcome::Sent | DeliveryOutcome::Queued => {}
             DeliveryOutcome::Dropped(reason) => {
@@ -210,8 +234,14 @@ impl Connection {
         }
     }
 
-    /// Marks an inbox message or event as finished: the client acknowledged it, or it was dropped.
+    /// Marks a stored message or an event as finished: the client acknowledged it, or it was dropped.
     pub(super) fn on_settled(&mut self, id: PacketId) {
+        if is_group_packet_id(id) {
+            return self.settle_group_message(id, Settlement::Completed);
+        }
+        if let Some(groups) = &mut self.groups {
+            groups.on_inbox_message_settled(id);
+        }
         if let Some(inbox) = &mut self.inbox
             && !inbox.on_settled(id)
             && let Some(events) = &mut self.events

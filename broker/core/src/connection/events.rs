@@ -13,6 +13,7 @@ use rollcall_config::EventNodeFormat;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::{PacketId, QoS};
+use rollcall_proto::session::FIRST_GROUP_PACKET_ID;
 use rollcall_proto::trie::TopicTrie;
 use rollcall_state::inbox::MAX_INBOX_PACKET_ID;
 use tokio::sync::watch;
@@ -28,7 +29,7 @@ const MAX_EVENTS_PER_TURN: usize = 64;
 /// The first packet id used for events in a session with an inbox. Lower ids belong to inbox messages.
 const FIRST_EVENT_PACKET_ID: u64 = MAX_INBOX_PACKET_ID + 1;
 /// The number of packet ids available for events.
-const EVENT_PACKET_ID_COUNT: u64 = u16::MAX as u64 - MAX_INBOX_PACKET_ID;
+const EVENT_PACKET_ID_COUNT: u64 = FIRST_GROUP_PACKET_ID as u64 - FIRST_EVENT_PACKET_ID;
 /// The cursor's position is committed to the inbox at least once per this many events, even if none matched a
 /// subscription.
 const COMMIT_INTERVAL_EVENTS: u64 = 1_000;

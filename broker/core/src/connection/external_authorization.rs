@@ -6,6 +6,7 @@
 use futures_util::FutureExt as _;
 use futures_util::future::maybe_done;
 use rollcall_access::{AccessRequest, Refusal};
+use rollcall_cluster::Settlement;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
@@ -15,6 +16,7 @@ use rollcall_state::inbox::MAX_INBOX_PACKET_ID;
 use rollcall_util::clock::boottime;
 
 use super::Connection;
+use super::groups::is_group_packet_id;
 use super::publish_queue::{AuthorizerResponse, DeferredInput, InboundPublish};
 use super::requests::ConnectionResponse;
 use super::restrictions::PermissionCheck;
@@ -103,7 +105,7 @@ impl Connection {
     }
 
     /// Delivers a message if the client may receive it, or queues it behind deliveries that await a decision. `id` is
-    /// the packet id, if the inbox or the event log has assigned one.
+    /// the packet id, if the inbox, a group or the event log has assigned one.
     pub(super) fn authorize_and_deliver(&mut self, id: Option<PacketId>, delivery: Delivery, now: BootTime) {
         if !self.authorization.has_pending_deliveries()
             && let Some(is_allowed) = self.check_delivery(id, &delivery)
@@ -159,11 +161,13 @@ impl Connection {
         self.process_mailbox()
     }
 
-    /// Sends an allowed message. A denied one that has a packet id is settled, so that it is not sent again.
+    /// Sends an allowed message. A denied one that has a packet id is settled, so that it is not sent again
+    /// or goes to another member.
     fn deliver_if_allowed(&mut self, is_allowed: bool, id: Option<PacketId>, delivery: Delivery, now: BootTime) {
         match (is_allowed, id) {
             (true, Some(id)) => self.send_with_packet_id(id, delivery, now),
             (true, None) => self.send_delivery(delivery, now),
+            (false, Some(id)) if is_group_packet_id(id) => self.settle_group_message(id, Settlement::Refused),
             (false, Some(id)) => {
                 self.listener.meters.dropped.forbidden.increment(1);
                 self.on_settled(id);

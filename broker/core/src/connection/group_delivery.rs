@@ -54,7 +54,8 @@ impl Connection {
             is_same
         });
         let hasher = BuildHasherDefault::<DefaultHasher>::new();
-        let session = self.inbox.as_ref().map(|inbox| hasher.hash_one((self.session.client_id(), inbox.incarnation().0)));
+        let session =
+            self.inbox.as_ref().map(|inbox| hasher.hash_one((self.session.client_id(), inbox.incarnation().0)));
         for (queue, options) in queues.into_values() {
             let member_options = GroupMemberOptions {
                 session,
@@ -78,7 +79,9 @@ impl Connection {
 
     /// Returns whether [`Self::send_group_messages`] would send any.
     pub(super) fn may_send_group_messages(&self) -> bool {
-        self.groups.as_ref().is_some_and(|groups| self.is_caught_up() && groups.can_send(self.session.available_window()))
+        self.groups
+            .as_ref()
+            .is_some_and(|groups| self.is_caught_up() && groups.can_send(self.session.available_window()))
     }
 
     /// Sends messages from the queues, as far as the client has capacity.
@@ -172,7 +175,11 @@ impl Connection {
         // The task outlives the connection. Its result is then dropped, which returns the message to the group.
         let task = tokio::spawn(async move {
             let is_taken = taking.await?;
-            Ok(if is_taken { TakeOutcome::Taken(Box::new(TakenMessage { router, delivery })) } else { TakeOutcome::NotQueued })
+            Ok(if is_taken {
+                TakeOutcome::Taken(Box::new(TakenMessage { router, delivery }))
+            } else {
+                TakeOutcome::NotQueued
+            })
         });
         self.requests.push(async move {
             ConnectionResponse::GroupMessageTaken(id, task.await.unwrap_or(Err(ClusterError::NodeNotUp)))

@@ -83,7 +83,8 @@ pub(super) fn is_group_packet_id(id: PacketId) -> bool {
 impl GroupMemberships {
     pub(super) fn add(&mut self, member: GroupMember, options: SubscriptionOptions) {
         self.last_number += 1;
-        self.memberships.insert(self.last_number, Membership { member, options, is_leaving: false, in_flight_count: 0 });
+        self.memberships
+            .insert(self.last_number, Membership { member, options, is_leaving: false, in_flight_count: 0 });
     }
 
     /// Ends the memberships that `is_wanted` rejects, once their messages are settled.
@@ -117,7 +118,8 @@ impl GroupMemberships {
     }
 
     fn next_with_messages(&self) -> Option<u64> {
-        let mut in_turn = self.memberships.range(self.last_served + 1..).chain(self.memberships.range(..=self.last_served));
+        let mut in_turn =
+            self.memberships.range(self.last_served + 1..).chain(self.memberships.range(..=self.last_served));
         in_turn.find(|(_, membership)| membership.member.has_messages()).map(|(number, _)| *number)
     }
 
@@ -200,7 +202,8 @@ impl GroupMemberships {
 
     /// Stops waiting for the messages that have not arrived in the inbox in time.
     pub(super) fn expire_moves(&mut self) {
-        while let Some(oldest) = self.moving.pop_front_if(|oldest| boottime() >= oldest.started_at + INBOX_MOVE_TIMEOUT) {
+        while let Some(oldest) = self.moving.pop_front_if(|oldest| boottime() >= oldest.started_at + INBOX_MOVE_TIMEOUT)
+        {
             self.settle(oldest.id, Settlement::Returned);
         }
     }

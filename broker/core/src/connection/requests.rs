@@ -14,6 +14,7 @@ use rollcall_proto::packet::PacketId;
 use rollcall_proto::session::{ConnectRequest, SubscribeRequest};
 use tokio::time::Instant;
 
+use super::group_delivery::TakeOutcome;
 use super::retained::RetainedScan;
 
 /// The result of an asynchronous request of a connection.
@@ -34,6 +35,8 @@ pub(super) enum ConnectionResponse {
     AcksCommitted(Vec<PacketId>, Result<(), ClusterError>),
     /// The PUBREL of a QoS 2 publish was committed, so its PUBCOMP can be sent.
     PubRelCommitted(PacketId, Result<(), ClusterError>),
+    /// A QoS 2 message was to be removed from its group's queue for this client.
+    GroupMessageTaken(PacketId, Result<TakeOutcome, ClusterError>),
     RetainedPage(Box<RetainedScan>, Result<RetainedMessagePage, ClusterError>),
     /// A page of retained messages was stored in the inbox.
     RetainedEnqueued,

@@ -7,6 +7,7 @@ use rollcall_proto::packet::{PacketId, QoS, SubscribeOptions};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::schema::roster::{Subscription, SubscriptionOptions};
 use rollcall_proto::session::{SubscribeRequest, UnsubscribeRequest};
+use rollcall_proto::topic::SHARE_PREFIX;
 use rollcall_state::routes::is_events_filter;
 use tokio::time::Instant;
 
@@ -58,6 +59,10 @@ impl Connection {
         let PendingSubscribe { request, allowed, started_at, retained_scans } = pending;
         self.listener.meters.subscribe_seconds.record(started_at.elapsed());
         let SubscribeRequest { packet_id, filters, subscription_id, .. } = request;
+        // Also after an error, because the subscriptions may have been applied anyway.
+        if filters.iter().any(|(filter, _)| filter.starts_with(SHARE_PREFIX)) {
+            self.sync_group_memberships();
+        }
         let refuse_all = |code| {
             allowed.iter().map(|allowed| if *allowed { code } else { ReasonCode::NotAuthorized }).collect::<Vec<_>>()
         };
@@ -122,6 +127,9 @@ impl Connection {
         filters: &[ByteString],
         result: Result<Vec<bool>, ClusterError>,
     ) {
+        if self.groups.is_some() {
+            self.sync_group_memberships();
+        }
         let reasons: Vec<ReasonCode> = match result {
             Ok(existed) => {
                 if let Some(events) = &mut self.events {

@@ -22,7 +22,7 @@ impl Connection {
             tokio::task::yield_now().await;
             return WakeReason::UndecodedInput;
         }
-        if self.may_scan_retained() {
+        if self.may_scan_retained() || self.may_send_group_messages() {
             return WakeReason::StoredMessages;
         }
         let polls_transport = reading || self.framed.is_writing();

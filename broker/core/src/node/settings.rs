@@ -11,6 +11,7 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::roster::{ConnectionLimits, PresenceSettings};
 use rollcall_proto::schema::shard::{self, InboxLimits, RetainedLimits};
 use rollcall_proto::session::{ClientIdPolicy, KeepAliveGrace, OverflowPolicy, SessionConfig};
+use rollcall_state::shared_group::{QueueOverflow, ShareStrategy, SharedGroupDefaults, SharedGroupSettings};
 use rollcall_telemetry::meters;
 
 use crate::listener::socket::reachable_address;
@@ -72,6 +73,7 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
             max_bytes: inbox_limits.max_bytes.max(config.sinks.max_bytes),
             ..inbox_limits
         },
+        shared: shared_group_defaults(config, inbox_limits),
         inbox_memory_bytes: config.inbox.max_memory,
         retained_limits: RetainedLimits {
             max_messages: config.retained.max_messages,
@@ -84,6 +86,29 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
         supervisor: Supervisor::default(),
         meters: meters::cluster_meters(cluster.tls.cert.is_some()),
     }
+}
+
+fn shared_group_defaults(config: &Config, limits_per_member: InboxLimits) -> SharedGroupDefaults {
+    let shared = &config.shared;
+    let declared = SharedGroupSettings {
+        strategy: match shared.strategy {
+            config::SharedStrategy::RoundRobin => ShareStrategy::RoundRobin,
+            config::SharedStrategy::Client => ShareStrategy::Client,
+            config::SharedStrategy::Topic => ShareStrategy::Topic,
+        },
+        max_messages: shared.max_messages.max(limits_per_member.max_messages),
+        max_bytes: shared.max_bytes.max(limits_per_member.max_bytes),
+        overflow: match config.inbox.overflow {
+            config::InboxOverflowAction::DropOldest => QueueOverflow::DropOldest,
+            // A group has no session to end.
+            config::InboxOverflowAction::DropNewest | config::InboxOverflowAction::EndSession => {
+                QueueOverflow::DropNewest
+            }
+        },
+        ack_timeout: shared.ack_timeout,
+        max_deliveries: shared.max_deliveries,
+    };
+    SharedGroupDefaults { declared, limits_per_member }
 }
 
 fn presence_config(presence: &config::PresenceSection) -> PresenceConfig {

@@ -26,7 +26,11 @@ pub(super) fn to_dead_letter(group: &str, message: Message, reason: DeadLetterRe
 impl Router {
     /// Publishes a dead letter. The original may leave its queue only if a subscriber has the letter, or if no member
     /// will ever be allowed to receive it.
-    pub(super) async fn send_dead_letter(&self, letter: Option<Message>, reason: DeadLetterReason) -> DeadLetterOutcome {
+    pub(super) async fn send_dead_letter(
+        &self,
+        letter: Option<Message>,
+        reason: DeadLetterReason,
+    ) -> DeadLetterOutcome {
         let is_matched = match letter {
             Some(letter) => self.publish_and_confirm(Arc::new(letter)).await,
             None => Ok(false),

@@ -17,7 +17,7 @@ pub(super) enum ClientDestination {
     Mailbox(Arc<Mailbox>, Delivery),
     /// The client is connected to another node.
     Link(Arc<NodeLink>, ShareRecipient),
-    /// The client reads the message from its inbox in this shard.
+    /// The client reads the message from its inbox, or from its group's queue, in this shard.
     Inbox(GroupId, InboxTarget),
 }
 

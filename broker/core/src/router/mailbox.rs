@@ -112,11 +112,20 @@ pub struct Mailbox {
     busy: AtomicBool,
     /// Set when a packet recording of the client has started.
     recording_started: AtomicBool,
+    /// Set when one of the client's shared subscriptions has got a queue.
+    groups_changed: AtomicBool,
     /// The connection's traffic totals.
     pub traffic: ConnectionTraffic,
     waker: AtomicWaker,
     /// The certificate that the client presented.
     certificate: Option<Arc<PeerCertificate>>,
+}
+
+/// Lets other sources of messages wake the connection.
+impl std::task::Wake for Mailbox {
+    fn wake(self: Arc<Self>) {
+        self.wake_connection();
+    }
 }
 
 impl Mailbox {
@@ -135,6 +144,7 @@ impl Mailbox {
             needs_reauthorization,
             busy,
             recording_started,
+            groups_changed: AtomicBool::new(false),
             traffic,
             waker,
             certificate: None,
@@ -167,7 +177,7 @@ impl Mailbox {
             let Some(waiting) = waiting else { return Err(delivery) };
             self.limits.enqueue(waiting, bytes, delivery)
         };
-        self.wake();
+        self.wake_connection();
         Ok(dropped)
     }
 
@@ -184,7 +194,7 @@ impl Mailbox {
             }
             dropped
         };
-        self.wake();
+        self.wake_connection();
         dropped
     }
 
@@ -220,7 +230,7 @@ impl Mailbox {
                 Successors::Notified(None) => {}
             }
         }
-        self.wake();
+        self.wake_connection();
         release
     }
 
@@ -260,13 +270,13 @@ impl Mailbox {
                 None => state.close_state = Some(request.into()),
             }
         }
-        self.wake();
+        self.wake_connection();
     }
 
     /// Asks the connection to check its client's permissions again.
     pub fn request_reauthorization(&self) {
         self.needs_reauthorization.store(true, Ordering::Release);
-        self.wake();
+        self.wake_connection();
     }
 
     /// Returns whether [`Self::request_reauthorization`] was called, and clears the flag.
@@ -277,12 +287,23 @@ impl Mailbox {
     /// Notifies the connection that a packet recording of its client has started.
     pub fn notify_recording_started(&self) {
         self.recording_started.store(true, Ordering::Release);
-        self.wake();
+        self.wake_connection();
     }
 
     /// Returns whether [`Self::notify_recording_started`] was called, and clears the flag.
     pub fn take_recording_started(&self) -> bool {
         self.recording_started.load(Ordering::Relaxed) && self.recording_started.swap(false, Ordering::AcqRel)
+    }
+
+    /// Notifies the connection that one of its shared subscriptions has got a queue.
+    pub fn notify_groups_changed(&self) {
+        self.groups_changed.store(true, Ordering::Release);
+        self.wake_connection();
+    }
+
+    /// Returns whether [`Self::notify_groups_changed`] was called, and clears the flag.
+    pub fn take_groups_changed(&self) -> bool {
+        self.groups_changed.load(Ordering::Relaxed) && self.groups_changed.swap(false, Ordering::AcqRel)
     }
 
     pub fn set_busy(&self, busy: bool) {
@@ -296,7 +317,7 @@ impl Mailbox {
         self.busy.load(Ordering::Relaxed)
     }
 
-    fn wake(&self) {
+    fn wake_connection(&self) {
         if !self.woken.swap(true, Ordering::AcqRel) {
             self.waker.wake();
         }

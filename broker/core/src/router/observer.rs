@@ -1,18 +1,24 @@
-//! The router's callbacks for the cluster: lost sessions, takeovers, fencing, forwarded messages and wills.
+//! The router's callbacks for the cluster: lost sessions, takeovers, fencing, forwarded messages, wills and the queues
+//! of shared subscriptions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytestring::ByteString;
-use rollcall_cluster::ClusterObserver;
+use futures_util::future::BoxFuture;
 use rollcall_cluster::forward::LinkMessage;
+use rollcall_cluster::{ClusterObserver, DeadLetterOutcome};
+use rollcall_proto::ids::NodeId;
 use rollcall_proto::message::Message;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::node::ActivitySample;
 use rollcall_proto::schema::roster::{LifecycleEvent, Release};
 use rollcall_state::roster::{LostConnection, RegistryChange, Roster};
+use rollcall_state::shared_group::scheduler::DeadLetterReason;
+use rollcall_state::shared_group::{GroupQueue, SharedGroup};
 use tokio::sync::oneshot;
 
+use super::dead_letter::to_dead_letter;
 use super::{PublishBatch, Router, shared};
 use crate::router::drain::redirect_clients;
 use crate::router::mailbox::CloseRequest;
@@ -72,6 +78,9 @@ impl ClusterObserver for Router {
             let reason = DisconnectReason::TakenOver;
             entry.value().request_close(CloseRequest { reason, server_reference: None, released: true });
         }
+        for group in roster.shared_groups().filter(|group| group.queue().is_some()) {
+            self.notify_local_members(local_node, roster, group);
+        }
         self.directory.on_registry_replaced();
     }
 
@@ -115,6 +124,32 @@ impl ClusterObserver for Router {
         self.group_metrics.count_disconnects(roster, events);
     }
 
+    fn on_group_queue_created(&self, subscription: &str) {
+        let Some(cluster) = self.cluster.get() else { return };
+        let roster = cluster.roster();
+        if let Some(group) = roster.shared_group(subscription) {
+            self.notify_local_members(cluster.node_id(), &roster, group);
+        }
+    }
+
+    fn on_group_redeliveries(&self, count: u64) {
+        self.meters.reassigned.increment(count);
+    }
+
+    fn publish_dead_letter(
+        &self,
+        queue: &GroupQueue,
+        message: Message,
+        reason: DeadLetterReason,
+    ) -> BoxFuture<'static, DeadLetterOutcome> {
+        let letter = to_dead_letter(queue.name(), message, reason);
+        let router = self.weak_self.upgrade();
+        Box::pin(async move {
+            let Some(router) = router else { return DeadLetterOutcome::Kept };
+            router.send_dead_letter(letter, reason).await
+        })
+    }
+
     fn on_will(&self, message: Arc<Message>) {
         let Some(cluster) = self.cluster.get() else { return };
         let mut batch = PublishBatch::default();
@@ -123,6 +158,18 @@ impl ClusterObserver for Router {
         for group in &self.topic_routes(cluster, &message.topic).shared_groups {
             if let Some((mailbox, delivery)) = group.local_will_delivery(&message) {
                 self.deliver_to_mailbox(&mailbox, delivery);
+            }
+        }
+    }
+}
+
+impl Router {
+    /// Has a group's members on this node join its queue.
+    fn notify_local_members(&self, local_node: NodeId, roster: &Roster, group: &SharedGroup) {
+        let owners = group.member_ids().filter_map(|client_id| roster.session(client_id)?.owner);
+        for owner in owners.filter(|owner| owner.node == local_node) {
+            if let Some(mailbox) = self.connections.get(&owner.connection) {
+                mailbox.notify_groups_changed();
             }
         }
     }

@@ -1,9 +1,10 @@
 //! Member selection for shared subscriptions, which deliver each message to one member [MQTT 5.0 §4.8.2].
 //!
-//! Connected members are chosen round-robin. If none of them can get the message, it goes to an offline persistent
-//! session.
+//! If the group has a queue, QoS 1 and 2 messages go there. Otherwise a connected member is chosen, in turn or by the
+//! message's key. During an upgrade, before there are queues, an offline persistent session is the last choice.
 
 use std::fmt;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -15,6 +16,7 @@ use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::node::ShareRecipient;
 use rollcall_state::routes::{self, ShareMember};
+use rollcall_state::shared_group::SharedGroupSettings;
 
 use super::destinations::ClientDestination;
 use crate::router::mailbox::Mailbox;
@@ -23,6 +25,7 @@ use crate::router::mailbox::Mailbox;
 pub(super) struct SharedSubscriptionGroup {
     /// The whole filter, including `$share/` and the group name.
     share: Arc<str>,
+    settings: SharedGroupSettings,
     round_robin: AtomicUsize,
     online: Vec<DeliveryCandidate>,
     offline: Vec<DeliveryCandidate>,
@@ -139,16 +142,43 @@ impl SharedSubscriptionGroup {
         let (online, offline) = members.members().map(candidate).partition(is_online);
         // Start at a random member. If all nodes started at the same one, it would get more than its share.
         let round_robin = AtomicUsize::new(rand::random::<u16>().into());
-        SharedSubscriptionGroup { share: share.clone(), round_robin, online, offline, members: members.clone() }
+        let settings = cluster.config().shared.settings_of(members.queue().map(|queue| &**queue));
+        SharedSubscriptionGroup {
+            share: share.clone(),
+            settings,
+            round_robin,
+            online,
+            offline,
+            members: members.clone(),
+        }
     }
 
     pub(super) fn has_filter(&self, share: &str) -> bool {
         *self.share == *share
     }
 
-    /// Chooses the next member that can get the message, preferring those that are not busy.
+    /// Returns the group's queue as the destination, if the message goes there.
+    fn queue_destination(&self, message: &Message) -> Option<ClientDestination> {
+        let queue = self.members.queue_for(message)?;
+        Some(ClientDestination::Inbox(queue.shard, queue.inbox_target(message, self.settings.inbox_limits())))
+    }
+
+    /// Returns the connected member for the message's key, by rendezvous hashing: every node picks the same one, and few
+    /// keys move when the members change.
+    fn member_for_key(&self, message: &Message) -> Option<&DeliveryCandidate> {
+        let key = self.settings.strategy.key_hash(message.publisher.as_bytes(), message.topic.as_bytes())?;
+        let hasher = BuildHasherDefault::<DefaultHasher>::new();
+        self.online.iter().max_by_key(|candidate| hasher.hash_one((key, &candidate.client_id)))
+    }
+
+    /// Chooses the queue, the member for the message's key, or else the next member that can get the message,
+    /// preferring those that are not busy.
     pub(super) fn choose(&self, message: &Arc<Message>, cluster: &Cluster) -> Option<ClientDestination> {
         let link_to = |node| cluster.links().link_to(node);
+        let by_key = || self.member_for_key(message)?.destination(&self.share, message, &link_to);
+        if let Some(destination) = self.queue_destination(message).or_else(by_key) {
+            return Some(destination);
+        }
         let round_robin = self.round_robin.fetch_add(1, Ordering::Relaxed);
         let rotation = |candidates: &'_ [DeliveryCandidate]| {
             let count = candidates.len();
@@ -168,8 +198,11 @@ impl SharedSubscriptionGroup {
         })
     }
 
-    /// Chooses a connected member that is not busy.
+    /// Chooses the queue, or a connected member that is not busy.
     pub(super) fn choose_idle(&self, message: &Arc<Message>, cluster: &Cluster) -> Option<ClientDestination> {
+        if let Some(destination) = self.queue_destination(message) {
+            return Some(destination);
+        }
         let link_to = |node| cluster.links().link_to(node);
         let destinations = self
             .online

@@ -70,6 +70,12 @@ impl<'a> LazyBody<'a> {
         LazyBody { message, expires_at, body_id: None }
     }
 
+    /// Wraps a body that is stored already, and adds the temporary reference.
+    pub fn of_stored(body_id: u64, bodies: &mut BodyStore) -> Self {
+        bodies.add_ref(body_id);
+        LazyBody { message: &[], expires_at: LogTime::NEVER, body_id: Some(body_id) }
+    }
+
     /// Returns the id of the body, storing it on the first call.
     pub fn get_or_store(&mut self, bodies: &mut BodyStore) -> u64 {
         *self.body_id.get_or_insert_with(|| bodies.store(self.message, self.expires_at))

@@ -35,24 +35,24 @@ impl Shard {
             number: inbox.inbound_qos2_count,
         };
         let mut lazy_body = LazyBody::new(&receive_qos2.message, self.expiry_time(receive_qos2.expires_in_ms));
-        let this_shard = self.group_id;
-        for targets in receive_qos2.targets.iter().filter(|targets| targets.shard() == this_shard) {
-            self.enqueue_for_targets(&mut lazy_body, &targets.targets, effects);
-        }
-        self.queue_handoff(&mut lazy_body, origin, &receive_qos2.targets, effects);
+        self.enqueue_or_hand_off(&mut lazy_body, origin, &receive_qos2.targets, effects);
         lazy_body.release(&mut self.bodies, effects);
         done(1)
     }
 
-    /// Queues one handoff for all targets in other shards, if there are any.
-    fn queue_handoff(
+    /// Adds a message to the targets in this shard, and queues one handoff for all others, if there are any.
+    pub(super) fn enqueue_or_hand_off(
         &mut self,
         lazy_body: &mut LazyBody<'_>,
         origin: HandoffOrigin,
         targets: &[ShardTargets],
         effects: &mut ShardEffects,
     ) {
-        let others: Vec<_> = targets.iter().filter(|targets| targets.shard() != self.group_id).cloned().collect();
+        let this_shard = self.group_id;
+        for targets in targets.iter().filter(|targets| targets.shard() == this_shard) {
+            self.enqueue_for_targets(lazy_body, &targets.targets, effects);
+        }
+        let others: Vec<_> = targets.iter().filter(|targets| targets.shard() != this_shard).cloned().collect();
         if others.is_empty() {
             return;
         }

@@ -230,8 +230,13 @@ impl Inbox {
 
     /// Empties the inbox and makes it refuse all further messages.
     fn mark_overflowed(&mut self, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
-        self.release_all(bodies, freed);
+        self.clear(bodies, freed);
         self.overflowed = true;
+    }
+
+    /// Removes all messages. Positions are not reused.
+    pub(super) fn clear(&mut self, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
+        self.release_all(bodies, freed);
         self.queue = PackedQueue::default();
         self.bytes = 0;
     }

@@ -1,6 +1,6 @@
 //! Read-only queries of a shard, for delivery, handoffs and cleanup.
 
-use std::ops::{Bound, Range};
+use std::ops::{Bound, Range, RangeInclusive};
 use std::sync::Arc;
 
 use rollcall_proto::ids::{Epoch, GroupId, LogTime};
@@ -69,16 +69,23 @@ impl Shard {
             return Vec::new();
         };
         let rest = inbox.queue.iter_from(after.saturating_add(1)).take(limit);
-        rest.map(|(position, entry)| {
-            let body = self.bodies.get(entry.body_id);
-            QueuedMessage {
-                position,
-                body: body.map(|body| body.to_ref(entry.body_id)),
-                entry,
-                expires_at: body.map_or(LogTime::NEVER, |body| body.expires_at),
-            }
-        })
-        .collect()
+        rest.map(|(position, entry)| self.queued_message(position, entry)).collect()
+    }
+
+    /// Returns the first message of an inbox in a range of positions.
+    pub fn first_message_in(&self, inbox_id: &str, positions: &RangeInclusive<u64>) -> Option<QueuedMessage> {
+        let (position, entry) = self.inboxes.get(inbox_id)?.queue.iter_from(*positions.start()).next()?;
+        positions.contains(&position).then(|| self.queued_message(position, entry))
+    }
+
+    fn queued_message(&self, position: u64, entry: InboxEntry) -> QueuedMessage {
+        let body = self.bodies.get(entry.body_id);
+        QueuedMessage {
+            position,
+            body: body.map(|body| body.to_ref(entry.body_id)),
+            entry,
+            expires_at: body.map_or(LogTime::NEVER, |body| body.expires_at),
+        }
     }
 
     /// Returns up to `limit` unconfirmed handoffs after number `after`, in order.

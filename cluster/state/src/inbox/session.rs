@@ -61,6 +61,9 @@ impl Shard {
         let mut accepted = 0;
         let mut pool = BlockPool::default();
         for target in targets {
+            if let Some(limits) = target.group_limits {
+                self.prepare_group_inbox(target, limits);
+            }
             let Some(PageEntry { key: client_id, value: inbox }) = self.inboxes.entry_mut(&target.client_id) else {
                 continue;
             };

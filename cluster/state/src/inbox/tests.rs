@@ -5,6 +5,7 @@ mod acknowledges;
 mod batches;
 mod bodies;
 mod enqueues;
+mod group_queues;
 mod model;
 mod opens;
 mod overflows;

@@ -10,6 +10,7 @@ use rollcall_proto::schema::roster::{
 
 use super::session::SessionOwner;
 use super::will::PendingWill;
+use crate::shared_group::GroupQueue;
 
 /// A connection that no longer owns its session. Its node must close it if it is still open.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,6 +52,35 @@ pub enum RouteChange {
     RemoveDurable { filter: Arc<str>, client_id: Arc<str> },
 }
 
+impl RouteChange {
+    /// Returns the whole filter of the subscription, including any `$share/` and group name.
+    pub fn filter(&self) -> &Arc<str> {
+        let (RouteChange::AddLive { filter, .. }
+        | RouteChange::RemoveLive { filter, .. }
+        | RouteChange::AddDurable { filter, .. }
+        | RouteChange::RemoveDurable { filter, .. }) = self;
+        filter
+    }
+
+    pub fn client_id(&self) -> &Arc<str> {
+        let (RouteChange::AddLive { client_id, .. }
+        | RouteChange::RemoveLive { client_id, .. }
+        | RouteChange::AddDurable { client_id, .. }
+        | RouteChange::RemoveDurable { client_id, .. }) = self;
+        client_id
+    }
+}
+
+/// The queue of a shared subscription was created or changed, or has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueueChange {
+    pub subscription: Arc<str>,
+    /// `None` if the queue has ended.
+    pub queue: Option<Arc<GroupQueue>>,
+    /// Whether the group had no queue before.
+    pub is_new: bool,
+}
+
 /// The outcomes and side effects of applying one batch to the roster. The state machine does no I/O, so the caller acts
 /// on them.
 #[derive(Debug, Default)]
@@ -58,6 +88,7 @@ pub struct RosterEffects {
     /// New lifecycle events, in order.
     pub events: Vec<LifecycleEvent>,
     pub route_changes: Vec<RouteChange>,
+    pub queue_changes: Vec<QueueChange>,
     pub lost_connections: Vec<LostConnection>,
     /// Node epochs that this batch ended other than by a graceful stop.
     pub fenced_nodes: Vec<(NodeId, NodeEpoch)>,

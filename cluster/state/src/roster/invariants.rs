@@ -7,6 +7,9 @@ use rollcall_proto::ids::{NodeEpoch, NodeId};
 use super::Roster;
 use super::index::{ClientSessionCounts, DeviceSessions};
 use super::internal::InternalConnections;
+use super::shared_groups::SharedGroupIndex;
+
+type ConnectionsByNodeEpoch = BTreeMap<(NodeId, NodeEpoch), u64>;
 
 impl Roster {
     /// Recomputes the counters and indexes from the sessions, and compares them with the stored ones.
@@ -14,7 +17,8 @@ impl Roster {
     /// # Panics
     /// If an invariant that must hold between any two batches is violated.
     pub fn check_invariants(&self) {
-        self.check_connections();
+        let mut owned = ConnectionsByNodeEpoch::new();
+        let mut shared_groups = SharedGroupIndex::default();
         let mut clients = ClientSessionCounts::default();
         let mut devices = DeviceSessions::default();
         let mut internal = InternalConnections::default();
@@ -26,7 +30,14 @@ impl Roster {
             clients.replace(None, Some(session));
             devices.replace(client_id, None, Some(session));
             internal.add(session);
+            shared_groups.add_session(client_id, session);
+            self.check_session_presence(client_id, session);
+            if let Some(owner) = session.owner {
+                *owned.entry((owner.node, owner.node_epoch)).or_default() += 1;
+            }
         }
+        self.check_connections(owned);
+        self.check_shared_groups(shared_groups);
         assert_eq!(clients, self.client_sessions, "sessions by client");
         assert_eq!(devices, self.devices, "sessions by device");
         assert_eq!(internal, self.internal_connections, "internal connections");
@@ -36,11 +47,7 @@ impl Roster {
 
     /// Checks that each connection is counted once: by its node while that epoch is current, and as an orphan
     /// afterwards.
-    fn check_connections(&self) {
-        let mut owned: BTreeMap<(NodeId, NodeEpoch), u64> = BTreeMap::new();
-        for owner in self.owners() {
-            *owned.entry((owner.node, owner.node_epoch)).or_default() += 1;
-        }
+    fn check_connections(&self, mut owned: ConnectionsByNodeEpoch) {
         assert_eq!(self.connections, owned.values().sum::<u64>(), "connections of all nodes");
         for node in self.nodes.values() {
             let is_current = self.is_current(node.id(), node.epoch());

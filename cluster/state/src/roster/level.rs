@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rollcall_proto::schema::roster::{RaiseLevel, roster_outcome};
 
 use super::Roster;
-use super::effects::{done, unknown_command};
+use super::effects::{RosterEffects, done, unknown_command};
 
 /// The feature level of a new log, and of logs that predate feature levels. It has all commands up to
 /// `ClusterRecovered`.
@@ -52,8 +52,10 @@ pub const SINK_PLACEMENT: u32 = SUBSCRIPTION_BUDGET;
 pub const LISTENER_POLICIES: u32 = SUBSCRIPTION_BUDGET;
 /// The feature level that adds presence groups, settled events and the retention of the presence history.
 pub const PRESENCE: u32 = 9;
+/// The feature level from which shared subscriptions have their own queues.
+pub const SHARED_QUEUES: u32 = 10;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
-pub const MAX_SUPPORTED_LEVEL: u32 = PRESENCE;
+pub const MAX_SUPPORTED_LEVEL: u32 = SHARED_QUEUES;
 
 /// The registry key that marks a cluster which was recovered below [`UNIQUE_IDS`].
 const UNIQUE_IDS_KEY: &str = "features/unique-ids";
@@ -78,11 +80,14 @@ impl Roster {
     }
 
     /// Raises the level by exactly one. The caller must stop the node if it does not support the new level.
-    pub(super) fn raise_level(&mut self, raise: &RaiseLevel) -> roster_outcome::Kind {
+    pub(super) fn raise_level(&mut self, raise: &RaiseLevel, effects: &mut RosterEffects) -> roster_outcome::Kind {
         if raise.level != self.level() + 1 {
             return unknown_command();
         }
         self.levels_above_initial += 1;
+        if raise.level == SHARED_QUEUES {
+            self.create_initial_queues(effects);
+        }
         done()
     }
 }

@@ -75,12 +75,12 @@ impl Roster {
     pub(super) fn check_presence_invariants(&self) {
         assert_eq!(self.presence.counts, self.recount_group_connections(), "connections by presence group");
         self.presence.absences.check_invariants();
-        for entry in self.sessions.iter() {
-            let client_id = &entry.key;
-            let is_online = entry.value.owner.is_some();
-            assert!(is_online || entry.value.grace_ms == 0, "{client_id} is offline, but has a grace time");
-            assert!(!is_online || !self.presence.absences.contains(client_id), "{client_id} is online and absent");
-        }
+    }
+
+    pub(super) fn check_session_presence(&self, client_id: &str, session: &super::RosterSession) {
+        let is_online = session.owner.is_some();
+        assert!(is_online || session.grace_ms == 0, "{client_id} is offline, but has a grace time");
+        assert!(!is_online || !self.presence.absences.contains(client_id), "{client_id} is online and absent");
     }
 }
 

@@ -1,6 +1,7 @@
 //! The registry: a replicated key-value store for what operators configure by name, such as users and policies.
 //!
-//! Entries are grouped into sections. The roster interprets only the values that define [presence groups](super::presence).
+//! Entries are grouped into sections. The roster interprets only the values that define [presence groups](super::presence)
+//! and [shared subscriptions](crate::shared_group).
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -50,6 +51,7 @@ impl Roster {
             let name = name.as_str().into();
             let change = RegistryChange { section, name, before: before.clone(), after: value.clone() };
             self.update_presence_groups(&change);
+            self.update_declared_groups(&change, effects);
             effects.registry_changes.push(change);
             let certificate = certificate.clone().map(lifecycle_event::Body::Certificate);
             if let Some(body) = certificate.or_else(|| client.clone().map(lifecycle_event::Body::Client)) {

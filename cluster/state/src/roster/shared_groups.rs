@@ -98,8 +98,8 @@ impl Roster {
             }
             let client_id = change.client_id();
             let session = self.sessions.get(client_id);
-            let needs_queue = session
-                .and_then(|session| Some(session.subscriptions.get(subscription)?.qos > 0 && session.durable));
+            let needs_queue =
+                session.and_then(|session| Some(session.subscriptions.get(subscription)?.qos > 0 && session.durable));
             let before = self.shared_group(subscription).and_then(|group| group.members.get(client_id)).copied();
             if needs_queue != before {
                 self.shared_groups.update(subscription, |group| group.set_member(client_id, needs_queue));

@@ -1,16 +1,18 @@
 //! Serialization of the roster for snapshots and backups.
 //!
-//! A snapshot is a header followed by one record per session, pending will, registry entry and absence.
+//! A snapshot is a header followed by one record per session, pending will, registry entry, absence and queue of a
+//! shared subscription.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-use rollcall_proto::ids::{LogTime, NodeId};
+use rollcall_proto::ids::{Epoch, LogTime, NodeId};
 use rollcall_proto::schema::roster::{self as wire, RosterSnapshotHeader, Subscription};
 
 use super::index::{ClientSessionCounts, DeviceSessions};
 use super::internal::InternalConnections;
 use super::presence::PresenceState;
+use super::shared_groups::SharedGroupIndex;
 use super::subscription_map::SubscriptionMap;
 use super::will::WillStore;
 use super::{PeerInfo, Roster, RosterSession, SessionOwner, registry};
@@ -45,6 +47,8 @@ impl Roster {
             presence_retention: self.presence.retention.as_deref().cloned(),
             announce_from_page: self.presence.announce_from_page,
             absence_count: self.presence.absences.len() as u64,
+            group_queue_count: self.shared_groups.records().count() as u64,
+            last_group_incarnation: self.shared_groups.last_incarnation.0,
         };
         let mut buffer = Vec::new();
         write_record(&header, &mut buffer, out)?;
@@ -60,6 +64,9 @@ impl Roster {
         for absence in self.presence.absences.records() {
             write_record(&absence, &mut buffer, out)?;
         }
+        for queue in self.shared_groups.records() {
+            write_record(&queue, &mut buffer, out)?;
+        }
         Ok(())
     }
 
@@ -70,6 +77,8 @@ impl Roster {
         let mut client_sessions = ClientSessionCounts::default();
         let mut devices = DeviceSessions::default();
         let mut internal_connections = InternalConnections::default();
+        let mut shared_groups = SharedGroupIndex::default();
+        shared_groups.last_incarnation = Epoch(header.last_group_incarnation);
         for _ in 0..header.session_count {
             let record: wire::SessionRecord = read_record(input)?;
             let client_id = record.client_id.clone();
@@ -77,6 +86,7 @@ impl Roster {
             client_sessions.replace(None, Some(&session));
             devices.replace(&client_id, None, Some(&session));
             internal_connections.add(&session);
+            shared_groups.add_session(&client_id, &session);
             sessions.insert(&client_id, session);
         }
         let mut wills = WillStore::new(header.last_will_number, header.wills_delivered);
@@ -112,7 +122,11 @@ impl Roster {
             levels_above_initial: header.levels_above_first,
             registry,
             presence,
+            shared_groups,
         };
+        for _ in 0..header.group_queue_count {
+            roster.restore_queue(&read_record(input)?);
+        }
         roster.rebuild_presence_groups();
         Ok(roster)
     }

@@ -16,6 +16,7 @@ mod plan;
 mod presence;
 mod registry;
 mod releases;
+mod shared_groups;
 mod sorted;
 mod subscriptions;
 mod wills;

@@ -1,6 +1,6 @@
 //! The session's sending of messages to the client, and its handling of their acknowledgements.
 
-use super::{BUSY_IN_FLIGHT_THRESHOLD, OutboundSlot, OutboundState};
+use super::{BUSY_IN_FLIGHT_THRESHOLD, FIRST_GROUP_PACKET_ID, OutboundSlot, OutboundState};
 use crate::codec;
 use crate::message::{Delivery, OutgoingPublish};
 use crate::packet::{Ack, Packet, PacketId, QoS};
@@ -18,7 +18,7 @@ impl Session {
         if delivery.message.is_expired(now) {
             return DeliveryOutcome::Dropped(DropReason::Expired);
         }
-        if self.outbound.max_packet_bytes().is_some_and(|limit| !self.fits_packet_limit(&delivery, limit, now)) {
+        if !self.accepts_size_of(&delivery, now) {
             return DeliveryOutcome::Dropped(DropReason::TooLarge);
         }
         if delivery.qos == QoS::AtMostOnce {
@@ -67,8 +67,13 @@ impl Session {
         self.outbound.window.size().saturating_sub(self.outbound.in_flight)
     }
 
-    /// Sends a QoS 1 or 2 message of a persistent session with a packet id that the caller assigned. Call it only
-    /// within [`Session::available_window`].
+    /// Returns how many messages may be in flight to the client at present.
+    pub fn window_size(&self) -> usize {
+        self.outbound.window.size()
+    }
+
+    /// Sends a QoS 1 or 2 message from an inbox or a group's queue, with a packet id that the caller assigned. Call it
+    /// only within [`Session::available_window`].
     ///
     /// [`SessionAction::Settled`] follows when the client has acknowledged the message. If it is dropped, the caller
     /// must settle it.
@@ -80,7 +85,7 @@ impl Session {
         if !delivery.dup && delivery.message.is_expired(now) {
             return DeliveryOutcome::Dropped(DropReason::Expired);
         }
-        if self.outbound.max_packet_bytes().is_some_and(|limit| !self.fits_packet_limit(&delivery, limit, now)) {
+        if !self.accepts_size_of(&delivery, now) {
             return DeliveryOutcome::Dropped(DropReason::TooLarge);
         }
         self.outbound.track_external_id(id, OutboundSlot::awaiting(delivery.qos));
@@ -108,7 +113,8 @@ impl Session {
     }
 
     /// Returns whether the encoded message is within the client's maximum packet size [MQTT-3.1.2-24].
-    fn fits_packet_limit(&self, delivery: &Delivery, limit: usize, now: BootTime) -> bool {
+    pub fn accepts_size_of(&self, delivery: &Delivery, now: BootTime) -> bool {
+        let Some(limit) = self.outbound.max_packet_bytes() else { return true };
         let packet_id = (delivery.qos != QoS::AtMostOnce).then_some(PacketId::MIN);
         let outgoing = OutgoingPublish::new(delivery.clone(), packet_id, now);
         codec::publish_len(&outgoing.parts(), self.version).is_ok_and(|len| len <= limit)
@@ -196,7 +202,7 @@ impl Session {
     /// Frees the packet id of a message that the client has acknowledged or rejected.
     fn settle(&mut self, id: PacketId, now: BootTime) {
         self.outbound.free_id(id);
-        if self.outbound.uses_external_ids {
+        if self.outbound.is_external(id) {
             self.actions.push_back(SessionAction::Settled(id));
         }
         self.send_queued(now);
@@ -219,10 +225,10 @@ impl Session {
     pub(in crate::session) fn on_pubrec(&mut self, pubrec: &Ack, now: BootTime) {
         let id = pubrec.packet_id;
         let refused = pubrec.reason.is_error();
-        let uses_external_ids = self.outbound.uses_external_ids;
+        let is_from_inbox = self.outbound.uses_external_ids && id.get() < FIRST_GROUP_PACKET_ID;
         match self.outbound.slot(id) {
             Some(OutboundSlot::AwaitPubRec) if refused => self.settle(id, now),
-            Some(slot @ OutboundSlot::AwaitPubRec) if uses_external_ids => {
+            Some(slot @ OutboundSlot::AwaitPubRec) if is_from_inbox => {
                 *slot = OutboundSlot::AwaitCommit;
                 self.actions.push_back(SessionAction::CommitPubRec(id));
             }

@@ -276,6 +276,7 @@ impl NaiveShard {
             Kind::ForgetOrigins(ForgetOrigins { origins }) => {
                 done(origins.iter().map(|origin| self.forget_origin(origin)).sum())
             }
+            Kind::TakeFromGroup(_) | Kind::PurgeGroup(_) => unreachable!("the model has no groups"),
         }
     }
 

@@ -1,0 +1,101 @@
+//! Tests of when a shared subscription has a queue.
+
+use std::sync::Arc;
+
+use rollcall_proto::schema::roster::{KickSession, SetRegistryEntry};
+
+use super::*;
+use crate::roster::level::SHARED_QUEUES;
+use crate::shared_group::{GroupQueue, SHARED_GROUPS_SECTION};
+
+const SUBSCRIPTION: &str = "$share/workers/jobs/#";
+
+/// Returns the group's queue, after checking the invariants and that a snapshot has the same.
+fn queue_of(harness: &RosterHarness) -> Option<Arc<GroupQueue>> {
+    harness.roster.check_invariants();
+    let group = harness.roster.shared_group(SUBSCRIPTION);
+    assert_eq!(snapshot_round_trip(&harness.roster).shared_group(SUBSCRIPTION), group);
+    group?.queue().cloned()
+}
+
+fn join(harness: &mut RosterHarness, claim: Claim) -> Epoch {
+    let client_id = claim.client_id.clone();
+    let epoch = harness.claim_granted(A, claim);
+    harness.subscribe(A, &client_id, epoch, &[SUBSCRIPTION]);
+    epoch
+}
+
+fn end_session(harness: &mut RosterHarness, client_id: &str) {
+    harness.run(A, roster_command::Kind::Kick(KickSession { client_id: client_id.into(), purge: true }));
+}
+
+fn declare(harness: &mut RosterHarness, value: Option<&'static str>) {
+    let section = SHARED_GROUPS_SECTION.into();
+    let value = value.map(Into::into);
+    let entry = SetRegistryEntry { section, name: "workers".into(), value, ..SetRegistryEntry::default() };
+    harness.run(A, roster_command::Kind::SetRegistryEntry(entry));
+}
+
+#[test]
+fn queue_begins_with_a_persistent_member_and_ends_with_the_last_session() {
+    let mut harness = RosterHarness::at_level(SHARED_QUEUES);
+    let clean = join(&mut harness, clean_claim("clean"));
+    assert_eq!(queue_of(&harness), None);
+    join(&mut harness, persistent_claim("first"));
+    let queue = queue_of(&harness).unwrap();
+    end_session(&mut harness, "first");
+    assert_eq!(queue_of(&harness), Some(queue.clone()), "the clean member still works off the backlog");
+    assert!(!harness.roster.has_queue_ended(&queue.inbox_id, queue.incarnation));
+    harness.release(A, "clean", clean);
+    assert_eq!(harness.roster.shared_groups().count(), 0);
+    assert!(harness.roster.has_queue_ended(&queue.inbox_id, queue.incarnation));
+    join(&mut harness, persistent_claim("second"));
+    assert_ne!(queue_of(&harness).unwrap().inbox_id, queue.inbox_id);
+}
+
+#[test]
+fn queue_survives_the_takeover_and_the_disconnect_of_its_only_member() {
+    let mut harness = RosterHarness::at_level(SHARED_QUEUES);
+    let first = join(&mut harness, persistent_claim("worker"));
+    let queue = queue_of(&harness);
+    let replaced_connections = vec![release("worker", first)];
+    let second = harness.claim_granted(A, Claim { replaced_connections, ..persistent_claim("worker") });
+    harness.release(A, "worker", second);
+    assert!(queue.is_some() && queue_of(&harness) == queue);
+}
+
+#[test]
+fn limits_do_not_shrink_when_members_leave() {
+    let mut harness = RosterHarness::at_level(SHARED_QUEUES);
+    join(&mut harness, persistent_claim("first"));
+    join(&mut harness, persistent_claim("second"));
+    end_session(&mut harness, "first");
+    assert_eq!(queue_of(&harness).unwrap().peak_members, 2);
+}
+
+#[test]
+fn declaration_keeps_a_queue_without_members() {
+    let mut harness = RosterHarness::at_level(SHARED_QUEUES);
+    join(&mut harness, persistent_claim("worker"));
+    let inbox_id = queue_of(&harness).unwrap().inbox_id.clone();
+    declare(&mut harness, Some(r#"{"filter":"jobs/#"}"#));
+    end_session(&mut harness, "worker");
+    assert_eq!(queue_of(&harness).unwrap().inbox_id, inbox_id);
+    declare(&mut harness, Some(r#"{"filter":"other"}"#));
+    assert_eq!(queue_of(&harness), None);
+    assert_eq!(
+        harness.roster.shared_groups_named("workers").map(|group| group.filter()).collect::<Vec<_>>(),
+        ["other"]
+    );
+    declare(&mut harness, None);
+    assert_eq!(harness.roster.shared_groups().count(), 0);
+}
+
+#[test]
+fn existing_group_gets_its_queue_with_the_feature_level() {
+    let mut harness = RosterHarness::at_level(SHARED_QUEUES - 1);
+    join(&mut harness, persistent_claim("worker"));
+    assert_eq!(queue_of(&harness), None);
+    let (_, effects) = harness.run(A, roster_command::Kind::RaiseLevel(RaiseLevel { level: SHARED_QUEUES }));
+    assert!(matches!(&effects.queue_changes[..], [change] if change.is_new && change.queue == queue_of(&harness)));
+}

@@ -1,0 +1,191 @@
+//! Runs a scheduler against members that are slow, hang and leave, while streams break and the scheduler is replaced.
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+
+const MEMBER_SLOTS: usize = 3;
+const MODEL_WINDOW: u32 = 3;
+
+/// One step of a run. Members are named by their slot.
+#[derive(Debug, Clone, Copy)]
+enum ModelStep {
+    Publish {
+        key: u64,
+    },
+    /// The next message on the member's stream reaches its client.
+    Receive(usize),
+    /// The client acknowledges one of its messages.
+    Acknowledge {
+        slot: usize,
+        index: usize,
+    },
+    /// The member leaves, and a new one takes its slot.
+    Replace(usize),
+    BreakStream(usize),
+    Reconnect(usize),
+    Advance {
+        millis: u64,
+    },
+    Commit,
+    FailOver,
+}
+
+/// A member as its own node sees it.
+#[derive(Default)]
+struct ModelMember {
+    number: u64,
+    is_connected: bool,
+    in_transit: VecDeque<u64>,
+    held: Vec<u64>,
+    completed: Vec<u64>,
+}
+
+struct ModelRun {
+    harness: SchedulerHarness,
+    members: [ModelMember; MEMBER_SLOTS],
+    published: BTreeMap<u64, u64>,
+    received: BTreeSet<u64>,
+    acknowledged: BTreeSet<u64>,
+}
+
+fn any_step() -> impl Strategy<Value = ModelStep> {
+    prop_oneof![
+        8 => (0..4_u64).prop_map(|key| ModelStep::Publish { key }),
+        10 => (0..MEMBER_SLOTS).prop_map(ModelStep::Receive),
+        6 => (0..MEMBER_SLOTS, 0..3_usize).prop_map(|(slot, index)| ModelStep::Acknowledge { slot, index }),
+        1 => (0..MEMBER_SLOTS).prop_map(ModelStep::Replace),
+        1 => (0..MEMBER_SLOTS).prop_map(ModelStep::BreakStream),
+        4 => (0..MEMBER_SLOTS).prop_map(ModelStep::Reconnect),
+        2 => (0..ACK_TIMEOUT_MS).prop_map(|millis| ModelStep::Advance { millis }),
+        2 => Just(ModelStep::Commit),
+        1 => Just(ModelStep::FailOver),
+    ]
+}
+
+impl ModelRun {
+    fn new() -> Self {
+        ModelRun {
+            harness: SchedulerHarness::new(&[]),
+            members: std::array::from_fn(|slot| ModelMember { number: slot as u64, ..ModelMember::default() }),
+            published: BTreeMap::new(),
+            received: BTreeSet::new(),
+            acknowledged: BTreeSet::new(),
+        }
+    }
+
+    fn run(&mut self, step: ModelStep) {
+        match step {
+            ModelStep::Publish { key } => {
+                self.harness.publish(key);
+                self.published.insert(self.harness.queue.last_position, key);
+            }
+            ModelStep::Receive(slot) => self.receive(slot),
+            ModelStep::Acknowledge { slot, index } => self.acknowledge(slot, index),
+            ModelStep::Replace(slot) => {
+                let number = self.members[slot].number + MEMBER_SLOTS as u64;
+                let old = std::mem::replace(&mut self.members[slot], ModelMember { number, ..ModelMember::default() });
+                if old.is_connected {
+                    self.harness.leave(old.number);
+                }
+            }
+            ModelStep::BreakStream(slot) => self.break_stream(slot),
+            ModelStep::Reconnect(slot) if self.members[slot].is_connected => {}
+            ModelStep::Reconnect(slot) => {
+                let member = &mut self.members[slot];
+                member.is_connected = true;
+                self.harness.rejoin(member.number, MODEL_WINDOW, &member.held, &member.completed);
+            }
+            ModelStep::Advance { millis } => self.harness.advance(millis),
+            ModelStep::Commit => self.harness.commit(),
+            ModelStep::FailOver => {
+                (0..MEMBER_SLOTS).for_each(|slot| self.break_stream(slot));
+                self.harness.scheduler = new_scheduler();
+            }
+        }
+        self.dispatch();
+    }
+
+    fn dispatch(&mut self) {
+        while let Some(letter) = self.harness.scheduler.next_dead_letter() {
+            self.harness.scheduler.finish_dead_letter(letter, false, self.harness.now_ms);
+        }
+        for (number, position) in self.harness.assign() {
+            let member = &mut self.members[number as usize % MEMBER_SLOTS];
+            assert!(member.number == number && member.is_connected);
+            assert!(!member.held.contains(&position) && !member.in_transit.contains(&position), "second copy");
+            member.in_transit.push_back(position);
+            assert!(member.in_transit.len() + member.held.len() <= MODEL_WINDOW as usize);
+        }
+        let mut holders = BTreeMap::new();
+        for (id, member) in &self.harness.scheduler.members {
+            for message in member.held() {
+                assert_eq!(*holders.entry(message.key).or_insert(id), id, "two members hold one key");
+            }
+        }
+    }
+
+    fn receive(&mut self, slot: usize) {
+        let Some(position) = self.members[slot].in_transit.pop_front() else { return };
+        self.members[slot].held.push(position);
+        self.received.insert(position);
+        let key = self.published[&position];
+        let mut earlier = self.published.range(..position).filter(|(_, other)| **other == key);
+        assert!(earlier.all(|(earlier, _)| self.received.contains(earlier)), "{position} is out of order");
+    }
+
+    fn acknowledge(&mut self, slot: usize, index: usize) {
+        let member = &mut self.members[slot];
+        if member.held.is_empty() {
+            return;
+        }
+        let position = member.held.remove(index % member.held.len());
+        member.completed.push(position);
+        self.acknowledged.insert(position);
+        if member.is_connected {
+            self.harness.acknowledge(member.number, &[position]);
+        }
+    }
+
+    fn break_stream(&mut self, slot: usize) {
+        let member = &mut self.members[slot];
+        member.is_connected = false;
+        member.in_transit.clear();
+        self.harness.scheduler.detach_node(NodeId(member.number), self.harness.now_ms);
+    }
+
+    /// Lets all members work without faults, and checks that every message is processed and nothing is left behind.
+    fn finish(mut self) {
+        (0..MEMBER_SLOTS).for_each(|slot| self.run(ModelStep::Reconnect(slot)));
+        self.run(ModelStep::Advance { millis: DETACH_TIMEOUT_MS });
+        while self.members.iter().any(|member| !member.held.is_empty() || !member.in_transit.is_empty()) {
+            for slot in 0..MEMBER_SLOTS {
+                self.run(ModelStep::Receive(slot));
+                self.run(ModelStep::Acknowledge { slot, index: 0 });
+            }
+        }
+        self.harness.commit();
+        assert!(self.published.keys().eq(&self.acknowledged));
+        assert!(self.harness.queue.keys.is_empty());
+        let scheduler = &self.harness.scheduler;
+        assert!(scheduler.is_idle() && scheduler.lanes.is_empty() && scheduler.attempts.is_empty(), "{scheduler:?}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 2_000,
+        rng_seed: RngSeed::Fixed(16),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn every_message_is_processed_and_first_deliveries_are_in_order(steps in vec(any_step(), 1..200)) {
+        let mut run = ModelRun::new();
+        steps.into_iter().for_each(|step| run.run(step));
+        run.finish();
+    }
+}
