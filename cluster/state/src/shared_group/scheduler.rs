@@ -106,8 +106,6 @@ enum Recipient {
 /// The values that stay fixed during one call of [`GroupScheduler::assign`], and its results.
 struct Round<'a, M> {
     now_ms: u64,
-    /// The fewest lanes that a member with capacity holds.
-    min_lanes: usize,
     turn_length: usize,
     remaining_reads: usize,
     assignments: &'a mut Vec<Assignment<M>>,
@@ -122,11 +120,9 @@ impl GroupScheduler {
         now_ms: u64,
         assignments: &mut Vec<Assignment<S::Message>>,
     ) -> bool {
-        let available = self.members.values().filter(|member| member.has_capacity() && !member.is_unresponsive);
-        let min_lanes = available.map(|member| member.lane_count).min().unwrap_or(usize::MAX);
         let active = self.members.values().filter(|member| member.is_active());
         let turn_length = active.map(|member| member.window).min().unwrap_or(0) / WINDOW_PER_TURN_MESSAGE;
-        let mut round = Round { now_ms, min_lanes, turn_length, remaining_reads: MAX_READS_PER_ROUND, assignments };
+        let mut round = Round { now_ms, turn_length, remaining_reads: MAX_READS_PER_ROUND, assignments };
 
         let mut last_lane = None;
         while self.can_continue(&round)
@@ -152,11 +148,11 @@ impl GroupScheduler {
     /// Assigns the waiting messages of one lane for as long as a member takes them.
     fn serve_lane<S: QueueSource>(&mut self, key: u64, source: &mut S, round: &mut Round<'_, S::Message>) {
         // Once a lane has a new holder, that one gets all that has accumulated.
-        let mut min_lanes = round.min_lanes;
+        let mut may_move = true;
         while round.remaining_reads > 0
             && let Some(position) = self.lanes.get(key).and_then(|lane| lane.first_waiting())
         {
-            let recipient = self.find_recipient(key, position, min_lanes);
+            let recipient = self.find_recipient(key, position, may_move);
             if matches!(recipient, Recipient::Later) {
                 return;
             }
@@ -171,7 +167,7 @@ impl GroupScheduler {
                     round.remaining_reads -= 1;
                     self.lanes.update(key, |lane| lane.remove_waiting(position));
                     self.send(member, item, round);
-                    min_lanes = usize::MAX;
+                    may_move = false;
                 }
                 Recipient::Later | Recipient::Nobody => return self.handle_no_recipient(position, key, round.now_ms),
             }
@@ -190,7 +186,7 @@ impl GroupScheduler {
         }
         let is_next = self.lanes.get(item.key).is_none_or(|lane| lane.first_waiting().is_none());
         if is_next
-            && let Recipient::Member(member) = self.find_recipient(item.key, item.position, round.min_lanes)
+            && let Recipient::Member(member) = self.find_recipient(item.key, item.position, true)
             && !self.must_wait_for_lane(member, &item)
         {
             self.send(member, item, round);
@@ -199,8 +195,9 @@ impl GroupScheduler {
         }
     }
 
-    /// Returns who can get the message at `position`, which is the next of its lane.
-    fn find_recipient(&self, key: u64, position: u64, min_lanes: usize) -> Recipient {
+    /// Returns who can get the message at `position`, which is the next of its lane. With `may_move`, the lane's
+    /// holder does not get it if another member has less to do: a lane that is refilled for ever could never move.
+    fn find_recipient(&self, key: u64, position: u64, may_move: bool) -> Recipient {
         let attempts = self.attempts.get(&position);
         let is_eligible = |id: &MemberId, member: &Member| {
             let has_refused = attempts.is_some_and(|attempts| attempts.refused_by.contains(id));
@@ -214,8 +211,7 @@ impl GroupScheduler {
         if let Some(lane) = lane
             && let Some(id) = lane.holder
         {
-            // A lane that is refilled for ever could never move to a member that has less to do.
-            let may_keep = |member: &Member| member.lane_count <= min_lanes.saturating_add(1);
+            let may_keep = |member: &Member| !(may_move && self.has_member_with_fewer_lanes(member));
             let takes_more = |member: &Member| member.has_capacity() && may_keep(member) && is_eligible(&id, member);
             let is_refilled = !lane.is_exclusive && self.members.get(&id).is_some_and(takes_more);
             return if is_refilled { Recipient::Member(id) } else { Recipient::Later };
@@ -230,6 +226,12 @@ impl GroupScheduler {
             }
         }
         recipient
+    }
+
+    /// Returns whether moving one of the holder's lanes to another member would spread them more evenly.
+    fn has_member_with_fewer_lanes(&self, holder: &Member) -> bool {
+        let mut available = self.members.values().filter(|member| member.has_capacity() && !member.is_unresponsive);
+        available.any(|member| member.lane_count + 1 < holder.lane_count)
     }
 
     /// Iterates over all members, starting with the one whose turn it is.

@@ -102,9 +102,8 @@ impl GroupScheduler {
             self.hold(id, item, now_ms);
         } else if let Some(member) = self.members.get_mut(&id) {
             member.add_revoked(position, item.as_ref().map_or(0, |item| item.bytes));
-            match item {
-                Some(_) => drop(self.attempts.entry(position).or_default()),
-                None => member.mark_finished(position),
+            if item.is_none() {
+                member.mark_finished(position);
             }
         }
     }
