@@ -4,6 +4,8 @@ use axum::{Json, extract::State, http::header, response::IntoResponse};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::presence::metrics::render_presence_metrics;
+use super::shared_groups::metrics::render_shared_group_metrics;
 use super::{problem::Problem, state::AdminState};
 
 /// The body of a successful liveness or readiness probe.
@@ -52,9 +54,9 @@ pub(super) async fn readyz(State(state): State<AdminState>) -> Result<Json<Probe
 pub(super) async fn get_prometheus_metrics(State(state): State<AdminState>) -> impl IntoResponse {
     let event_streams = state.max_event_streams.saturating_sub(state.event_stream_permits.available_permits());
     let current = super::metrics::render_scrape_time_metrics(state.cluster().ok(), event_streams);
-    let presence = super::presence::metrics::render_presence_metrics(&state).await;
+    let (presence, shared_groups) = tokio::join!(render_presence_metrics(&state), render_shared_group_metrics(&state));
     (
         [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
-        state.metrics.render() + &current + &presence,
+        state.metrics.render() + &current + &presence + &shared_groups,
     )
 }

@@ -32,6 +32,7 @@ pub mod responses;
 mod retained;
 mod routes;
 mod sessions;
+mod shared_groups;
 mod signin;
 mod state;
 mod warnings;
@@ -138,6 +139,7 @@ fn openapi_documented_routes(extra_routes: ApiRoutes) -> ApiRoutes {
         .merge(cluster_and_node_routes())
         .merge(session_and_message_routes())
         .merge(presence_routes())
+        .merge(shared_group_routes())
         .merge(access_control_routes())
         .merge(sink_routes())
         .merge(extra_routes)
@@ -189,6 +191,15 @@ fn presence_routes() -> ApiRoutes {
         .route(Viewer, routes!(presence::groups::get_presence_group))
         .route(Admin, routes!(presence::groups::set_presence_group, presence::groups::remove_presence_group))
         .route(Viewer, routes!(presence::uptime::get_presence_group_uptime))
+}
+
+fn shared_group_routes() -> ApiRoutes {
+    ApiRoutes::new()
+        .route(Viewer, routes!(shared_groups::list_shared_groups))
+        .route(Viewer, routes!(shared_groups::get_shared_group))
+        .route(Admin, routes!(shared_groups::declaration::declare_shared_group))
+        .route(Admin, routes!(shared_groups::declaration::delete_shared_group))
+        .route(Admin, routes!(shared_groups::purge_shared_group))
 }
 
 fn access_control_routes() -> ApiRoutes {
@@ -263,6 +274,7 @@ mod tests {
             (Method::POST, "sessions", Some(Admin)),
             (Method::DELETE, "nodes/{name}", Some(Admin)),
             (Method::PUT, "users/{name}", Some(Admin)),
+            (Method::POST, "shared-groups/{name}/purge", Some(Admin)),
             (Method::POST, "reload", Some(Admin)),
             (Method::GET, "backup", Some(Admin)),
             (Method::GET, "sessions", Some(Viewer)),

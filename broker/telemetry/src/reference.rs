@@ -79,8 +79,8 @@ Every node serves Prometheus metrics at `/metrics` on `http.bind`; scrape all no
 that serves it. If the HTTP interface requires a token, give `http.metrics_token` to Prometheus (`authorization.credentials`). Counters
 exist from startup with the value 0, and reset when the process restarts.
 
-The number of series depends only on the configuration and the size of the cluster: client ids, topics, usernames and addresses are
-never labels.
+The number of series depends only on the configuration, the size of the cluster and the groups: client ids, topics, usernames and
+addresses are never labels.
 
 The alert rules are in `helm/rollcall/files/alerts.yaml`, their instructions in [runbooks.md](runbooks.md), and Grafana dashboards in
 `helm/rollcall/files/dashboards`.

@@ -19,10 +19,8 @@ const PRESENCE_GROUP_LABEL: LabelSpec = label("group", LabelValues::Dynamic("pre
 const PRESENCE_STATE_LABEL: LabelSpec = label("state", LabelValues::Fixed(&["online", "offline"]));
 const QOS_LABEL: LabelSpec = label("qos", LabelValues::Fixed(&["0", "1", "2"]));
 const DISCONNECT_REASON_LABEL: LabelSpec = label("reason", LabelValues::DisconnectReasons);
-const SHARED_GROUP_LABEL: LabelSpec = label(
-    "group",
-    LabelValues::Dynamic("shared subscriptions with a queue (the first 2,000 names, declared ones first)"),
-);
+const SHARED_GROUP_LABEL: LabelSpec =
+    label("group", LabelValues::Dynamic("share names of the first 2,000 queues, declared ones first"));
 const SINK_LABEL: LabelSpec = label("sink", LabelValues::Dynamic("sinks"));
 const SOURCE_LABEL: LabelSpec = label("source", LabelValues::Fixed(&["client", "node"]));
 const NODE_STATE_LABEL: LabelSpec =

@@ -101,19 +101,27 @@ async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
         ("listener", vec!["tcp", "tls"]),
         ("cert", vec!["listeners.tls.tls"]),
         ("node", vec!["node-0", "node-1", "node-2"]),
-        ("group", shards.iter().map(String::as_str).chain(["roster", "odd"]).collect()),
+        ("group", shards.iter().map(String::as_str).chain(["roster", "odd", "jobs"]).collect()),
         ("version", vec![version]),
         ("sink", vec!["news"]),
     ]);
     let sink = json!({ "type": "topic", "topic": "news" });
     assert_eq!(put(&cluster, "sinks/news", sink).await, StatusCode::CREATED);
     assert_eq!(put(&cluster, "presence-groups/odd", json!({"client_id": "odd*"})).await, StatusCode::NO_CONTENT);
+    assert_eq!(put(&cluster, "shared-groups/jobs", json!({"filter": "jobs/#"})).await, StatusCode::NO_CONTENT);
     let before = until("every metric is exported by some node", HANG_TIMEOUT, || async {
         let samples = scrape_all_nodes(&cluster).await;
         let exported: BTreeSet<&str> = samples.iter().flatten().map(|sample| metric_spec_of(sample).name).collect();
         let missing: Vec<&str> =
             all_metrics().map(|metric| metric.name).filter(|name| !exported.contains(name)).collect();
-        if missing.is_empty() { Ok(samples) } else { Err(format!("missing: {missing:?}")) }
+        // A node omits a backlog that it cannot read in time, which must not look like a new series later.
+        let has_backlog =
+            |samples: &Vec<MetricSample>| samples.iter().any(|sample| sample.name == "rollcall_shared_group_queued");
+        if missing.is_empty() && samples.iter().all(has_backlog) {
+            Ok(samples)
+        } else {
+            Err(format!("missing: {missing:?}"))
+        }
     })
     .await;
     before.iter().flatten().for_each(|sample| assert_labels_are_bounded(sample, &names));

@@ -35,6 +35,11 @@ const REQUIRED_ROUTES: &[(&str, &str)] = &[
     ("get", "/api/v1/presence/{clientid}/history"),
     ("put", "/api/v1/presence-groups/{name}"),
     ("get", "/api/v1/presence-groups/{name}/uptime"),
+    ("get", "/api/v1/shared-groups"),
+    ("get", "/api/v1/shared-groups/{name}"),
+    ("put", "/api/v1/shared-groups/{name}"),
+    ("delete", "/api/v1/shared-groups/{name}"),
+    ("post", "/api/v1/shared-groups/{name}/purge"),
     ("get", "/api/v1/messages"),
     ("post", "/api/v1/publish"),
     ("get", "/api/v1/limits"),
@@ -87,6 +92,7 @@ fn request_body_for(path: &str) -> Value {
         "/api/v1/clients/{name}" => json!({ "state": "Enabled" }),
         "/api/v1/client-groups/{name}" => json!({ "query": "attributes.a = 1" }),
         "/api/v1/presence-groups/{name}" => json!({ "client_id": "*" }),
+        "/api/v1/shared-groups/{name}" => json!({ "filter": "jobs/#" }),
         "/api/v1/topic-spaces/{name}" => json!({ "templates": ["a/#"] }),
         "/api/v1/permission-bindings/{name}" => {
             json!({ "client_group": "$all", "topic_space": "a", "permission": "Publisher" })

@@ -7,12 +7,13 @@ use rollcall_util::percent;
 use crate::sessions::DisconnectClientQuery;
 
 /// For each collection under `/api/v1`, the noun that names one of its entries in an audit description.
-const COLLECTION_NOUNS: [(&str, &str); 14] = [
+const COLLECTION_NOUNS: [(&str, &str); 15] = [
     ("users", "the user"),
     ("policies", "the policy"),
     ("block-rules", "the block rule"),
     ("client-groups", "the group of clients"),
     ("presence-groups", "the presence group"),
+    ("shared-groups", "the shared group"),
     ("topic-spaces", "the topic space"),
     ("permission-bindings", "the permission binding"),
     ("clients", "the registered client"),
@@ -134,6 +135,7 @@ mod tests {
             ("DELETE", "sessions/pump-7", "disconnect pump-7"),
             ("POST", "nodes/node-1/drain", "drain the node node-1"),
             ("POST", "device-certificates/1b/revoke", "revoke the device certificate 1b"),
+            ("POST", "shared-groups/jobs/purge?filter=a", "purge the shared group jobs"),
             ("PUT", "products/a/devices/b", "save the device a/b"),
             ("DELETE", "sessions/a?purge=true", "end the session of a"),
             ("DELETE", "sessions/a?%70urge=%74rue", "end the session of a"),

@@ -1,0 +1,87 @@
+//! The metrics about the queues of shared subscriptions, which are read at scrape time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rollcall_cluster::{Cluster, InboxDepth};
+use rollcall_state::roster::Roster;
+use rollcall_state::shared_group::SharedGroup;
+use rollcall_telemetry::exposition::MetricsText;
+use rollcall_telemetry::{MetricSpec, table};
+use tokio::time::timeout;
+
+use super::view::oldest_age_seconds;
+use super::{MAX_GROUP_NAME_CHARS, count_online_members, is_declared};
+use crate::state::AdminState;
+
+/// Bounds the number of series and the cost of a scrape, because any client can create groups.
+const MAX_REPORTED_QUEUES: usize = 2_000;
+/// How long a scrape waits for a shard. It is short, because the other metrics matter most when a shard is unavailable.
+const SHARD_READ_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The totals of the groups that have the same name.
+#[derive(Default)]
+struct ShareNameTotals {
+    queued: u64,
+    oldest_age_seconds: u64,
+    online_members: usize,
+    has_unreadable_queue: bool,
+}
+
+impl ShareNameTotals {
+    /// Returns `None` if a queue could not be read. A sum that is too low would make an autoscaler stop consumers.
+    fn if_complete(&self, value: u64) -> Option<f64> {
+        (!self.has_unreadable_queue).then_some(value as f64)
+    }
+}
+
+/// Renders the metrics in the Prometheus text format. There are none while the node is starting.
+pub(crate) async fn render_shared_group_metrics(state: &AdminState) -> String {
+    let Ok(cluster) = state.cluster() else { return String::new() };
+    let roster = cluster.roster().clone();
+    let mut totals: BTreeMap<&str, ShareNameTotals> = BTreeMap::new();
+    for (group, depth) in read_depths(cluster, select_reported_groups(&roster)).await {
+        let total = totals.entry(group.name()).or_default();
+        total.online_members += count_online_members(&roster, group);
+        total.has_unreadable_queue |= depth.is_none();
+        let depth = depth.unwrap_or_default();
+        total.queued += depth.messages;
+        total.oldest_age_seconds = total.oldest_age_seconds.max(oldest_age_seconds(&depth).unwrap_or_default());
+    }
+    let mut page = MetricsText::default();
+    let mut add_gauge = |metric: &MetricSpec, value: fn(&ShareNameTotals) -> Option<f64>| {
+        page.add_labeled(metric, totals.iter().filter_map(|(name, total)| Some(([*name], value(total)?))));
+    };
+    add_gauge(&table::SHARED_GROUP_QUEUED, |total| total.if_complete(total.queued));
+    add_gauge(&table::SHARED_GROUP_OLDEST_AGE, |total| total.if_complete(total.oldest_age_seconds));
+    add_gauge(&table::SHARED_GROUP_ONLINE, |total| Some(total.online_members as f64));
+    page.into_text()
+}
+
+/// Returns up to [`MAX_REPORTED_QUEUES`] groups that have a queue, the declared ones first.
+fn select_reported_groups(roster: &Roster) -> Vec<&SharedGroup> {
+    let declared = roster.shared_groups().filter(|group| is_declared(group));
+    let undeclared = roster.shared_groups().filter(|group| {
+        group.queue().is_some() && !is_declared(group) && group.name().chars().count() <= MAX_GROUP_NAME_CHARS
+    });
+    declared.chain(undeclared).take(MAX_REPORTED_QUEUES).collect()
+}
+
+/// Reads the backlog of each group. Each shard has its own timeout, so that a slow one does not hide the others.
+async fn read_depths<'a>(
+    cluster: &Cluster,
+    groups: Vec<&'a SharedGroup>,
+) -> Vec<(&'a SharedGroup, Option<InboxDepth>)> {
+    let mut by_shard: BTreeMap<_, Vec<&SharedGroup>> = BTreeMap::new();
+    for group in groups {
+        by_shard.entry(group.queue().map(|queue| queue.shard)).or_default().push(group);
+    }
+    let reads = by_shard.into_values().map(|groups| async move {
+        let queues: Vec<_> = groups.iter().filter_map(|group| group.queue()).cloned().collect();
+        let depths = timeout(SHARD_READ_TIMEOUT, cluster.group_queue_depths(&queues)).await;
+        let mut depths = depths.unwrap_or_default().into_iter();
+        groups.into_iter().map(move |group| (group, depths.next().flatten()))
+    });
+    join_all(reads).await.into_iter().flatten().collect()
+}
