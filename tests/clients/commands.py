@@ -92,6 +92,10 @@ SECTIONS = [
         ctl("events --since 1h --event client.online --client-id pump-7", before=lambda: wait_for_items("events?event=client.online", 2)),
         ctl("presence groups remove pumps"),
     ]),
+    ("Shared subscriptions", [
+        ctl("shared-groups set workers --filter 'jobs/#' --strategy client"), ctl("shared-groups"),
+        ctl("shared-groups show workers", most=0), ctl("shared-groups purge workers"), ctl("shared-groups delete workers"),
+    ]),
     ("Users and policies", [
         ctl("users set ann", typed=("secret\r", "secret\r")), ctl("users import users.csv"), ctl("users list"),
         ctl("users show ann"), ctl("users remove ann"),

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use console::Term;
+use rollcall_terminal::{InvalidDurationArg, parse_duration_arg};
 use rollcall_util::text::decode;
 use serde_json::Value;
 
@@ -62,6 +63,11 @@ pub fn read_secret(prompt: &str) -> Result<String, CtlError> {
     }
     eprint!("{prompt}: ");
     Term::stderr().read_secure_line().map_err(|cause| CtlError::Io { name: "the terminal".into(), cause })
+}
+
+/// Checks that an argument is a duration, and returns it as text for the API.
+pub fn validate_duration(text: &str) -> Result<String, InvalidDurationArg> {
+    parse_duration_arg(text).map(|_| text.to_owned())
 }
 
 fn decode_text(file: &Path, bytes: &[u8]) -> Result<String, CtlError> {

@@ -17,6 +17,7 @@ mod presence;
 mod publish;
 mod retained;
 mod sessions;
+mod shared_groups;
 mod sinks;
 mod status;
 mod time_arg;
@@ -139,6 +140,11 @@ enum CtlCommand {
     Retained {
         #[command(subcommand)]
         command: retained::RetainedCommand,
+    },
+    /// List the groups of shared subscriptions with their backlogs, or declare, purge or delete one
+    SharedGroups {
+        #[command(subcommand)]
+        command: Option<shared_groups::SharedGroupCommand>,
     },
     /// Manage users and their passwords
     Users {
@@ -272,6 +278,7 @@ impl AdminClient<'_> {
                 | CtlCommand::Sessions(_)
                 | CtlCommand::Session { .. }
                 | CtlCommand::Presence(_)
+                | CtlCommand::SharedGroups { .. }
                 | CtlCommand::Activity
         ) {
             node.warn_if_no_majority();
@@ -297,6 +304,7 @@ impl AdminClient<'_> {
             CtlCommand::Publish(publication) => node.publish(publication),
             CtlCommand::Messages(args) => node.stream_messages(args),
             CtlCommand::Retained { command } => node.run_retained(command),
+            CtlCommand::SharedGroups { command } => node.run_shared_groups(command.as_ref()),
             CtlCommand::Users { command } => node.run_users(command),
             CtlCommand::Access { command } => node.run_access(command),
             CtlCommand::Policies { command } => node.run_policies(command),

@@ -3,14 +3,13 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{InvalidDurationArg, parse_duration_arg};
 use rollcall_util::percent;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::client::AdminClient;
 use crate::error::CtlError;
-use crate::input::read_entry;
+use crate::input::{read_entry, validate_duration};
 
 const SECTION: &str = "presence-groups";
 
@@ -52,10 +51,6 @@ pub(super) struct PresenceGroupArgs {
     /// Refuse connections of members beyond this number, across the cluster
     #[arg(long, value_name = "NUMBER")]
     max_connections: Option<u64>,
-}
-
-fn validate_duration(text: &str) -> Result<String, InvalidDurationArg> {
-    parse_duration_arg(text).map(|_| text.to_owned())
 }
 
 impl AdminClient<'_> {
