@@ -311,3 +311,25 @@ groups:
           description: "{{ $value }} are kept as dead letters until somebody sends them again or removes them."
           runbook: docs/runbooks.md#rollcalldeadletters
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldeadletters
+      - alert: RollcallSharedGroupBacklog
+        # The oldest message keeps getting older. A large backlog that shrinks is fine, and a node that is not ready may be stale.
+        expr: |
+          max by (namespace, job, group) (
+            (rollcall_shared_group_oldest_age_seconds > 30 and delta(rollcall_shared_group_oldest_age_seconds[5m]) > 0)
+              unless on (namespace, job, instance) rollcall_ready == 0
+          )
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The shared group {{ $labels.group }} of {{ $labels.job }} is falling behind
+          description: Its oldest message has waited for {{ $value | humanizeDuration }}. A full queue drops messages.
+          runbook: docs/runbooks.md#rollcallsharedgroupbacklog
+          runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallsharedgroupbacklog
+      - alert: RollcallSharedDeadLetters
+        expr: sum by (namespace, job) (increase(rollcall_shared_dead_letters_total[10m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Shared groups of {{ $labels.job }} produce dead letters
+          description: Messages that no member acknowledged were moved to `$dead-letter/NAME/TOPIC`.
+          runbook: docs/runbooks.md#rollcallshareddeadletters
+          runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallshareddeadletters

@@ -183,6 +183,20 @@ pub async fn fill_disabled_sink(cluster: &TestCluster) {
     NumberedLoad { messages: 3_000, duration: Duration::ZERO }.publish(cluster).await.expect("publisher task failed");
 }
 
+/// Makes a shared group give up on a message, which then waits in a group for dead letters that has no members.
+pub async fn cause_unread_dead_letter(cluster: &TestCluster) {
+    let jobs = json!({"filter": "jobs", "ack_timeout": "100ms", "max_deliveries": 1});
+    for (name, group) in [("failed", json!({"filter": "$dead-letter/workers/#"})), ("workers", jobs)] {
+        let status = put(cluster, &format!("shared-groups/{name}"), group).await;
+        assert!(status.is_success(), "{status}");
+    }
+    let node = cluster.nodes[0].mqtt();
+    let mut worker = RawClient::connect(node, &ClientOptions::v5("worker")).await;
+    worker.subscribe("$share/workers/jobs", QoS::AtLeastOnce).await;
+    RawClient::connect(node, &ClientOptions::v5("dispatcher")).await.publish("jobs", b"1", QoS::AtLeastOnce).await;
+    worker.next_message_without_ack().await;
+}
+
 /// Adds a webhook that replays all events to a closed port.
 pub async fn add_unreachable_sink(node: &TestNode) {
     let sink = json!({"type": "webhook", "url": "http://127.0.0.1:1/", "after": 0});

@@ -126,6 +126,7 @@ async fn every_alert_fires_on_its_cause() {
     files::assert_runbooks_are_served(&cluster.nodes[0], &rules).await;
 
     causes::fill_disabled_sink(&cluster).await;
+    causes::cause_unread_dead_letter(&cluster).await;
     let leader = cluster.leader().await;
     let [healthy, faulty] = cluster.others(leader)[..] else { panic!("expected three nodes") };
     let idle_clients = causes::connect_idle_clients(cluster.nodes[healthy].mqtt()).await;
@@ -159,7 +160,8 @@ async fn every_alert_fires_on_its_cause() {
     drop((file_limit, group));
     net.heal();
     cause_disk_alerts(&prometheus, &disks[healthy], &fault).await;
-    wait_for_alerts(&prometheus, &["RollcallGroupOffline"]).await;
+    wait_for_alerts(&prometheus, &["RollcallGroupOffline", "RollcallSharedGroupBacklog", "RollcallSharedDeadLetters"])
+        .await;
     files::assert_panels_have_data(&prometheus).await;
     drop((idle_clients, loads));
 

@@ -596,3 +596,39 @@ tests:
               description: It lacks 170 events. Presence queries on this node may fail. Clients are not affected.
               runbook: docs/runbooks.md#rollcallpresencebehind
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpresencebehind
+
+  - name: one shared group has no consumers, one is catching up, one keeps up, and one is stale on a node that is not ready
+    interval: 1m
+    input_series:
+      - { series: 'rollcall_shared_group_oldest_age_seconds{job="r",instance="a",group="stuck"}', values: "0+60x20" }
+      - { series: 'rollcall_shared_group_oldest_age_seconds{job="r",instance="a",group="recovering"}', values: "3600-60x20" }
+      - { series: 'rollcall_shared_group_oldest_age_seconds{job="r",instance="a",group="busy"}', values: "0+1x20" }
+      - { series: 'rollcall_shared_group_oldest_age_seconds{job="r",instance="b",group="busy"}', values: "0+60x20" }
+      - { series: 'rollcall_ready{job="r",instance="b"}', values: "0x20" }
+    alert_rule_test:
+      - { alertname: RollcallSharedGroupBacklog, eval_time: 10m, exp_alerts: [] }
+      - alertname: RollcallSharedGroupBacklog
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { group: stuck, job: r, severity: warning }
+            exp_annotations:
+              summary: The shared group stuck of r is falling behind
+              description: Its oldest message has waited for 15m 0s. A full queue drops messages.
+              runbook: docs/runbooks.md#rollcallsharedgroupbacklog
+              runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallsharedgroupbacklog
+
+  - name: a shared group produces one dead letter
+    interval: 1m
+    input_series:
+      - { series: 'rollcall_shared_dead_letters_total{job="r",instance="a"}', values: "0x4 1x15" }
+    alert_rule_test:
+      - alertname: RollcallSharedDeadLetters
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: r, severity: warning }
+            exp_annotations:
+              summary: Shared groups of r produce dead letters
+              description: Messages that no member acknowledged were moved to `$dead-letter/NAME/TOPIC`.
+              runbook: docs/runbooks.md#rollcallshareddeadletters
+              runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallshareddeadletters
+      - { alertname: RollcallSharedDeadLetters, eval_time: 18m, exp_alerts: [] }
