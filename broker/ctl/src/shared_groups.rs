@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use rollcall_terminal::{print_json_table, print_scalar_fields};
 use rollcall_util::percent;
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::client::AdminClient;
 use crate::error::CtlError;
@@ -92,12 +92,7 @@ impl AdminClient<'_> {
                     ["name", "filter", "declared", "strategy", "members", "online", "queued", "oldest_age_seconds"];
                 self.print_list(SHARED_GROUPS_PATH, "", &columns)
             }
-            SharedGroupCommand::Show(group) => self.show(&group.path_and_query(""), |group| {
-                print_scalar_fields(group);
-                if group["members"] != 0 {
-                    print_json_table(&group["sessions"], &["clientid", "online", "persistent", "qos", "node"]);
-                }
-            }),
+            SharedGroupCommand::Show(group) => self.show(&group.path_and_query(""), print_shared_group),
             SharedGroupCommand::Set { name, declaration } => {
                 self.send_json("PUT", &group_path(name), &json!(declaration))?;
                 self.print_confirmation(name, "was saved");
@@ -117,5 +112,14 @@ impl AdminClient<'_> {
                 Ok(())
             }
         }
+    }
+}
+
+fn print_shared_group(group: &Value) {
+    // The other fields have the settings that are in effect.
+    let fields = group.as_object().into_iter().flatten().filter(|(name, _)| *name != "declaration");
+    print_scalar_fields(&fields.map(|(name, value)| (name.clone(), value.clone())).collect());
+    if group["members"] != 0 {
+        print_json_table(&group["sessions"], &["clientid", "online", "persistent", "qos", "node"]);
     }
 }

@@ -91,7 +91,7 @@ async fn groups_with_the_same_name_are_listed_in_order_and_selected_by_filter() 
     assert_eq!(delete(&cluster, "shared-groups/a").await, 409);
 
     assert_eq!(put(&cluster, "shared-groups/a", json!({ "filter": "y" })).await, 204);
-    assert_eq!(api.get("shared-groups/a").await.unwrap()["filter"], "y");
+    assert_eq!(api.get("shared-groups/a").await.unwrap()["declaration"], json!({ "filter": "y" }));
     assert_eq!(delete(&cluster, "shared-groups/a?filter=x").await, 409);
     assert_eq!(delete(&cluster, "shared-groups/a").await, 204);
     assert_eq!(api.get("shared-groups/a?filter=y").await.unwrap()["declared"], false);

@@ -13,7 +13,7 @@ use rollcall_state::roster::level::SHARED_QUEUES;
 use rollcall_state::shared_group::{
     QueueOverflow, SHARED_GROUPS_SECTION, ShareStrategy, SharedGroup, SharedGroupEntry, can_have_queue,
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{MAX_GROUP_NAME_CHARS, SharedGroupQuery, is_declared, read_queue_depth, select_group};
@@ -30,29 +30,35 @@ const MAX_DELIVERIES_RANGE: RangeInclusive<u32> = 1..=1_000_000;
 const ACK_TIMEOUT_RANGE: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(24 * 60 * 60);
 
 /// The declaration of a shared subscription's group. Settings that are left out follow the configuration.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SharedGroupDeclaration {
     /// The topic filter, such as `fleet/+/telemetry`. Members subscribe to `$share/NAME/FILTER`.
     filter: String,
     /// `round_robin`, or the key whose messages stay in order: `client` (the publisher's client id) or `topic`.
     #[schema(value_type = Option<String>)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     strategy: Option<ShareStrategy>,
     /// How many messages the queue holds.
+    #[serde(skip_serializing_if = "Option::is_none")]
     max_messages: Option<u64>,
     /// How many bytes the queue holds.
+    #[serde(skip_serializing_if = "Option::is_none")]
     max_bytes: Option<QueueSizeLimit>,
     /// What a full queue does: `drop_oldest` or `drop_newest`.
     #[schema(value_type = Option<String>)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     overflow: Option<QueueOverflow>,
     /// How long a member may take to acknowledge its oldest message, such as `30s`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     ack_timeout: Option<String>,
     /// After how many failed deliveries a message becomes a dead letter.
+    #[serde(skip_serializing_if = "Option::is_none")]
     max_deliveries: Option<u32>,
 }
 
 /// A number of bytes, or a size such as `512MiB`.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(untagged, expecting = "max_bytes: give a number of bytes, or a size such as \"512MiB\"")]
 pub enum QueueSizeLimit {
     Bytes(u64),
@@ -85,6 +91,20 @@ impl SharedGroupDeclaration {
             ack_timeout_ms: ack_timeout.as_deref().map(parse_ack_timeout_ms).transpose()?,
             max_deliveries: check_range("max_deliveries", max_deliveries, &MAX_DELIVERIES_RANGE)?,
         })
+    }
+}
+
+impl From<&SharedGroupEntry> for SharedGroupDeclaration {
+    fn from(entry: &SharedGroupEntry) -> Self {
+        SharedGroupDeclaration {
+            filter: entry.filter.clone(),
+            strategy: entry.strategy,
+            max_messages: entry.max_messages,
+            max_bytes: entry.max_bytes.map(QueueSizeLimit::Bytes),
+            overflow: entry.overflow,
+            ack_timeout: entry.ack_timeout_ms.map(Duration::from_millis).map(format_duration),
+            max_deliveries: entry.max_deliveries,
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::declaration::SharedGroupDeclaration;
 use super::{count_online_members, is_declared, read_queue_depth};
 use crate::cluster::nodes::node_name;
 
@@ -60,6 +61,8 @@ pub struct SharedGroupView {
 pub struct SharedGroupDetails {
     #[serde(flatten)]
     group: SharedGroupView,
+    /// The declaration as PUT takes it, without the settings that follow the configuration. Null if undeclared.
+    declaration: Option<SharedGroupDeclaration>,
     /// The first 1000 members.
     sessions: Vec<SharedGroupMemberView>,
 }
@@ -131,6 +134,7 @@ impl SharedGroupDetails {
         let members = group.member_ids().filter_map(|client_id| SharedGroupMemberView::new(roster, group, client_id));
         SharedGroupDetails {
             group: SharedGroupView::new(cluster, roster, group, depth),
+            declaration: group.queue().and_then(|queue| queue.declaration.as_ref()).map(Into::into),
             sessions: members.take(MAX_LISTED_MEMBERS).collect(),
         }
     }
