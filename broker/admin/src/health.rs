@@ -1,6 +1,11 @@
 //! The liveness and readiness probes, and the Prometheus endpoint.
 
-use axum::{Json, extract::State, http::header, response::IntoResponse};
+use axum::{
+    Json,
+    extract::State,
+    http::{HeaderMap, header},
+    response::IntoResponse,
+};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -51,10 +56,11 @@ pub(super) async fn readyz(State(state): State<AdminState>) -> Result<Json<Probe
     get, operation_id = "metrics", path = "/metrics", tag = "health",
     responses((status = 200, description = "The metrics", body = String, content_type = "text/plain"))
 )]
-pub(super) async fn get_prometheus_metrics(State(state): State<AdminState>) -> impl IntoResponse {
+pub(super) async fn get_prometheus_metrics(State(state): State<AdminState>, headers: HeaderMap) -> impl IntoResponse {
     let event_streams = state.max_event_streams.saturating_sub(state.event_stream_permits.available_permits());
     let current = super::metrics::render_scrape_time_metrics(state.cluster().ok(), event_streams);
-    let (presence, shared_groups) = tokio::join!(render_presence_metrics(&state), render_shared_group_metrics(&state));
+    let (presence, shared_groups) =
+        tokio::join!(render_presence_metrics(&state), render_shared_group_metrics(&state, &headers));
     (
         [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
         state.metrics.render() + &current + &presence + &shared_groups,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use axum::http::HeaderMap;
 use futures_util::future::join_all;
 use rollcall_cluster::{Cluster, InboxDepth};
 use rollcall_state::roster::Roster;
@@ -17,8 +18,10 @@ use crate::state::AdminState;
 
 /// Bounds the number of series and the cost of a scrape, because any client can create groups.
 const MAX_REPORTED_QUEUES: usize = 2_000;
-/// How long a scrape waits for a shard. It is short, because the other metrics matter most when a shard is unavailable.
-const SHARD_READ_TIMEOUT: Duration = Duration::from_millis(200);
+/// The longest that a scrape waits for a shard.
+const MAX_SHARD_READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// The header in which Prometheus says how long it waits for the response.
+const SCRAPE_TIMEOUT_HEADER: &str = "x-prometheus-scrape-timeout-seconds";
 
 /// The totals of the groups that have the same name.
 #[derive(Default)]
@@ -37,11 +40,11 @@ impl ShareNameTotals {
 }
 
 /// Renders the metrics in the Prometheus text format. There are none while the node is starting.
-pub(crate) async fn render_shared_group_metrics(state: &AdminState) -> String {
+pub(crate) async fn render_shared_group_metrics(state: &AdminState, headers: &HeaderMap) -> String {
     let Ok(cluster) = state.cluster() else { return String::new() };
     let roster = cluster.roster().clone();
     let mut totals: BTreeMap<&str, ShareNameTotals> = BTreeMap::new();
-    for (group, depth) in read_depths(cluster, select_reported_groups(&roster)).await {
+    for (group, depth) in read_depths(cluster, select_reported_groups(&roster), shard_read_timeout(headers)).await {
         let total = totals.entry(group.name()).or_default();
         total.online_members += count_online_members(&roster, group);
         total.has_unreadable_queue |= depth.is_none();
@@ -59,6 +62,14 @@ pub(crate) async fn render_shared_group_metrics(state: &AdminState) -> String {
     page.into_text()
 }
 
+/// Returns how long a scrape waits for a shard. It is at most half of the scraper's own timeout, because the other
+/// metrics matter most when a shard is unavailable.
+fn shard_read_timeout(headers: &HeaderMap) -> Duration {
+    let seconds = headers.get(SCRAPE_TIMEOUT_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
+    let scrape_timeout = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    scrape_timeout.map_or(MAX_SHARD_READ_TIMEOUT, |scrape_timeout| MAX_SHARD_READ_TIMEOUT.min(scrape_timeout / 2))
+}
+
 /// Returns up to [`MAX_REPORTED_QUEUES`] groups that have a queue, the declared ones first.
 fn select_reported_groups(roster: &Roster) -> Vec<&SharedGroup> {
     let declared = roster.shared_groups().filter(|group| is_declared(group));
@@ -72,6 +83,7 @@ fn select_reported_groups(roster: &Roster) -> Vec<&SharedGroup> {
 async fn read_depths<'a>(
     cluster: &Cluster,
     groups: Vec<&'a SharedGroup>,
+    shard_timeout: Duration,
 ) -> Vec<(&'a SharedGroup, Option<InboxDepth>)> {
     let mut by_shard: BTreeMap<_, Vec<&SharedGroup>> = BTreeMap::new();
     for group in groups {
@@ -79,7 +91,7 @@ async fn read_depths<'a>(
     }
     let reads = by_shard.into_values().map(|groups| async move {
         let queues: Vec<_> = groups.iter().filter_map(|group| group.queue()).cloned().collect();
-        let depths = timeout(SHARD_READ_TIMEOUT, cluster.group_queue_depths(&queues)).await;
+        let depths = timeout(shard_timeout, cluster.group_queue_depths(&queues)).await;
         let mut depths = depths.unwrap_or_default().into_iter();
         groups.into_iter().map(move |group| (group, depths.next().flatten()))
     });
