@@ -9,6 +9,7 @@ mod page_forms;
 mod page_history;
 mod page_messages;
 mod page_presence;
+mod page_shared_groups;
 mod page_signin;
 
 use rollcall_tests::profile::TestProfile;

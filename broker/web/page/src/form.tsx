@@ -15,6 +15,8 @@ export interface Editable {
   form: Group[],
   /** Fields of its answers that nobody has entered. */
   told?: string[],
+  /** Whether saving under this name would replace an entry. By default, whether a GET finds it. */
+  exists?: (name: string) => Promise<boolean>,
 }
 
 const NOT_ENTERED = ['name', 'created_at', 'updated_at']
@@ -57,12 +59,12 @@ const Sure = ({ children, label, act, busy, back }: { children: ComponentChildre
 const anyway = (told: Disconnects | 'unknown') => told === 'unknown' || told.count === 0 ? 'Save anyway' : `Save, and disconnect ${clients(told.count)}`
 
 /** What is being entered, as a form or as JSON. */
-const useDraft = (list: Editable, item?: Item) => {
+const useDraft = (list: Editable, item?: Item, initial?: Item) => {
   const [before] = useState(() => {
-    const all = item === undefined ? {} : entered(list, item)
+    const all = entered(list, item ?? initial ?? {})
     return tidy(list.form, all, all)
   })
-  const [name, setName] = useState<string>(item?.[list.key] ?? '')
+  const [name, setName] = useState<string>((item ?? initial)?.[list.key] ?? '')
   const [entry, setEntry] = useState<Item>(before)
   /** Groups where nothing is restricted. */
   const free = (entry: Item) => list.form.filter(({ all, fields }) => all !== undefined && fields.every(({ name }) => isEmpty(entry[name]))).map(({ legend }) => legend)
@@ -98,21 +100,22 @@ const Draft = ({ list, draft }: { list: Editable, draft: ReturnType<typeof useDr
 }
 
 /** So that nothing is replaced by accident. */
-const refuseKnown = async (list: Editable, path: string) => {
-  const isKnown = await ask(path).then(() => true, (cause: Problem) => {
+const refuseKnown = async (list: Editable, name: string, path: string) => {
+  const isKnown = await list.exists?.(name) ?? await ask(path).then(() => true, (cause: Problem) => {
     if (cause.status === 404) return false
     throw cause
   })
   if (isKnown) throw new Problem(409, `There is a ${list.one} with this name already. Edit that one, or choose another name.`)
 }
 
-export const Editor = ({ list, item, close, done }: { list: Editable, item?: Item, close: () => void, done: () => void }) => {
-  const draft = useDraft(list, item)
+/** Edits `item`, or else creates an entry, starting from `initial`. `done` gets the saved entry. */
+export const Editor = ({ list, item, initial, close, done }: { list: Editable, item?: Item, initial?: Item, close: () => void, done: (saved: Item) => void }) => {
+  const draft = useDraft(list, item, initial)
   const { name, body, lacking, isSame, text } = draft
   const [grave, setGrave] = useState<Disconnects | 'unknown'>()
   const [isLeaving, setLeaving] = useState(false)
   const isSaved = useRef(false)
-  const { busy, problem, carryOut } = useChange(() => { if (isSaved.current) { close(); done() } })
+  const { busy, problem, carryOut } = useChange(() => { if (isSaved.current) { close(); done({ ...body, [list.key]: name }) } })
   const path = `${list.path}/${segment(name)}`
   const put = async () => {
     const secrets = list.form.flatMap(({ fields }) => fields).filter(({ has }) => has !== undefined)
@@ -124,7 +127,7 @@ export const Editor = ({ list, item, close, done }: { list: Editable, item?: Ite
     event.preventDefault()
     isSaved.current = false
     void carryOut(async () => {
-      if (item === undefined) await refuseKnown(list, path)
+      if (item === undefined) await refuseKnown(list, name, path)
       const told = await tried(list.path, name, body)
       if (isGrave(told)) setGrave(told)
       else await put()

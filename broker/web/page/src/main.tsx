@@ -16,10 +16,11 @@ import { FleetView } from './presence'
 import { GroupListView, GroupView } from './presence-groups'
 import { Registry, REGISTRIES } from './registry'
 import { Me, Needed, type SignIn } from './role'
+import { SharedGroupListView, SharedGroupView } from './shared-groups'
 import { Account, Behind, comeBack, Login, OnlyFor } from './signin'
 import './style.css'
 
-const VIEWS: [string, string][] = [['', 'Overview'], ['clients', 'Clients'], ['presence', 'Presence'], ['messages', 'Messages'], ['events', 'Events'], ...REGISTRIES.map(({ path, title }): [string, string] => [path, title]), ['audit', 'Audit']]
+const VIEWS: [string, string][] = [['', 'Overview'], ['clients', 'Clients'], ['presence', 'Presence'], ['messages', 'Messages'], ['shared-groups', 'Shared groups'], ['events', 'Events'], ...REGISTRIES.map(({ path, title }): [string, string] => [path, title]), ['audit', 'Audit']]
 
 let turns = 0
 
@@ -40,6 +41,7 @@ const View = ({ at, cluster }: { at: ReturnType<typeof place>, cluster?: Cluster
   if (at.view === 'presence') return <FleetView key={at.turn} given={at.given}/>
   if (at.view === 'presence-groups') return at.item === undefined ? <GroupListView/> : <GroupView key={at.item} name={at.item} given={at.given}/>
   if (at.view === 'messages') return <Behind role="operator"><Messages key={at.turn} given={at.given}/></Behind>
+  if (at.view === 'shared-groups') return at.item === undefined ? <SharedGroupListView/> : <SharedGroupView key={at.item} name={at.item} filter={at.given.get('filter')}/>
   if (at.view === 'events') return <Events/>
   if (at.view === 'audit') return <AuditView key={at.turn} given={at.given}/>
   if (at.view === 'nodes' && at.item !== undefined) return <OneNode key={at.item} name={at.item} cluster={cluster}/>

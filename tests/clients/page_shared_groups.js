@@ -1,0 +1,85 @@
+// Uses the shared-group views in headless Chromium: declares an existing group, edits it, reads it as a viewer, purges and deletes it.
+// Usage: page_shared_groups.js FOLDER HTTP-URL MQTT-URL
+import assert from 'node:assert/strict'
+import process from 'node:process'
+import mqtt from 'mqtt'
+import { open } from './browser.js'
+
+const [profile, url, broker] = process.argv.slice(2)
+const { page, judge, see, use, row, view } = await open(profile)
+
+const ADMIN_TOKEN = 'adm1n'
+const VIEWER_TOKEN = 'v1ewer'
+const QUEUED_MESSAGES = 3
+const dialog = page.getByRole('dialog')
+const button = (name, scope = page) => scope.getByRole('button', { name, exact: true })
+const fact = (label, value) => page.locator('.facts > div').filter({ hasText: new RegExp(`^${label}${value}$`) })
+const connect = (clientId, options) => mqtt.connectAsync(broker, { clientId, protocolVersion: 5, reconnectPeriod: 0, keepalive: 0, ...options })
+
+const signIn = async (token) => {
+  await page.getByLabel('Token').fill(token)
+  await button('Sign in').click()
+}
+
+const switchUser = async (token) => {
+  await button('Sign out').click()
+  await signIn(token)
+}
+
+/** Creates an undeclared group with one offline member and a backlog. */
+const createBacklog = async () => {
+  const worker = await connect('worker-1', { clean: false, properties: { sessionExpiryInterval: 3600 } })
+  await worker.subscribeAsync('$share/billing/meters/#', { qos: 1 })
+  await worker.endAsync()
+  const meter = await connect('meter-1')
+  for (let count = 0; count < QUEUED_MESSAGES; count += 1) await meter.publishAsync('meters/1', 'reading', { qos: 1 })
+  await meter.endAsync()
+}
+
+const declareAndEdit = async () => {
+  await button('Declare group').click()
+  await dialog.getByLabel('Strategy').selectOption('client')
+  await button('Save', dialog).click()
+  await see('the declared strategy', fact('Strategy', 'client'))
+  await button('Edit').click()
+  await dialog.getByLabel('Strategy').selectOption('topic')
+  await button('Save', dialog).click()
+  await see('the edited strategy', fact('Strategy', 'topic'))
+}
+
+const readAsViewer = async () => {
+  await switchUser(VIEWER_TOKEN)
+  await see('that it is read-only', page.getByText('Changes need the role admin'))
+  assert.equal(await page.getByRole('main').getByRole('button').count(), 0)
+  await switchUser(ADMIN_TOKEN)
+}
+
+const purgeAndDelete = async () => {
+  await button('Purge').click()
+  await see('what a purge deletes', dialog.getByText(`Permanently deletes ${QUEUED_MESSAGES} queued messages`))
+  await button('Purge', dialog).click()
+  await see('the empty queue', fact('Queued messages', 0))
+
+  // A clean start ends the session of the last member.
+  await connect('worker-1')
+  await see('that the group outlives its members', page.getByText('No members.'))
+  await button('Delete').click()
+  await see('what a deletion deletes', dialog.getByText('Permanently deletes the group'))
+  await button('Delete', dialog).click()
+  await see('the empty list', page.getByText('No shared groups yet'))
+}
+
+await use(async () => {
+  await createBacklog()
+  await page.goto(url)
+  await signIn(ADMIN_TOKEN)
+  await view('Shared groups')
+  await see('the backlog', row('meters/#').filter({ hasText: '0 of 1' }).getByRole('cell', { name: String(QUEUED_MESSAGES), exact: true }))
+  await judge('shared groups')
+  await page.getByRole('link', { name: 'billing' }).click()
+  await see('the offline member', row('worker-1').filter({ hasText: 'offline' }))
+  await judge('a shared group')
+  await declareAndEdit()
+  await readAsViewer()
+  await purgeAndDelete()
+})
