@@ -9,6 +9,7 @@ pub mod p11_last_write_wins;
 pub mod p12_no_clock_is_trusted;
 pub mod p14_fault_containment;
 pub mod p15_presence;
+pub mod p16_group_loses_nothing;
 pub mod p1_one_owner;
 pub mod p2_exact_limits;
 pub mod p3_suback;
@@ -41,6 +42,7 @@ pub fn check_all(history: &RunHistory) -> Vec<Verdict> {
         p12_no_clock_is_trusted::check(history),
         p14_fault_containment::check(history),
         p15_presence::check(history),
+        p16_group_loses_nothing::check(history),
     ]
 }
 

@@ -6,6 +6,7 @@ mod connection;
 mod event;
 pub mod presence;
 mod revocation;
+pub mod shared_group;
 mod value;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ pub use value::{ExpiryProbe, GracefulDisconnect, RejectedLimitChange, RetainedVa
 use crate::durable::check::{ReceivedMessages, SentMessages};
 use crate::durable::plan::StreamPlan;
 use crate::history::presence::PresenceHistory;
+use crate::history::shared_group::SharedGroupHistory;
 use crate::run::schedule::FaultKind;
 
 /// One injected fault, with its target nodes and times.
@@ -43,7 +45,7 @@ pub enum DeliveryExpectation {
     Live,
     /// It was published at QoS 0, right before its publisher's DISCONNECT, and must arrive.
     BeforeDisconnect,
-    /// It was published to a shared subscription with one stuck member, and must reach the other member.
+    /// It was published to a shared subscription without a queue, and must reach the member that is not stuck.
     SharedSubscription,
     /// It was retained and acknowledged before the subscriber subscribed, and must arrive.
     Retained,
@@ -225,6 +227,8 @@ pub struct RunHistory {
     pub limits_seen: BTreeMap<u64, (RunTime, usize)>,
     /// The presence events and answers, unless the run leaves out P15.
     pub presence: Option<PresenceHistory>,
+    /// The shared subscriptions with a queue (P16).
+    pub shared_groups: Vec<SharedGroupHistory>,
     /// Descriptions of violations that clients detected on their own.
     pub findings: Vec<String>,
     /// The event log of the first node.

@@ -23,5 +23,6 @@ pub mod presence;
 pub mod process_stats;
 pub mod rolling;
 pub mod run;
+pub mod shared_groups;
 pub mod sinks;
 pub mod sockets;

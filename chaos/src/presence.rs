@@ -3,8 +3,6 @@
 pub mod api;
 pub mod audit;
 
-use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
@@ -16,6 +14,8 @@ use crate::gather;
 use crate::history::RunRecorder;
 use crate::history::presence::{GroupMembers, PresenceGroup, PresenceHistory};
 
+/// A setting that only brokers with a presence history have.
+pub const MARKER_SETTING: &str = "flapping_window";
 /// The grace of clients that are in no group with a grace.
 pub const DEFAULT_GRACE: Duration = Duration::from_secs(3);
 /// The grace of the clients with [`LONG_GRACE_PREFIX`].
@@ -47,17 +47,6 @@ const fn group(name: &'static str, client_id_prefix: &'static str) -> PresenceGr
 /// Returns the node settings. The retention covers the 400 days by which the nodes' clocks are corrected in a run.
 pub fn node_settings() -> [String; 2] {
     [format!("presence.grace={}s", DEFAULT_GRACE.as_secs()), "presence.retention=3650d".to_owned()]
-}
-
-/// Returns whether a broker binary has the presence settings. Older releases would refuse to start with them.
-///
-/// # Errors
-/// Fails if the binary cannot print its configuration.
-pub fn is_supported_by(rollcall: &Path) -> anyhow::Result<bool> {
-    let output = Command::new(rollcall).arg("config").env_clear().output();
-    let output = output.with_context(|| format!("failed to run {}", rollcall.display()))?;
-    ensure!(output.status.success(), "`rollcall config` failed: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8_lossy(&output.stdout).contains("flapping_window"))
 }
 
 /// Records the configuration, waits until settled events are enabled, and creates the groups. Call it before any client

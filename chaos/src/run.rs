@@ -40,7 +40,7 @@ use crate::run::inject::ChaosInjector;
 use crate::run::presence_script::PresenceScript;
 use crate::run::profile::Scenario;
 use crate::run::schedule::{FaultKind, FaultSchedule};
-use crate::{check, gather, presence};
+use crate::{check, gather, presence, shared_groups};
 
 /// Node settings with inbox limits so high that a full inbox cannot explain a lost message, even for subscribers that
 /// are offline until the end.
@@ -131,9 +131,13 @@ pub async fn run(arguments: &RunArgs) -> anyhow::Result<()> {
     }
     println!("chaos: seed {seed}, {:.0} s of faults, {} nodes", duration.as_secs_f64(), scenario.nodes);
 
-    if !presence::is_supported_by(&arguments.options.rollcall)? {
+    if !arguments.options.broker_has_setting(presence::MARKER_SETTING)? {
         println!("chaos: left out here: P15, as this broker has no presence history");
         scenario.disable_presence();
+    }
+    if scenario.declares_shared_group && !arguments.options.broker_has_setting(shared_groups::MARKER_SETTING)? {
+        println!("chaos: left out here: the declared group of P16, as this broker cannot declare groups");
+        scenario.declares_shared_group = false;
     }
     let settings = node_settings(arguments, &scenario);
     let setup = ClusterSetup {
@@ -173,8 +177,11 @@ pub async fn run(arguments: &RunArgs) -> anyhow::Result<()> {
 
 fn node_settings(arguments: &RunArgs, scenario: &Scenario) -> Vec<String> {
     let mut settings = BASE_SETTINGS.map(String::from).to_vec();
-    if scenario.clients.contains(&ClientKind::Streams) {
+    if scenario.clients.contains(&ClientKind::Streams) || scenario.clients.contains(&ClientKind::Consumers) {
         settings.extend(LARGE_INBOX_SETTINGS.map(String::from));
+    }
+    if scenario.declares_shared_group {
+        settings.push(shared_groups::node_setting());
     }
     if scenario.checks_presence {
         settings.extend(presence::node_settings());

@@ -50,7 +50,7 @@ impl PersistentSubscriber {
             login: None,
         };
         let subscribed = async {
-            let mut link = dial(context, &connect, &mut rng).await.0;
+            let mut link = dial_any_node(context, &connect, &mut rng).await.0;
             wire::subscribe(link.output(), MqttVersion::V5, 1, filter, qos);
             link.flush().await?;
             match link.receive().await? {
@@ -75,7 +75,7 @@ impl PersistentSubscriber {
                 self.context.recorder.record_finding(format!("{} received {violation}", self.connect.client_id));
             }
             tokio::select! {
-                (link, session_present) = dial(&self.context, &self.connect, &mut self.rng) => {
+                (link, session_present) = dial_any_node(&self.context, &self.connect, &mut self.rng) => {
                     self.link = link;
                     if !session_present {
                         self.context.recorder.record_finding(format!("P8: the session of {} is gone", self.connect.client_id));
@@ -130,7 +130,11 @@ impl PersistentSubscriber {
 }
 
 /// Tries random nodes until one accepts. Returns the connection and Session Present.
-async fn dial(context: &LoadContext, connect: &ConnectPacket, rng: &mut SmallRng) -> (MqttConnection, bool) {
+pub async fn dial_any_node(
+    context: &LoadContext,
+    connect: &ConnectPacket,
+    rng: &mut SmallRng,
+) -> (MqttConnection, bool) {
     loop {
         let node = context.random_node(rng);
         if let Ok((stream, _)) = MqttConnection::dial(context.mqtt_ports[node]).await

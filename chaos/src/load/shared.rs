@@ -1,5 +1,7 @@
 //! Publishes jobs to a shared subscription with one stuck member, for P3. The other member must get all jobs, including
 //! those that were queued for the stuck one when it disconnects.
+//!
+//! Both members have clean sessions, so the group has no queue. [`crate::shared_groups`] tests the groups that have one.
 
 use std::collections::BTreeSet;
 

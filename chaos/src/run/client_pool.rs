@@ -16,8 +16,9 @@ use crate::durable::workload::DurableWorkload;
 use crate::history::{EventWatch, RunRecorder};
 use crate::load::listener::PersistentSubscriber;
 use crate::load::{LoadContext, event_stream, value_observer, wills};
-use crate::run::clients;
+use crate::run::clients::{self, ClientKind};
 use crate::run::profile::Scenario;
+use crate::shared_groups::SharedGroupWorkload;
 
 /// Connection slots beyond those that the regular clients need: for the crowd, and for connections of dead nodes.
 const CONNECTION_HEADROOM: usize = 15;
@@ -32,6 +33,7 @@ const LAST_EVENT_WAIT: Duration = Duration::from_secs(3);
 pub struct ClientPool {
     recorder: Arc<RunRecorder>,
     durable: DurableWorkload,
+    shared_groups: Option<SharedGroupWorkload>,
     workers: JoinSet<()>,
     listeners: JoinSet<()>,
     mqtt_watch: Arc<Mutex<EventWatch>>,
@@ -60,7 +62,7 @@ impl ClientPool {
     /// Starts all clients of `scenario`.
     ///
     /// # Errors
-    /// Fails if a persistent subscriber cannot subscribe.
+    /// Fails if a persistent subscriber cannot subscribe, or a shared group cannot be declared.
     pub async fn start(
         cluster: &ChaosCluster,
         scenario: &Scenario,
@@ -72,22 +74,15 @@ impl ClientPool {
         let stop_listeners = watch::channel(false).0;
         let stop_event_streams = watch::channel(false).0;
         let storm_count = Arc::new(watch::channel(0).0);
-        let mqtt_ports = cluster.mqtt_ports();
-        let http_ports = cluster.http_ports();
-        let stop_receiver = stop_workers.subscribe();
-        let storm_receiver = storm_count.subscribe();
-        let nodes = Arc::new(AtomicUsize::new(cluster.size()));
-        let active_nodes = Arc::clone(&nodes);
-        let permanent_nodes = cluster.size();
-        let shared_recorder = Arc::clone(recorder);
+        let active_nodes = Arc::new(AtomicUsize::new(cluster.size()));
         let context = LoadContext {
-            mqtt_ports,
-            http_ports,
-            active_nodes,
-            permanent_nodes,
-            recorder: shared_recorder,
-            stop: stop_receiver,
-            storm_count: storm_receiver,
+            mqtt_ports: cluster.mqtt_ports(),
+            http_ports: cluster.http_ports(),
+            active_nodes: Arc::clone(&active_nodes),
+            permanent_nodes: cluster.size(),
+            recorder: Arc::clone(recorder),
+            stop: stop_workers.subscribe(),
+            storm_count: storm_count.subscribe(),
         };
         let durable_ports = Arc::from(&context.mqtt_ports[..cluster.size()]);
         let mut durable = DurableWorkload::new(scenario.streams.plan.clone(), durable_ports, &mut rng);
@@ -102,6 +97,11 @@ impl ClientPool {
             ..EventWatch::default()
         }));
         let listeners = start_listeners(&context, &stop_listeners, &mqtt_watch, &mut rng).await?;
+        let shared_groups = if scenario.clients.contains(&ClientKind::Consumers) {
+            Some(SharedGroupWorkload::start(cluster, &context, scenario.declares_shared_group, &mut rng).await?)
+        } else {
+            None
+        };
         let workers = clients::start(&scenario.clients, &context, &mut rng);
         durable.start(scenario.streams.rate.into(), scenario.streams.max_in_flight.into(), &mut rng);
         let recorder = Arc::clone(recorder);
@@ -109,6 +109,7 @@ impl ClientPool {
         Ok(Self {
             recorder,
             durable,
+            shared_groups,
             workers,
             listeners,
             mqtt_watch,
@@ -117,7 +118,7 @@ impl ClientPool {
             stop_listeners,
             stop_event_streams,
             storm_count,
-            active_nodes: nodes,
+            active_nodes,
             last_progress,
         })
     }
@@ -160,9 +161,14 @@ impl ClientPool {
     /// Fails if a client panics or does not stop in time.
     pub async fn finish(mut self) -> anyhow::Result<EventWatchers> {
         self.stop_workers.send_replace(true);
+        // The groups drain while the other clients finish.
+        let shared_groups = self.shared_groups.map(|workload| tokio::spawn(workload.finish()));
         join_with_timeout(&mut self.workers, STOP_TIMEOUT).await?;
         self.durable.finish(&self.recorder).await?;
         wait_for_last_wills(&self.recorder).await;
+        if let Some(finishing) = shared_groups {
+            finishing.await??;
+        }
         self.stop_listeners.send_replace(true);
         join_with_timeout(&mut self.listeners, STOP_TIMEOUT).await?;
         let mqtt_watch = std::mem::take(&mut *self.mqtt_watch.lock());

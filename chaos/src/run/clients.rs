@@ -9,6 +9,7 @@ use crate::load::{
     LoadContext, absentee, appliance, barrier, collector, crowd, devices, filler, limited_group, limits, list, meter,
     one_shot, operator, presence_reader, probe, retained, rivals, shared, sleeper, takeover, wills,
 };
+use crate::shared_groups;
 
 /// A kind of simulated client, as selected with `--clients`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -31,8 +32,10 @@ pub enum ClientKind {
     Rivals,
     /// Publish at QoS 0 and disconnect immediately.
     OneShots,
-    /// Share a subscription with a stuck member.
+    /// Share a subscription that has no queue with a stuck member.
     Shared,
+    /// Read the queues of shared groups while they are scaled, crash and hang.
+    Consumers,
     /// Subscribe to thousands of retained messages at once.
     Collectors,
     /// Retain more than the disks hold. Needs root to mount small disks.
@@ -76,7 +79,7 @@ impl ClientKind {
             Self::Absentees => 9,
             Self::LimitedGroup => 6,
             Self::PresenceReaders => 1,
-            Self::Streams => 1,
+            Self::Streams | Self::Consumers => 1,
         }
     }
 
@@ -87,6 +90,7 @@ impl ClientKind {
             Self::Devices | Self::Takeovers | Self::Appliances | Self::Meters => 1,
             Self::Collectors | Self::Fillers | Self::LimitedGroup => 1,
             Self::Shared => 3,
+            Self::Consumers => shared_groups::AVERAGE_CONNECTIONS,
             Self::Barriers | Self::Retained | Self::Wills | Self::Rivals | Self::OneShots => 2,
             Self::Operators => operator::CLIENTS_PER_OPERATOR,
             Self::Sleepers | Self::Limits | Self::Crowd | Self::Absentees | Self::PresenceReaders => 0,
@@ -132,8 +136,8 @@ pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) ->
             ClientKind::Absentees => start!(count, absentee::run),
             ClientKind::LimitedGroup => start!(count, limited_group::run),
             ClientKind::PresenceReaders => start!(count, presence_reader::run),
-            // `DurableWorkload` runs these.
-            ClientKind::Streams => {}
+            // `DurableWorkload` and `SharedGroupWorkload` run these.
+            ClientKind::Streams | ClientKind::Consumers => {}
             ClientKind::Limits => {
                 start!(count, limits::run_writer);
                 start!(count, limits::run_observer);

@@ -110,6 +110,8 @@ pub struct Scenario {
     pub min_acknowledged: u64,
     /// Whether presence is configured and checked (P15).
     pub checks_presence: bool,
+    /// Whether the consumers (P16) also get a declared group, and the `shared` settings.
+    pub declares_shared_group: bool,
 }
 
 impl Scenario {
@@ -152,7 +154,18 @@ impl Scenario {
         // the streams, so the minimum only applies without them.
         let planned_messages = u64::from(streams.rate).saturating_mul(duration.as_secs());
         let min_acknowledged = if clients == [ClientKind::Streams] { planned_messages / 10 } else { 0 };
-        Ok(Self { duration, nodes, faults, clients, disks, streams, min_acknowledged, checks_presence: true })
+        let declares_shared_group = clients.contains(&ClientKind::Consumers);
+        Ok(Self {
+            duration,
+            nodes,
+            faults,
+            clients,
+            disks,
+            streams,
+            min_acknowledged,
+            checks_presence: true,
+            declares_shared_group,
+        })
     }
 
     /// Leaves out P15 and its clients, for a broker that has no presence history.

@@ -118,7 +118,9 @@ fn write_promises(text: &mut String, verdicts: &[Verdict]) -> std::fmt::Result {
 /// # Errors
 /// Fails if too little happened to prove anything.
 pub fn ensure_enough_activity(history: &RunHistory, time: Duration) -> anyhow::Result<()> {
-    let acknowledged = history.operations.iter().filter(|operation| operation.latency.is_some()).count();
+    let operations = history.operations.iter().filter(|operation| operation.latency.is_some()).count();
+    let group_publishes: usize = history.shared_groups.iter().map(|group| group.acknowledged.len()).sum();
+    let acknowledged = operations + group_publishes;
     if (acknowledged as f64) < MIN_OPERATIONS_PER_SECOND * time.as_secs_f64() {
         bail!("only {acknowledged} operations were acknowledged, too few for a meaningful run");
     }
