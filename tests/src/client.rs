@@ -21,7 +21,7 @@ use rollcall_proto::properties::{DisconnectProperties, SubscribeProperties, Unsu
 use rollcall_proto::reason::ReasonCode;
 use tokio::net::TcpStream;
 
-pub use exchange::{ack, new_publish};
+pub use exchange::{ack, new_publish, next_message_of_any};
 pub use options::ClientOptions;
 use wire::PacketStream;
 
@@ -231,7 +231,8 @@ impl RawClient {
         }
     }
 
-    async fn acknowledge(&mut self, message: Publish) -> Publish {
+    /// Completes the acknowledgement flow of a received message, and returns the message.
+    pub async fn acknowledge(&mut self, message: Publish) -> Publish {
         match (message.qos, message.packet_id) {
             (QoS::AtLeastOnce, Some(id)) => self.send(&Packet::PubAck(ack(id))).await.expect("failed to send PUBACK"),
             (QoS::ExactlyOnce, Some(id)) => {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use bytestring::ByteString;
+use futures_util::future::select_all;
 use rollcall_proto::packet::{
     Ack, Packet, PacketId, Publish, QoS, SubAck, Subscribe, SubscribeOptions, Unsubscribe, Version,
 };
@@ -123,6 +124,13 @@ impl RawClient {
             before.push(message);
         }
     }
+}
+
+/// Waits until one of the clients receives a message. Returns its index and the unacknowledged message.
+pub async fn next_message_of_any(clients: &mut [RawClient]) -> (usize, Publish) {
+    let receiving = clients.iter_mut().map(|client| Box::pin(client.next_message_without_ack()));
+    let (message, index, _) = select_all(receiving).await;
+    (index, message)
 }
 
 /// Builds a PUBLISH without RETAIN, properties or a packet id.

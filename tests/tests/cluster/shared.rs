@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
+use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish, next_message_of_any};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::profile::SHORT_LEASES;
 use rollcall_tests::wait::until;
@@ -13,11 +13,19 @@ use rollcall_tests::wait::until;
 use crate::PROFILE;
 
 const JOBS_FILTER: &str = "$share/workers/jobs/+";
+/// A second group for the same jobs. It has only clean sessions, and therefore no queue.
+const CLEAN_JOBS_FILTER: &str = "$share/clean/jobs/+";
+/// Keeps messages with a member that a test reads late or never.
+const NO_ACK_TIMEOUT: &str = "shared.ack_timeout=1d";
 
 /// Connects a member that also subscribes to `done/+`, where publishers announce that they have finished.
 async fn connect_member(cluster: &TestCluster, node: usize, options: &ClientOptions) -> RawClient {
+    connect_member_of(cluster, node, options, JOBS_FILTER).await
+}
+
+async fn connect_member_of(cluster: &TestCluster, node: usize, options: &ClientOptions, filter: &str) -> RawClient {
     let mut client = RawClient::connect(cluster.nodes[node].mqtt(), options).await;
-    assert_eq!(client.subscribe(JOBS_FILTER, QoS::ExactlyOnce).await, ReasonCode::GrantedQoS2);
+    assert_eq!(client.subscribe(filter, QoS::ExactlyOnce).await, ReasonCode::GrantedQoS2);
     client.subscribe("done/+", QoS::AtLeastOnce).await;
     client
 }
@@ -37,6 +45,24 @@ async fn receive_jobs_until_done(member: &mut RawClient, publishers: usize) -> V
     jobs
 }
 
+/// Returns the jobs of each member, once there are `job_count` and every member has seen all publishers finish.
+///
+/// A group's queue is not ordered with other subscriptions, so jobs may arrive after a message on `done/+`.
+async fn receive_jobs_of_group(members: &mut [RawClient], job_count: usize, publishers: usize) -> Vec<Vec<String>> {
+    let mut jobs = vec![Vec::new(); members.len()];
+    let mut done = 0;
+    while jobs.iter().flatten().count() < job_count || done < publishers * members.len() {
+        let (index, message) = next_message_of_any(members).await;
+        let message = members[index].acknowledge(message).await;
+        if message.topic.starts_with("done/") {
+            done += 1;
+        } else {
+            jobs[index].push(String::from_utf8_lossy(&message.payload).into_owned());
+        }
+    }
+    jobs
+}
+
 fn number_strings(range: std::ops::Range<usize>) -> Vec<String> {
     range.map(|number| number.to_string()).collect()
 }
@@ -44,13 +70,16 @@ fn number_strings(range: std::ops::Range<usize>) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_are_spread_evenly_and_reach_one_member_each() {
     const MESSAGES_PER_PUBLISHER: usize = 60;
-    let cluster = PROFILE.start(3).await;
-    let mut members = Vec::new();
+    let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await;
+    let mut mixed = Vec::new();
+    let mut clean = Vec::new();
     for index in 0..6 {
         let version = [Version::V5, Version::V311, Version::V31][index % 3];
         let options = ClientOptions::new(version, format!("member-{index}"));
         let options = if index < 4 { options } else { options.persistent() };
-        members.push(connect_member(&cluster, index % 3, &options).await);
+        mixed.push(connect_member(&cluster, index % 3, &options).await);
+        let options = ClientOptions::new(version, format!("clean-{index}"));
+        clean.push(connect_member_of(&cluster, index % 3, &options, CLEAN_JOBS_FILTER).await);
     }
     for node in 0..3 {
         let options = ClientOptions::v5(format!("publisher-{node}"));
@@ -61,19 +90,21 @@ async fn messages_are_spread_evenly_and_reach_one_member_each() {
         }
         publisher.publish(&format!("done/{node}"), b"", QoS::AtLeastOnce).await;
     }
-    let mut all = Vec::new();
-    for (index, member) in members.iter_mut().enumerate() {
-        let jobs = receive_jobs_until_done(member, 3).await;
-        assert!(
-            (20..=40).contains(&jobs.len()),
-            "member {index} of 6 got {} of {}",
-            jobs.len(),
-            3 * MESSAGES_PER_PUBLISHER
-        );
-        all.extend(jobs);
+    for members in [&mut mixed, &mut clean] {
+        let jobs_by_member = receive_jobs_of_group(members, 3 * MESSAGES_PER_PUBLISHER, 3).await;
+        for (member, jobs) in members.iter().zip(&jobs_by_member) {
+            let client_id = member.client_id();
+            assert!(
+                (20..=40).contains(&jobs.len()),
+                "{client_id} got {} of {}",
+                jobs.len(),
+                3 * MESSAGES_PER_PUBLISHER
+            );
+        }
+        let mut all = jobs_by_member.concat();
+        all.sort_by_key(|job| job.parse::<usize>().expect("expected a number"));
+        assert_eq!(all, number_strings(0..3 * MESSAGES_PER_PUBLISHER));
     }
-    all.sort_by_key(|job| job.parse::<usize>().expect("expected a number"));
-    assert_eq!(all, number_strings(0..3 * MESSAGES_PER_PUBLISHER));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -106,10 +137,13 @@ async fn messages_bypass_stalled_member() {
     const MESSAGES: usize = PROFILE.size(1_500, 4_000);
     /// How many messages a member may be sent before it is detected as stalled.
     const MAX_SENT_TO_STALLED: usize = 300;
-    let cluster = PROFILE.start_with(3, &["inbox.max_messages=1000"]).await;
+    let cluster = PROFILE.start_with(3, &["inbox.max_messages=1000", NO_ACK_TIMEOUT]).await;
     let live = connect_member(&cluster, 0, &ClientOptions::v5("stuck")).await;
     let durable = connect_member(&cluster, 2, &ClientOptions::v311("stuck-for-long").persistent()).await;
     let mut working = connect_member(&cluster, 1, &ClientOptions::v5("working")).await;
+    let clean_stuck = connect_member_of(&cluster, 0, &ClientOptions::v5("clean-stuck"), CLEAN_JOBS_FILTER).await;
+    let mut clean_working =
+        connect_member_of(&cluster, 1, &ClientOptions::v5("clean-working"), CLEAN_JOBS_FILTER).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     let publishing = tokio::spawn(async move {
         for number in 0..MESSAGES {
@@ -117,10 +151,12 @@ async fn messages_bypass_stalled_member() {
         }
         publisher.publish("done/1", b"", QoS::AtLeastOnce).await;
     });
-    let jobs = receive_jobs_until_done(&mut working, 1).await;
+    let (jobs, clean_jobs) =
+        tokio::join!(receive_jobs_until_done(&mut working, 1), receive_jobs_until_done(&mut clean_working, 1));
     publishing.await.expect("publisher task failed");
     assert!(jobs.len() >= MESSAGES - 2 * MAX_SENT_TO_STALLED, "{} of {MESSAGES} were received", jobs.len());
-    drop((live, durable));
+    assert!(clean_jobs.len() >= MESSAGES - MAX_SENT_TO_STALLED, "{} of {MESSAGES} were received", clean_jobs.len());
+    drop((live, durable, clean_stuck));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -162,9 +198,9 @@ async fn offline_member_gets_messages_only_if_no_member_is_online() {
     }
     publisher.publish("done/1", b"", QoS::AtLeastOnce).await;
     assert!(receive_jobs_until_done(&mut there, 1).await.is_empty(), "the client has left the group");
-    let (mut back, ack) = RawClient::try_connect(cluster.nodes[1].mqtt(), &away).await.expect("no CONNACK received");
+    let (back, ack) = RawClient::try_connect(cluster.nodes[1].mqtt(), &away).await.expect("no CONNACK received");
     assert!(ack.session_present);
-    assert_eq!(receive_jobs_until_done(&mut back, 1).await, number_strings(10..20));
+    assert_eq!(receive_jobs_of_group(&mut [back], 10, 1).await, [number_strings(10..20)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -26,12 +26,17 @@ async fn join_group(broker: &Broker, client: &mut RawClient, topic: &str, qos: Q
     assert_eq!(granted.byte(), qos as u8);
 }
 
-/// Asserts that the client has no pending message, by sending it a marker.
-async fn assert_no_message(broker: &Broker, client: &mut RawClient) {
+/// Asserts that the only connected member has no pending message, by sending it markers.
+///
+/// The second marker is on the group's `topic`, because the group's queue is not ordered with other subscriptions.
+async fn assert_no_message(broker: &Broker, client: &mut RawClient, topic: &str) {
     let own = broker.topic("own/of/the/other");
     client.subscribe(&own, QoS::AtLeastOnce).await;
-    broker.connect(broker.clean_v5("ends")).await.publish(&own, b"end", QoS::AtLeastOnce).await;
-    assert_eq!(client.messages_before(b"end").await, []);
+    let mut publisher = broker.connect(broker.clean_v5("ends")).await;
+    for topic in [&*own, topic] {
+        publisher.publish(topic, b"end", QoS::AtLeastOnce).await;
+        assert_eq!(client.messages_before(b"end").await, []);
+    }
 }
 
 /// A `$share` filter without a valid group name and topic filter is malformed.
@@ -105,7 +110,7 @@ async fn shared_qos_2_resumes_with_same_member(broker: Broker) {
     let mut other = broker.connect(broker.clean_v5("other")).await;
     join_group(&broker, &mut other, &topic, QoS::ExactlyOnce).await;
     member.disconnect().await;
-    assert_no_message(&broker, &mut other).await;
+    assert_no_message(&broker, &mut other, &topic).await;
     let mut member = resume_session(&broker, &persistent).await;
     let again = member.next_message_without_ack().await;
     assert_eq!((again.packet_id, &again.payload[..]), (Some(id), &b"begun"[..]));
@@ -132,7 +137,7 @@ async fn shared_qos_2_is_not_redistributed(broker: Broker) {
             let clean = rollcall_proto::packet::Connect { clean_start: true, ..connect };
             broker.connect(clean).await.disconnect().await;
         }
-        assert_no_message(&broker, &mut other).await;
+        assert_no_message(&broker, &mut other, &topic).await;
         other.disconnect().await;
     }
 }
@@ -149,10 +154,10 @@ async fn rejected_shared_message_is_dropped(broker: Broker) {
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             publisher.publish(&topic, b"unwanted", qos).await;
         }
+        let messages = [member.next_message_without_ack().await, member.next_message_without_ack().await];
         let mut other = broker.connect(broker.clean_v5("other")).await;
         join_group(&broker, &mut other, &topic, QoS::ExactlyOnce).await;
-        for _ in 0..2 {
-            let message = member.next_message_without_ack().await;
+        for message in messages {
             let packet_id = message.packet_id.expect("missing packet id");
             let refusal = Ack { packet_id, reason: ReasonCode::QuotaExceeded, properties: None };
             let refusal =
@@ -161,7 +166,7 @@ async fn rejected_shared_message_is_dropped(broker: Broker) {
         }
         member.ping().await;
         member.disconnect().await;
-        assert_no_message(&broker, &mut other).await;
+        assert_no_message(&broker, &mut other, &topic).await;
         other.disconnect().await;
     }
 }

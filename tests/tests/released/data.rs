@@ -1,6 +1,7 @@
 //! Opens the data directories of three nodes that a release wrote, and compares the API's lists with what that release
 //! returned.
 
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
@@ -67,6 +68,21 @@ async fn drain_queued_payloads(node: SocketAddr, client_id: &str) -> Vec<String>
     messages.iter().map(|message| String::from_utf8_lossy(&message.payload).into_owned()).collect()
 }
 
+/// Before groups had queues, their messages waited in the members' inboxes. They are still delivered once each, although
+/// a new member has given the group a queue.
+async fn assert_inboxes_of_group_members_are_delivered(node: SocketAddr) {
+    let mut newcomer = RawClient::connect(node, &ClientOptions::v5("member-new").persistent()).await;
+    assert_eq!(newcomer.subscribe("$share/workers/jobs/#", QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
+    newcomer.publish("jobs/new", b"new", QoS::AtLeastOnce).await;
+    assert_eq!(newcomer.messages_before(b"new").await, []);
+    newcomer.disconnect().await;
+
+    let mut jobs = drain_queued_payloads(node, "member-0").await;
+    jobs.extend(drain_queued_payloads(node, "member-1").await);
+    assert_eq!(jobs.len(), 40, "{jobs:?}");
+    assert_eq!(jobs.iter().collect::<BTreeSet<_>>().len(), 40, "{jobs:?}");
+}
+
 async fn assert_messages_are_kept(cluster: &TestCluster, lists: &Value) {
     let node = cluster.nodes[1].mqtt();
     let retained = cluster.nodes[1].api().get("retained?limit=1000").await.expect("failed to list retained messages");
@@ -79,9 +95,7 @@ async fn assert_messages_are_kept(cluster: &TestCluster, lists: &Value) {
         assert_eq!(payloads, expected, "keep-{number:02}");
     }
     if lists["sessions?limit=100"].to_string().contains("member-0") {
-        let mut jobs = drain_queued_payloads(node, "member-0").await;
-        jobs.extend(drain_queued_payloads(node, "member-1").await);
-        assert_eq!(jobs.len(), 40, "{jobs:?}");
+        assert_inboxes_of_group_members_are_delivered(node).await;
     }
 
     let mut writer = resume_session(node, "writer").await;

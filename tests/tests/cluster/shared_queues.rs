@@ -1,0 +1,14 @@
+//! Shared subscriptions with a queue: the group owns the messages, and members come and go (P16).
+//!
+//! A test runs several scenarios concurrently on one cluster. Each scenario has its own group, topics and client ids.
+
+mod dead_letters;
+mod dispatch;
+mod group;
+mod key_order;
+mod lifecycle;
+mod node_failure;
+mod redelivery;
+
+/// Disables the acknowledgement timeout, so that it cannot rescue a message that should have moved for another reason.
+const NO_ACK_TIMEOUT: &str = "shared.ack_timeout=1d";
