@@ -3,7 +3,7 @@
     device_messages.py HOST PORT PRODUCT [NAME]
 
 It replaces a client of Alibaba Cloud's server-side subscription (AMQP). Run as many as you like, each with a NAME of its own:
-every message of a device reaches one of them. What comes while one is away waits for it.
+every message of a device reaches one of them. While all are offline, messages wait in the group's queue.
 """
 import sys
 

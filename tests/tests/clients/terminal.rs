@@ -56,6 +56,15 @@ async fn presence_guide_works_as_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shared_subscriptions_guide_works_as_written() {
+    let cluster = TestCluster::start(1).await;
+    let spec = &cluster.nodes[0].spec;
+    let input = json!({ "mqtt": spec.mqtt_port, "http": spec.http_port });
+    let guide = workspace_root().join("docs/shared-subscriptions.md");
+    assert_script_passes("shared_subscriptions_guide.py", &[rollcall_binary(), &guide], &input.to_string()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn presence_example_takes_token_reports_errors_and_counts_only_clients() {
     let cluster = TestCluster::start_with(1, &["http.token=adm1n", "presence.grace=1s"]).await;
     let spec = &cluster.nodes[0].spec;

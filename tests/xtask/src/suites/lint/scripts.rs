@@ -15,7 +15,15 @@ const EXEMPT_LIST: &str = "tests/lint/exempt.txt";
 const TOOLS_PREFIX: &str = "tests/lint/.tools";
 const TOOLS: Requirement = Requirement::Conda {
     prefix: TOOLS_PREFIX,
-    packages: &["actionlint=1.7.12", "biome=2.4.10", "mypy=2.3.0", "python=3.11", "ruff=0.16.9", "shellcheck=0.11.0"],
+    packages: &[
+        "actionlint=1.7.12",
+        "biome=2.4.10",
+        "mypy=2.3.0",
+        "paho-mqtt=2.1.0",
+        "python=3.11",
+        "ruff=0.16.9",
+        "shellcheck=0.11.0",
+    ],
 };
 const MAX_SHEBANG_BYTES: u64 = 128;
 
