@@ -63,6 +63,7 @@ mod resumed_sessions;
 mod retained;
 mod rolling_restart;
 mod shared;
+mod shared_group_api;
 mod shared_queues;
 mod single_owner;
 mod sink_placement;
