@@ -5,7 +5,9 @@ import type { Group, Item } from './entry'
 import { Editor, type Editable } from './form'
 import { Act, number } from './parts'
 import { useMay } from './role'
-import { SHARED_GROUPS_LINK, SHARED_GROUPS_PATH, sharedGroupLink, sharedGroupPath, sharedSubscription, type SharedGroup } from './shared-groups-api'
+import {
+  SHARED_GROUPS_LINK, SHARED_GROUPS_PATH, sharedGroupLink, sharedGroupPath, sharedSubscription, type SharedGroup, type SharedGroupDetails,
+} from './shared-groups-api'
 
 const SHARED_GROUP_FORM: Group[] = [
   { legend: 'Subscription', fields: [
@@ -42,18 +44,12 @@ const SHARED_GROUP_EDITABLE: Editable = {
   path: SHARED_GROUPS_PATH, key: 'name', one: 'declared group', named: 'Name', form: SHARED_GROUP_FORM, exists: isDeclared,
 }
 
-/** Returns the name and the fields of the form. */
-const declarationOf = (group: SharedGroup): Item => {
-  const { name, filter, strategy, max_messages, max_bytes, overflow, ack_timeout, max_deliveries } = group
-  return { name, filter, strategy, max_messages, max_bytes, overflow, ack_timeout, max_deliveries }
-}
-
 /** Opens the form for a new group, or for `group`. Saving leads to the saved group, whose name or filter may differ from `group`'s. */
-export const DeclareButton = ({ group, done }: { group?: SharedGroup, done: () => void }) => {
+export const DeclareButton = ({ group, done }: { group?: SharedGroupDetails, done: () => void }) => {
   // Copied when the form opens, so that polling does not change what is being edited.
   const [form, setForm] = useState<{ item?: Item, initial?: Item }>()
   if (!useMay('admin')) return null
-  const open = () => setForm(group?.declared ? { item: declarationOf(group) } : { initial: group && { name: group.name, filter: group.filter } })
+  const open = () => setForm(group?.declared ? { item: { ...group.declaration, name: group.name } } : { initial: group && { name: group.name, filter: group.filter } })
   const showSaved = ({ name, filter }: Item) => {
     location.hash = sharedGroupLink({ name, filter })
     done()

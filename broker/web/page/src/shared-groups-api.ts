@@ -28,7 +28,11 @@ export interface SharedGroup extends SharedGroupId {
 
 export interface SharedGroupMember { clientid: string, online: boolean, persistent: boolean, qos: number, node: string | null }
 
-export interface SharedGroupDetails extends SharedGroup { sessions: SharedGroupMember[] }
+export interface SharedGroupDetails extends SharedGroup {
+  sessions: SharedGroupMember[]
+  /** The fields that were declared, without the defaults in effect. Null for an undeclared group. */
+  declaration: Record<string, unknown> | null
+}
 
 export const sharedGroupPath = (name: string) => `${SHARED_GROUPS_PATH}/${segment(name)}`
 

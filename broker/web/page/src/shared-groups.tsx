@@ -108,7 +108,7 @@ const MemberSection = ({ group }: { group: SharedGroupDetails }) => <section>
     empty={<>No members. Subscribe a consumer to <code>{sharedSubscription(group)}</code> at QoS 1 to read the queue.</>}/>
 </section>
 
-const GroupActions = ({ group, done }: { group: SharedGroup, done: () => void }) => {
+const GroupActions = ({ group, done }: { group: SharedGroupDetails, done: () => void }) => {
   const [purged, setPurged] = useState<number>()
   return <>
     <OnlyFor needs="admin"/>
