@@ -42,6 +42,7 @@ const declareAndEdit = async () => {
   await button('Save', dialog).click()
   await see('the declared strategy', fact('Strategy', 'client'))
   await button('Edit').click()
+  assert.equal(await dialog.getByLabel('Message limit').inputValue(), '', 'a default must not become a declared value')
   await dialog.getByLabel('Strategy').selectOption('topic')
   await button('Save', dialog).click()
   await see('the edited strategy', fact('Strategy', 'topic'))

@@ -21,7 +21,7 @@ const SHARED_GROUP_FORM: Group[] = [
   ] },
   { legend: 'Limits', rare: true, fields: [
     { name: 'max_messages', label: 'Message limit', kind: 'number', least: 1, help: 'Left empty: `shared.max_messages` applies.' },
-    { name: 'max_bytes', label: 'Size limit', kind: 'number', least: 1, unit: 'bytes', help: 'Left empty: `shared.max_bytes` applies.' },
+    { name: 'max_bytes', label: 'Size limit', kind: 'text', help: 'In bytes, or such as `512MiB`. Left empty: `shared.max_bytes` applies.' },
     { name: 'overflow', label: 'Overflow', kind: 'choice', fallback: '', options: [
       ['', 'Default (inbox.overflow)'],
       ['drop_oldest', 'Drop the oldest messages'],

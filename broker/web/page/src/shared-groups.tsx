@@ -96,7 +96,7 @@ const settingFacts = (group: SharedGroup): Fact[] => {
 const MEMBER_COLUMNS: Column<SharedGroupMember>[] = [
   { head: 'Client id', cell: member => <a href={clientLink(member.clientid)}>{member.clientid || '(empty)'}</a> },
   { head: 'State', cell: member => <Badge word={member.online ? 'online' : 'offline'}/> },
-  { head: 'Session', cell: member => member.persistent ? 'persistent' : 'clean' },
+  { head: 'Session', cell: member => <Badge word={member.persistent ? 'persistent' : 'clean'}/> },
   { head: 'Node', desk: true, cell: member => member.node ?? '–' },
   { head: 'QoS', numeric: true, cell: member => member.qos },
 ]
@@ -125,11 +125,12 @@ const GroupActions = ({ group, done }: { group: SharedGroupDetails, done: () => 
 export const SharedGroupView = ({ name, filter }: { name: string, filter: string | null }) => {
   const path = query(sharedGroupPath(name), { filter })
   const { value: group, problem, again } = useLive(signal => ask<SharedGroupDetails>(path, { signal }), path, SHARED_GROUP_POLL_INTERVAL_MS)
+  const isMissing = problem?.status === 404
   return <div class="shared-groups">
     <h1>{name}</h1>
     <p><a href={SHARED_GROUPS_LINK}>All shared groups</a></p>
-    <Trouble problem={problem}/>
-    {group !== undefined && problem?.status !== 404 && <>
+    {isMissing ? <p>This group does not exist. An undeclared group ends with its last member's session.</p> : <Trouble problem={problem}/>}
+    {group !== undefined && !isMissing && <>
       <p><Badge word={queueKind(group)}/> {QUEUE_KIND_DESCRIPTIONS[queueKind(group)]}</p>
       <Facts facts={statusFacts(group)}/>
       <GroupActions group={group} done={again}/>
