@@ -94,6 +94,16 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
         signals: "`rollcall_publishes_held_total{reason=\"shard_busy\"}`",
     },
     LimitEffect {
+        keys: &["shared.max_messages", "shared.max_bytes"],
+        effect: "Messages are dropped according to the group's `overflow`.",
+        signals: "`dropped` in `rollcall ctl shared-groups`, the log",
+    },
+    LimitEffect {
+        keys: &["shared.max_deliveries"],
+        effect: "The message becomes a dead letter.",
+        signals: "`rollcall_shared_dead_letters_total`, the log",
+    },
+    LimitEffect {
         keys: &["session.max_inflight"],
         effect: "Further messages are queued.",
         signals: "`queue` in `rollcall ctl session ID`",

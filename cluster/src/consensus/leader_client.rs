@@ -298,7 +298,7 @@ impl BatchPacer {
 }
 
 /// Returns the minimum time between a batch with this many commands and the next one.
-fn batch_delay(interval: Duration, commands: usize) -> Duration {
+pub(crate) fn batch_delay(interval: Duration, commands: usize) -> Duration {
     let others = u32::try_from(commands.saturating_sub(1)).unwrap_or(BUSY_BATCH_COMMANDS);
     interval * others.min(BUSY_BATCH_COMMANDS) / BUSY_BATCH_COMMANDS
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,10 +16,10 @@ use rollcall_proto::schema::shard::{Acknowledge, shard_command};
 use rollcall_proto::time::BootTime;
 use rollcall_proto::topic::DEAD_LETTER_PREFIX;
 use rollcall_state::message::from_body;
-use rollcall_state::shared_group::scheduler::{Assignment, DeadLetter, GroupScheduler, QueueSource as _};
+use rollcall_state::shared_group::scheduler::{Assignment, DeadLetter, GroupScheduler, QueueSource as _, RoundEnd};
 use rollcall_state::shared_group::{GroupQueue, SharedGroup};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use tokio_stream::StreamMap;
 use tonic::Status;
 use tracing::Instrument as _;
@@ -27,6 +28,7 @@ use super::MAX_QUEUED_ASSIGNMENT_FRAMES;
 use super::source::{ReplicaQueueSource, StoredMessage};
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
+use crate::consensus::leader_client::batch_delay;
 use crate::consensus::peer_monitor::PeerMonitor;
 use crate::node::clock::boottime;
 use crate::replica::DeadLetterOutcome;
@@ -37,6 +39,9 @@ use crate::transport::peers::MAX_BATCH_BYTES;
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
 /// The same while no message is in flight.
 const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest pause between two rounds of assignments while the members keep up. The pause grows with the last round,
+/// so a lone message does not wait, and a steady stream shares frames and writes.
+const MAX_ROUND_INTERVAL: Duration = Duration::from_millis(10);
 /// How many new streams may wait for the dispatcher. Further nodes try again.
 const MAX_PENDING_STREAMS: usize = 64;
 /// The maximum number of dead letters that are being published at once.
@@ -174,16 +179,19 @@ impl GroupDispatcher {
         mut leader_term: watch::Receiver<u64>,
     ) -> Result<Infallible, StopReason> {
         let inbox = self.source.replica.watch_inbox(&self.queue.inbox_id);
-        let mut tick = std::pin::pin!(sleep_until(self.started_at + TICK_INTERVAL));
+        let mut tick = pin!(sleep_until(self.started_at + TICK_INTERVAL));
         let mut is_tick_slow = false;
-        let mut has_more = false;
+        // While it is set, no messages are assigned.
+        let mut pause: Option<Pin<Box<Sleep>>> = None;
+        let mut is_interrupted = false;
         loop {
             tokio::select! {
                 _ = leader_term.changed() => return Err(StopReason::LeaderChanged),
                 Some(stream) = new_streams.recv() => self.accept_stream(stream),
                 Some((node, report)) = self.reports.next() => self.handle_report(node, report),
-                () = inbox.changed() => {}
-                () = tokio::task::yield_now(), if has_more => {}
+                () = inbox.changed(), if pause.is_none() => {}
+                Some(()) = OptionFuture::from(pause.as_mut()) => pause = None,
+                () = tokio::task::yield_now(), if is_interrupted => {}
                 Some((letter, outcome)) = self.dead_letters.next() => self.finish_dead_letter(letter, outcome),
                 Some(committed) = OptionFuture::from(self.commit.as_mut()) => {
                     self.commit = None;
@@ -195,7 +203,12 @@ impl GroupDispatcher {
                     tick.as_mut().reset(Instant::now() + if is_tick_slow { IDLE_TICK_INTERVAL } else { TICK_INTERVAL });
                 }
             }
-            has_more = self.dispatch()?;
+            if pause.is_none() {
+                let (end, assigned) = self.dispatch()?;
+                is_interrupted = end == RoundEnd::Interrupted;
+                let delay = batch_delay(MAX_ROUND_INTERVAL, assigned);
+                pause = (end == RoundEnd::CaughtUp && !delay.is_zero()).then(|| Box::pin(sleep(delay)));
+            }
             if is_tick_slow && !self.scheduler.is_idle() {
                 is_tick_slow = false;
                 tick.as_mut().reset(Instant::now() + TICK_INTERVAL);
@@ -263,22 +276,23 @@ impl GroupDispatcher {
         self.commit = Some(self.dispatchers.shards.submit(*shard, shard_command::Kind::Acknowledge(acknowledge)));
     }
 
-    /// Assigns and sends messages. Returns whether it must be called again without waiting.
-    fn dispatch(&mut self) -> Result<bool, StopReason> {
+    /// Assigns and sends messages. Returns why the round has ended, and how many it has assigned.
+    fn dispatch(&mut self) -> Result<(RoundEnd, usize), StopReason> {
         self.refresh_group()?;
         if self.awaits_members {
-            return Ok(false);
+            return Ok((RoundEnd::Blocked, 0));
         }
         let mut assignments = Vec::new();
         let now_ms = self.now_ms();
-        let has_more = self.scheduler.assign(&mut self.source, now_ms, &mut assignments);
+        let end = self.scheduler.assign(&mut self.source, now_ms, &mut assignments);
+        let assigned = assignments.len();
         self.send(assignments);
         let redeliveries = self.scheduler.take_redelivery_count();
         if redeliveries > 0 {
             self.dispatchers.context.replica.observer().on_group_redeliveries(redeliveries);
         }
         self.publish_dead_letters();
-        self.source.error.take().map_or(Ok(has_more), |error| Err(StopReason::Read(error)))
+        self.source.error.take().map_or(Ok((end, assigned)), |error| Err(StopReason::Read(error)))
     }
 
     /// Passes the group's current settings and member count to the scheduler.

@@ -29,11 +29,22 @@ const INBOX_ID_SEPARATOR: char = '\0';
 #[derive(Debug, Clone, PartialEq)]
 pub struct SharedGroup {
     pub(crate) subscription: Arc<str>,
-    /// By client id, whether the member needs a queue: it is persistent and has subscribed above QoS 0.
-    pub(crate) members: SortedMap<Arc<str>, bool>,
-    /// The number of members that need a queue.
+    /// By client id.
+    pub(crate) members: SortedMap<Arc<str>, MemberKind>,
     pub(crate) persistent_count: u64,
+    pub(crate) sink_count: u64,
     pub(crate) queue: Option<Arc<GroupQueue>>,
+}
+
+/// How a member affects whether its group gets a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MemberKind {
+    /// A clean session, or a subscription at QoS 0. It needs no queue.
+    Live,
+    /// It needs one.
+    Persistent,
+    /// It reads only its own inbox, so the members of its group keep getting their messages in theirs.
+    Sink,
 }
 
 /// The queue of a shared subscription.
@@ -53,7 +64,7 @@ pub struct GroupQueue {
 
 impl SharedGroup {
     pub(crate) fn new(subscription: Arc<str>) -> Self {
-        SharedGroup { subscription, members: SortedMap::default(), persistent_count: 0, queue: None }
+        SharedGroup { subscription, members: SortedMap::default(), persistent_count: 0, sink_count: 0, queue: None }
     }
 
     /// Returns the whole filter, including `$share/` and the group's name.
@@ -83,14 +94,26 @@ impl SharedGroup {
         self.members.len()
     }
 
-    /// Adds or updates a member, or removes it if `needs_queue` is `None`.
-    pub(crate) fn set_member(&mut self, client_id: &Arc<str>, needs_queue: Option<bool>) {
-        let before = match needs_queue {
-            Some(needs_queue) => self.members.insert(client_id.clone(), needs_queue),
+    /// Adds or updates a member, or removes it if `kind` is `None`.
+    pub(crate) fn set_member(&mut self, client_id: &Arc<str>, kind: Option<MemberKind>) {
+        let before = match kind {
+            Some(kind) => self.members.insert(client_id.clone(), kind),
             None => self.members.remove(client_id),
         };
-        self.persistent_count += u64::from(needs_queue == Some(true));
-        self.persistent_count -= u64::from(before == Some(true));
+        for (count, counted) in
+            [(&mut self.persistent_count, MemberKind::Persistent), (&mut self.sink_count, MemberKind::Sink)]
+        {
+            *count += u64::from(kind == Some(counted));
+            *count -= u64::from(before == Some(counted));
+        }
+    }
+
+    /// Returns whether the members need a queue. One that exists is kept for as long as there is any member.
+    pub(crate) fn members_need_queue(&self) -> bool {
+        match self.queue {
+            Some(_) => !self.members.is_empty(),
+            None => self.persistent_count > 0 && self.sink_count == 0,
+        }
     }
 }
 

@@ -11,7 +11,8 @@ use rollcall_proto::topic::{SHARE_PREFIX, TopicFilter};
 use super::effects::{QueueChange, RegistryChange, RosterEffects};
 use super::{Roster, RosterSession, level};
 use crate::shared_group::{
-    self, GroupQueue, SHARED_GROUPS_SECTION, SharedGroup, SharedGroupEntry, can_have_queue, split_subscription,
+    self, GroupQueue, MemberKind, SHARED_GROUPS_SECTION, SharedGroup, SharedGroupEntry, can_have_queue,
+    split_subscription,
 };
 use crate::sorted_map::SortedMap;
 
@@ -26,10 +27,8 @@ pub(super) struct SharedGroupIndex {
 impl SharedGroupIndex {
     /// Adds the memberships of a session from a snapshot.
     pub fn add_session(&mut self, client_id: &str, session: &RosterSession) {
-        for (subscription, options) in session.subscriptions.iter().filter(|(filter, _)| is_shared(filter)) {
-            self.update(subscription, |group| {
-                group.set_member(&client_id.into(), Some(session.durable && options.qos > 0))
-            });
+        for (subscription, _) in session.subscriptions.iter().filter(|(filter, _)| is_shared(filter)) {
+            self.update(subscription, |group| group.set_member(&client_id.into(), member_kind(session, subscription)));
         }
     }
 
@@ -97,12 +96,10 @@ impl Roster {
                 continue;
             }
             let client_id = change.client_id();
-            let session = self.sessions.get(client_id);
-            let needs_queue =
-                session.and_then(|session| Some(session.subscriptions.get(subscription)?.qos > 0 && session.durable));
+            let kind = self.sessions.get(client_id).and_then(|session| member_kind(session, subscription));
             let before = self.shared_group(subscription).and_then(|group| group.members.get(client_id)).copied();
-            if needs_queue != before {
-                self.shared_groups.update(subscription, |group| group.set_member(client_id, needs_queue));
+            if kind != before {
+                self.shared_groups.update(subscription, |group| group.set_member(client_id, kind));
                 self.update_queue(subscription, queue_changes);
             }
         }
@@ -136,8 +133,8 @@ impl Roster {
         let group = self.shared_group(subscription);
         let before = group.and_then(SharedGroup::queue);
         let persistent_count = group.map_or(0, |group| group.persistent_count);
-        let is_still_used = before.is_some() && group.is_some_and(|group| group.member_count() > 0);
-        let is_needed = is_still_used || persistent_count > 0 || self.declaration_of(subscription).is_some();
+        let is_needed =
+            group.is_some_and(SharedGroup::members_need_queue) || self.declaration_of(subscription).is_some();
         let after = is_needed.then(|| {
             // Log time keeps a cluster that was recovered from an older roster from reusing an incarnation.
             let next_incarnation = Epoch(self.time.0.max(self.shared_groups.last_incarnation.0 + 1));
@@ -192,6 +189,16 @@ impl Roster {
         }
         assert_eq!(rebuilt.groups, self.shared_groups.groups, "shared subscriptions");
     }
+}
+
+/// Returns what kind of member a session is, or `None` if it does not have the subscription.
+fn member_kind(session: &RosterSession, subscription: &str) -> Option<MemberKind> {
+    let has_stored_messages = session.subscriptions.get(subscription)?.qos > 0 && session.durable;
+    Some(match has_stored_messages {
+        true if session.is_internal() => MemberKind::Sink,
+        true => MemberKind::Persistent,
+        false => MemberKind::Live,
+    })
 }
 
 fn is_shared(filter: &str) -> bool {

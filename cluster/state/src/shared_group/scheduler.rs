@@ -28,9 +28,11 @@ use retry::FailedAttempts;
 
 /// The maximum number of messages that one call of [`GroupScheduler::assign`] reads.
 const MAX_READS_PER_ROUND: usize = 4_096;
-/// Members whose windows are all larger than this get several messages per turn, one for each multiple of it. A window
-/// is about a second of a member's work, so a turn is about 10 ms of it, and fast members cost fewer writes.
-const WINDOW_PER_TURN_MESSAGE: usize = 100;
+/// A window grows beyond this only if its member acknowledges that many messages in a second.
+const MAX_SLOW_MEMBER_WINDOW: usize = 100;
+/// If all members are faster, each gets its window divided by this per turn. That is about 50 ms of its work, and
+/// costs far fewer writes than single messages.
+const TURNS_PER_WINDOW: usize = 20;
 
 /// Identifies a member: its node, and its number there.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,6 +72,17 @@ pub struct Assignment<M> {
     /// An earlier connection of the member's session was given this message.
     pub dup: bool,
     pub message: M,
+}
+
+/// Why a call of [`GroupScheduler::assign`] has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RoundEnd {
+    /// No message waits for a member.
+    CaughtUp,
+    /// Further messages have to wait for a report.
+    Blocked,
+    /// It has done enough work for one call, and must be called again.
+    Interrupted,
 }
 
 /// The delivery state of one queue.
@@ -112,16 +125,16 @@ struct Round<'a, M> {
 }
 
 impl GroupScheduler {
-    /// Assigns messages, oldest first, to the members that have capacity. Returns whether it stopped early and must be
-    /// called again.
+    /// Assigns messages, oldest first, to the members that have capacity.
     pub fn assign<S: QueueSource>(
         &mut self,
         source: &mut S,
         now_ms: u64,
         assignments: &mut Vec<Assignment<S::Message>>,
-    ) -> bool {
+    ) -> RoundEnd {
         let active = self.members.values().filter(|member| member.is_active());
-        let turn_length = active.map(|member| member.window).min().unwrap_or(0) / WINDOW_PER_TURN_MESSAGE;
+        let min_window = active.map(|member| member.window).min().unwrap_or(0);
+        let turn_length = if min_window > MAX_SLOW_MEMBER_WINDOW { min_window / TURNS_PER_WINDOW } else { 1 };
         let mut round = Round { now_ms, turn_length, remaining_reads: MAX_READS_PER_ROUND, assignments };
 
         let mut last_lane = None;
@@ -131,14 +144,14 @@ impl GroupScheduler {
             last_lane = Some(lane);
             self.serve_lane(lane.key, source, &mut round);
         }
-        while self.can_continue(&round)
-            && !self.lanes.is_full()
-            && let Some(item) = source.first_in(self.scanned_up_to + 1..=u64::MAX)
-        {
+        while self.can_continue(&round) && !self.lanes.is_full() {
+            let Some(item) = source.first_in(self.scanned_up_to + 1..=u64::MAX) else {
+                return if self.lanes.next_pending(None).is_none() { RoundEnd::CaughtUp } else { RoundEnd::Blocked };
+            };
             round.remaining_reads -= 1;
             self.serve_new_message(item, &mut round);
         }
-        round.remaining_reads == 0
+        if round.remaining_reads == 0 { RoundEnd::Interrupted } else { RoundEnd::Blocked }
     }
 
     fn can_continue<M>(&self, round: &Round<'_, M>) -> bool {

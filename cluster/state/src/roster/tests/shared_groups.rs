@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rollcall_proto::schema::roster::{KickSession, SetRegistryEntry};
 
 use super::*;
+use crate::roster::INTERNAL_USERNAME;
 use crate::roster::level::SHARED_QUEUES;
 use crate::shared_group::{GroupQueue, SHARED_GROUPS_SECTION};
 
@@ -62,6 +63,17 @@ fn queue_survives_the_takeover_and_the_disconnect_of_its_only_member() {
     let second = harness.claim_granted(A, Claim { replaced_connections, ..persistent_claim("worker") });
     harness.release(A, "worker", second);
     assert!(queue.is_some() && queue_of(&harness) == queue);
+}
+
+#[test]
+fn group_with_a_sink_gets_no_queue_that_the_sink_could_not_read() {
+    let mut harness = RosterHarness::at_level(SHARED_QUEUES);
+    let username = Some(INTERNAL_USERNAME.into());
+    join(&mut harness, Claim { username, registered: true, ..persistent_claim("$sink/archive") });
+    join(&mut harness, persistent_claim("worker"));
+    assert_eq!(queue_of(&harness), None);
+    end_session(&mut harness, "$sink/archive");
+    assert!(queue_of(&harness).is_some());
 }
 
 #[test]

@@ -107,7 +107,7 @@ impl SchedulerHarness {
     /// Returns the new assignments as pairs of member and position.
     fn assign(&mut self) -> Vec<(u64, u64)> {
         let mut assignments = Vec::new();
-        while self.scheduler.assign(&mut self.queue, self.now_ms, &mut assignments) {}
+        while self.scheduler.assign(&mut self.queue, self.now_ms, &mut assignments) == RoundEnd::Interrupted {}
         assignments.iter().map(|assignment| (assignment.member.number, assignment.position)).collect()
     }
 }
@@ -126,10 +126,11 @@ fn members_get_messages_in_turn_as_their_windows_allow() {
 
 #[test]
 fn fast_members_get_several_messages_per_turn() {
-    let mut harness = SchedulerHarness::new(&[1, 2, 3, 4, 5]);
+    let mut harness = SchedulerHarness::new(&(1..=21).collect::<Vec<_>>());
     harness.join(1, 200);
     harness.join(2, 1_000);
-    assert_eq!(harness.assign(), [(1, 1), (1, 2), (2, 3), (2, 4), (1, 5)]);
+    let members: Vec<u64> = harness.assign().into_iter().map(|(member, _)| member).collect();
+    assert_eq!(members, [&[1; 10][..], &[2; 10], &[1]].concat());
 }
 
 #[test]
