@@ -15,6 +15,7 @@ use super::TlsEndpoint;
 use crate::client::{ClientOptions, RawClient};
 use crate::cluster::TestCluster;
 use crate::footprint::resident_memory_bytes;
+use crate::http::ApiClient;
 use crate::wait::until;
 
 /// The unit of CPU time in `/proc/PID/stat`, which is the same on all Linux systems.
@@ -35,6 +36,10 @@ pub struct BenchBroker {
     pub nodes: u16,
     /// The MQTT address of each node.
     pub addresses: Vec<SocketAddr>,
+    /// The address of each node for the broker's own protocol: AMQP for RabbitMQ, NATS for NATS. Empty for the others.
+    pub native_addresses: Vec<SocketAddr>,
+    /// The admin API of each Rollcall node. Empty for the others.
+    pub apis: Vec<ApiClient>,
     pub tls: Option<TlsEndpoint>,
     pids: Vec<u32>,
     /// Processes and directories that must live as long as the broker. They are dropped in this order.
@@ -57,6 +62,8 @@ impl BenchBroker {
             name: display_name("rollcall", nodes),
             nodes,
             addresses: cluster.nodes.iter().map(|node| node.mqtt()).collect(),
+            native_addresses: Vec::new(),
+            apis: cluster.nodes.iter().map(|node| node.api()).collect(),
             tls,
             pids: cluster.nodes.iter().map(|node| node.pid()).collect(),
             resources: vec![Box::new(cluster)],
@@ -67,23 +74,8 @@ impl BenchBroker {
     ///
     /// Node *i* must listen for MQTT on `first_port` + *i*. Its output goes to a file in `dir`.
     pub(super) async fn start_third_party(name: String, first_port: u16, commands: Vec<Command>, dir: TempDir) -> Self {
-        let nodes = commands.len() as u16;
-        let start = |(index, mut command): (usize, Command)| {
-            let log = File::create(dir.path().join(format!("log-{index}"))).expect("failed to create the log file");
-            let errors = log.try_clone().expect("failed to duplicate the log file handle");
-            let child = command.stdin(Stdio::null()).stdout(log).stderr(errors).spawn();
-            child.unwrap_or_else(|error| panic!("{command:?} does not start ({error}): is its package installed?"))
-        };
-        let processes: Vec<Child> = commands.into_iter().enumerate().map(start).collect();
-        let address = |index| SocketAddr::from(([127, 0, 0, 1], first_port + index));
-        let broker = Self {
-            name,
-            nodes,
-            addresses: (0..nodes).map(address).collect(),
-            tls: None,
-            pids: processes.iter().map(|process| process.id().expect("the broker has exited")).collect(),
-            resources: vec![Box::new(processes), Box::new(dir)],
-        };
+        let mut broker = Self::spawn_third_party(name, commands, dir);
+        broker.addresses = loopback_addresses(first_port, broker.nodes);
         for &address in &broker.addresses {
             until(&format!("{} accepts clients", broker.name), START_TIMEOUT, || async move {
                 let attempt = RawClient::try_connect(address, &ClientOptions::v311("probe").keep_alive(60)).await;
@@ -95,6 +87,28 @@ impl BenchBroker {
         broker
     }
 
+    /// Runs one command per node, without waiting. The caller sets the addresses.
+    pub(super) fn spawn_third_party(name: String, commands: Vec<Command>, dir: TempDir) -> Self {
+        let nodes = commands.len() as u16;
+        let start = |(index, mut command): (usize, Command)| {
+            let log = File::create(dir.path().join(format!("log-{index}"))).expect("failed to create the log file");
+            let errors = log.try_clone().expect("failed to duplicate the log file handle");
+            let child = command.stdin(Stdio::null()).stdout(log).stderr(errors).spawn();
+            child.unwrap_or_else(|error| panic!("{command:?} does not start ({error}): is its package installed?"))
+        };
+        let processes: Vec<Child> = commands.into_iter().enumerate().map(start).collect();
+        Self {
+            name,
+            nodes,
+            addresses: Vec::new(),
+            native_addresses: Vec::new(),
+            apis: Vec::new(),
+            tls: None,
+            pids: processes.iter().map(|process| process.id().expect("the broker has exited")).collect(),
+            resources: vec![Box::new(processes), Box::new(dir)],
+        }
+    }
+
     /// Keeps a helper process running until the broker is dropped.
     pub(super) fn keep_helper_process(&mut self, helper: Child) {
         self.resources.push(Box::new(helper));
@@ -103,6 +117,11 @@ impl BenchBroker {
     /// Returns the address for client `index`, in round-robin order.
     pub fn node(&self, index: usize) -> SocketAddr {
         self.addresses[index % self.addresses.len()]
+    }
+
+    /// Returns the process id of each node.
+    pub fn pids(&self) -> &[u32] {
+        &self.pids
     }
 
     /// Returns the resident memory of all its processes.
@@ -129,6 +148,11 @@ impl BenchBroker {
 
 pub(super) fn display_name(broker: &str, nodes: u16) -> String {
     if nodes == 1 { format!("{broker}, 1 node") } else { format!("{broker}, {nodes} nodes") }
+}
+
+/// Returns `count` addresses on 127.0.0.1 with consecutive ports.
+pub(super) fn loopback_addresses(first_port: u16, count: u16) -> Vec<SocketAddr> {
+    (0..count).map(|index| SocketAddr::from(([127, 0, 0, 1], first_port + index))).collect()
 }
 
 fn process_cpu_time(pid: u32) -> Duration {

@@ -7,16 +7,22 @@ use std::path::Path;
 use tokio::process::Command;
 
 use super::BenchBroker;
-use super::broker::display_name;
+use super::broker::{display_name, loopback_addresses};
 use crate::external::command;
 use crate::ports;
 
 /// The script behind Debian's `rabbitmq-server`, which would switch to another user.
-const RABBITMQ_PROGRAM: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
+const DEBIAN_PROGRAM: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
+const DEBIAN_ERLANG_DIR: &str = "/usr/bin";
 
 impl BenchBroker {
-    /// Starts RabbitMQ with at most `in_flight` unacknowledged messages per subscriber.
+    /// Starts Debian's RabbitMQ with at most `in_flight` unacknowledged messages per subscriber.
     pub async fn rabbitmq(nodes: u16, in_flight: u16) -> Self {
+        Self::rabbitmq_from(Path::new(DEBIAN_PROGRAM), Path::new(DEBIAN_ERLANG_DIR), nodes, in_flight).await
+    }
+
+    /// Like [`Self::rabbitmq`], with another `rabbitmq-server` script, and with `erl` and `epmd` from `erlang_dir`.
+    pub async fn rabbitmq_from(program: &Path, erlang_dir: &Path, nodes: u16, in_flight: u16) -> Self {
         let dir = tempfile::tempdir().expect("failed to create temp dir");
         write_erlang_cookie(dir.path());
         let mqtt = ports::reserve_consecutive(nodes);
@@ -24,27 +30,30 @@ impl BenchBroker {
         let distribution = ports::reserve_consecutive(nodes);
         // Start Erlang's port mapper here, because a node would start its own and leave it running.
         let mapper = ports::reserve_consecutive(1).to_string();
-        let helper = command("epmd", &["-port", &mapper, "-address", "127.0.0.1"]).spawn();
+        let epmd = erlang_dir.join("epmd").display().to_string();
+        let helper = command(&epmd, &["-port", &mapper, "-address", "127.0.0.1"]).spawn();
         let helper = helper.unwrap_or_else(|error| panic!("epmd does not start ({error}): is erlang-base installed?"));
         let start = |index| {
             let node_dir = dir.path().join(format!("node-{index}"));
             std::fs::create_dir(&node_dir).expect("failed to create the node's directory");
             let text = configuration(nodes, mqtt + index, in_flight);
             std::fs::write(node_dir.join("rabbitmq.conf"), text).expect("failed to write the configuration");
-            let mut command = node_command(dir.path(), &node_dir, index, &mapper);
+            let mut command = node_command(program, dir.path(), &node_dir, index, &mapper);
+            command.env("PATH", format!("{}:/usr/bin:/bin", erlang_dir.display()));
             command.env("RABBITMQ_NODE_PORT", (amqp + index).to_string());
             command.env("RABBITMQ_DIST_PORT", (distribution + index).to_string());
             command
         };
         let commands = (0..nodes).map(start).collect();
         let mut broker = Self::start_third_party(display_name("rabbitmq", nodes), mqtt, commands, dir).await;
+        broker.native_addresses = loopback_addresses(amqp, nodes);
         broker.keep_helper_process(helper);
         broker
     }
 }
 
-fn node_command(dir: &Path, node_dir: &Path, index: u16, mapper: &str) -> Command {
-    let mut command = command(RABBITMQ_PROGRAM, &[]);
+fn node_command(program: &Path, dir: &Path, node_dir: &Path, index: u16, mapper: &str) -> Command {
+    let mut command = command(&program.display().to_string(), &[]);
     command
         .env("HOME", dir)
         .env("RABBITMQ_NODENAME", format!("bench-{index}@localhost"))
@@ -55,6 +64,10 @@ fn node_command(dir: &Path, node_dir: &Path, index: u16, mapper: &str) -> Comman
         .env("RABBITMQ_LOG_BASE", node_dir)
         .env("RABBITMQ_PID_FILE", node_dir.join("pid"))
         .env("ERL_EPMD_PORT", mapper)
+        // By default, AMQP, the port mapper and Erlang distribution listen on all interfaces.
+        .env("RABBITMQ_NODE_IP_ADDRESS", "127.0.0.1")
+        .env("ERL_EPMD_ADDRESS", "127.0.0.1")
+        .env("ERL_AFLAGS", "-kernel inet_dist_use_interface {127,0,0,1}")
         // This makes the script `exec` the broker, so that killing the process kills the broker.
         .env("RUNNING_UNDER_SYSTEMD", "true");
     command

@@ -1,0 +1,86 @@
+//! Numbered payloads, and the record of which of them the consumers have received.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::{Buf as _, BufMut as _};
+use rollcall_tests::client::HANG_TIMEOUT;
+use rollcall_tests::wait::Deadline;
+
+pub const PAYLOAD_BYTES: usize = 256;
+
+/// Builds the payload of a publisher's message. Each publisher numbers its messages from 0.
+pub fn numbered_payload(publisher: u32, number: u32) -> Vec<u8> {
+    let mut payload = Vec::with_capacity(PAYLOAD_BYTES);
+    payload.put_u32(publisher);
+    payload.put_u32(number);
+    // The rest is random, so that no broker gains from compression.
+    payload.resize(PAYLOAD_BYTES, 0);
+    rand::fill(&mut payload[2 * size_of::<u32>()..]);
+    payload
+}
+
+/// What all consumers together have received.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DeliveryCounts {
+    pub distinct: u64,
+    pub duplicates: u64,
+    /// First deliveries that came after a later message of the same publisher.
+    pub out_of_order: u64,
+}
+
+/// The deliveries to all consumers. Clones share the record.
+#[derive(Clone, Default)]
+pub struct DeliveryLog(Arc<Mutex<DeliveryLogState>>);
+
+#[derive(Default)]
+struct DeliveryLogState {
+    /// Whether a message has arrived, by publisher and then by number.
+    is_received: Vec<Vec<bool>>,
+    counts: DeliveryCounts,
+}
+
+impl DeliveryLog {
+    /// Records one delivery. Call it before acknowledging, after which the publisher's next message may go to another
+    /// consumer.
+    pub fn record(&self, mut payload: &[u8]) {
+        assert_eq!(payload.len(), PAYLOAD_BYTES, "a payload has the wrong size");
+        let publisher = payload.get_u32() as usize;
+        let number = payload.get_u32() as usize;
+        let DeliveryLogState { is_received, counts } = &mut *self.lock();
+        if publisher >= is_received.len() {
+            is_received.resize(publisher + 1, Vec::new());
+        }
+        let is_received = &mut is_received[publisher];
+        if number >= is_received.len() {
+            is_received.resize(number + 1, false);
+        } else if is_received[number] {
+            counts.duplicates += 1;
+            return;
+        } else {
+            counts.out_of_order += 1;
+        }
+        is_received[number] = true;
+        counts.distinct += 1;
+    }
+
+    /// Waits until `published` distinct messages have arrived. Panics if deliveries stop before that.
+    pub async fn wait_for_all(&self, published: u64) -> DeliveryCounts {
+        let mut deadline = Deadline::after(2 * HANG_TIMEOUT);
+        let mut previous = 0;
+        loop {
+            let counts = self.lock().counts;
+            if counts.distinct == published {
+                return counts;
+            }
+            if counts.distinct > previous {
+                previous = counts.distinct;
+                deadline = Deadline::after(2 * HANG_TIMEOUT);
+            }
+            assert!(deadline.next_poll().await, "{published} messages were acknowledged, but consumers got {counts:?}");
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, DeliveryLogState> {
+        self.0.lock().expect("a consumer has panicked")
+    }
+}

@@ -1,0 +1,51 @@
+//! Measures a shared subscription as a work queue on three nodes: its CPU time per message beside a persistent session,
+//! RabbitMQ and NATS, and its memory with a large backlog.
+//!
+//! ```sh
+//! tests/peers/install-queues.sh ~/peers
+//! cargo run --release -p rollcall-tests --features tools --bin shared_queue -- cpu --peers ~/peers
+//! cargo run --release -p rollcall-tests --features tools --bin shared_queue -- backlog
+//! ```
+//!
+//! `ROLLCALL_BIN` selects the broker binary. The program fails if an acknowledged message is not consumed, or if
+//! Rollcall delivers a publisher's messages out of order.
+
+mod backlog;
+mod connection;
+mod cpu;
+mod deliveries;
+mod nats;
+mod publishers;
+mod queue;
+mod rabbitmq;
+mod rollcall;
+
+use clap::Parser;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+const NODE_COUNT: u16 = 3;
+const CONSUMER_COUNT: usize = 10;
+/// The limit of unacknowledged messages per consumer, in every broker.
+const CONSUMER_WINDOW: u16 = 1_000;
+
+#[derive(Debug, Parser)]
+#[command(about = "Measures a shared subscription as a work queue on three nodes.")]
+enum SharedQueueCommand {
+    /// Compare the brokers' CPU time per message at a fixed rate.
+    Cpu(cpu::CpuBenchmark),
+    /// Queue messages in a group without members, report the nodes' memory, and drain the queue.
+    Backlog(backlog::BacklogBenchmark),
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let command = SharedQueueCommand::parse();
+    // Each publisher needs a file descriptor here, and one in a broker, which inherits the limit.
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
+        .expect("failed to raise the limit of open files");
+    match command {
+        SharedQueueCommand::Cpu(benchmark) => benchmark.run().await,
+        SharedQueueCommand::Backlog(benchmark) => benchmark.run().await,
+    }
+}
