@@ -214,9 +214,12 @@ impl SpillGeneration {
         self.sled.as_ref().ok_or_else(|| io::Error::other("this generation of spilled bodies is closed"))
     }
 
-    /// Writes bodies, given with their group and id, in one atomic batch of checksummed chunks.
+    /// Writes bodies, given with their group and id, as checksummed chunks.
+    ///
+    /// Each chunk is inserted on its own. With `apply_batch`, sled frees the pages that it replaces so late that they
+    /// take several times the memory of the bodies.
     fn put<'a>(&self, records: impl Iterator<Item = (u32, u64, &'a Bytes)>) -> io::Result<()> {
-        let mut batch = sled::Batch::default();
+        let sled = self.sled()?;
         let mut size = 0;
         for (group, id, body) in records {
             for (number, chunk) in chunks(body) {
@@ -224,13 +227,11 @@ impl SpillGeneration {
                 let mut value = Vec::with_capacity(VALUE_HEADER_BYTES + chunk.len());
                 value.extend_from_slice(&checksum(&key, chunk).to_le_bytes());
                 value.extend_from_slice(chunk);
-                batch.insert(&key, value);
+                catch_sled_failure("writing", || sled.insert(key, value))?;
             }
             size += estimate_disk_bytes(body.len() as u64, 1);
         }
-        let sled = self.sled()?;
         self.written_bytes.fetch_add(size, Ordering::Relaxed);
-        catch_sled_failure("writing", || sled.apply_batch(batch))?;
         if self.unflushed_bytes.fetch_add(size, Ordering::Relaxed) + size > MAX_UNFLUSHED_BYTES {
             self.unflushed_bytes.store(0, Ordering::Relaxed);
             catch_sled_failure("writing", || sled.flush())?;
