@@ -67,6 +67,12 @@ impl Connection {
         }
     }
 
+    /// Returns whether a filter is a shared subscription that has a queue.
+    pub(super) fn has_group_queue(&self, filter: &str) -> bool {
+        filter.starts_with(SHARE_PREFIX)
+            && self.listener.cluster.roster().shared_group(filter).is_some_and(|group| group.queue().is_some())
+    }
+
     /// Returns the queues of the session's shared subscriptions with their options, by inbox id.
     fn subscribed_queues(&self) -> BTreeMap<Arc<str>, (Arc<GroupQueue>, SubscriptionOptions)> {
         let roster = self.listener.cluster.roster();

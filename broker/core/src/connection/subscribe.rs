@@ -60,7 +60,7 @@ impl Connection {
         self.listener.meters.subscribe_seconds.record(started_at.elapsed());
         let SubscribeRequest { packet_id, filters, subscription_id, .. } = request;
         // Also after an error, because the subscriptions may have been applied anyway.
-        if filters.iter().any(|(filter, _)| filter.starts_with(SHARE_PREFIX)) {
+        if filters.iter().any(|(filter, _)| self.has_group_queue(filter)) {
             self.sync_group_memberships();
         }
         let refuse_all = |code| {
@@ -127,7 +127,7 @@ impl Connection {
         filters: &[ByteString],
         result: Result<Vec<bool>, ClusterError>,
     ) {
-        if self.groups.is_some() {
+        if self.groups.is_some() && filters.iter().any(|filter| filter.starts_with(SHARE_PREFIX)) {
             self.sync_group_memberships();
         }
         let reasons: Vec<ReasonCode> = match result {

@@ -1,7 +1,7 @@
 //! Member selection for shared subscriptions, which deliver each message to one member [MQTT 5.0 §4.8.2].
 //!
 //! If the group has a queue, QoS 1 and 2 messages go there. Otherwise a connected member is chosen, in turn or by the
-//! message's key. An offline persistent session is the last choice: a sink, or any during an upgrade.
+//! message's key. An offline persistent session is the last choice.
 
 use std::fmt;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};

@@ -16,10 +16,15 @@ use crate::shared_group::{
 };
 use crate::sorted_map::SortedMap;
 
+/// While this many queues exist, only declared groups get one. Each costs tasks and streams, and any client can create
+/// groups. The members of further groups get their messages in their own inboxes.
+pub(super) const MAX_GROUP_QUEUES: u64 = 5_000;
+
 /// All shared subscriptions that have a member or a queue.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SharedGroupIndex {
     groups: SortedMap<Arc<str>, SharedGroup>,
+    pub queue_count: u64,
     /// The incarnation of the newest queue, even if it has ended.
     pub last_incarnation: Epoch,
 }
@@ -38,7 +43,9 @@ impl SharedGroupIndex {
             self.groups.insert(subscription.clone(), SharedGroup::new(subscription.clone()));
         }
         let Some(group) = self.groups.get_mut(subscription) else { return };
+        self.queue_count -= u64::from(group.queue.is_some());
         change(group);
+        self.queue_count += u64::from(group.queue.is_some());
         if group.members.is_empty() && group.queue.is_none() {
             self.groups.remove(subscription);
         }
@@ -133,8 +140,9 @@ impl Roster {
         let group = self.shared_group(subscription);
         let before = group.and_then(SharedGroup::queue);
         let persistent_count = group.map_or(0, |group| group.persistent_count);
-        let is_needed =
-            group.is_some_and(SharedGroup::members_need_queue) || self.declaration_of(subscription).is_some();
+        let has_room = before.is_some() || self.shared_groups.queue_count < MAX_GROUP_QUEUES;
+        let is_needed = has_room && group.is_some_and(SharedGroup::members_need_queue)
+            || self.declaration_of(subscription).is_some();
         let after = is_needed.then(|| {
             // Log time keeps a cluster that was recovered from an older roster from reusing an incarnation.
             let next_incarnation = Epoch(self.time.0.max(self.shared_groups.last_incarnation.0 + 1));
@@ -188,6 +196,7 @@ impl Roster {
             });
         }
         assert_eq!(rebuilt.groups, self.shared_groups.groups, "shared subscriptions");
+        assert_eq!(rebuilt.queue_count, self.shared_groups.queue_count, "queues of shared subscriptions");
     }
 }
 

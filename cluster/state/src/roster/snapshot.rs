@@ -47,7 +47,7 @@ impl Roster {
             presence_retention: self.presence.retention.as_deref().cloned(),
             announce_from_page: self.presence.announce_from_page,
             absence_count: self.presence.absences.len() as u64,
-            group_queue_count: self.shared_groups.records().count() as u64,
+            group_queue_count: self.shared_groups.queue_count,
             last_group_incarnation: self.shared_groups.last_incarnation.0,
         };
         let mut buffer = Vec::new();

@@ -7,6 +7,7 @@ use rollcall_proto::schema::roster::{KickSession, SetRegistryEntry};
 use super::*;
 use crate::roster::INTERNAL_USERNAME;
 use crate::roster::level::SHARED_QUEUES;
+use crate::roster::shared_groups::MAX_GROUP_QUEUES;
 use crate::shared_group::{GroupQueue, SHARED_GROUPS_SECTION};
 
 const SUBSCRIPTION: &str = "$share/workers/jobs/#";
@@ -73,6 +74,18 @@ fn group_with_a_sink_gets_no_queue_that_the_sink_could_not_read() {
     join(&mut harness, persistent_claim("worker"));
     assert_eq!(queue_of(&harness), None);
     end_session(&mut harness, "$sink/archive");
+    assert!(queue_of(&harness).is_some());
+}
+
+#[test]
+fn only_declared_groups_get_a_queue_beyond_the_limit() {
+    let mut harness = RosterHarness::at_level(SHARED_QUEUES);
+    let epoch = harness.claim_granted(A, persistent_claim("greedy"));
+    let filters: Vec<String> = (0..MAX_GROUP_QUEUES).map(|number| format!("$share/g/{number}")).collect();
+    harness.subscribe(A, "greedy", epoch, &filters.iter().map(String::as_str).collect::<Vec<_>>());
+    join(&mut harness, persistent_claim("worker"));
+    assert_eq!(queue_of(&harness), None);
+    declare(&mut harness, Some(r#"{"filter":"jobs/#"}"#));
     assert!(queue_of(&harness).is_some());
 }
 
