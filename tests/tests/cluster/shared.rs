@@ -146,8 +146,9 @@ async fn messages_bypass_stalled_member() {
         connect_member_of(&cluster, 1, &ClientOptions::v5("clean-working"), CLEAN_JOBS_FILTER).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     let publishing = tokio::spawn(async move {
-        for number in 0..MESSAGES {
-            publisher.publish("jobs/many", number.to_string().as_bytes(), QoS::AtLeastOnce).await;
+        // Small batches share a commit of the queue, and still let the working members keep up.
+        for batch in number_strings(0..MESSAGES).chunks(10) {
+            publisher.publish_all(batch.iter().map(|job| new_publish("jobs/many", job, QoS::AtLeastOnce))).await;
         }
         publisher.publish("done/1", b"", QoS::AtLeastOnce).await;
     });
