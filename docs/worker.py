@@ -21,7 +21,9 @@ RECONNECT_DELAY_SECS = 1
 
 def handle(message: MQTTMessage) -> None:
     """Processes one message, which may be a duplicate. An exception ends the worker, and the message is redelivered."""
-    print(f"{message.topic} {message.payload.decode(errors='replace')}", flush=True)
+    # One write for each line, so that the output of several workers does not interleave.
+    sys.stdout.write(f"{message.topic} {message.payload.decode(errors='replace')}\n")
+    sys.stdout.flush()
 
 
 class Connection:
