@@ -253,7 +253,9 @@ impl GroupDispatcher {
         }
         self.scheduler.handle_timeouts(self.now_ms(), lease.as_millis() as u64);
         self.commit_completed();
-        let is_unused = self.senders.is_empty() && self.commit.is_none() && self.source.is_empty();
+        // A new dispatcher may not have accepted its first stream yet.
+        let is_new = self.started_at.elapsed() < IDLE_TICK_INTERVAL;
+        let is_unused = !is_new && self.senders.is_empty() && self.commit.is_none() && self.source.is_empty();
         if is_unused { Err(StopReason::Unused) } else { Ok(()) }
     }
 

@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
-use rollcall_proto::ids::NodeId;
+use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::schema::node::{GroupAssignments, GroupReport};
 use rollcall_state::shared_group::GroupQueue;
 use rollcall_util::retry::Backoff;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -23,6 +23,7 @@ use super::member::{GroupMember, GroupMemberOptions, LocalMembers};
 use crate::consensus::context::NodeContext;
 use crate::consensus::leader_client::{LeaderAddress, LeaderClient};
 use crate::node::clock::next_tick;
+use crate::transport::peers::PeerConnections;
 
 /// How long acknowledgements may wait for others to share their report.
 const REPORT_DELAY: Duration = Duration::from_millis(10);
@@ -30,6 +31,8 @@ const REPORT_DELAY: Duration = Duration::from_millis(10);
 const MAX_QUEUED_REPORTS: usize = 4;
 /// The delays before the dispatcher is connected again.
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+/// How many links may connect to one shard's leader at once. Thousands of requests together would all time out.
+const MAX_CONNECTING_PER_SHARD: usize = 16;
 /// How often a link checks whether the shard has another leader, and whether it still has members.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a link outlives its last member, to get that member's report through.
@@ -39,6 +42,9 @@ const LINGER_TIME: Duration = Duration::from_secs(5);
 pub(crate) struct GroupLinks {
     context: Arc<NodeContext>,
     dispatchers: Arc<GroupDispatchers>,
+    /// Not the connections that carry Raft, which many streams and large backlogs must not disturb.
+    peers: PeerConnections,
+    connect_permits: Mutex<HashMap<GroupId, Arc<Semaphore>>>,
     running: Mutex<HashMap<Arc<str>, Arc<LocalMembers>>>,
     /// It starts at a random value, so that a dispatcher cannot confuse the members before and after a restart.
     next_member: AtomicU64,
@@ -47,7 +53,15 @@ pub(crate) struct GroupLinks {
 impl GroupLinks {
     pub(crate) fn new(context: Arc<NodeContext>, dispatchers: Arc<GroupDispatchers>) -> Arc<Self> {
         let next_member = AtomicU64::new(rand::random::<u32>().into());
-        Arc::new(GroupLinks { context, dispatchers, running: Mutex::default(), next_member })
+        let peers = context.peers.separate_pool();
+        Arc::new(GroupLinks {
+            context,
+            dispatchers,
+            peers,
+            connect_permits: Mutex::default(),
+            running: Mutex::default(),
+            next_member,
+        })
     }
 
     /// Adds a member to a queue.
@@ -98,10 +112,8 @@ impl GroupLink {
         let mut backoff = RECONNECT_BACKOFF;
         loop {
             let started_at = Instant::now();
-            if let Some(leader) = leader_client.find_leader().await
-                && let Err(status) = self.exchange_with(&leader).await
-            {
-                tracing::debug!(%status, address = leader.address, "failed to connect to the group's dispatcher");
+            if let Err(status) = self.exchange(&mut leader_client).await {
+                tracing::debug!(%status, "failed to connect to the group's dispatcher");
             }
             if started_at.elapsed() > CHECK_INTERVAL {
                 backoff.reset();
@@ -111,9 +123,13 @@ impl GroupLink {
     }
 
     /// Sends reports and receives messages over one stream, until that ends or the shard has another leader.
-    async fn exchange_with(&self, leader: &LeaderAddress) -> Result<(), Status> {
+    async fn exchange(&self, leader_client: &mut LeaderClient) -> Result<(), Status> {
+        let permits = self.connect_permits();
+        let permit = permits.acquire().await;
+        let leader = leader_client.find_leader().await.ok_or_else(|| Status::unavailable("the shard has no leader"))?;
         let (reports, receiver) = mpsc::channel(MAX_QUEUED_REPORTS);
-        let mut frames = self.open_stream(leader, receiver).await?;
+        let mut frames = self.open_stream(&leader, receiver).await?;
+        drop(permit);
         let receiving = async {
             while let Some(frame) = frames.next().await {
                 self.members.receive(frame);
@@ -125,6 +141,14 @@ impl GroupLink {
             () = self.wait_for_other_leader(leader.node) => {}
         }
         Ok(())
+    }
+
+    fn connect_permits(&self) -> Arc<Semaphore> {
+        let mut by_shard = self.links.connect_permits.lock();
+        by_shard
+            .entry(self.members.queue.shard)
+            .or_insert_with(|| Semaphore::new(MAX_CONNECTING_PER_SHARD).into())
+            .clone()
     }
 
     async fn open_stream(
@@ -139,7 +163,7 @@ impl GroupLink {
             return Ok(ReceiverStream::new(self.links.dispatchers.connect(first, later.boxed())?).boxed());
         }
         let mut client =
-            context.peers.client(&leader.address).map_err(|error| Status::unavailable(error.to_string()))?;
+            self.links.peers.client(&leader.address).map_err(|error| Status::unavailable(error.to_string()))?;
         let opening = timeout(context.config.rpc_timeout, client.consume_group(tokio_stream::once(first).chain(later)));
         let frames = opening.await.map_err(|_| Status::deadline_exceeded("no response"))??.into_inner();
         Ok(tokio_stream::StreamExt::map_while(frames, Result::ok).boxed())

@@ -46,6 +46,11 @@ impl PeerConnections {
         PeerConnections { channels: Arc::default(), streams: Arc::default(), connect_timeout, tls }
     }
 
+    /// Returns a pool with the same settings and its own connections.
+    pub(crate) fn separate_pool(&self) -> Self {
+        PeerConnections::new(self.connect_timeout, self.tls.clone())
+    }
+
     /// Returns a client on the shared connection to `address`.
     ///
     /// # Errors
