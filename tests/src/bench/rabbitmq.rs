@@ -4,12 +4,15 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use tokio::net::TcpStream;
 use tokio::process::Command;
 
 use super::BenchBroker;
 use super::broker::{display_name, loopback_addresses};
+use crate::client::HANG_TIMEOUT;
 use crate::external::command;
 use crate::ports;
+use crate::wait::until;
 
 /// The script behind Debian's `rabbitmq-server`, which would switch to another user.
 const DEBIAN_PROGRAM: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
@@ -48,6 +51,13 @@ impl BenchBroker {
         let mut broker = Self::start_third_party(display_name("rabbitmq", nodes), mqtt, commands, dir).await;
         broker.native_addresses = loopback_addresses(amqp, nodes);
         broker.keep_helper_process(helper);
+        // RabbitMQ opens its AMQP port after the MQTT one.
+        for &address in &broker.native_addresses {
+            until("RabbitMQ accepts AMQP connections", HANG_TIMEOUT, || async move {
+                TcpStream::connect(address).await.map(drop).map_err(|error| error.to_string())
+            })
+            .await;
+        }
         broker
     }
 }
