@@ -35,8 +35,8 @@ use crate::replica::DeadLetterOutcome;
 use crate::shard::{ShardResponseFuture, ShardRouter};
 use crate::transport::peers::MAX_BATCH_BYTES;
 
-/// How often completed messages are removed from the queue, and timeouts are checked.
-const TICK_INTERVAL: Duration = Duration::from_millis(50);
+/// How often timeouts are checked, and completed messages are removed from a queue that has room to spare.
+const TICK_INTERVAL: Duration = Duration::from_millis(200);
 /// The same while no message is in flight.
 const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest pause between two rounds of assignments while the members keep up. The pause grows with the last round,
@@ -114,6 +114,7 @@ impl GroupDispatchers {
             awaits_members: !source.is_empty(),
             source,
             started_at: Instant::now(),
+            is_urgent: false,
             reports: StreamMap::new(),
             senders: BTreeMap::new(),
             commit: None,
@@ -152,6 +153,8 @@ struct GroupDispatcher {
     started_at: Instant,
     /// Members may still hold messages from the previous dispatcher, so nothing is assigned until they have reported.
     awaits_members: bool,
+    /// Whether the nodes are asked to report acknowledgements without delay.
+    is_urgent: bool,
     /// Each stream yields `None` when it ends.
     reports: StreamMap<NodeId, BoxStream<'static, Option<GroupReport>>>,
     senders: BTreeMap<NodeId, mpsc::Sender<GroupAssignments>>,
@@ -207,7 +210,7 @@ impl GroupDispatcher {
                 let (end, assigned) = self.dispatch()?;
                 is_interrupted = end == RoundEnd::Interrupted;
                 let delay = batch_delay(MAX_ROUND_INTERVAL, assigned);
-                pause = (end == RoundEnd::CaughtUp && !delay.is_zero()).then(|| Box::pin(sleep(delay)));
+                pause = (!self.is_urgent && !delay.is_zero()).then(|| Box::pin(sleep(delay)));
             }
             if is_tick_slow && !self.scheduler.is_idle() {
                 is_tick_slow = false;
@@ -225,6 +228,7 @@ impl GroupDispatcher {
         self.scheduler.detach_node(node, self.now_ms());
         self.reports.insert(node, reports.map(Some).chain(stream::iter([None])).boxed());
         self.senders.insert(node, assignments);
+        self.send_frame(node, GroupAssignments::default());
     }
 
     fn drop_stream(&mut self, node: NodeId) {
@@ -234,10 +238,12 @@ impl GroupDispatcher {
     }
 
     fn handle_report(&mut self, node: NodeId, report: Option<GroupReport>) {
+        let Some(report) = report else { return self.drop_stream(node) };
         let now_ms = self.now_ms();
-        match report {
-            Some(report) => self.scheduler.apply_report(node, &report, &mut self.source, now_ms),
-            None => self.drop_stream(node),
+        self.scheduler.apply_report(node, &report, &mut self.source, now_ms);
+        // Members also leave when the cluster is about to stop.
+        if report.members.iter().any(|member| member.left) {
+            self.commit_completed();
         }
     }
 
@@ -288,7 +294,11 @@ impl GroupDispatcher {
         let now_ms = self.now_ms();
         let end = self.scheduler.assign(&mut self.source, now_ms, &mut assignments);
         let assigned = assignments.len();
-        self.send(assignments);
+        let is_filling_up = self.source.is_filling_up();
+        if is_filling_up {
+            self.commit_completed();
+        }
+        self.send(assignments, is_filling_up || end != RoundEnd::CaughtUp);
         let redeliveries = self.scheduler.take_redelivery_count();
         if redeliveries > 0 {
             self.dispatchers.context.replica.observer().on_group_redeliveries(redeliveries);
@@ -317,9 +327,13 @@ impl GroupDispatcher {
         Ok(())
     }
 
-    /// Sends messages to the nodes of their members, in one frame per node if their size allows.
-    fn send(&mut self, assignments: Vec<Assignment<StoredMessage>>) {
+    /// Sends messages to the nodes of their members, in one frame per node if their size allows. A change of urgency goes
+    /// to all nodes.
+    fn send(&mut self, assignments: Vec<Assignment<StoredMessage>>, is_urgent: bool) {
         let mut frames: BTreeMap<NodeId, (GroupAssignments, usize)> = BTreeMap::new();
+        if std::mem::replace(&mut self.is_urgent, is_urgent) != is_urgent {
+            frames.extend(self.senders.keys().map(|node| (*node, Default::default())));
+        }
         for Assignment { member, position, dup, message: StoredMessage { body, expires_at } } in assignments {
             let (frame, bytes) = frames.entry(member.node).or_default();
             *bytes += body.len();
@@ -339,6 +353,7 @@ impl GroupDispatcher {
 
     /// Sends a frame or drops the stream, so that a member never gets a message without the ones before it.
     fn send_frame(&mut self, node: NodeId, frame: GroupAssignments) {
+        let frame = GroupAssignments { is_urgent: self.is_urgent, ..frame };
         if self.senders.get(&node).is_some_and(|sender| sender.try_send(frame).is_err()) {
             self.drop_stream(node);
         }

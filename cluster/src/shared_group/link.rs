@@ -25,8 +25,8 @@ use crate::consensus::leader_client::{LeaderAddress, LeaderClient};
 use crate::node::clock::next_tick;
 use crate::transport::peers::PeerConnections;
 
-/// How long acknowledgements may wait for others to share their report.
-const REPORT_DELAY: Duration = Duration::from_millis(10);
+/// How long acknowledgements may wait for others to share their report, unless the dispatcher needs them.
+const REPORT_DELAY: Duration = Duration::from_millis(100);
 /// How many reports may wait for the connection. Further changes are merged into the next one.
 const MAX_QUEUED_REPORTS: usize = 4;
 /// The delays before the dispatcher is connected again.

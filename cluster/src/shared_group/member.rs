@@ -76,6 +76,8 @@ struct MembersState {
     /// The changes since the last report, by member.
     changes: BTreeMap<u64, GroupMemberReport>,
     recent_completions: VecDeque<u64>,
+    /// Whether the dispatcher has asked for reports without delay.
+    is_urgent: bool,
 }
 
 struct MemberState {
@@ -113,21 +115,20 @@ impl MembersState {
         let Some(member) = self.members.get_mut(&number) else { return false };
         let Some(index) = member.held.iter().position(|held| *held == position) else { return false };
         member.held.remove(index);
-        let is_exactly_once = member.options.is_exactly_once;
         if settlement == Settlement::Completed {
             if self.recent_completions.len() == MAX_RECENT_COMPLETIONS {
                 self.recent_completions.pop_front();
             }
             self.recent_completions.push_back(position);
         }
+        let is_urgent = self.is_urgent;
         let change = self.change_of(number);
         match settlement {
             Settlement::Completed => change.completed.push(position),
             Settlement::Refused => change.refused.push(position),
             Settlement::Returned => change.returned.push(position),
         }
-        // At QoS 2, the next message of the key waits for this report.
-        is_exactly_once
+        is_urgent
             || settlement != Settlement::Completed
             || change.completed.len() * URGENT_WINDOW_FRACTION >= change.window as usize
     }
@@ -194,7 +195,8 @@ impl LocalMembers {
         let now = boottime();
         let mut wakers = Vec::new();
         self.update(|state| {
-            let mut is_urgent = false;
+            state.is_urgent = assignments.is_urgent;
+            let mut is_urgent = state.is_urgent && !state.changes.is_empty();
             for GroupAssignment { member: number, position, message, expires_in_ms, dup } in assignments.messages {
                 let Some(member) = state.members.get_mut(&number) else { continue };
                 member.held.push_back(position);

@@ -36,6 +36,16 @@ impl ReplicaQueueSource {
         self.replica.shard().inbox(&self.inbox_id).is_none_or(|inbox| inbox.is_empty())
     }
 
+    /// Returns whether the queue has used up a quarter of one of its limits. Completed messages count until they are
+    /// removed, so that must then not be delayed.
+    pub fn is_filling_up(&self) -> bool {
+        let is_near = |used: u64, limit: u64| limit > 0 && used >= limit / 4;
+        self.replica.shard().inbox(&self.inbox_id).is_some_and(|inbox| {
+            let limits = inbox.limits();
+            is_near(inbox.len() as u64, limits.max_messages) || is_near(inbox.bytes(), limits.max_bytes)
+        })
+    }
+
     fn read(&self, positions: &RangeInclusive<u64>) -> io::Result<Option<QueueItem<StoredMessage>>> {
         let queued = self.replica.shard().first_message_in(&self.inbox_id, positions);
         let Some(queued) = queued else { return Ok(None) };
