@@ -42,6 +42,8 @@ const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest pause between two rounds of assignments while the members keep up. The pause grows with the last round,
 /// so a lone message does not wait, and a steady stream shares frames and writes.
 const MAX_ROUND_INTERVAL: Duration = Duration::from_millis(10);
+/// With a shorter `ack_timeout`, the delay of a report would be a noticeable part of it.
+const MIN_TIMEOUT_FOR_DELAYED_REPORTS: Duration = Duration::from_secs(2);
 /// How many new streams may wait for the dispatcher. Further nodes try again.
 const MAX_PENDING_STREAMS: usize = 64;
 /// The maximum number of dead letters that are being published at once.
@@ -298,7 +300,8 @@ impl GroupDispatcher {
         if is_filling_up {
             self.commit_completed();
         }
-        self.send(assignments, is_filling_up || end != RoundEnd::CaughtUp);
+        let has_short_timeout = self.scheduler.settings.ack_timeout < MIN_TIMEOUT_FOR_DELAYED_REPORTS;
+        self.send(assignments, is_filling_up || has_short_timeout || end != RoundEnd::CaughtUp);
         let redeliveries = self.scheduler.take_redelivery_count();
         if redeliveries > 0 {
             self.dispatchers.context.replica.observer().on_group_redeliveries(redeliveries);
