@@ -25,7 +25,6 @@ impl Connection {
         if self.may_scan_retained() || self.may_send_group_messages() {
             return WakeReason::StoredMessages;
         }
-        let polls_transport = reading || self.framed.is_writing();
         let is_caught_up = self.is_caught_up();
         let mut rare_sources = {
             let inbox = self.inbox.as_ref().filter(|_| is_caught_up && self.session.available_window() > 0);
@@ -50,7 +49,9 @@ impl Connection {
             let first = self.next_wake_source;
             loop {
                 let wake_reason = match self.next_wake_source {
-                    0 if polls_transport => self.framed.poll_ready(cx, reading).map(WakeReason::Transport),
+                    0 if reading || self.framed.is_writing() => {
+                        self.framed.poll_ready(cx, reading).map(WakeReason::Transport)
+                    }
                     1 => self.mailbox.poll_changed(cx).map(|()| WakeReason::Mailbox),
                     2 => self.requests.poll_next(cx).map(|response| WakeReason::Response(Box::new(response))),
                     3 => rare_sources.as_mut().map_or(Poll::Pending, |rare_sources| rare_sources.as_mut().poll(cx)),
