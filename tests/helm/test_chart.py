@@ -236,6 +236,8 @@ class Values(unittest.TestCase):
 
     def test_what_the_documents_show_is_taken(self):
         shown = [text for path in (CHART / "README.md", *ROOT.glob("docs/*.md")) for text in re.findall(r"^```yaml\n(.*?)^```", path.read_text(), re.M | re.S)]
+        # A Kubernetes manifest is not a file of values.
+        shown = [text for text in shown if not text.startswith("apiVersion:")]
         self.assertTrue(shown)
         for text in shown:
             self.assertNotEqual(canonical(render(yaml.safe_load(text)).all), canonical(render().all), text)
