@@ -16,6 +16,12 @@ pub enum BenchError {
     Disconnected { client_id: String, cause: io::Error },
     #[error("{client_id} has waited {timeout:?} for {expected} (--patience)")]
     Timeout { client_id: String, expected: &'static str, timeout: Duration },
+    #[error("a subscription of {client_id} was refused; check the broker's permissions and limits")]
+    SubscriptionRefused { client_id: String },
+    #[error("cannot read the CPU time of process {pid} (--broker-pid): {cause}")]
+    CpuTime { pid: u32, cause: io::Error },
+    #[error("cannot set a timer: {0}")]
+    Timer(io::Error),
     #[error("--ca: {0}")]
     InvalidCa(#[from] PemError),
     #[error("cannot start the runtime: {0}")]

@@ -2,17 +2,27 @@
 
 mod client;
 mod connect;
+mod cpu;
+mod device;
 mod error;
+mod fleet;
 mod payload;
 mod publish;
 mod queue;
 mod stats;
+mod subscribe;
+mod subscribers;
 mod target;
+mod tasks;
+mod timer;
+mod visit;
 
+use std::io;
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
+use tokio::runtime::{Builder, Runtime};
 
 pub use error::BenchError;
 use target::TargetBroker;
@@ -38,6 +48,25 @@ enum BenchCommand {
     Publish(publish::PublishBenchmark),
     /// Publish messages for clients that are offline, which then connect and receive them
     Queue(queue::QueueBenchmark),
+    /// Publish from many devices that each send rarely, spread evenly over time
+    Fleet(fleet::FleetBenchmark),
+    /// Let one sensor after the other connect with a will, subscribe, publish a retained status and a reading, and
+    /// disconnect
+    Visit(visit::VisitBenchmark),
+    /// Send many SUBSCRIBE packets without waiting for their acknowledgements
+    Subscribe(subscribe::SubscribeBenchmark),
+}
+
+impl BenchCommand {
+    /// Builds the runtime. Benchmarks that send one packet at a time get a single thread, because waking other threads
+    /// would take CPU time from a broker on the same machine.
+    fn runtime(&self) -> io::Result<Runtime> {
+        let mut builder = match self {
+            Self::Connect(_) | Self::Takeover(_) | Self::Publish(_) | Self::Queue(_) => Builder::new_multi_thread(),
+            Self::Fleet(_) | Self::Visit(_) | Self::Subscribe(_) => Builder::new_current_thread(),
+        };
+        builder.enable_all().build()
+    }
 }
 
 /// Runs the selected benchmark and prints its report.
@@ -46,7 +75,7 @@ enum BenchCommand {
 /// Returns [`BenchError`] if a client fails, or if messages were lost, repeated or reordered.
 pub fn run(options: BenchArgs) -> Result<(), BenchError> {
     raise_open_file_limit();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(BenchError::Runtime)?;
+    let runtime = options.measurement.runtime().map_err(BenchError::Runtime)?;
     let BenchArgs { mut target, json, measurement } = options;
     target.load_ca()?;
     let target = Arc::new(target);
@@ -57,6 +86,9 @@ pub fn run(options: BenchArgs) -> Result<(), BenchError> {
             BenchCommand::Takeover(takeovers) => (takeovers.run(&target).await?, 0),
             BenchCommand::Publish(publishes) => publishes.run(&target).await?,
             BenchCommand::Queue(queues) => queues.run(&target).await?,
+            BenchCommand::Fleet(fleet) => fleet.run(&target).await?,
+            BenchCommand::Visit(visits) => visits.run(&target).await?,
+            BenchCommand::Subscribe(subscribes) => (subscribes.run(&target).await?, 0),
         };
         print(&report);
         if error_count == 0 { Ok(()) } else { Err(BenchError::DeliveryErrors(error_count)) }

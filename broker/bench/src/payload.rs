@@ -26,6 +26,8 @@ pub fn encode_payload(publisher: u32, number: u64, started: Instant, size_bytes:
 pub struct ReceiveStats {
     /// The expected number of each publisher's next message.
     next_by_publisher: HashMap<u32, u64>,
+    /// The latency of messages that were sent within this time after the start is ignored.
+    warm_up: Duration,
     pub received: u64,
     /// Messages that were repeated, or came after one with a higher number.
     pub duplicate_or_reordered: u64,
@@ -33,6 +35,10 @@ pub struct ReceiveStats {
 }
 
 impl ReceiveStats {
+    pub fn with_warm_up(warm_up: Duration) -> ReceiveStats {
+        ReceiveStats { warm_up, ..ReceiveStats::default() }
+    }
+
     /// Counts one received message. A payload that is too short for the header is ignored.
     pub fn record(&mut self, payload: &[u8], started: Instant) {
         let read_field = |at: usize, len: usize| {
@@ -49,7 +55,10 @@ impl ReceiveStats {
         }
         *next = number + 1;
         self.received += 1;
-        self.latencies.add(started.elapsed().saturating_sub(Duration::from_nanos(sent_ns)));
+        let sent = Duration::from_nanos(sent_ns);
+        if sent >= self.warm_up {
+            self.latencies.add(started.elapsed().saturating_sub(sent));
+        }
     }
 
     /// Returns each publisher with the next sequence number that is expected from it.

@@ -12,10 +12,12 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::client::BenchClient;
+use super::cpu::CpuMeter;
 use super::error::BenchError;
 use super::payload::{MIN_PAYLOAD_BYTES, ReceiveStats};
-use super::publish::{BenchPublisher, receive_buffered};
+use super::publish::BenchPublisher;
 use super::stats::{rate_per_second, rounded_seconds};
+use super::subscribers::receive_buffered;
 use super::target::TargetBroker;
 
 const NO_TIME_LIMIT: Duration = Duration::from_secs(1 << 32);
@@ -50,6 +52,7 @@ impl QueueBenchmark {
             .await?;
         let bar =
             progress_bar(2 * total_messages, "{wide_bar} {pos} of {len} messages are queued, and received, {elapsed}");
+        let meter = CpuMeter::start(&target.broker_pids)?;
         let run_started = Instant::now();
         let publishing = sessions().map(|number| self.publish(target, number, run_started, &bar));
         publishing.buffer_unordered(self.sessions as usize).try_collect::<()>().await?;
@@ -62,14 +65,16 @@ impl QueueBenchmark {
             stats.merge(session_stats);
         }
         let receive_time = reconnected_at.elapsed();
+        let cpu = meter.stop()?;
         bar.finish_and_clear();
         let lost = total_messages - stats.received;
         let disordered = stats.duplicate_or_reordered;
-        let report = json!({
+        let mut report = json!({
             "messages": total_messages, "queued_per_second": rate_per_second(total_messages, queue_time), "queued_s": rounded_seconds(queue_time),
             "taken_per_second": rate_per_second(stats.received, receive_time), "taken_s": rounded_seconds(receive_time),
             "lost": lost, "again_or_disordered": disordered,
         });
+        cpu.write_to(&mut report, total_messages);
         Ok((report, lost + disordered))
     }
 
@@ -83,7 +88,7 @@ impl QueueBenchmark {
 
     /// Creates a new persistent session with a subscription, and disconnects from it.
     async fn create_offline_session(&self, target: &TargetBroker, number: u32) -> Result<(), BenchError> {
-        BenchClient::connect(target, &Self::session_name(number), true).await?.disconnect().await?;
+        BenchClient::delete_session(target, &Self::session_name(number)).await?;
         let mut client = BenchClient::connect(target, &Self::session_name(number), false).await?;
         client.subscribe(&Self::topic(target, number), QoS::AtLeastOnce).await?;
         client.disconnect().await
@@ -97,12 +102,12 @@ impl QueueBenchmark {
         bar: &indicatif::ProgressBar,
     ) -> Result<(), BenchError> {
         let client = BenchClient::connect(target, &format!("pub-{number}"), true).await?;
-        let topic = ByteString::from(Self::topic(target, number));
+        let topics = vec![ByteString::from(Self::topic(target, number))];
         let qos = QoS::AtLeastOnce;
         let payload_bytes = self.size.max(MIN_PAYLOAD_BYTES);
         let publisher = BenchPublisher {
             number,
-            topic,
+            topics,
             qos,
             rate: 0,
             max_messages: self.messages,
@@ -139,7 +144,7 @@ impl QueueBenchmark {
             }
         }
         client.disconnect().await?;
-        BenchClient::connect(target, &Self::session_name(number), true).await?.disconnect().await?;
+        BenchClient::delete_session(target, &Self::session_name(number)).await?;
         Ok(stats)
     }
 }

@@ -4,6 +4,50 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::payload::ReceiveStats;
+
+/// The lowest rate that an option accepts, which is less than once a day.
+const MIN_RATE_PER_SECOND: f64 = 0.000_01;
+const MAX_RATE_PER_SECOND: f64 = 1_000_000.0;
+
+/// The value of an option is not a rate.
+#[derive(Debug, thiserror::Error)]
+#[error("expected a number from {MIN_RATE_PER_SECOND} to {MAX_RATE_PER_SECOND}")]
+pub struct InvalidRateArg;
+
+/// Parses a rate per second, which may be a fraction.
+pub fn parse_rate_arg(text: &str) -> Result<f64, InvalidRateArg> {
+    text.parse().ok().filter(|rate| (MIN_RATE_PER_SECOND..=MAX_RATE_PER_SECOND).contains(rate)).ok_or(InvalidRateArg)
+}
+
+/// What the publishers of a benchmark have sent.
+pub struct DeliveryTotals {
+    pub published: u64,
+    /// How many messages all subscribers together should have received.
+    pub expected: u64,
+    pub elapsed: Duration,
+}
+
+impl DeliveryTotals {
+    /// Returns the report, and the number of messages that were lost, repeated or reordered.
+    pub fn report(&self, stats: ReceiveStats) -> (Value, u64) {
+        let lost = self.expected.saturating_sub(stats.received);
+        // A message that two members of a shared subscription have received shows only in the total.
+        let disordered = stats.duplicate_or_reordered + stats.received.saturating_sub(self.expected);
+        let mut report = json!({
+            "published": self.published,
+            "received": stats.received,
+            "lost": lost,
+            "again_or_disordered": disordered,
+            "seconds": rounded_seconds(self.elapsed),
+            "published_per_second": rate_per_second(self.published, self.elapsed),
+            "received_per_second": rate_per_second(stats.received, self.elapsed),
+        });
+        stats.latencies.write_to(&mut report);
+        (report, lost + disordered)
+    }
+}
+
 /// Measured latencies, in microseconds.
 #[derive(Default)]
 pub struct LatencySamples(Vec<u32>);
@@ -43,6 +87,14 @@ pub fn rounded_seconds(elapsed: Duration) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rate_may_be_a_fraction_but_must_be_positive_and_finite() {
+        assert_eq!(parse_rate_arg("0.4").unwrap(), 0.4);
+        for text in ["0", "-1", "inf", "NaN", "1e-300", "fast"] {
+            assert!(parse_rate_arg(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn quantiles_use_the_nearest_rank() {

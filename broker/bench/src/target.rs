@@ -31,6 +31,10 @@ pub struct TargetBroker {
     /// Use TLS, and trust the authorities in this PEM file
     #[arg(long, value_name = "FILE", global = true)]
     ca: Option<PathBuf>,
+    /// Also report the CPU time of these local processes during the measured phase, in microseconds per message, client
+    /// or subscription (Linux only)
+    #[arg(long = "broker-pid", value_name = "PID", value_delimiter = ',', global = true)]
+    pub broker_pids: Vec<u32>,
     #[arg(skip)]
     pub tls: Option<Arc<ClientConfig>>,
     /// Counts the clients, to give each the next address.
@@ -41,8 +45,17 @@ pub struct TargetBroker {
 impl TargetBroker {
     /// Returns the address for the next client, in round-robin order.
     pub fn next_address(&self) -> &str {
-        let index = self.next_address_index.fetch_add(1, Ordering::Relaxed);
+        self.address(self.next_address_index.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Returns the address for client `index`, in round-robin order.
+    pub fn address(&self, index: usize) -> &str {
         &self.to[index % self.to.len()]
+    }
+
+    /// Like [`Self::address`], but skips the first node if there are others.
+    pub fn address_except_first(&self, index: usize) -> &str {
+        self.address(1 + index % (self.to.len() - 1).max(1))
     }
 
     /// Restarts the round robin, shifted by one, so that the n-th client of the second round uses another node than the

@@ -138,3 +138,27 @@ async fn bench_command_accounts_for_every_message() {
     let left = cluster.nodes[0].api().sessions("bench").await;
     assert!(left.is_empty(), "{left:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bench_fleet_commands_count_every_operation_and_leave_no_sessions() {
+    let cluster = TestCluster::start(3).await;
+    let pids: Vec<String> = cluster.nodes.iter().map(|node| node.pid().to_string()).collect();
+    let fleet = "fleet --publishers 40 --rate 2.5 --warm-up 100ms --time 100ms";
+    for (load, field, expected) in [
+        (format!("{fleet} --shape pairs --persistent"), "received", 20),
+        (format!("{fleet} --shape shared --subscribers 3"), "received", 20),
+        (format!("{fleet} --shape broadcast --subscribers 3 --retain --qos 2"), "received", 60),
+        ("visit --sensors 3".to_owned(), "visits", 3),
+        ("visit --sensors 3 --pipelined".to_owned(), "visits", 3),
+        ("subscribe --clients 2 --packets 20".to_owned(), "subscriptions", 40),
+        ("publish --clients 3 --topics 10 --time 100ms".to_owned(), "lost", 0),
+        ("connect --clients 5 --rate 100".to_owned(), "clients", 5),
+    ] {
+        let load = format!("{load} --broker-pid {}", pids.join(","));
+        let report = run_bench(&cluster, &load.split(' ').collect::<Vec<_>>()).await;
+        assert_eq!(report[field], expected, "{load}: {report}");
+        assert!(report["broker_cpu_us_each"].is_number(), "{load}: {report}");
+    }
+    let left = cluster.nodes[0].api().sessions("bench-consumer").await;
+    assert!(left.is_empty(), "{left:?}");
+}
