@@ -1,5 +1,5 @@
 #!/bin/sh
-# Unpacks RabbitMQ and NATS into a directory, for the option `--peers` of the shared_queue benchmark.
+# Unpacks RabbitMQ and NATS into a directory, for the option `--peers` of the benchmarks bench and shared_queue.
 # It needs micromamba and Debian's package lists, but no root, and it starts no service.
 set -eu
 

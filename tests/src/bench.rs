@@ -7,9 +7,11 @@ mod broker;
 mod flashmq;
 mod mosquitto;
 mod nats;
+mod peer_directory;
 mod peers;
 mod rabbitmq;
 mod tls;
 
-pub use broker::BenchBroker;
+pub use broker::{BenchBroker, raise_open_file_limit};
+pub use peer_directory::PeerDirectory;
 pub use tls::TlsEndpoint;

@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use rollcall_proto::reason::ReasonCode;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
@@ -144,6 +145,14 @@ impl BenchBroker {
     pub fn cpu_time(&self) -> Duration {
         self.pids.iter().map(|&pid| process_cpu_time(pid)).sum()
     }
+}
+
+/// Raises the soft limit of open files to the hard limit, for this process and the brokers that it starts afterwards.
+/// Each client needs a file descriptor.
+pub fn raise_open_file_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
+        .expect("failed to raise the limit of open files");
 }
 
 pub(super) fn display_name(broker: &str, nodes: u16) -> String {

@@ -7,13 +7,8 @@ use crate::ports;
 const FLASHMQ_PROGRAM: &str = "flashmq";
 
 impl BenchBroker {
-    /// Returns whether FlashMQ is on the `PATH`. Debian does not package it, but www.flashmq.org does.
-    pub fn has_flashmq() -> bool {
-        let paths = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&paths).any(|dir| dir.join(FLASHMQ_PROGRAM).is_file())
-    }
-
-    /// Starts FlashMQ with the largest possible queue per client.
+    /// Starts FlashMQ from the `PATH`, with the largest possible queue per client. Debian does not package it, but
+    /// www.flashmq.org does.
     pub async fn flashmq() -> Self {
         let dir = tempfile::tempdir().expect("failed to create temp dir");
         let port = ports::reserve_consecutive(1);
@@ -21,7 +16,7 @@ impl BenchBroker {
         let text = format!(
             "allow_anonymous true\nstorage_dir {}\nlog_level warning\nmax_qos_msg_pending_per_client {}\n\
              max_qos_bytes_pending_per_client {}\nlisten {{\n  protocol mqtt\n  port {port}\n  \
-             inet4_bind_address 127.0.0.1\n}}\n",
+             inet4_bind_address 127.0.0.1\n  inet_protocol ip4\n  tcp_nodelay true\n}}\n",
             dir.path().display(),
             u16::MAX,
             i32::MAX,

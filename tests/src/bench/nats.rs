@@ -10,15 +10,15 @@ use crate::external::command;
 use crate::ports;
 
 impl BenchBroker {
-    /// Starts NATS with at most `in_flight` unacknowledged messages per subscription. By default, each stream is
+    /// Starts `program` with at most `in_flight` unacknowledged messages per subscription. By default, each stream is
     /// replicated on up to three nodes.
-    pub async fn nats(nodes: u16, in_flight: u16) -> Self {
+    pub async fn nats(program: &Path, nodes: u16, in_flight: u16) -> Self {
         let dir = tempfile::tempdir().expect("failed to create temp dir");
         let mqtt = ports::reserve_consecutive(nodes);
         let client = ports::reserve_consecutive(nodes);
         let mqtt_section =
             |index| format!("mqtt {{ listen: \"127.0.0.1:{}\", max_ack_pending: {in_flight} }}\n", mqtt + index);
-        let commands = node_commands("nats-server", dir.path(), nodes, client, mqtt_section);
+        let commands = node_commands(program, dir.path(), nodes, client, mqtt_section);
         let mut broker = Self::start_third_party(display_name("nats", nodes), mqtt, commands, dir).await;
         broker.native_addresses = loopback_addresses(client, nodes);
         broker
@@ -28,7 +28,7 @@ impl BenchBroker {
     pub fn nats_without_mqtt(program: &Path, nodes: u16) -> Self {
         let dir = tempfile::tempdir().expect("failed to create temp dir");
         let client = ports::reserve_consecutive(nodes);
-        let commands = node_commands(&program.display().to_string(), dir.path(), nodes, client, |_| String::new());
+        let commands = node_commands(program, dir.path(), nodes, client, |_| String::new());
         let mut broker = Self::spawn_third_party(display_name("nats", nodes), commands, dir);
         broker.native_addresses = loopback_addresses(client, nodes);
         broker
@@ -38,7 +38,7 @@ impl BenchBroker {
 /// Writes each node's configuration into `dir`, with the text that `extra_section` returns for its index, and returns
 /// the commands that start the nodes.
 fn node_commands(
-    program: &str,
+    program: &Path,
     dir: &Path,
     nodes: u16,
     first_client_port: u16,
@@ -61,7 +61,7 @@ fn node_commands(
         }
         let file = dir.join(format!("node-{index}.conf"));
         std::fs::write(&file, text).expect("failed to write the configuration");
-        command(program, &["-c", &file.display().to_string()])
+        command(&program.display().to_string(), &["-c", &file.display().to_string()])
     };
     (0..nodes).map(node_command).collect()
 }

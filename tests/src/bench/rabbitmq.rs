@@ -7,8 +7,8 @@ use std::path::Path;
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
-use super::BenchBroker;
 use super::broker::{display_name, loopback_addresses};
+use super::{BenchBroker, PeerDirectory};
 use crate::client::HANG_TIMEOUT;
 use crate::external::command;
 use crate::ports;
@@ -19,13 +19,14 @@ const DEBIAN_PROGRAM: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 const DEBIAN_ERLANG_DIR: &str = "/usr/bin";
 
 impl BenchBroker {
-    /// Starts Debian's RabbitMQ with at most `in_flight` unacknowledged messages per subscriber.
-    pub async fn rabbitmq(nodes: u16, in_flight: u16) -> Self {
-        Self::rabbitmq_from(Path::new(DEBIAN_PROGRAM), Path::new(DEBIAN_ERLANG_DIR), nodes, in_flight).await
+    pub fn has_debian_rabbitmq() -> bool {
+        Path::new(DEBIAN_PROGRAM).is_file()
     }
 
-    /// Like [`Self::rabbitmq`], with another `rabbitmq-server` script, and with `erl` and `epmd` from `erlang_dir`.
-    pub async fn rabbitmq_from(program: &Path, erlang_dir: &Path, nodes: u16, in_flight: u16) -> Self {
+    /// Starts RabbitMQ from `peers`, or else Debian's, with at most `in_flight` unacknowledged messages per subscriber.
+    pub async fn rabbitmq(peers: Option<&PeerDirectory>, nodes: u16, in_flight: u16) -> Self {
+        let program = peers.map_or(DEBIAN_PROGRAM.into(), PeerDirectory::rabbitmq_program);
+        let erlang_dir = peers.map_or(DEBIAN_ERLANG_DIR.into(), PeerDirectory::erlang_dir);
         let dir = tempfile::tempdir().expect("failed to create temp dir");
         write_erlang_cookie(dir.path());
         let mqtt = ports::reserve_consecutive(nodes);
@@ -41,7 +42,7 @@ impl BenchBroker {
             std::fs::create_dir(&node_dir).expect("failed to create the node's directory");
             let text = configuration(nodes, mqtt + index, in_flight);
             std::fs::write(node_dir.join("rabbitmq.conf"), text).expect("failed to write the configuration");
-            let mut command = node_command(program, dir.path(), &node_dir, index, &mapper);
+            let mut command = node_command(&program, dir.path(), &node_dir, index, &mapper);
             command.env("PATH", format!("{}:/usr/bin:/bin", erlang_dir.display()));
             command.env("RABBITMQ_NODE_PORT", (amqp + index).to_string());
             command.env("RABBITMQ_DIST_PORT", (distribution + index).to_string());

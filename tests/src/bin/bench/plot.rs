@@ -6,17 +6,17 @@ use crate::report::{ComparisonRow, format_value};
 use crate::workloads::WorkloadMetric;
 
 const IMAGE_WIDTH: f64 = 900.0;
-const LABEL_WIDTH: f64 = 290.0;
+const LABEL_WIDTH: f64 = 300.0;
 const BAR_HEIGHT: f64 = 13.0;
 /// The space between the bars of two workloads.
 const GROUP_GAP: f64 = 14.0;
 /// The value at which the logarithmic axis starts.
 const AXIS_MIN_US: f64 = 0.1;
 /// How many powers of ten the axis covers.
-const AXIS_DECADES: f64 = 4.0;
+const AXIS_DECADES: f64 = 5.0;
 /// A palette that is distinguishable with colour blindness.
-const BROKER_COLOURS: [&str; 9] =
-    ["#999999", "#0072b2", "#003f66", "#e69f00", "#d55e00", "#56b4e9", "#cc79a7", "#7a3f61", "#009e73"];
+const BROKER_COLOURS: [&str; 10] =
+    ["#999999", "#0072b2", "#003f66", "#e69f00", "#d55e00", "#56b4e9", "#cc79a7", "#7a3f61", "#009e73", "#005c43"];
 
 /// Renders one group of bars for each CPU row, with one bar per broker.
 pub fn render(brokers: &[&str], rows: &[ComparisonRow]) -> String {
@@ -24,12 +24,17 @@ pub fn render(brokers: &[&str], rows: &[ComparisonRow]) -> String {
     let mut y = 24.0;
     let mut x = 10.0;
     for (broker, colour) in brokers.iter().zip(BROKER_COLOURS) {
-        let _ = writeln!(body, r#"<rect x="{x}" y="8" width="10" height="10" fill="{colour}"/>"#);
-        let _ = writeln!(body, r#"<text x="{}" y="17">{broker}</text>"#, x + 14.0);
-        x += 30.0 + 7.0 * broker.len() as f64;
+        let width = 30.0 + 7.0 * broker.len() as f64;
+        if x + width > IMAGE_WIDTH {
+            x = 10.0;
+            y += GROUP_GAP;
+        }
+        let _ = writeln!(body, r#"<rect x="{x}" y="{}" width="10" height="10" fill="{colour}"/>"#, y - 16.0);
+        let _ = writeln!(body, r#"<text x="{}" y="{}">{broker}</text>"#, x + 14.0, y - 7.0);
+        x += width;
     }
     y += GROUP_GAP;
-    for row in rows.iter().filter(|row| matches!(row.metric, WorkloadMetric::Cpu(_))) {
+    for row in rows.iter().filter(|row| row.metric == WorkloadMetric::Cpu) {
         let _ = writeln!(
             body,
             r#"<text x="{}" y="{}" text-anchor="end">{}</text>"#,

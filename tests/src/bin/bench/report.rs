@@ -15,6 +15,8 @@ pub struct ComparisonReport {
     sync_time: Duration,
     brokers: Vec<&'static str>,
     rows: Vec<ComparisonRow>,
+    /// Failed runs and delivery errors, which are listed below the table.
+    notes: Vec<String>,
 }
 
 /// The results of one metric of one workload.
@@ -34,14 +36,19 @@ impl ComparisonRow {
 }
 
 impl ComparisonReport {
-    pub fn new(sync_time: Duration) -> Self {
-        ComparisonReport { sync_time, brokers: Vec::new(), rows: Vec::new() }
+    /// Creates a report with one column for each of `brokers`.
+    pub fn new(brokers: Vec<&'static str>, sync_time: Duration) -> Self {
+        ComparisonReport { sync_time, brokers, rows: Vec::new(), notes: Vec::new() }
+    }
+
+    pub fn add_note(&mut self, broker: &str, workload: &Workload, text: &str) {
+        let note = format!("{broker}, \"{}\": {text}.", workload.name);
+        if !self.notes.contains(&note) {
+            self.notes.push(note);
+        }
     }
 
     pub fn add(&mut self, broker: &'static str, workload: &Workload, metric: WorkloadMetric, value: f64) {
-        if !self.brokers.contains(&broker) {
-            self.brokers.push(broker);
-        }
         let index = self.rows.iter().position(|row| row.workload == workload.name && row.metric == metric);
         let index = index.unwrap_or_else(|| {
             self.rows.push(ComparisonRow { workload: workload.name, metric, values: Vec::new() });
@@ -80,6 +87,9 @@ impl fmt::Display for ComparisonReport {
                 }
             }
             writeln!(out)?;
+        }
+        for note in &self.notes {
+            writeln!(out, "\n{note}")?;
         }
         writeln!(out, "\nThis machine's disk takes {:.2} ms for a sync.", self.sync_time.as_secs_f64() * 1e3)
     }

@@ -1,30 +1,21 @@
-//! The workloads of the comparison, and the metrics that are measured for each.
-
-use std::process::Stdio;
-use std::time::Duration;
-
-use rollcall_tests::bench::BenchBroker;
-use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::external::command;
-use serde_json::Value;
-use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::process::Child;
-use tokio::time::{sleep, timeout};
+//! The workloads of the comparison, and the metrics that are reported for each.
 
 /// One invocation of `rollcall bench`, with the metrics to report.
 pub struct Workload {
     pub name: &'static str,
     /// The arguments of `rollcall bench`.
-    bench_args: &'static str,
-    uses_tls: bool,
+    pub bench_args: &'static str,
+    pub uses_tls: bool,
+    /// Whether it is a smaller form of another workload, which runs only if NATS or RabbitMQ takes part.
+    pub is_scaled_down: bool,
     pub metrics: &'static [WorkloadMetric],
 }
 
 /// A row of a workload in the comparison table.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum WorkloadMetric {
-    /// The broker's CPU time in microseconds, divided by this field of the load generator's report.
-    Cpu(&'static str),
+    /// The broker's CPU time per delivered message, client or subscription, in microseconds.
+    Cpu,
     /// The broker's memory per client, in bytes.
     Memory,
     /// The broker's CPU usage while all clients are idle, in percent of one core.
@@ -35,174 +26,171 @@ pub enum WorkloadMetric {
 
 use WorkloadMetric::{Cpu, Idle, Memory, Reported};
 
-const MESSAGE_METRICS: &[WorkloadMetric] = &[Cpu("received"), Reported("received_per_second", "a second")];
-const CONNECT_METRICS: &[WorkloadMetric] = &[Cpu("clients"), Reported("per_second", "a second"), Memory, Idle];
+const P50: WorkloadMetric = Reported("p50_ms", "p50, ms");
+const P99: WorkloadMetric = Reported("p99_ms", "p99, ms");
+const RATE: WorkloadMetric = Reported("per_second", "a second");
+const RECEIVE_RATE: WorkloadMetric = Reported("received_per_second", "a second");
+const QUEUE_RATE: WorkloadMetric = Reported("queued_per_second", "queued a second");
 
-pub const WORKLOADS: [Workload; 12] = [
-    tcp_workload("10,000 clients connect", "connect --clients 10000 --at-once 1000 --stay 1h", CONNECT_METRICS),
+const FLEET_METRICS: &[WorkloadMetric] = &[Cpu, P50, P99];
+const SUITE_METRICS: &[WorkloadMetric] = &[Cpu, RECEIVE_RATE, P50, P99];
+const FLOOD_METRICS: &[WorkloadMetric] = &[Cpu, RECEIVE_RATE];
+
+/// Returns all workloads in the order of the table.
+pub fn all_workloads() -> impl Iterator<Item = &'static Workload> {
+    [FLEET, OPEN_MQTT_BENCHMARK_SUITE, CONNECTS, FLOODS, OFFLINE_QUEUES].into_iter().flatten()
+}
+
+/// Many devices that each send rarely. The `fleet` workloads send 4,000 messages of 256 bytes a second at QoS 1, and
+/// every publisher sends once in the warm-up.
+const FLEET: &[Workload] = &[
+    tcp_workload(
+        "10,000 publishers, 5 shared subscribers",
+        "fleet --shape shared --publishers 10000 --subscribers 5 --rate 0.4 --warm-up 2500ms --time 3s",
+        FLEET_METRICS,
+    ),
+    tcp_workload("4,000 pairs", "fleet --shape pairs --publishers 4000 --time 3s", FLEET_METRICS),
+    tcp_workload(
+        "4,000 publishers of retained states",
+        "fleet --shape broadcast --publishers 4000 --retain --time 3s",
+        FLEET_METRICS,
+    ),
+    tcp_workload(
+        "4,000 pairs, persistent subscribers",
+        "fleet --shape pairs --publishers 4000 --persistent --time 3s",
+        FLEET_METRICS,
+    ),
+    // Over MQTT, NATS and RabbitMQ create a JetStream consumer or a quorum queue per subscriber, and need more than two
+    // cores for 4,000 messages a second. NATS sends its PUBACK without waiting for the stream.
     Workload {
-        name: "10,000 clients connect by TLS",
-        bench_args: "connect --clients 10000 --at-once 100 --stay 1h",
+        is_scaled_down: true,
+        ..tcp_workload(
+            "100 pairs, persistent subscribers",
+            "fleet --shape pairs --publishers 100 --rate 5 --persistent --at-once 1 --time 3s",
+            SUITE_METRICS,
+        )
+    },
+    tcp_workload("A sensor wakes up, one at a time", "visit --sensors 500", FLEET_METRICS),
+    tcp_workload("One of 2,000 pipelined SUBSCRIBE packets", "subscribe --packets 2000 --clients 2", &[Cpu, RATE]),
+    tcp_workload(
+        "Flood over 100 topics, QoS 0, 256 B",
+        "publish --shape pairs --clients 50 --qos 0 --size 256 --rate 0 --topics 100 --time 2s",
+        FLOOD_METRICS,
+    ),
+    tcp_workload(
+        "Flood over 300,000 topics, QoS 0, 256 B",
+        "publish --shape pairs --clients 50 --qos 0 --size 256 --rate 0 --topics 300000 --time 2s",
+        FLOOD_METRICS,
+    ),
+];
+
+/// The enterprise set of the Open MQTT Benchmark Suite (<https://github.com/emqx/mqttbs>), scaled down to two cores
+/// that the broker shares with the load generator, and to 14,000 connections. Beyond half of its 28,232 ephemeral
+/// ports, Linux spends much longer on finding a free one.
+///
+/// They differ from the suite in running for seconds instead of 30 minutes, in payloads of 20 bytes instead of 16, in
+/// a keep alive of 65,535 seconds instead of 300, and in using MQTT 3.1.1 for the shared subscription too.
+const OPEN_MQTT_BENCHMARK_SUITE: &[Workload] = &[
+    // singlenode-conn-tcp-1M-5K: the same rate, with 1.4 % of the clients.
+    tcp_workload(
+        "mqttbs connection: 14,000 clients",
+        "connect --clients 14000 --rate 5000 --stay 1h",
+        &[Cpu, RATE, P99, Memory],
+    ),
+    // singlenode-fanout-5-1000-5-250K: the same clients, with 8 % of the rate. One filter matches the five topics.
+    tcp_workload(
+        "mqttbs fan-out: 5 to 1,000",
+        "fleet --shape broadcast --publishers 5 --subscribers 1000 --rate 4 --size 20 --time 2s",
+        SUITE_METRICS,
+    ),
+    // singlenode-p2p-50K-50K-50K-50K: 14 % of the clients, each with the same rate.
+    tcp_workload(
+        "mqttbs point-to-point: 7,000 pairs",
+        "fleet --shape pairs --publishers 7000 --size 20 --time 2s",
+        SUITE_METRICS,
+    ),
+    // singlenode-sharedsub-50K-500-50K-50K: 20 % of the clients, each with the same rate.
+    tcp_workload(
+        "mqttbs fan-in: 10,000 to 100 shared",
+        "fleet --shape shared --publishers 10000 --subscribers 100 --size 20 --time 2s",
+        SUITE_METRICS,
+    ),
+];
+
+const CONNECTS: &[Workload] = &[
+    tcp_workload(
+        "10,000 clients connect",
+        "connect --clients 10000 --at-once 1000 --stay 1h",
+        &[Cpu, RATE, Memory, Idle],
+    ),
+    Workload {
         uses_tls: true,
-        metrics: CONNECT_METRICS,
+        ..tcp_workload(
+            "10,000 clients connect by TLS",
+            "connect --clients 10000 --at-once 100 --stay 1h",
+            &[Cpu, RATE, Memory],
+        )
     },
     tcp_workload(
         "5,000 clients are taken over at once",
         "takeover --clients 5000",
-        &[Reported("all_older_closed_s", "seconds"), Cpu("clients")],
+        &[Reported("all_older_closed_s", "seconds"), Cpu],
     ),
-    tcp_workload(
-        "50 pairs, QoS 0, 256 B",
-        "publish --shape pairs --clients 50 --qos 0 --size 256 --rate 0 --time 2s",
-        MESSAGE_METRICS,
-    ),
+];
+
+/// A few clients that publish as fast as the messages arrive.
+const FLOODS: &[Workload] = &[
     tcp_workload(
         "50 pairs, QoS 1, 256 B",
         "publish --shape pairs --clients 50 --qos 1 --size 256 --rate 0 --time 2s",
-        MESSAGE_METRICS,
+        FLOOD_METRICS,
     ),
     tcp_workload(
         "10 to 1, QoS 0, 64 B",
         "publish --shape fan-in --clients 10 --qos 0 --rate 0 --time 2s",
-        MESSAGE_METRICS,
+        FLOOD_METRICS,
     ),
     tcp_workload(
         "10 to 1, QoS 1, 64 B",
         "publish --shape fan-in --clients 10 --qos 1 --rate 0 --time 2s",
-        MESSAGE_METRICS,
+        FLOOD_METRICS,
     ),
     tcp_workload(
         "1 to 500, QoS 0, 64 B",
-        "publish --shape fan-out --clients 500 --qos 0 --rate 0 --time 6s",
-        MESSAGE_METRICS,
+        "publish --shape fan-out --clients 500 --qos 0 --rate 0 --time 4s",
+        FLOOD_METRICS,
     ),
-    tcp_workload(
-        "50 pairs, QoS 1, 4,000 messages a second",
-        "publish --shape pairs --clients 50 --qos 1 --size 256 --rate 80 --time 3s",
-        &[Reported("p50_ms", "p50, ms"), Reported("p99_ms", "p99, ms"), Cpu("received")],
-    ),
+];
+
+const OFFLINE_QUEUES: &[Workload] = &[
     tcp_workload(
         "100,000 messages for 20 absent sessions, QoS 1",
         "queue --sessions 20 --messages 5000 --inflight 100",
-        &[
-            Reported("queued_per_second", "queued a second"),
-            Reported("taken_per_second", "taken a second"),
-            Cpu("messages"),
-        ],
+        &[QUEUE_RATE, Reported("taken_per_second", "taken a second"), Cpu],
     ),
     tcp_workload(
         "50,000 messages for one absent session, QoS 1",
         "queue --sessions 1 --messages 50000 --inflight 1000",
-        &[Reported("queued_per_second", "queued a second"), Cpu("messages")],
+        &[QUEUE_RATE, Cpu],
     ),
     tcp_workload(
         "500 messages one by one for an absent session, QoS 1",
         "queue --sessions 1 --messages 500 --inflight 1",
-        &[Reported("queued_per_second", "queued a second")],
+        &[QUEUE_RATE],
     ),
 ];
 
 const fn tcp_workload(name: &'static str, bench_args: &'static str, metrics: &'static [WorkloadMetric]) -> Workload {
-    Workload { name, bench_args, uses_tls: false, metrics }
-}
-
-/// How long the load generator may take to print its report: enough for the longest workload on the slowest broker.
-const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// The pause before memory is measured, in which the broker releases what it needed only for connecting.
-const MEMORY_SETTLE_TIME: Duration = Duration::from_secs(1);
-/// How long the clients are idle before the idle CPU usage is measured.
-const IDLE_SETTLE_TIME: Duration = Duration::from_secs(15);
-const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(10);
-
-/// The results of one invocation of the load generator.
-struct WorkloadRun {
-    report: Value,
-    /// The broker's CPU time during the run.
-    cpu: Duration,
-    baseline_memory_bytes: u64,
-    /// With `--stay`, the clients remain connected until this is dropped.
-    generator: Child,
+    Workload { name, bench_args, uses_tls: false, is_scaled_down: false, metrics }
 }
 
 impl WorkloadMetric {
     pub fn unit(self) -> &'static str {
         match self {
-            Cpu(_) => "CPU µs each",
+            Cpu => "CPU µs each",
             Memory => "bytes each",
             Idle => "silent: % of a core",
             Reported(_, unit) => unit,
         }
     }
-}
-
-impl Workload {
-    /// Returns whether the workload measures memory, which needs a freshly started broker.
-    pub fn measures_memory(&self) -> bool {
-        self.metrics.contains(&Memory)
-    }
-
-    /// Runs the workload and returns its metrics, or `None` if the broker cannot run it.
-    pub async fn measure(&self, broker: &BenchBroker) -> Option<Vec<(WorkloadMetric, f64)>> {
-        // Connecting and subscribing must not count as a cost of the messages, so measure that alone first and subtract
-        // it.
-        let setup = match self.bench_args.split_once("--time") {
-            Some((clients, _)) => self.run(broker, &format!("{clients}--time 0s")).await?.cpu,
-            None => Duration::ZERO,
-        };
-        let WorkloadRun { report, cpu, baseline_memory_bytes, generator: _connected } =
-            self.run(broker, self.bench_args).await?;
-        let cpu = cpu.saturating_sub(setup);
-        let count = |name: &str| report[name].as_f64().unwrap_or_else(|| panic!("{name} in {report}"));
-        let errors = ["lost", "again_or_disordered"].map(|name| report[name].as_u64().unwrap_or(0));
-        if errors != [0, 0] {
-            eprintln!("  {} lost, {} again or out of order", errors[0], errors[1]);
-        }
-        if self.measures_memory() {
-            sleep(MEMORY_SETTLE_TIME).await;
-        }
-        let memory = broker.resident_memory_bytes().saturating_sub(baseline_memory_bytes);
-        let idle = if self.metrics.contains(&Idle) { idle_cpu_percent(broker).await } else { 0.0 };
-        let metric = |metric: &WorkloadMetric| match *metric {
-            Cpu(field) => cpu.as_secs_f64() * 1e6 / count(field).max(1.0),
-            Memory => memory as f64 / count("clients"),
-            Idle => idle,
-            Reported(name, _) => count(name),
-        };
-        Some(self.metrics.iter().map(|requested| (*requested, metric(requested))).collect())
-    }
-
-    /// Runs `rollcall bench` with these arguments until it has printed its report.
-    async fn run(&self, broker: &BenchBroker, arguments: &str) -> Option<WorkloadRun> {
-        let mut addresses = broker.addresses.clone();
-        let mut bench_args =
-            command(&rollcall_binary().display().to_string(), &["bench", "--json", "--patience", "15s"]);
-        if self.uses_tls {
-            let tls = broker.tls.as_ref()?;
-            addresses = vec![tls.address];
-            bench_args.arg("--ca").arg(tls.ca_path());
-        }
-        let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        bench_args.args(["--to", &addresses.join(",")]).args(arguments.split(' '));
-        broker.wait_until_idle().await;
-        let cpu = broker.cpu_time();
-        let baseline_memory_bytes = broker.resident_memory_bytes();
-        let mut generator = bench_args.stdout(Stdio::piped()).spawn().expect("failed to start rollcall bench");
-        let mut lines = BufReader::new(generator.stdout.as_mut()?).lines();
-        // If the load generator fails, it has printed the error itself.
-        let report = timeout(WORKLOAD_TIMEOUT, lines.next_line()).await.ok()?.expect("failed to read the report")?;
-        Some(WorkloadRun {
-            report: serde_json::from_str(&report).expect("the report is not JSON"),
-            cpu: broker.cpu_time() - cpu,
-            baseline_memory_bytes,
-            generator,
-        })
-    }
-}
-
-/// Measures the broker's CPU usage with idle clients, in percent of one core.
-async fn idle_cpu_percent(broker: &BenchBroker) -> f64 {
-    sleep(IDLE_SETTLE_TIME).await;
-    let before = broker.cpu_time();
-    sleep(IDLE_MEASUREMENT_TIME).await;
-    (broker.cpu_time() - before).as_secs_f64() / IDLE_MEASUREMENT_TIME.as_secs_f64() * 100.0
 }

@@ -4,10 +4,10 @@
 //! until the last is consumed. Connecting is therefore excluded, and the nodes' background work is included.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum, value_parser};
+use rollcall_tests::bench::PeerDirectory;
 
 use crate::deliveries::{DeliveryCounts, PAYLOAD_BYTES};
 use crate::queue::BenchQueue;
@@ -53,7 +53,7 @@ pub struct CpuBenchmark {
     peer_rounds: u16,
     /// The directory that `tests/peers/install-queues.sh` has filled.
     #[arg(long, value_name = "DIRECTORY", required_unless_present = "only")]
-    peers: Option<PathBuf>,
+    peers: Option<PeerDirectory>,
 }
 
 /// The result of one round for one queue.
@@ -68,9 +68,8 @@ struct CpuMeasurement {
 impl CpuBenchmark {
     /// Measures the selected rows and prints the table.
     pub async fn run(&self) {
-        if !self.only.iter().all(|kind| kind.is_rollcall()) {
-            assert!(self.peers_dir().is_dir(), "--peers is not a directory");
-        }
+        let needs_peers = !self.only.iter().all(|kind| kind.is_rollcall());
+        assert!(!needs_peers || self.peers.is_some(), "RabbitMQ and NATS need --peers");
         let mut rows: BTreeMap<QueueKind, Vec<CpuMeasurement>> = BTreeMap::new();
         for round in 0..self.rounds {
             for &kind in self.only.iter().filter(|kind| kind.is_rollcall() || round < self.peer_rounds) {
@@ -88,8 +87,8 @@ impl CpuBenchmark {
         self.print_table(&rows);
     }
 
-    fn peers_dir(&self) -> &Path {
-        self.peers.as_deref().expect("RabbitMQ and NATS need --peers")
+    fn peers_dir(&self) -> &PeerDirectory {
+        self.peers.as_ref().expect("RabbitMQ and NATS need --peers")
     }
 
     async fn start(&self, kind: QueueKind, round: usize) -> BenchQueue {

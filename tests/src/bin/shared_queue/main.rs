@@ -21,7 +21,7 @@ mod rabbitmq;
 mod rollcall;
 
 use clap::Parser;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rollcall_tests::bench::raise_open_file_limit;
 
 const NODE_COUNT: u16 = 3;
 const CONSUMER_COUNT: usize = 10;
@@ -40,10 +40,7 @@ enum SharedQueueCommand {
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     let command = SharedQueueCommand::parse();
-    // Each publisher needs a file descriptor here, and one in a broker, which inherits the limit.
-    let limit = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
-        .expect("failed to raise the limit of open files");
+    raise_open_file_limit();
     match command {
         SharedQueueCommand::Cpu(benchmark) => benchmark.run().await,
         SharedQueueCommand::Backlog(benchmark) => benchmark.run().await,

@@ -5,11 +5,10 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
-use rollcall_tests::bench::BenchBroker;
+use rollcall_tests::bench::{BenchBroker, PeerDirectory};
 use rollcall_tests::client::HANG_TIMEOUT;
 use rollcall_tests::wait::until;
 use serde_json::{Value, json};
@@ -28,8 +27,8 @@ const API_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const PULL_BATCH_MESSAGES: u16 = CONSUMER_WINDOW / 2;
 
 /// Starts NATS from the directory `peers`, creates the stream, and connects the clients of its one pull consumer.
-pub async fn start_work_queue(peers: &Path) -> BenchQueue {
-    let broker = BenchBroker::nats_without_mqtt(&peers.join("nats/usr/sbin/nats-server"), NODE_COUNT);
+pub async fn start_work_queue(peers: &PeerDirectory) -> BenchQueue {
+    let broker = BenchBroker::nats_without_mqtt(&peers.nats_program(), NODE_COUNT);
     let nodes = broker.native_addresses.clone();
     let stream = json!({
         "name": "fleet", "subjects": ["fleet.*"], "retention": "workqueue", "storage": "file", "num_replicas": NODE_COUNT,

@@ -4,10 +4,9 @@
 //! confirm, which comes once a majority has synced the message to disk.
 
 use std::net::SocketAddr;
-use std::path::Path;
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
-use rollcall_tests::bench::BenchBroker;
+use rollcall_tests::bench::{BenchBroker, PeerDirectory};
 use rollcall_tests::client::HANG_TIMEOUT;
 use tokio::time::timeout;
 
@@ -51,9 +50,8 @@ const ACK_MULTIPLE_FLAG: &[u8] = &[1];
 const LONG_STRING_TYPE: &[u8] = b"S";
 
 /// Starts RabbitMQ from the directory `peers`, declares the queue, and connects its consumers.
-pub async fn start_quorum_queue(peers: &Path) -> BenchQueue {
-    let program = peers.join("rabbitmq/lib/rabbitmq/sbin/rabbitmq-server");
-    let broker = BenchBroker::rabbitmq_from(&program, &peers.join("rabbitmq/bin"), NODE_COUNT, CONSUMER_WINDOW).await;
+pub async fn start_quorum_queue(peers: &PeerDirectory) -> BenchQueue {
+    let broker = BenchBroker::rabbitmq(Some(peers), NODE_COUNT, CONSUMER_WINDOW).await;
     let nodes = broker.native_addresses.clone();
     let mut client = AmqpClient::connect(nodes[0]).await;
     client.declare_queue().await;
