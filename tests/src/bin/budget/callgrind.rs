@@ -34,6 +34,16 @@ impl CostCounts {
         }
     }
 
+    /// Returns the median of each count.
+    pub fn median(runs: &[CostCounts]) -> Self {
+        let median_of = |count: fn(&CostCounts) -> f64| {
+            let mut values: Vec<f64> = runs.iter().map(count).collect();
+            values.sort_by(f64::total_cmp);
+            values[values.len() / 2]
+        };
+        CostCounts { instructions: median_of(|run| run.instructions), allocations: median_of(|run| run.allocations) }
+    }
+
     /// Extracts the totals from a callgrind output file.
     fn parse(text: &str) -> Self {
         let mut names = HashMap::new();

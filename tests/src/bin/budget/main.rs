@@ -18,7 +18,7 @@ use rollcall_tests::doc_section;
 use tokio::time::sleep;
 
 use callgrind::{CallgrindNode, CostCounts};
-use paths::BUDGETED_PATHS;
+use paths::{BUDGETED_PATHS, BudgetedPath};
 
 #[derive(Debug, Parser)]
 #[command(about = "What a message and a connect cost, in instructions and allocations.")]
@@ -39,11 +39,33 @@ const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(2);
 /// The factor by which a count may exceed its budget. Runs differ by about 3 %, and CPUs differ in the instructions
 /// that they use to copy memory.
 const BUDGET_TOLERANCE: f64 = 1.08;
+/// How long the node gets to finish the background work that the setup of a path causes, such as indexing presence.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// How often each path is measured. The median ignores a run that included infrequent background work.
+const RUN_COUNT: usize = 3;
+
+/// Returns the cost of one operation of a path, given the cost of an idle second.
+async fn measure(node: &CallgrindNode, path: &BudgetedPath, idle: &CostCounts, profile: Option<PathBuf>) -> CostCounts {
+    let mut clients = path.prepare(node.mqtt()).await;
+    // Warm up with one operation.
+    path.run(&mut clients, 1).await;
+    sleep(SETTLE_TIME).await;
+    let mut runs = Vec::new();
+    for _ in 0..RUN_COUNT {
+        node.reset().await;
+        let started = Instant::now();
+        let times = path.run(&mut clients, path.repetitions).await;
+        let idle_cost = idle.multiplied_by(started.elapsed().as_secs_f64());
+        runs.push(node.dump_counts(profile.clone()).await.minus(&idle_cost).divided_by(times as f64));
+    }
+    CostCounts::median(&runs)
+}
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let arguments = BudgetArgs::parse();
     let node = CallgrindNode::start().await;
+    sleep(SETTLE_TIME).await;
     node.reset().await;
     sleep(IDLE_MEASUREMENT_TIME).await;
     let idle = node.dump_counts(None).await.divided_by(IDLE_MEASUREMENT_TIME.as_secs_f64());
@@ -51,15 +73,7 @@ async fn main() -> ExitCode {
     let mut within_budget = true;
     for (path, row) in BUDGETED_PATHS.iter().zip(1..) {
         let profile = arguments.profiles.as_ref().map(|dir| dir.join(format!("row-{row}")));
-        let mut clients = path.prepare(node.mqtt()).await;
-        // Warm up with one operation.
-        path.run(&mut clients, 1).await;
-        node.reset().await;
-        let started = Instant::now();
-        let times = path.run(&mut clients, path.repetitions).await;
-        let idle_cost = idle.multiplied_by(started.elapsed().as_secs_f64());
-        let CostCounts { instructions, allocations } =
-            node.dump_counts(profile).await.minus(&idle_cost).divided_by(times as f64);
+        let CostCounts { instructions, allocations } = measure(&node, path, &idle, profile).await;
         table += &format!("| {} | {instructions:.0} | {allocations:.1} |\n", path.name);
         let over_budget = instructions > path.max_instructions * BUDGET_TOLERANCE
             || allocations > path.max_allocations * BUDGET_TOLERANCE;

@@ -30,14 +30,14 @@ pub const BUDGETED_PATHS: [BudgetedPath; 5] = [
     BudgetedPath {
         name: "a message, QoS 0",
         operation: PathOperation::Message(QoS::AtMostOnce, 1),
-        repetitions: 2_000,
+        repetitions: 1_000,
         max_instructions: 31_000.0,
         max_allocations: 6.0,
     },
     BudgetedPath {
         name: "a message, QoS 1",
         operation: PathOperation::Message(QoS::AtLeastOnce, 1),
-        repetitions: 2_000,
+        repetitions: 1_000,
         max_instructions: 41_000.0,
         max_allocations: 12.0,
     },
