@@ -38,6 +38,27 @@ async fn generate_session_churn(cluster: &TestCluster) {
     tasks.join_all().await;
 }
 
+/// Returns the index of the roster's newest snapshot on each of the two running nodes.
+async fn snapshot_indexes(cluster: &TestCluster) -> [f64; 2] {
+    let index =
+        async |node: usize| cluster.nodes[node].api().metric(r#"rollcall_raft_snapshot_index{group="roster"}"#).await;
+    [index(0).await, index(1).await]
+}
+
+/// Generates churn until both running nodes have purged their logs behind a snapshot that was begun after this call.
+async fn churn_until_logs_are_purged(cluster: &TestCluster) {
+    // The first may have been begun already. A node purges behind the second before it begins the third.
+    for _ in 0..3 {
+        let before = snapshot_indexes(cluster).await;
+        generate_session_churn(cluster).await;
+        until("both nodes have taken another snapshot", HANG_TIMEOUT, || async {
+            let now = snapshot_indexes(cluster).await;
+            if now[0] > before[0] && now[1] > before[1] { Ok(()) } else { Err(format!("{before:?}, then {now:?}")) }
+        })
+        .await;
+    }
+}
+
 /// Waits until all nodes report the same hash of the roster, and returns it.
 async fn wait_for_same_state_hash(cluster: &TestCluster) -> String {
     let apis: Vec<_> = cluster.nodes.iter().map(|node| node.api()).collect();
@@ -74,7 +95,7 @@ async fn node_behind_purged_log_installs_snapshot_and_earlier_events() {
         let response = leader.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("HTTP request failed");
         assert_eq!(response.status(), 200);
     }
-    generate_session_churn(&cluster).await;
+    churn_until_logs_are_purged(&cluster).await;
     cluster.nodes[2].spawn();
     cluster.wait_until_ready(2).await;
     let events = cluster.agreed_events().await;
