@@ -5,6 +5,10 @@ use std::time::{Duration, Instant};
 use crate::error::{Error, Result};
 use crate::workspace::Workspace;
 
+/// How many lines of a failed job's log are repeated at the end, and how many of them for one panic.
+const MAX_EXCERPT_LINES: usize = 12;
+const PANIC_EXCERPT_LINES: usize = 4;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum JobOutcome {
     Passed,
@@ -86,6 +90,9 @@ impl<'a> JobReport<'a> {
         println!("{:<28}{:>17}", "total", format_minutes(self.started.elapsed()));
         let failed = self.rows.into_iter().filter(|row| row.outcome != JobOutcome::Passed);
         let failed: Vec<_> = failed.map(|row| row.job).collect();
+        for job in &failed {
+            print_log_excerpt(self.workspace, job);
+        }
         if failed.is_empty() { Ok(()) } else { Err(Error::StepsFailed(failed)) }
     }
 
@@ -97,6 +104,24 @@ impl<'a> JobReport<'a> {
 
     fn print_progress(&self, text: &str) {
         println!("[{:>5}] {text}", format_minutes(self.started.elapsed()));
+    }
+}
+
+/// Repeats why a job has failed, because CI systems often keep only the end of the output: the start of each panic
+/// message, or else the last lines of the log.
+fn print_log_excerpt(workspace: &Workspace, job: &str) {
+    let Ok(log) = std::fs::read(workspace.log_path(job)) else { return };
+    let log = String::from_utf8_lossy(&log);
+    let lines: Vec<_> = log.lines().collect();
+    let failed_tests = lines.iter().enumerate().filter(|(_, line)| line.starts_with("---- "));
+    let panics =
+        failed_tests.filter_map(|(at, _)| Some(at + lines[at..].iter().position(|line| line.contains("panicked"))?));
+    let excerpt: Vec<_> =
+        panics.flat_map(|at| lines[at..].iter().take(PANIC_EXCERPT_LINES)).take(MAX_EXCERPT_LINES).collect();
+    let tail = lines[lines.len().saturating_sub(MAX_EXCERPT_LINES)..].iter().collect();
+    println!("----- excerpt of {job} -----");
+    for line in if excerpt.is_empty() { tail } else { excerpt } {
+        println!("{line:.300}");
     }
 }
 
