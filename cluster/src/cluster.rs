@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use rollcall_proto::ids::{Epoch, LogIndex, NodeId, Seq};
 use rollcall_proto::schema::roster::{
     CertificateRejected, ConnectionLimits, ConnectionRefused, ExpectedValue, KickSession, NodeDraining, NodeStopped,
@@ -51,6 +51,7 @@ use crate::presence::PresenceHistory;
 use crate::recovery::backup::{BackupPauseError, ClusterBackup};
 use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
+use crate::replica::pending::RosterResponse;
 use crate::replica::retained_watermarks::RetainedWatermarks;
 use crate::shard::ShardRouter;
 use crate::shared_group::link::GroupLinks;
@@ -224,19 +225,44 @@ impl Cluster {
         subscriptions: Vec<Subscription>,
         limits: SubscriptionLimits,
     ) -> Result<SubscribeOutcome, ClusterError> {
+        let mut results = self.subscribe_each(client_id, epoch, vec![subscriptions], limits).await;
+        results.pop().unwrap_or(Err(ClusterError::UnexpectedOutcome))
+    }
+
+    /// Like [`Self::subscribe`] for several requests. They are accepted or refused separately and in order, but share
+    /// the wait for the other nodes.
+    pub async fn subscribe_each(
+        &self,
+        client_id: &str,
+        epoch: Epoch,
+        requests: Vec<Vec<Subscription>>,
+        limits: SubscriptionLimits,
+    ) -> Vec<Result<SubscribeOutcome, ClusterError>> {
         let SubscriptionLimits { max_filters, max_bytes } = limits;
-        let command =
-            SubscribeCommand { client_id: client_id.into(), epoch: epoch.0, subscriptions, max_filters, max_bytes };
-        let response = self.inner.proposals.propose(roster_command::Kind::Subscribe(command)).await?;
-        match &response.outcome {
-            roster_outcome::Kind::Subscribed(subscribed) => {
-                self.wait_for_barrier(response.index).await?;
-                Ok(SubscribeOutcome::Accepted { seq: Seq(subscribed.after_seq), existed: subscribed.existed.clone() })
+        let propose = |subscriptions| {
+            let command =
+                SubscribeCommand { client_id: client_id.into(), epoch: epoch.0, subscriptions, max_filters, max_bytes };
+            self.inner.proposals.propose(roster_command::Kind::Subscribe(command))
+        };
+        let responses = join_all(requests.into_iter().map(propose)).await;
+        let last_accepted = responses
+            .iter()
+            .flatten()
+            .rfind(|response| matches!(response.outcome, roster_outcome::Kind::Subscribed(_)));
+        let is_everywhere = match last_accepted {
+            Some(response) => self.wait_for_barrier(response.index).await.is_ok(),
+            None => true,
+        };
+        let to_outcome = |response: Result<RosterResponse, ClusterError>| match response?.outcome {
+            roster_outcome::Kind::Subscribed(subscribed) if is_everywhere => {
+                Ok(SubscribeOutcome::Accepted { seq: Seq(subscribed.after_seq), existed: subscribed.existed })
             }
+            roster_outcome::Kind::Subscribed(_) => Err(ClusterError::Timeout),
             roster_outcome::Kind::TooManySubscriptions(_) => Ok(SubscribeOutcome::LimitExceeded),
             roster_outcome::Kind::Stale(_) => Err(ClusterError::Superseded),
-            other => Err(unexpected_outcome(other)),
-        }
+            other => Err(unexpected_outcome(&other)),
+        };
+        responses.into_iter().map(to_outcome).collect()
     }
 
     /// Removes subscriptions from a session, and waits until no node matches them any more. Returns for each filter

@@ -8,6 +8,7 @@ pub(crate) mod error;
 pub(crate) mod groups;
 pub(crate) mod heartbeat;
 pub(crate) mod leader_client;
+pub(crate) mod leader_rpc;
 pub(crate) mod leader_service;
 pub mod lease;
 pub(crate) mod lease_renewer;

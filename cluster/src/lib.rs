@@ -50,6 +50,7 @@ pub use node::config::{ClusterNodeConfig, PresenceConfig};
 pub use node::damage::DamageStatus;
 pub use node::disk_health::DiskHealth;
 pub use node::disk_space::DiskSpaceMonitor;
+pub use node::fleet_load::FleetLoad;
 pub use node::{meters, tls};
 pub use presence::{HistoryError, PresenceHistory};
 pub use recovery::{backup, recover, restore};

@@ -8,5 +8,6 @@ pub(crate) mod disk;
 pub(crate) mod disk_health;
 pub(crate) mod disk_space;
 pub(crate) mod downtime;
+pub(crate) mod fleet_load;
 pub mod meters;
 pub mod tls;

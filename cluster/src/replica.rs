@@ -114,7 +114,7 @@ pub struct RosterReplica {
     /// The index of the last batch that was applied to `roster`. It is written under that lock.
     last_batch_index: AtomicU64,
     routes: RwLock<RouteTable>,
-    /// Increases whenever the routes change. A match that was cached under another generation is stale.
+    /// Increases whenever the routes change. A match that was made under another generation may be stale.
     routes_generation: AtomicU64,
     feed: EventFeed,
     /// The index of the last applied entry.
@@ -187,7 +187,7 @@ impl RosterReplica {
         self.routes.read()
     }
 
-    /// Returns a counter that increases whenever the routes change, to invalidate cached matches.
+    /// Returns a counter that increases whenever the routes change. It can be read without a lock.
     pub fn routes_generation(&self) -> u64 {
         self.routes_generation.load(Ordering::Acquire)
     }
@@ -216,6 +216,11 @@ impl RosterReplica {
     /// Watches this node's epoch, which is 0 while it is not up.
     pub fn epoch(&self) -> watch::Receiver<NodeEpoch> {
         self.epoch.subscribe()
+    }
+
+    /// Returns whether this node has an epoch.
+    pub(crate) fn is_up(&self) -> bool {
+        *self.epoch.borrow() != NodeEpoch(0)
     }
 
     /// Watches the number up to which all wills are in their inboxes.
@@ -346,7 +351,7 @@ impl RosterReplica {
         }
         let roster = self.roster.read();
         let mut routes = self.routes.write();
-        *routes = RouteTable::new(self.me);
+        routes.clear();
         for change in roster.initial_route_changes() {
             routes.apply_change(&change);
         }

@@ -12,6 +12,7 @@ mod queue;
 pub(crate) mod read;
 pub(crate) mod reader;
 mod response;
+pub(crate) mod rounds;
 pub(crate) mod serve;
 pub(crate) mod wills;
 
@@ -86,6 +87,13 @@ impl ShardRouter {
     /// check [`Self::has_capacity`] first.
     pub fn submit(&self, shard: GroupId, kind: shard_command::Kind) -> ShardResponseFuture {
         self.enqueue(shard, kind, None, false)
+    }
+
+    /// Like [`Self::submit`], but the command may wait for another one to share its log entry, and has no response.
+    pub(crate) fn submit_lazily(&self, shard: GroupId, kind: shard_command::Kind) {
+        if let Ok(client) = self.client_if_known(shard) {
+            client.submit_lazily(ShardCommand { kind: Some(kind) });
+        }
     }
 
     /// Like [`Self::submit`], for a client's publish. It is dropped if this node's lease has lapsed and the client has

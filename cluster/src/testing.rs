@@ -73,6 +73,7 @@ pub(crate) fn test_config(route_lease: Duration) -> ClusterNodeConfig {
         inbox_memory_bytes: 1 << 20,
         meters: ClusterMetrics::default(),
         supervisor: Default::default(),
+        fleet_load: Default::default(),
     }
 }
 

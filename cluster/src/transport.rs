@@ -2,6 +2,7 @@
 //! publishes.
 
 pub(crate) mod addresses;
+pub(crate) mod call_stream;
 pub mod forward;
 pub(crate) mod handshake_limiter;
 pub(crate) mod log_once;

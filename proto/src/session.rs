@@ -206,7 +206,7 @@ impl Session {
             SessionStage::AwaitConnect | SessionStage::Authenticating => true,
             SessionStage::Claiming | SessionStage::Closed => false,
             SessionStage::Online => {
-                self.requests.len() < self.config.max_pending_requests
+                self.requests.has_capacity(self.config.max_pending_requests)
                     && self.inbound.pending_ack_count() < usize::from(self.config.receive_maximum.get())
             }
         }

@@ -178,12 +178,25 @@ impl<T> TopicTrie<T> {
     }
 
     /// Calls `visit` with the value of each filter that matches `topic`, in no particular order. It does not allocate.
-    pub fn for_each_match<'a>(&'a self, topic: &str, mut visit: impl FnMut(&'a T)) {
-        let mut walk = MatchWalker { trie: self, topic, index: ROOT_INDEX, next_level_offset: 0 };
+    pub fn for_each_match<'a>(&'a self, topic: &str, visit: impl FnMut(&'a T)) {
+        self.visit_matches(topic, visit);
+    }
+
+    /// Like [`Self::for_each_match`], and returns which levels of the topic have decided the result.
+    pub fn visit_matches<'a>(&'a self, topic: &str, mut visit: impl FnMut(&'a T)) -> DecidingLevels {
+        let mut walk = MatchWalker {
+            trie: self,
+            topic,
+            index: ROOT_INDEX,
+            depth: 0,
+            next_level_offset: 0,
+            skipped_children: 0,
+            deciding: DecidingLevels { read: 0, compared: 0 },
+        };
         loop {
             walk.visit_here(&mut visit);
             if !walk.descend() && !walk.backtrack() {
-                return;
+                return walk.deciding;
             }
         }
     }
@@ -241,14 +254,47 @@ impl<T> TopicTrie<T> {
     }
 }
 
+/// The levels of a topic that have decided which filters match it. Comparing them is cheaper than matching another topic.
+#[derive(Debug, Clone, Copy)]
+pub struct DecidingLevels {
+    /// The number of levels that were read.
+    read: u32,
+    /// One bit for each of the first 64 levels, set if its text has mattered. That of later levels always counts.
+    compared: u64,
+}
+
+impl DecidingLevels {
+    /// Returns `true` only if `other` matches the same filters as `matched`, the topic that these levels belong to.
+    pub fn apply_to(self, matched: &str, other: &str) -> bool {
+        if matched == other {
+            return true;
+        }
+        let is_separator = |byte: &u8| *byte == b'/';
+        let mut matched_levels = matched.as_bytes().split(is_separator);
+        let mut other_levels = other.as_bytes().split(is_separator);
+        let is_alike = |level: u32| {
+            let is_ignored = self.compared.checked_shr(level).is_some_and(|bits| bits & 1 == 0);
+            matched_levels.next().zip(other_levels.next()).is_some_and(|(first, second)| is_ignored || first == second)
+        };
+        matched.starts_with('$') == other.starts_with('$')
+            && (0..self.read).all(is_alike)
+            && matched_levels.next().is_some() == other_levels.next().is_some()
+    }
+}
+
 /// A depth-first search for matching filters that needs no stack. It backtracks through parent links, reading the topic
 /// backwards. At each node it tries the literal child first, and then `+`.
 struct MatchWalker<'a, 'b, T> {
     trie: &'a TopicTrie<T>,
     topic: &'b str,
     index: NodeIndex,
+    /// The number of levels above the current node's children.
+    depth: u32,
     /// The offset in `topic` of the level below the current node, or `topic.len() + 1` if there is none.
     next_level_offset: usize,
+    /// The number of ancestors whose `+` child has yet to be visited.
+    skipped_children: usize,
+    deciding: DecidingLevels,
 }
 
 impl<'a, T> MatchWalker<'a, '_, T> {
@@ -270,12 +316,21 @@ impl<'a, T> MatchWalker<'a, '_, T> {
     /// Moves to the first child that matches the next level. Returns `false` if there is none.
     fn descend(&mut self) -> bool {
         let Some(rest) = self.topic.get(self.next_level_offset..) else { return false };
-        let level = rest.find('/').map_or(rest, |end| &rest[..end]);
         let node = self.trie.node(self.index);
         let plus = node.plus().filter(|_| self.wildcards_match());
-        match node.children.get(level).or(plus) {
+        let has_literals = !matches!(node.children, LiteralChildren::None);
+        if plus.is_none() && !has_literals {
+            return false;
+        }
+        let level = rest.bytes().position(|byte| byte == b'/').map_or(rest, |end| &rest[..end]);
+        self.deciding.read = self.deciding.read.max(self.depth + 1);
+        self.deciding.compared |= u64::from(has_literals).checked_shl(self.depth).unwrap_or(0);
+        let literal = node.children.get(level);
+        self.skipped_children += usize::from(literal.is_some() && plus.is_some());
+        match literal.or(plus) {
             Some(child) => {
                 self.index = child;
+                self.depth += 1;
                 self.next_level_offset += level.len() + 1;
                 true
             }
@@ -286,17 +341,19 @@ impl<'a, T> MatchWalker<'a, '_, T> {
     /// Moves up to the nearest ancestor with an unvisited `+` child, and into that child. Returns `false` when the
     /// search is complete.
     fn backtrack(&mut self) -> bool {
-        while self.index != ROOT_INDEX {
+        while self.skipped_children > 0 {
             let child = self.index;
             let offset_after_child = self.next_level_offset;
             self.index = self.trie.node(child).parent;
             self.next_level_offset = self.topic[..offset_after_child - 1].rfind('/').map_or(0, |slash| slash + 1);
             let plus = self.trie.node(self.index).plus().filter(|&plus| plus != child && self.wildcards_match());
             if let Some(plus) = plus {
+                self.skipped_children -= 1;
                 self.index = plus;
                 self.next_level_offset = offset_after_child;
                 return true;
             }
+            self.depth -= 1;
         }
         false
     }

@@ -360,6 +360,13 @@ impl RaftLog {
         let _ = self.inner.shared.sync_callback.set(Box::new(callback));
     }
 
+    /// Registers a callback that returns how long the writer thread waits for further operations before each write, so
+    /// that they share its sync. Only the first registration takes effect.
+    pub fn set_write_delay(&self, callback: impl Fn() -> Duration + Send + Sync + 'static) {
+        // A second registration would be a bug in the caller.
+        let _ = self.inner.shared.write_delay.set(Box::new(callback));
+    }
+
     /// Returns counters and sizes, for metrics.
     pub fn stats(&self) -> RaftLogStats {
         self.inner.shared.lock().stats

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rollcall_admin::reloader::ConfigReloader;
 use rollcall_config::EffectiveConfig;
-use rollcall_server::{NodeFailure, Server, ServerOptions, StartError};
+use rollcall_server::{IdlePolicy, NodeFailure, Server, ServerOptions, StartError};
 use rollcall_telemetry::LogFormat;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
@@ -38,7 +38,8 @@ pub fn run(
              allowed; see rollcall config"
         );
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(StartError::Runtime)?;
+    let (runtime, idle_policy) =
+        IdlePolicy::build_runtime(&mut tokio::runtime::Builder::new_multi_thread()).map_err(StartError::Runtime)?;
     let result = runtime.block_on(async {
         let mut stop = stop_signal(exit_with_parent).map_err(ServeError::Signals)?;
         let hangup = signal(SignalKind::hangup()).map_err(ServeError::Signals)?;
@@ -48,6 +49,7 @@ pub fn run(
             // Startup must be interruptible: a node with damaged files may wait a long time for its peers.
             _ = stop.wait_for(|stop| *stop) => return Ok(()),
         };
+        idle_policy.attach(&server);
         server.node.cluster.supervisor().spawn("SIGHUP", reload_on_hangup(hangup, server.reloader.clone()));
         // An error means that the sender is gone, which also means to stop.
         server.run_until(async { drop(stop.wait_for(|stop| *stop).await) }).await?;

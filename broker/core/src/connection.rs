@@ -301,7 +301,7 @@ impl Connection {
             | WakeReason::UndecodedInput
             | WakeReason::StoredMessages
             | WakeReason::PublishesAcknowledged => {}
-            WakeReason::Response(response) => return self.on_response(*response),
+            WakeReason::Response(response) => return self.on_responses(*response),
             WakeReason::PublishUnblocked(unblocked) => self.on_unblocked(*unblocked),
             WakeReason::Mailbox => return self.process_mailbox(),
             WakeReason::Timer => {
@@ -321,25 +321,33 @@ impl Connection {
             return None;
         }
         let now = boottime();
+        self.listener.cluster.config().fleet_load.record_input(self.session.last_packet_at(), now);
+        let mut has_queued_subscribes = false;
         for _ in 0..MAX_PACKETS_PER_TURN {
             if !self.framed.has_undecoded() || !self.may_read() {
-                return None;
+                break;
             }
             match self.framed.decode() {
                 Ok(Some(packet)) => {
                     if !self.framed.recorder.is_off() {
                         self.record_received(&packet);
                     }
+                    // The actions of consecutive SUBSCRIBEs stay queued, and are then submitted together.
+                    has_queued_subscribes =
+                        matches!(packet, Packet::Subscribe(_)) && !self.authorization.has_external_authorizer();
                     self.handle_packet(packet, now);
+                    if has_queued_subscribes {
+                        continue;
+                    }
                 }
-                Ok(None) => return None,
+                Ok(None) => break,
                 Err(error) => self.handle_decode_error(error, now),
             }
             if let Some(close) = self.handle_actions() {
                 return Some(close);
             }
         }
-        None
+        if has_queued_subscribes { self.handle_actions() } else { None }
     }
 
     /// Returns whether more packets may be read from the client, which is not so while any backpressure applies.
@@ -428,6 +436,20 @@ impl Connection {
         None
     }
 
+    /// Handles a response and those that have arrived with it, so that their acknowledgements are written together.
+    fn on_responses(&mut self, first: ConnectionResponse) -> Option<Box<SessionClose>> {
+        let mut close = self.on_response(first);
+        for _ in 0..self.requests.len() {
+            close = close.or_else(|| self.handle_actions());
+            if close.is_some() || self.is_close_requested() {
+                break;
+            }
+            let Some(response) = self.requests.try_next() else { break };
+            close = self.on_response(response);
+        }
+        close
+    }
+
     /// Dispatches the response to an asynchronous request of this connection.
     fn on_response(&mut self, response: ConnectionResponse) -> Option<Box<SessionClose>> {
         match response {
@@ -436,7 +458,7 @@ impl Connection {
             ConnectionResponse::WillAuthorized(request, decision) => self.on_will_authorized(request, decision),
             ConnectionResponse::DeliveryAuthorized(decision) => return self.on_delivery_authorized(decision),
             ConnectionResponse::Claimed(claimed) => self.on_claim_response(claimed),
-            ConnectionResponse::Subscribed(pending, result) => self.on_subscribed(*pending, result),
+            ConnectionResponse::Subscribed(results, retained_scans) => self.on_subscribed(results, retained_scans),
             ConnectionResponse::SubscriptionsRevoked(Ok(_)) => self.sync_group_memberships(),
             // The removal is retried when the session is resumed.
             ConnectionResponse::SubscriptionsRevoked(Err(error)) => {

@@ -13,12 +13,13 @@ pub mod mailbox;
 mod observer;
 pub mod recordings;
 mod redeliver;
+mod route_cache;
 mod routed;
 mod shared;
 mod topic_routes;
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicIsize, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
@@ -36,22 +37,17 @@ use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_telemetry::probe::ArrivalPath;
 
 use crate::router::mailbox::Mailbox;
-use batch::BatchLinks;
 pub use batch::PublishBatch;
+use batch::{BatchLinks, LastMatch};
 use destinations::{ClientDestination, PublishDestinations};
 pub use group_metrics::PresenceGroupMetrics;
 use recordings::PacketRecordings;
 use rollcall_proto::ids::{Epoch, GroupId};
+use route_cache::RouteCache;
 use routed::PendingConfirmation;
 pub use routed::{Backpressure, RoutedPublish};
 use shared::SharedSubscriptionGroup;
 use topic_routes::TopicRoutes;
-
-/// The maximum number of topics in the route cache.
-const MAX_CACHED_TOPICS: usize = 65_536;
-/// The maximum size of the route cache. The count alone is not enough, because a topic can be long and have many
-/// subscribers.
-const MAX_CACHE_BYTES: usize = 64 << 20;
 
 /// Identifies a QoS 2 publish of a persistent session. The session's own shard accepts it once per packet id, and then
 /// hands it off to the subscribers' shards.
@@ -71,15 +67,7 @@ pub struct Router {
     cluster: OnceLock<Cluster>,
     /// The mailbox of each local connection, by connection number.
     connections: DashMap<u64, Arc<Mailbox>>,
-    /// The routes of recently used topics.
-    ///
-    /// The cache is cleared when it is full instead of evicting by age. Every worker thread reads it on the hot path,
-    /// and a hit takes only a shared lock on one shard. LRU or CLOCK eviction would add a write to each hit, and LRU
-    /// also an exclusive lock. Clearing costs one trie lookup per active topic, as does any change of the routes, which
-    /// invalidates all entries.
-    route_cache: DashMap<ByteString, Arc<TopicRoutes>>,
-    /// The size of `route_cache`. It is approximate, because the two are not updated atomically.
-    route_cache_bytes: AtomicIsize,
+    route_cache: RouteCache,
     meters: Arc<BrokerMeters>,
     /// Provides the rate at which clients are redirected to other nodes.
     drain_config: Arc<ArcSwap<config::DrainSection>>,
@@ -103,8 +91,7 @@ impl Router {
             weak_self: weak_self.clone(),
             cluster: OnceLock::new(),
             connections: DashMap::new(),
-            route_cache: DashMap::new(),
-            route_cache_bytes: AtomicIsize::new(0),
+            route_cache: RouteCache::default(),
             meters,
             drain_config,
             directory,
@@ -212,10 +199,8 @@ impl Router {
         if !cluster.leases().may_route() {
             return Err(Backpressure::Lease(cluster.clone()));
         }
-        if batch.needs_flush_before(&message.topic, cluster.replica().routes_generation()) {
-            self.flush(batch);
-        }
-        let routes = batch.routes.get_or_insert_with(|| self.topic_routes(cluster, &message.topic));
+        self.select_routes(cluster, batch, &message.topic);
+        let Some(routes) = &batch.routes else { return Ok(RoutedPublish::default()) };
         let destinations = self.resolve_destinations(cluster, routes, &mut batch.links, message)?;
         let is_matched = !routes.local_subscribers.is_empty() || !routes.nodes.is_empty() || !destinations.is_empty();
         let confirmations = self.dispatch(cluster, message, destinations, receipt)?;
@@ -226,6 +211,7 @@ impl Router {
     /// Passes the messages in a batch to their mailboxes and links. Call it before acknowledging any of them.
     pub fn flush(&self, batch: &mut PublishBatch) {
         let Some(routes) = batch.routes.take() else { return };
+        batch.last_match = None;
         batch.links.flush();
         for subscriber in &routes.local_subscribers {
             let deliveries = batch.messages.iter().filter_map(|message| subscriber.delivery(message));
@@ -374,10 +360,7 @@ impl Router {
 
     /// Delivers a will, or a message forwarded by another node, to the local subscribers.
     fn deliver_locally(&self, cluster: &Cluster, batch: &mut PublishBatch, message: &Arc<Message>) {
-        if batch.needs_flush_before(&message.topic, cluster.replica().routes_generation()) {
-            self.flush(batch);
-        }
-        batch.routes.get_or_insert_with(|| self.topic_routes(cluster, &message.topic));
+        self.select_routes(cluster, batch, &message.topic);
         self.add_to_batch(cluster, batch, message, ArrivalPath::Node);
     }
 
@@ -407,22 +390,23 @@ impl Router {
         }
     }
 
-    /// Returns the routes for a topic, from the cache unless subscriptions have changed since it was filled.
-    fn topic_routes(&self, cluster: &Cluster, topic: &ByteString) -> Arc<TopicRoutes> {
+    /// Makes `batch` a batch for the routes of this topic. If it has other routes, it is flushed first.
+    fn select_routes(&self, cluster: &Cluster, batch: &mut PublishBatch, topic: &ByteString) {
+        // Read the generation first. A concurrent change then makes the routes look outdated, instead of making outdated
+        // ones look current.
         let generation = cluster.replica().routes_generation();
-        if let Some(cached) = self.route_cache.get(topic).filter(|cached| cached.generation == generation) {
-            return cached.clone();
+        if batch.has_routes_for(topic, generation) {
+            return;
         }
-        let routes = Arc::new(TopicRoutes::new(cluster, &self.connections, topic));
-        if self.route_cache.len() >= MAX_CACHED_TOPICS
-            || self.route_cache_bytes.load(Ordering::Relaxed) >= MAX_CACHE_BYTES as isize
-        {
-            self.route_cache.clear();
-            self.route_cache_bytes.store(0, Ordering::Relaxed);
+        let (routes, deciding_levels) = self.route_cache.get(cluster, &self.connections, topic);
+        if batch.routes.as_ref().is_none_or(|current| !Arc::ptr_eq(current, &routes)) {
+            self.flush(batch);
+            batch.routes = Some(routes);
         }
-        let replaced = self.route_cache.insert(routes.topic.clone(), routes.clone());
-        let growth = routes.memory_bytes() as isize - replaced.map_or(0, |replaced| replaced.memory_bytes()) as isize;
-        self.route_cache_bytes.fetch_add(growth, Ordering::Relaxed);
-        routes
+        batch.last_match = Some(LastMatch { topic: topic.clone(), deciding_levels, generation });
+    }
+
+    fn topic_routes(&self, cluster: &Cluster, topic: &str) -> Arc<TopicRoutes> {
+        self.route_cache.get(cluster, &self.connections, topic).0
     }
 }

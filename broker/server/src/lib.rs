@@ -5,6 +5,7 @@
 
 mod builder;
 mod handle;
+mod runtime;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -12,4 +13,5 @@ mod tests;
 pub use builder::Builder;
 pub use handle::{ClusterHandle, NodeHandle};
 pub use rollcall_core::node::NodeFailure;
+pub use runtime::IdlePolicy;
 pub use server::{Server, ServerOptions, StartError, api_paths};

@@ -148,6 +148,11 @@ impl Cluster {
         self.shards().submit(shard, shard_command::Kind::Acknowledge(record))
     }
 
+    /// Like [`Self::acknowledge`], but the record may wait up to 50 ms to share a log entry, and has no response.
+    pub fn acknowledge_lazily(&self, shard: GroupId, record: Acknowledge) {
+        self.shards().submit_lazily(shard, shard_command::Kind::Acknowledge(record));
+    }
+
     /// Replaces the retained message on the message's topic. `connection` is the local publisher, or 0 if there is
     /// none.
     ///
@@ -197,6 +202,16 @@ impl Cluster {
             Ok(RetainedReadPoint { index, before: self.read_retained_from_replicas(request).await?.mark })
         };
         timeout(self.config().rpc_timeout, reading).await.unwrap_or(Err(ClusterError::Timeout))
+    }
+
+    /// Returns `false` if the local replica shows that [`Self::read_retained_page`] would find nothing.
+    pub fn may_have_retained(&self, shard: GroupId, filter: &str, read_point: RetainedReadPoint) -> bool {
+        let replica = self.shards().replica(shard).filter(|replica| *replica.applied().borrow() >= read_point.index);
+        replica.is_none_or(|replica| {
+            let now = replica.log_time_now();
+            let page = replica.shard().find_retained(filter, None, 1, None, now);
+            !page.items.is_empty() || page.next_cursor.is_some()
+        })
     }
 
     /// Reads a page of a shard's retained messages that match `filter` and whose topics sort after `after`. Messages

@@ -8,7 +8,7 @@ use futures_util::{Stream, StreamExt as _};
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogIndex, NodeId, Seq};
-use rollcall_proto::schema::node::{self as wire, confirm_reply, propose_reply};
+use rollcall_proto::schema::node as wire;
 use rollcall_rpc::node_server::Node;
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::SnapshotStore;
@@ -19,9 +19,9 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::cluster::files;
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::{RaftGroup, RaftGroups, group_name};
-use crate::consensus::leader_service::{CommittedBatch, LeaderService};
+use crate::consensus::leader_rpc::{serve_follower, serve_proposal, serve_read_index};
+use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::NodeLeases;
-use crate::consensus::log_writer::NotLeader;
 use crate::consensus::raft::machine::SnapshotFile;
 use crate::consensus::raft::receive::AppendReceiver;
 use crate::consensus::raft::wire::{decode_log_id, decode_snapshot_meta, decode_vote, encode_log_id, encode_vote};
@@ -40,6 +40,7 @@ use crate::replica::feed::EventFeed;
 use crate::shard::serve::{serve_group_depths, serve_inbox, serve_retained};
 use crate::shard::{ShardReplica, ShardRouter};
 use crate::shared_group::dispatcher::GroupDispatchers;
+use crate::transport::call_stream::serve_calls;
 use crate::transport::forward::InboundLinks;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
@@ -265,20 +266,17 @@ impl Node for NodeService {
     }
 
     async fn propose(&self, request: Request<wire::ProposeRequest>) -> Result<Response<wire::ProposeReply>, Status> {
-        let request = request.into_inner();
-        let reply = match self.leader_service.commit_batch(request.group(), request.batch).await {
-            Ok(CommittedBatch { index, outcomes, time, predecessors }) => wire::ProposeReply {
-                result: Some(propose_reply::Result::Applied(index.0)),
-                outcomes,
-                log_time_ms: time.0,
-                predecessors,
-            },
-            Err(NotLeader(leader)) => {
-                let result = Some(propose_reply::Result::NotLeader(wire::NotLeader::with_leader(leader)));
-                wire::ProposeReply { result, ..wire::ProposeReply::default() }
-            }
-        };
-        Ok(Response::new(reply))
+        Ok(Response::new(serve_proposal(self.leader_service.clone(), request.into_inner()).await))
+    }
+
+    type ProposeStreamStream = ResponseStream<wire::ProposeReply>;
+
+    async fn propose_stream(
+        &self,
+        request: Request<Streaming<wire::ProposeRequest>>,
+    ) -> Result<Response<Self::ProposeStreamStream>, Status> {
+        let leader_service = self.leader_service.clone();
+        Ok(Response::new(serve_calls(request.into_inner(), move |call| serve_proposal(leader_service.clone(), call))))
     }
 
     // Despite its historical name, this RPC waits until a retained message of this node has been delivered.
@@ -308,16 +306,17 @@ impl Node for NodeService {
     }
 
     async fn confirm(&self, request: Request<wire::ConfirmRequest>) -> Result<Response<wire::ConfirmReply>, Status> {
-        let (result, members) = match self.leader_service.read_index(request.into_inner().group()).await {
-            Ok((index, members)) => (confirm_reply::Result::Index(index.0), members),
-            Err(NotLeader(leader)) => {
-                (confirm_reply::Result::NotLeader(wire::NotLeader::with_leader(leader)), Vec::new())
-            }
-        };
-        Ok(Response::new(wire::ConfirmReply {
-            result: Some(result),
-            members: members.into_iter().map(|member| member.0).collect(),
-        }))
+        Ok(Response::new(serve_read_index(self.leader_service.clone(), request.into_inner()).await))
+    }
+
+    type ConfirmStreamStream = ResponseStream<wire::ConfirmReply>;
+
+    async fn confirm_stream(
+        &self,
+        request: Request<Streaming<wire::ConfirmRequest>>,
+    ) -> Result<Response<Self::ConfirmStreamStream>, Status> {
+        let leader_service = self.leader_service.clone();
+        Ok(Response::new(serve_calls(request.into_inner(), move |call| serve_read_index(leader_service.clone(), call))))
     }
 
     type InboxStream = ResponseStream<wire::InboxChunk>;
@@ -590,42 +589,6 @@ fn reject_conflicting_snapshot(group: &RaftGroup, last: Option<&LogId>) -> Resul
             Err(Status::invalid_argument("the snapshot contradicts the committed log"))
         }
         _ => Ok(()),
-    }
-}
-
-/// Serves one node's lease stream: grants its leases, records its progress and sends it the barrier. Returns when the
-/// stream closes or this node stops leading.
-async fn serve_follower(
-    leader_service: Arc<LeaderService>,
-    mut requests: Streaming<wire::FollowerReport>,
-    sender: mpsc::Sender<Result<wire::LeaderUpdate, Status>>,
-) {
-    let mut barrier = leader_service.barrier();
-    loop {
-        let grant = tokio::select! {
-            request = requests.message() => match request {
-                Ok(Some(request)) => match request.lease_request_id {
-                    Some(requested_at) => match leader_service.grant_lease(&request).await {
-                        Ok(index) => Some(wire::LeaseGrant { lease_request_id: requested_at, index: index.0 }),
-                        Err(_) if leader_service.leader_term().is_none() => return,
-                        Err(_) => continue,
-                    },
-                    None => {
-                        leader_service.report_applied(request.node(), LogIndex(request.applied_index));
-                        continue;
-                    }
-                },
-                Ok(None) | Err(_) => return,
-            },
-            closed = barrier.changed() => {
-                if closed.is_err() { return }
-                None
-            }
-        };
-        let response = wire::LeaderUpdate { barrier: barrier.borrow_and_update().0, grant };
-        if sender.send(Ok(response)).await.is_err() {
-            return;
-        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use futures_util::future::BoxFuture;
 use rollcall_proto::ids::{GroupId, LogIndex, NodeEpoch, NodeId};
 use rollcall_rpc::node_server::NodeServer;
-use rollcall_storage::DataDir;
+use rollcall_storage::{DataDir, RaftLog};
 use rollcall_util::supervisor::NodeFailure;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -50,16 +50,18 @@ use crate::replica::retained_watermarks::RetainedWatermarks;
 use crate::replica::spill::SpillManager;
 use crate::replica::{ClusterObserver, RosterReplica};
 use crate::shard::ShardRouter;
+use crate::shard::rounds::ProposalRounds;
 use crate::shard::wills::WillPublisher;
 use crate::shared_group::dispatcher::GroupDispatchers;
 use crate::shared_group::link::GroupLinks;
 use crate::transport::addresses::AddressBook;
+use crate::transport::forward::direct::serve_direct_links;
 use crate::transport::forward::{InboundLinks, OutboundLinks};
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::{MAX_RPC_MESSAGE_BYTES, PeerConnections};
 use crate::transport::protocol;
 use crate::transport::relay::RelayService;
-use crate::transport::socket::{NodeSocket, accept};
+use crate::transport::socket::{IncomingConnections, NodeSocket, accept};
 
 /// How many requests a peer may cancel before this node has accepted them. It is high so that a node that was paused
 /// does not close the connections of its peers when it resumes.
@@ -109,7 +111,7 @@ impl Cluster {
         config: ClusterNodeConfig,
         disk: NodeStorage,
         tls: Option<Arc<NodeTlsContext>>,
-        connections: ReceiverStream<io::Result<NodeSocket>>,
+        connections: IncomingConnections,
         observer: Arc<dyn ClusterObserver>,
     ) -> Result<Cluster, ClusterStartError> {
         let config = Arc::new(config);
@@ -124,6 +126,7 @@ impl Cluster {
         let replica = Arc::new(RosterReplica::new(NodeId(data_dir.node_id()), feed, observer));
         let presence = Arc::new(PresenceHistory::new(replica.clone(), data_dir.presence_dir()));
         let peers = PeerConnections::new(config.rpc_timeout, tls);
+        let rounds = start_rounds(&config, &log);
         let raft_config = build_config(&config.cluster_name, config.heartbeat_interval, config.election_timeout)
             .map_err(|error| ClusterStartError::InvalidTiming(error.to_string()))?;
         let groups = RaftGroups::new(GroupEnvironment {
@@ -138,6 +141,7 @@ impl Cluster {
             vote_guard: VoteGuard::default(),
             damage: DamageTracker::default(),
             supervisor: config.supervisor.clone(),
+            fleet_load: config.fleet_load.clone(),
         });
         if data_dir.repair_marker().is_set() {
             let cause = "it was discarded or rolled back, and is not complete yet";
@@ -146,8 +150,13 @@ impl Cluster {
         }
         let downtime_clock = Arc::new(DowntimeClock::load(data_dir.path(), !groups.has_files(GroupId::ROSTER)));
         let roster = groups.start_roster(replica.clone()).await?;
-        let leader_service =
-            Arc::new(LeaderService::new(groups.clone(), roster.clone(), replica.clone(), config.route_lease));
+        let leader_service = Arc::new(LeaderService::new(
+            groups.clone(),
+            roster.clone(),
+            replica.clone(),
+            config.route_lease,
+            rounds.clone(),
+        ));
         let leases = Arc::new(NodeLeases::new(config.route_lease, config.node_lease));
         let context = Arc::new(NodeContext {
             config,
@@ -158,6 +167,7 @@ impl Cluster {
             leases,
             files: Arc::new(files),
             presence,
+            rounds,
             relay: RelayService::default(),
             disk_space,
             disk_health: watch::Sender::default(),
@@ -175,7 +185,7 @@ impl Cluster {
         roster: &Arc<RaftGroup>,
         data_dir: DataDir,
         spill: Arc<SpillManager>,
-        connections: ReceiverStream<io::Result<NodeSocket>>,
+        connections: IncomingConnections,
         downtime_clock: Arc<DowntimeClock>,
         may_register: watch::Receiver<bool>,
     ) -> Cluster {
@@ -228,7 +238,7 @@ impl Cluster {
             group_dispatchers,
         };
         let supervisor = config.supervisor.clone();
-        supervisor.spawn("node server", serve(server, connections));
+        spawn_servers(server, connections);
         supervisor.spawn("clock checkpoints", downtime_clock.clone().write_checkpoints(replica.clock().clone()));
         spawn_join_tasks(&context, roster, proposer, drain_requested, may_register);
         spawn_liveness_tasks(&context, peer_monitor.clone(), barrier.clone());
@@ -239,6 +249,14 @@ impl Cluster {
         supervisor.spawn("shard manager", ShardManager::new(context.clone(), shards, spill, proposals).run());
         Cluster { inner: Arc::new(inner) }
     }
+}
+
+/// Creates the schedule of the shards' rounds, and has the log sync once per round.
+fn start_rounds(config: &ClusterNodeConfig, log: &RaftLog) -> Arc<ProposalRounds> {
+    let rounds = Arc::new(ProposalRounds::new(config.fleet_load.clone(), config.batch_interval));
+    let for_log = rounds.clone();
+    log.set_write_delay(move || for_log.sync_delay());
+    rounds
 }
 
 fn spawn_will_publisher(
@@ -371,6 +389,15 @@ async fn bind(config: &ClusterNodeConfig) -> Result<TcpListener, ClusterStartErr
         address: config.rpc_bind.to_string(),
         source,
     })
+}
+
+/// Spawns the tasks that serve the connections of other nodes.
+fn spawn_servers(server: NodeService, IncomingConnections { grpc, links }: IncomingConnections) {
+    let config = server.config.clone();
+    let link_server =
+        serve_direct_links(links, server.inbound_links.clone(), server.replica.clone(), config.rpc_timeout);
+    config.supervisor.spawn("link server", link_server);
+    config.supervisor.spawn("node server", serve(server, grpc));
 }
 
 /// Runs the gRPC server on the accepted connections.

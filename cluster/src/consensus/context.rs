@@ -13,6 +13,7 @@ use crate::node::disk_health::DiskHealth;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::presence::PresenceHistory;
 use crate::replica::RosterReplica;
+use crate::shard::rounds::ProposalRounds;
 use crate::transport::peers::PeerConnections;
 use crate::transport::relay::RelayService;
 
@@ -26,6 +27,7 @@ pub(crate) struct NodeContext {
     pub leases: Arc<NodeLeases>,
     pub files: Arc<FileStore>,
     pub presence: Arc<PresenceHistory>,
+    pub rounds: Arc<ProposalRounds>,
     pub relay: RelayService,
     pub disk_space: Arc<DiskSpaceMonitor>,
     pub disk_health: watch::Sender<DiskHealth>,

@@ -20,6 +20,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use tracing::{Instrument as _, Span};
 
+use crate::consensus::heartbeat::HeartbeatResponses;
 use crate::consensus::liveness::GroupLiveness;
 use crate::consensus::log_writer::{LogWriter, NotLeader};
 use crate::consensus::raft::heartbeat_acks::HeartbeatAcks;
@@ -31,6 +32,7 @@ use crate::consensus::vote_guard::VoteGuard;
 use crate::node::blocking::run_blocking;
 use crate::node::clock::{LogClock, boottime};
 use crate::node::damage::DamageTracker;
+use crate::node::fleet_load::FleetLoad;
 use crate::replica::replicated::ReplicatedState;
 use crate::replica::shard::ShardReplica;
 use crate::transport::addresses::AddressBook;
@@ -255,6 +257,7 @@ pub(crate) struct GroupEnvironment {
     pub vote_guard: VoteGuard,
     pub damage: DamageTracker,
     pub supervisor: Supervisor,
+    pub fleet_load: Arc<FleetLoad>,
 }
 
 #[derive(Default)]
@@ -269,11 +272,16 @@ struct RunningGroups {
 pub(crate) struct RaftGroups {
     env: Arc<GroupEnvironment>,
     running: RwLock<RunningGroups>,
+    heartbeat_responses: HeartbeatResponses,
 }
 
 impl RaftGroups {
     pub(crate) fn new(env: GroupEnvironment) -> Arc<Self> {
-        Arc::new(RaftGroups { env: Arc::new(env), running: RwLock::default() })
+        Arc::new(RaftGroups {
+            env: Arc::new(env),
+            running: RwLock::default(),
+            heartbeat_responses: HeartbeatResponses::default(),
+        })
     }
 
     pub(crate) fn get(&self, group_id: GroupId) -> Option<Arc<RaftGroup>> {
@@ -296,6 +304,14 @@ impl RaftGroups {
 
     pub(crate) fn addresses(&self) -> &AddressBook {
         &self.env.addresses
+    }
+
+    pub(crate) fn heartbeat_responses(&self) -> &HeartbeatResponses {
+        &self.heartbeat_responses
+    }
+
+    pub(crate) fn fleet_load(&self) -> &FleetLoad {
+        &self.env.fleet_load
     }
 
     pub(crate) fn vote_guard(&self) -> &VoteGuard {

@@ -3,7 +3,7 @@
 //! Each node sends every peer one list of the groups that it leads there, and the peer responds with those that follow
 //! it. While all members of an idle group are confirmed this way, Raft itself sends nothing. So an idle node sends one
 //! heartbeat per peer, however many groups they share. An active group also sends Raft's own heartbeats, which compare
-//! the logs.
+//! the logs. If the peer leads groups too, its own heartbeats carry the responses, which halves the number of messages.
 //!
 //! These heartbeats decide nothing. They only switch off openraft's timer, which ticks five times as often, while the
 //! leader is known to be alive. When they stop, that timer starts an election.
@@ -17,7 +17,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::node::{AppendRequest, GroupTerm, Heartbeat, append_reply};
+use rollcall_proto::schema::node::{AppendRequest, GroupTerm, Heartbeat, HeartbeatReply, append_reply};
 use rollcall_proto::time::BootTime;
 use tokio::time::timeout;
 
@@ -31,6 +31,25 @@ const SINGLE_NODE_TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A set of groups, each with its leader's term.
 type GroupTerms = BTreeSet<(GroupId, u64)>;
+
+/// A response is repeated in this node's heartbeats, or relied on in the peer's, for this many heartbeat intervals.
+const RESPONSE_LIFETIME_INTERVALS: u32 = 2;
+
+/// A peer's latest response to this node's heartbeats.
+struct PeerResponse {
+    arrived_at: BootTime,
+    followed: GroupTerms,
+    /// When one last came with a heartbeat of the peer.
+    piggybacked_at: Option<BootTime>,
+}
+
+/// The latest responses to heartbeats, in both directions, by peer.
+#[derive(Default)]
+pub(crate) struct HeartbeatResponses {
+    received: Mutex<BTreeMap<NodeId, PeerResponse>>,
+    /// This node's own, each with the arrival time of the heartbeat that it answers.
+    given: Mutex<BTreeMap<NodeId, (BootTime, HeartbeatReply)>>,
+}
 
 /// The heartbeats to send in one tick.
 #[derive(Default)]
@@ -50,8 +69,6 @@ pub(crate) struct HeartbeatSender {
     interval: Duration,
     /// `cluster.election_timeout`: how long a response counts as proof that the peer follows.
     election_timeout: Duration,
-    /// The arrival time and the content of each peer's last response.
-    responses: Mutex<BTreeMap<NodeId, (BootTime, GroupTerms)>>,
 }
 
 impl HeartbeatSender {
@@ -60,21 +77,23 @@ impl HeartbeatSender {
         peers: PeerConnections,
         interval: Duration,
         election_timeout: Duration,
-    ) -> Arc<Self> {
-        Arc::new(HeartbeatSender { groups, peers, interval, election_timeout, responses: Mutex::default() })
+    ) -> Self {
+        HeartbeatSender { groups, peers, interval, election_timeout }
     }
 
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self) {
         loop {
             let now = boottime();
             let mut round = HeartbeatRound::default();
             for group in self.groups.all() {
                 self.tick_group(group, now, &mut round);
             }
-            self.responses.lock().retain(|node, _| round.led_by_peer.contains_key(node));
+            let responses = self.groups.heartbeat_responses();
+            responses.received.lock().retain(|node, _| round.led_by_peer.contains_key(node));
+            responses.given.lock().retain(|_, (arrived_at, _)| self.is_recent(*arrived_at, now));
             let is_alone = round.led_by_peer.is_empty() && !round.is_follower_anywhere;
             for (node, (address, terms)) in round.led_by_peer {
-                tokio::spawn(self.clone().send(node, address, terms));
+                self.send(node, &address, &terms, now);
             }
             let heartbeats = round.active_groups.iter().map(async |group| group.raft.trigger().heartbeat().await);
             // If Raft is too busy to take this trigger, the next one will do.
@@ -106,14 +125,14 @@ impl HeartbeatSender {
             round.active_groups.push(group.clone());
             return;
         }
-        let responses = self.responses.lock();
+        let responses = self.groups.heartbeat_responses().received.lock();
         let mut followers = BTreeSet::new();
         for (node, member) in others {
             let (_, terms) =
                 round.led_by_peer.entry(*node).or_insert_with(|| (member.rpc_address.clone(), GroupTerms::new()));
             terms.insert((group.group_id, term));
-            let follows = |(at, terms): &(BootTime, GroupTerms)| {
-                now < *at + self.election_timeout && terms.contains(&(group.group_id, term))
+            let follows = |response: &PeerResponse| {
+                now < response.arrived_at + self.election_timeout && response.followed.contains(&(group.group_id, term))
             };
             if responses.get(node).is_some_and(follows) {
                 followers.insert(*node);
@@ -127,27 +146,62 @@ impl HeartbeatSender {
         }
     }
 
-    /// Sends one node-level heartbeat and records the response.
-    async fn send(self: Arc<Self>, node: NodeId, address: String, terms: GroupTerms) {
-        let Ok(stream) = self.peers.append_stream(&self.groups.addresses().lookup_or(node, &address)) else { return };
-        let led_groups = terms.iter().map(|(group, term)| GroupTerm { group: group.0, term: *term }).collect();
-        let heartbeat = Some(Heartbeat { from: self.groups.node_id().0, led_groups });
-        let request = AppendRequest { to: node.0, heartbeat, ..AppendRequest::default() };
-        let Ok(Ok(reply)) = timeout(2 * self.election_timeout, stream.send_single(request)).await else { return };
-        if let Some(append_reply::Result::Heartbeat(follows)) = reply.result {
-            let followed: GroupTerms = follows.followed_groups.iter().map(|led| (led.group(), led.term)).collect();
-            for (group, term) in &followed {
-                self.groups.get(*group).inspect(|group| group.heartbeat_acks.record_arrival(node, *term));
-            }
-            self.responses.lock().insert(node, (boottime(), followed));
+    fn is_recent(&self, arrived_at: BootTime, now: BootTime) -> bool {
+        now < arrived_at + self.interval * RESPONSE_LIFETIME_INTERVALS
+    }
+
+    /// Sends one node-level heartbeat. It asks for a response unless the peer's own heartbeats confirm all `terms`.
+    fn send(&self, node: NodeId, address: &str, terms: &GroupTerms, now: BootTime) {
+        let Ok(stream) = self.peers.append_stream(&self.groups.addresses().lookup_or(node, address)) else { return };
+        let responses = self.groups.heartbeat_responses();
+        let omit_reply = responses.received.lock().get(&node).is_some_and(|last| {
+            last.piggybacked_at.is_some_and(|at| self.is_recent(at, now)) && last.followed == *terms
+        });
+        let heartbeat = Heartbeat {
+            from: self.groups.node_id().0,
+            led_groups: terms.iter().map(|(group, term)| GroupTerm { group: group.0, term: *term }).collect(),
+            response: responses.given.lock().get(&node).map(|(_, response)| response.clone()),
+            omit_reply,
+            has_fleet_load: self.groups.fleet_load().is_local(now),
+        };
+        let request = AppendRequest { to: node.0, heartbeat: Some(heartbeat), ..AppendRequest::default() };
+        if omit_reply {
+            return stream.send_without_reply(request);
         }
+        let groups = self.groups.clone();
+        let max_wait = 2 * self.election_timeout;
+        tokio::spawn(async move {
+            if let Ok(Ok(reply)) = timeout(max_wait, stream.send_single(request)).await
+                && let Some(append_reply::Result::Heartbeat(response)) = reply.result
+            {
+                record_response(&groups, node, &response, false);
+            }
+        });
     }
 }
 
-/// Handles a node-level heartbeat, and returns the listed groups in which this node follows the sender.
-pub(crate) fn handle_heartbeat(groups: &RaftGroups, heartbeat: &Heartbeat) -> Vec<GroupTerm> {
+fn record_response(groups: &RaftGroups, node: NodeId, response: &HeartbeatReply, is_piggybacked: bool) {
+    let followed: GroupTerms = response.followed_groups.iter().map(|led| (led.group(), led.term)).collect();
+    for (group, term) in &followed {
+        groups.get(*group).inspect(|group| group.heartbeat_acks.record_arrival(node, *term));
+    }
+    let arrived_at = boottime();
+    let mut received = groups.heartbeat_responses().received.lock();
+    let piggybacked_at = is_piggybacked.then_some(arrived_at).or_else(|| received.get(&node)?.piggybacked_at);
+    received.insert(node, PeerResponse { arrived_at, followed, piggybacked_at });
+}
+
+/// Handles a node-level heartbeat. Returns the listed groups in which this node follows the sender, unless the sender
+/// waits for this node's next heartbeat instead.
+pub(crate) fn handle_heartbeat(groups: &RaftGroups, heartbeat: &Heartbeat) -> Option<HeartbeatReply> {
     let from = heartbeat.from();
     let now = boottime();
+    if heartbeat.has_fleet_load {
+        groups.fleet_load().record_peer_report(now);
+    }
+    if let Some(response) = &heartbeat.response {
+        record_response(groups, from, response, true);
+    }
     let follows = |led: &&GroupTerm| {
         let Some(group) = groups.get(led.group()) else { return false };
         let metrics = group.raft.metrics();
@@ -161,5 +215,8 @@ pub(crate) fn handle_heartbeat(groups: &RaftGroups, heartbeat: &Heartbeat) -> Ve
         }
         is_trusted
     };
-    heartbeat.led_groups.iter().filter(follows).copied().collect()
+    let response = HeartbeatReply { followed_groups: heartbeat.led_groups.iter().filter(follows).copied().collect() };
+    let reply = (!heartbeat.omit_reply).then(|| response.clone());
+    groups.heartbeat_responses().given.lock().insert(from, (now, response));
+    reply
 }

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeId};
 use rollcall_proto::schema::node::{ConfirmRequest, ProposeRequest, confirm_reply, propose_reply};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::{Response, Status};
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::leader_service::CommittedBatch;
 use crate::consensus::log_writer::NotLeader;
 use crate::node::clock::boottime;
 use crate::replica::pending::InFlightBatch;
-use crate::transport::peers::timeout_for_size;
+use crate::transport::call_stream::{CallStream, StreamableCall};
+use crate::transport::peers::{PeerConnections, timeout_for_size};
 
 /// The delay before a retry when there is no leader or it cannot be reached.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -32,7 +32,6 @@ pub(crate) struct LeaderAddress {
 }
 
 /// Sends requests to the leader of one Raft group, and remembers who that is.
-#[derive(Clone)]
 pub(crate) struct LeaderClient {
     context: Arc<NodeContext>,
     group: GroupId,
@@ -44,6 +43,8 @@ pub(crate) struct LeaderClient {
     next_member: usize,
     /// Whether the local replica's opinion of the leader is used.
     trusts_local_replica: bool,
+    proposals: CallStream<ProposeRequest>,
+    read_index_requests: CallStream<ConfirmRequest>,
 }
 
 impl LeaderClient {
@@ -55,6 +56,17 @@ impl LeaderClient {
             consecutive_hints: 0,
             next_member: 0,
             trusts_local_replica: true,
+            proposals: CallStream::new(false),
+            read_index_requests: CallStream::new(false),
+        }
+    }
+
+    /// Creates a client for many requests, which keeps streams to the leader open.
+    pub(crate) fn with_streams(context: Arc<NodeContext>, group: GroupId) -> Self {
+        LeaderClient {
+            proposals: CallStream::new(true),
+            read_index_requests: CallStream::new(true),
+            ..LeaderClient::new(context, group)
         }
     }
 
@@ -118,17 +130,11 @@ impl LeaderClient {
         response.map_err(|not_leader| self.record_redirect(not_leader))
     }
 
-    async fn propose_remotely(&self, leader: NodeId, batch: Bytes) -> Result<CommittedBatch, NotLeader> {
+    async fn propose_remotely(&mut self, leader: NodeId, batch: Bytes) -> Result<CommittedBatch, NotLeader> {
         let address = self.address_of(leader).ok_or(NotLeader(None))?;
-        let mut client = self.context.peers.client(&address).map_err(|_| NotLeader(None))?;
-        let group = self.group;
         let request_timeout = timeout_for_size(self.context.config.rpc_timeout, batch.len());
-        // Spawn the call. Replication often settles the batch before the response arrives, and cancelling the call each
-        // time costs both nodes more than letting it finish.
-        let call = tokio::spawn(async move {
-            timeout(request_timeout, client.propose(ProposeRequest { batch, group: group.0 })).await
-        });
-        let reply = reply_or_not_leader(call.await.map_err(|_| NotLeader(None))?, &address)?;
+        let request = ProposeRequest { batch, group: self.group.0 };
+        let reply = call_leader(&mut self.proposals, &self.context.peers, &address, request, request_timeout).await?;
         match reply.result {
             Some(propose_reply::Result::Applied(index)) => Ok(CommittedBatch {
                 index: LogIndex(index),
@@ -158,11 +164,11 @@ impl LeaderClient {
         response.map_err(|not_leader| self.record_redirect(not_leader))
     }
 
-    async fn read_index_remotely(&self, leader: NodeId) -> Result<(LogIndex, Vec<NodeId>), NotLeader> {
+    async fn read_index_remotely(&mut self, leader: NodeId) -> Result<(LogIndex, Vec<NodeId>), NotLeader> {
         let address = self.address_of(leader).ok_or(NotLeader(None))?;
-        let mut client = self.context.peers.client(&address).map_err(|_| NotLeader(None))?;
-        let call = client.confirm(ConfirmRequest { group: self.group.0 });
-        let reply = reply_or_not_leader(timeout(self.context.config.rpc_timeout, call).await, &address)?;
+        let request = ConfirmRequest { group: self.group.0 };
+        let NodeContext { peers, config, .. } = &*self.context;
+        let reply = call_leader(&mut self.read_index_requests, peers, &address, request, config.rpc_timeout).await?;
         match &reply.result {
             Some(confirm_reply::Result::Index(index)) => Ok((LogIndex(*index), reply.members().collect())),
             Some(confirm_reply::Result::NotLeader(hint)) => Err(NotLeader(hint.known_leader())),
@@ -246,19 +252,21 @@ impl LeaderClient {
     }
 }
 
-/// Extracts the reply of a gRPC call, and treats a failure or a timeout as an unknown leader.
-fn reply_or_not_leader<T>(
-    response: Result<Result<Response<T>, Status>, tokio::time::error::Elapsed>,
+/// Makes a call, and treats a failure or a timeout as an unknown leader.
+async fn call_leader<C: StreamableCall>(
+    stream: &mut CallStream<C>,
+    peers: &PeerConnections,
     address: &str,
-) -> Result<T, NotLeader> {
-    match response {
-        Ok(Ok(reply)) => Ok(reply.into_inner()),
-        Ok(Err(status)) => {
-            tracing::debug!(%status, %address, "request to leader failed");
-            Err(NotLeader(None))
-        }
-        Err(_) => Err(NotLeader(None)),
+    request: C,
+    request_timeout: Duration,
+) -> Result<C::Reply, NotLeader> {
+    match timeout(request_timeout, stream.call(peers, address, request)).await {
+        Ok(Ok(reply)) => return Ok(reply),
+        Ok(Err(status)) => tracing::debug!(%status, %address, "request to leader failed"),
+        Err(_) => {}
     }
+    stream.close();
+    Err(NotLeader(None))
 }
 
 /// After a batch with more commands than this, the next one waits for the whole batch interval.

@@ -25,6 +25,7 @@ use crate::consensus::log_writer::NotLeader;
 use crate::consensus::partition::PartitionDetector;
 use crate::node::clock::boottime;
 use crate::replica::RosterReplica;
+use crate::shard::rounds::ProposalRounds;
 
 /// The leader's response to a batch that it has committed and applied.
 #[derive(Debug, Clone, PartialEq)]
@@ -52,6 +53,7 @@ pub(crate) struct LeaderService {
     /// Notified when a grant or a progress report may have moved the barrier.
     changed: Notify,
     cluster_clock: Arc<ClusterClock>,
+    rounds: Arc<ProposalRounds>,
 }
 
 impl LeaderService {
@@ -60,6 +62,7 @@ impl LeaderService {
         group: Arc<RaftGroup>,
         replica: Arc<RosterReplica>,
         route_lease: Duration,
+        rounds: Arc<ProposalRounds>,
     ) -> Self {
         LeaderService {
             groups,
@@ -70,6 +73,7 @@ impl LeaderService {
             barrier: watch::Sender::new(LogIndex(0)),
             changed: Notify::new(),
             cluster_clock: Arc::default(),
+            rounds,
         }
     }
 
@@ -88,6 +92,10 @@ impl LeaderService {
         }
         let shard = self.groups.shard(group_id).ok_or(NotLeader(None))?;
         let decoded = shard::ShardBatch::decode(batch.clone()).map_err(|error| reject_undecodable(&error))?;
+        // A node without clients has to take part in the rounds too.
+        if decoded.node() != self.replica.node_id() {
+            self.rounds.record_commands(decoded.commands.len());
+        }
         let index = group.log_writer.commit(term, batch).await?;
         let outcomes = shard.outcomes_of(&decoded);
         let predecessors = shard.predecessors(&decoded);

@@ -14,7 +14,7 @@ use rollcall_proto::schema::roster::{RosterBatch, RosterCommand, roster_command,
 use rollcall_proto::time::BootTime;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::consensus::changes::{ChangeStatus, ChangeTracker};
 use crate::consensus::context::NodeContext;
@@ -24,6 +24,7 @@ use crate::node::clock::boottime;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::replica::pending::{RosterProposal, RosterResponse};
+use crate::shard::rounds::FULL_BATCH_COMMANDS;
 use crate::transport::peers::MAX_BATCH_BYTES;
 
 /// The queue of commands for one group, as a [`BatchProposer`] consumes it.
@@ -36,6 +37,11 @@ pub(crate) trait ProposalSource: Send + 'static {
 
     /// Waits until this many commands are queued, or all senders are gone.
     fn wait_for_commands(&mut self, commands: usize) -> impl Future<Output = ()> + Send;
+
+    /// Returns when the next batch is due, if the source has a schedule that replaces the [`BatchPacer`].
+    fn next_round(&self) -> Option<Instant> {
+        None
+    }
 
     /// Removes the next commands in order, within the limits. Returns `None` if there is no reason to send a batch.
     fn take_batch(&mut self, max_commands: usize, max_bytes: usize) -> Option<Vec<Self::Item>>;
@@ -88,7 +94,7 @@ pub(crate) struct BatchProposer<W> {
 
 impl<W: ProposalSource> BatchProposer<W> {
     pub(crate) fn new(context: &Arc<NodeContext>, group: GroupId, source: W) -> Self {
-        let leader_client = LeaderClient::new(context.clone(), group);
+        let leader_client = LeaderClient::with_streams(context.clone(), group);
         let sequencer =
             BatchSequencer { leader_client, node_epoch: context.replica.epoch(), epoch: NodeEpoch(0), last_number: 0 };
         BatchProposer { config: context.config.clone(), source, sequencer, pacer: BatchPacer::default() }
@@ -110,12 +116,20 @@ impl<W: ProposalSource> BatchProposer<W> {
                     continue;
                 }
             }
-            self.pacer
-                .wait_for_next_batch(self.config.batch_interval, |commands| self.source.wait_for_commands(commands))
-                .await;
+            self.wait_for_next_batch().await;
             if let Some(proposals) = self.source.take_batch(self.config.max_batch_commands, MAX_BATCH_BYTES) {
                 self.pacer.record_batch(proposals.len());
                 self.source.propose_batch(proposals, &mut self.sequencer).await;
+            }
+        }
+    }
+
+    async fn wait_for_next_batch(&mut self) {
+        match self.source.next_round() {
+            Some(round) => drop(timeout_at(round, self.source.wait_for_commands(FULL_BATCH_COMMANDS)).await),
+            None => {
+                let interval = self.config.batch_interval;
+                self.pacer.wait_for_next_batch(interval, |commands| self.source.wait_for_commands(commands)).await;
             }
         }
     }
@@ -211,7 +225,10 @@ impl RosterClient {
         }
         let (reply, response) = oneshot::channel();
         let proposal = RosterProposal { dispatched, ..RosterProposal::new(command, reply) };
-        self.queue.send(proposal).await.map_err(|_| ClusterError::NodeNotUp)?;
+        // `send` also yields when the task has used up its budget, and a later command could then overtake this one.
+        if let Err(rejected) = self.queue.try_send(proposal) {
+            self.queue.send(rejected.into_inner()).await.map_err(|_| ClusterError::NodeNotUp)?;
+        }
         match response.await.map_err(|_| ClusterError::NodeNotUp)? {
             RosterResponse { outcome: roster_outcome::Kind::DeadlineExceeded(_), .. } => Err(ClusterError::Timeout),
             response => Ok(response),

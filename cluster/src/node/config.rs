@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_proto::schema::roster::{ConnectionLimits, PresenceSettings};
@@ -11,6 +12,7 @@ use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_state::shared_group::SharedGroupDefaults;
 use rollcall_util::supervisor::Supervisor;
 
+use crate::node::fleet_load::FleetLoad;
 use crate::node::meters::ClusterMetrics;
 use crate::node::tls::NodeTlsConfig;
 
@@ -105,6 +107,7 @@ pub struct ClusterNodeConfig {
     pub inbox_memory_bytes: u64,
     pub meters: ClusterMetrics,
     pub supervisor: Supervisor,
+    pub fleet_load: Arc<FleetLoad>,
 }
 
 /// `presence.*`. They apply to the whole cluster while this node leads the roster.

@@ -17,6 +17,7 @@ use rollcall_state::roster::SessionOwner;
 use rollcall_state::roster::level::{ORDERED_TAKEOVER, RETAINED_ORDER};
 use rollcall_state::shared_group::subscription_of_inbox;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;
 
 use super::ordering::OrderingPermits;
@@ -50,6 +51,8 @@ pub(crate) struct ShardClient {
     last_overflow_warning: Mutex<Option<BootTime>>,
 }
 
+/// How long lazy commands wait for others.
+const MAX_LAZY_DELAY: Duration = Duration::from_millis(50);
 /// The minimum time between two warnings about full inboxes.
 const OVERFLOW_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -69,7 +72,7 @@ impl ShardClient {
             read_index_requested: Notify::new(),
             last_overflow_warning: Mutex::default(),
         });
-        let leader_client = LeaderClient::new(context.clone(), shard_id);
+        let leader_client = LeaderClient::with_streams(context.clone(), shard_id);
         let source = ShardProposalSource { client: client.clone(), lapse_count: context.leases.lapse_count() };
         let supervisor = &context.config.supervisor;
         let proposer = BatchProposer::new(&context, shard_id, source);
@@ -95,12 +98,22 @@ impl ShardClient {
         retained_by: Option<u64>,
         is_publish: bool,
     ) -> Option<oneshot::Receiver<ShardResponse>> {
-        if *self.context.replica.epoch().borrow() == NodeEpoch(0) {
+        if !self.context.replica.is_up() {
             return None;
         }
+        self.context.rounds.record_commands(1);
         let (sender, response) = oneshot::channel();
         self.queue.push(ShardProposal::new(command, ReplySlot { sender, retained_by, is_publish }));
         Some(response)
+    }
+
+    /// Queues a command that waits up to [`MAX_LAZY_DELAY`] for one that is not lazy. It is dropped while this node is
+    /// not up.
+    pub(super) fn submit_lazily(&self, command: ShardCommand) {
+        if self.context.replica.is_up() {
+            let reply = ReplySlot { sender: oneshot::channel().0, retained_by: None, is_publish: false };
+            self.queue.push_lazy(ShardProposal::new(command, reply));
+        }
     }
 
     /// Returns an index that covers everything committed in the shard before the call.
@@ -206,7 +219,13 @@ impl ProposalSource for ShardProposalSource {
 
     async fn wait_until_non_empty(&mut self) -> bool {
         self.client.queue.wait_for_commands(1).await;
+        // The timer starts only if the queue is not urgent yet.
+        drop(timeout(MAX_LAZY_DELAY, self.client.queue.wait_until_urgent()).await);
         true
+    }
+
+    fn next_round(&self) -> Option<Instant> {
+        self.client.context.rounds.next_round()
     }
 
     async fn wait_for_commands(&mut self, commands: usize) {

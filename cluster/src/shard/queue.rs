@@ -43,8 +43,34 @@ impl ShardProposal {
 struct QueueState {
     commands: VecDeque<ShardProposal>,
     bytes: usize,
-    /// The queue length at which the proposer is woken.
-    wake_threshold: usize,
+    /// Whether a command is queued that is not lazy.
+    is_urgent: bool,
+    wake_condition: WakeCondition,
+}
+
+/// What the proposer waits for.
+#[derive(Clone, Copy, Default)]
+enum WakeCondition {
+    Length(usize),
+    #[default]
+    Urgent,
+}
+
+/// This many lazy commands are worth a log entry of their own.
+const MAX_LAZY_COMMANDS: usize = 256;
+
+impl QueueState {
+    fn meets_wake_condition(&self) -> bool {
+        match self.wake_condition {
+            WakeCondition::Length(commands) => self.commands.len() >= commands,
+            WakeCondition::Urgent => self.is_urgent || self.commands.len() >= MAX_LAZY_COMMANDS,
+        }
+    }
+
+    fn push(&mut self, proposal: ShardProposal) {
+        self.bytes += proposal.size_bytes;
+        self.commands.push_back(proposal);
+    }
 }
 
 /// The commands that wait for one shard's next batch. It has many producers and one consumer.
@@ -52,7 +78,7 @@ pub(crate) struct ShardQueue {
     state: Mutex<QueueState>,
     max_commands: usize,
     max_bytes: usize,
-    threshold_reached: Notify,
+    wake_condition_met: Notify,
     /// Changes whenever commands are removed.
     dequeued: watch::Sender<()>,
 }
@@ -63,7 +89,7 @@ impl ShardQueue {
             state: Mutex::default(),
             max_commands,
             max_bytes,
-            threshold_reached: Notify::new(),
+            wake_condition_met: Notify::new(),
             dequeued: watch::Sender::new(()),
         }
     }
@@ -86,28 +112,49 @@ impl ShardQueue {
 
     /// Appends a command, even if the queue is full. The limits only apply to callers that can wait.
     pub(crate) fn push(&self, proposal: ShardProposal) {
+        self.update(|state| {
+            state.push(proposal);
+            state.is_urgent = true;
+        });
+    }
+
+    /// Appends a command that does not end [`Self::wait_until_urgent`].
+    pub(crate) fn push_lazy(&self, proposal: ShardProposal) {
+        self.update(|state| state.push(proposal));
+    }
+
+    /// Changes the state, and wakes the proposer if that is what it waits for.
+    fn update(&self, change: impl FnOnce(&mut QueueState)) {
         let mut state = self.state.lock();
-        state.bytes += proposal.size_bytes;
-        state.commands.push_back(proposal);
-        let is_enough = state.commands.len() >= state.wake_threshold;
+        change(&mut state);
+        let must_wake = state.meets_wake_condition();
         drop(state);
-        if is_enough {
-            self.threshold_reached.notify_one();
+        if must_wake {
+            self.wake_condition_met.notify_one();
         }
     }
 
     /// Waits until this many commands are queued. Only the consumer may call it.
     pub(crate) async fn wait_for_commands(&self, commands: usize) {
-        while !self.check_threshold(commands) {
-            self.threshold_reached.notified().await;
+        self.wait_for(WakeCondition::Length(commands)).await;
+    }
+
+    /// Waits until the queued commands should not be delayed any more. Only the consumer may call it.
+    pub(crate) async fn wait_until_urgent(&self) {
+        self.wait_for(WakeCondition::Urgent).await;
+    }
+
+    async fn wait_for(&self, condition: WakeCondition) {
+        while !self.set_wake_condition(condition) {
+            self.wake_condition_met.notified().await;
         }
     }
 
-    /// Sets the wake threshold, and returns whether it is reached already.
-    fn check_threshold(&self, commands: usize) -> bool {
+    /// Sets the wake condition, and returns whether it is met already.
+    fn set_wake_condition(&self, condition: WakeCondition) -> bool {
         let mut state = self.state.lock();
-        state.wake_threshold = commands;
-        state.commands.len() >= commands
+        state.wake_condition = condition;
+        state.meets_wake_condition()
     }
 
     /// Removes the next commands in order, within the limits. A single command may exceed `max_bytes`.
@@ -123,6 +170,7 @@ impl ShardQueue {
             state.bytes -= next.size_bytes;
             taken.extend(state.commands.pop_front().filter(|proposal| !proposal.is_cancelled()));
         }
+        state.is_urgent &= !state.commands.is_empty();
         drop(state);
         self.dequeued.send_replace(());
         taken
@@ -142,6 +190,7 @@ impl ShardQueue {
         let mut state = self.state.lock();
         state.commands = VecDeque::new();
         state.bytes = 0;
+        state.is_urgent = false;
         drop(state);
         self.dequeued.send_replace(());
     }
@@ -187,6 +236,23 @@ mod tests {
             queue.push(proposal(1));
         }
         timeout(Duration::from_secs(10), waiter).await.expect("the waiter was not woken").expect("the waiter panicked");
+    }
+
+    #[test]
+    fn lazy_commands_become_urgent_with_another_command_or_their_number() {
+        let triggers: [fn(&ShardQueue); 2] = [
+            |queue| queue.push(proposal(1)),
+            |queue| (1..MAX_LAZY_COMMANDS).for_each(|_| queue.push_lazy(proposal(1))),
+        ];
+        let queue = ShardQueue::new(1_000, 1 << 20);
+        for trigger in triggers {
+            queue.push_lazy(proposal(400));
+            let mut urgent = Box::pin(queue.wait_until_urgent());
+            assert!(urgent.as_mut().now_or_never().is_none());
+            trigger(&queue);
+            assert!(urgent.now_or_never().is_some());
+            assert!(queue.take_batch(1_000, 1 << 20)[0].size_bytes > 400, "the lazy command keeps its place");
+        }
     }
 
     #[test]

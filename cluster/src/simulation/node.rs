@@ -22,7 +22,7 @@ use crate::node::disk::{self, DiskError, NodeStorage};
 use crate::recovery::repair::discard_if_replicated;
 use crate::testing;
 use crate::transport::peers::PeerConnections;
-use crate::transport::socket::NodeSocket;
+use crate::transport::socket::IncomingConnections;
 
 const RPC_PORT: u16 = 7400;
 /// The maximum number of connections from other nodes that can wait to be accepted.
@@ -205,8 +205,8 @@ impl NodeProcess {
     }
 }
 
-/// Returns the stream of incoming RPC connections.
-fn accept_rpc_connections(listener: TcpListener) -> ReceiverStream<io::Result<NodeSocket>> {
+/// Returns the incoming connections. All of them go to the gRPC server, as on a version without direct links.
+fn accept_rpc_connections(listener: TcpListener) -> IncomingConnections {
     let (accepted, sockets) = mpsc::channel(ACCEPT_BACKLOG);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -215,7 +215,7 @@ fn accept_rpc_connections(listener: TcpListener) -> ReceiverStream<io::Result<No
             }
         }
     });
-    ReceiverStream::new(sockets)
+    IncomingConnections { grpc: ReceiverStream::new(sockets), links: mpsc::channel(1).1 }
 }
 
 /// Writes the node's write-ahead log with a random latency, subject to the current [`SyncMode`].

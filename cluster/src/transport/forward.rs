@@ -2,8 +2,12 @@
 //!
 //! A link is ordered and has a window. The receiver acknowledges messages on receipt. After a reconnect the sender
 //! retransmits the unacknowledged ones, and the receiver skips duplicates.
+//!
+//! A link runs over a socket of its own (`direct`), or over a gRPC stream if the other node does not accept that.
 
+pub(crate) mod direct;
 mod link;
+mod stream;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,10 +20,8 @@ use rollcall_proto::schema::node::{ForwardAck, ForwardFrame, ForwardOpen, Forwar
 use rollcall_proto::time::BootTime;
 use rollcall_state::message;
 use rollcall_util::retry::wait_until;
-use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
-use tokio_stream::wrappers::ReceiverStream;
 
 use crate::node::clock::boottime;
 use crate::node::config::ClusterNodeConfig;
@@ -27,11 +29,10 @@ use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;
 
 pub use link::NodeLink;
+use stream::LinkStream;
 
 pub use crate::replica::link_message::LinkMessage;
 
-/// How many frames the gRPC stream of a link buffers.
-const MAX_BUFFERED_FRAMES: usize = 16;
 /// The delay before reconnecting to a node.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 /// How often a link checks whether the epoch of the node that it sends to has ended.
@@ -159,24 +160,18 @@ impl LinkSender {
         wait_until(PEER_EPOCH_POLL_INTERVAL, || !self.replica.roster().is_current(self.node, self.link.epoch)).await;
     }
 
-    /// Sends messages and processes acknowledgements over one gRPC stream, until it fails.
+    /// Sends messages and processes acknowledgements over one stream, until it fails.
     async fn transmit(&self) {
         let Some(address) = self.replica.roster().node(self.node).map(|node| node.rpc_address.clone()) else { return };
-        let Ok(mut client) = self.peers.client(&address) else { return };
-        let (frames, receiver) = mpsc::channel(MAX_BUFFERED_FRAMES);
         let mut next = self.link.first_unacked();
         let open = ForwardOpen { node: self.replica.node_id().0, boot_id: self.link_id, first_number: next };
-        if frames.send(ForwardFrame { open: Some(open), messages: Vec::new() }).await.is_err() {
-            return;
-        }
-        let opening = client.forward(ReceiverStream::new(receiver));
-        let mut acks = match timeout(self.config.rpc_timeout, opening).await {
-            Ok(Ok(reply)) => reply.into_inner(),
-            Ok(Err(status)) => return tracing::debug!(%status, %address, "failed to open link"),
-            Err(_) => return,
+        let opening = LinkStream::open(&self.peers, &address, open, self.config.rpc_timeout);
+        let LinkStream { mut frames, mut acks } = match opening.await {
+            Ok(stream) => stream,
+            Err(error) => return tracing::debug!(%error, %address, "failed to open link"),
         };
         let listening = async {
-            while let Some(Ok(ack)) = acks.next().await {
+            while let Some(ack) = acks.next().await {
                 self.link.record_busy(&ack.busy_connections);
                 self.link.acknowledge(ack.received_up_to);
             }
@@ -192,7 +187,7 @@ impl LinkSender {
                 let now = boottime();
                 let messages =
                     batch.iter().map(|(number, message)| encode_link_message(*number, message, now)).collect();
-                if frames.send(ForwardFrame { open: None, messages }).await.is_err() {
+                if !frames.send(ForwardFrame { open: None, messages }).await {
                     return;
                 }
             }
@@ -241,6 +236,11 @@ impl InboundLinks {
 }
 
 impl InboundLink {
+    /// Returns `false` if a newer stream has replaced this one.
+    fn is_current(&self, stream: u64) -> bool {
+        self.stream == stream
+    }
+
     /// Passes the new messages of a frame to the broker, and returns the acknowledgement. Returns `None` if a newer
     /// stream has replaced this one.
     pub(crate) fn receive(
@@ -249,7 +249,7 @@ impl InboundLink {
         messages: Vec<ForwardedMessage>,
         replica: &RosterReplica,
     ) -> Option<ForwardAck> {
-        if self.stream != stream {
+        if !self.is_current(stream) {
             return None;
         }
         let now = boottime();

@@ -145,6 +145,11 @@ impl MultiplexedStream {
         reply.await.map_err(|_| StreamClosed)
     }
 
+    /// Sends a request that has no response ahead of all queued ones. It is dropped if the stream is closed or full.
+    pub(crate) fn send_without_reply(&self, request: AppendRequest) {
+        drop(self.urgent.try_send(request));
+    }
+
     /// Opens a lane for one group's requests. It yields one response per request, in order, or ends with an error.
     pub(crate) fn open_lane(
         self: &Arc<Self>,

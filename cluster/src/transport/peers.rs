@@ -16,7 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 use super::multiplexed_stream::{MessageStream, MultiplexedStream};
-use super::socket::connect;
+use super::socket::{NodeSocket, connect};
 use crate::node::tls::NodeTlsContext;
 use crate::transport::protocol::user_agent;
 
@@ -108,6 +108,11 @@ impl PeerConnections {
         Ok(NodeClient::new(channel)
             .max_decoding_message_size(MAX_RPC_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_RPC_MESSAGE_BYTES))
+    }
+
+    /// Opens a socket that is not used for gRPC.
+    pub(super) async fn connect_socket(&self, address: &str) -> std::io::Result<NodeSocket> {
+        connect(address.to_owned(), self.tls.clone(), self.connect_timeout).await
     }
 
     fn new_channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rollcall_util::supervisor::Supervisor;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
@@ -30,6 +30,8 @@ const MAX_CONCURRENT_HANDSHAKES: usize = 256;
 const MAX_HANDSHAKES_PER_ADDRESS: usize = 32;
 /// The first byte of a TLS handshake record.
 const TLS_HANDSHAKE_BYTE: u8 = 0x16;
+/// The first byte of a direct link, after any TLS. HTTP/2 starts with `P`.
+pub(super) const LINK_PREFACE_BYTE: u8 = b'L';
 /// How long a rejected peer gets to read the reason.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How much a rejected peer may still send, which is read and discarded.
@@ -44,6 +46,12 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> AsyncReadWrite for T {}
 pub(crate) enum NodeSocket {
     Plain(TcpStream),
     Encrypted(Box<dyn AsyncReadWrite>),
+}
+
+/// The connections of other nodes that have completed their handshakes, by protocol.
+pub(crate) struct IncomingConnections {
+    pub grpc: ReceiverStream<io::Result<NodeSocket>>,
+    pub links: mpsc::Receiver<NodeSocket>,
 }
 
 impl Connected for NodeSocket {
@@ -144,8 +152,9 @@ pub(crate) fn accept(
     tls: Option<Arc<NodeTlsContext>>,
     max_wait: Duration,
     supervisor: &Supervisor,
-) -> ReceiverStream<io::Result<NodeSocket>> {
+) -> IncomingConnections {
     let (accepted, sockets) = mpsc::channel(MAX_CONCURRENT_HANDSHAKES);
+    let (accepted_links, links) = mpsc::channel(MAX_CONCURRENT_HANDSHAKES);
     supervisor.spawn("node listener", async move {
         let semaphore = Arc::new(Semaphore::new(MAX_CONCURRENT_HANDSHAKES));
         let limiter = HandshakeLimiter::default();
@@ -163,6 +172,7 @@ pub(crate) fn accept(
             let address_permit = limiter.try_acquire(from.ip(), MAX_HANDSHAKES_PER_ADDRESS);
             let tls = tls.clone();
             let accepted = accepted.clone();
+            let accepted_links = accepted_links.clone();
             let log_once = log_once.clone();
             tokio::spawn(async move {
                 let handshaken = match address_permit {
@@ -172,10 +182,9 @@ pub(crate) fn accept(
                     )),
                 };
                 match handshaken {
-                    Ok(socket) => {
-                        // Sending fails only if the gRPC server has stopped with the node.
-                        let _ = accepted.send(Ok(socket)).await;
-                    }
+                    // Sending fails only if the node has stopped.
+                    Ok((socket, Some(LINK_PREFACE_BYTE))) => drop(accepted_links.send(socket).await),
+                    Ok((socket, _)) => drop(accepted.send(Ok(socket)).await),
                     Err(HandshakeRejection { reason, final_response }) => {
                         if log_once.is_new(&from.ip().to_string(), &reason.to_string()) {
                             tracing::warn!(%from, %reason, "rejected connection to the node RPC port");
@@ -189,7 +198,7 @@ pub(crate) fn accept(
             });
         }
     });
-    ReceiverStream::new(sockets)
+    IncomingConnections { grpc: ReceiverStream::new(sockets), links }
 }
 
 /// A failed or rejected handshake.
@@ -220,17 +229,26 @@ async fn with_handshake_timeout<T>(
         .unwrap_or_else(|_| Err(HandshakeRejection::without_response("its handshake takes too long")))
 }
 
-/// Completes the TLS handshake if TLS is configured, and rejects a peer that disagrees about using TLS.
-async fn handshake(stream: TcpStream, tls: Option<Arc<NodeTlsContext>>) -> Result<NodeSocket, HandshakeRejection> {
+/// Completes the TLS handshake if TLS is configured, and rejects a peer that disagrees about using TLS. Also
+/// returns the first byte that the socket will yield.
+async fn handshake(
+    stream: TcpStream,
+    tls: Option<Arc<NodeTlsContext>>,
+) -> Result<(NodeSocket, Option<u8>), HandshakeRejection> {
     stream.set_nodelay(true)?;
     let mut first = [0];
-    let encrypted = stream.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE_BYTE;
+    let first_byte = (stream.peek(&mut first).await? == 1).then_some(first[0]);
+    let encrypted = first_byte == Some(TLS_HANDSHAKE_BYTE);
     let reject = |reason: &str, stream, final_bytes| {
         Err(HandshakeRejection { reason: io::Error::other(reason), final_response: Some((stream, final_bytes)) })
     };
     match tls {
         Some(tls) if encrypted => match tls.acceptor().accept(stream).into_fallible().await {
-            Ok(stream) => Ok(NodeSocket::Encrypted(Box::new(stream))),
+            Ok(mut stream) => {
+                // An error is left to the gRPC server, because it only means that the peer has gone.
+                let first_byte = stream.fill_buf().await.ok().and_then(|bytes| bytes.first().copied());
+                Ok((NodeSocket::Encrypted(Box::new(stream)), first_byte))
+            }
             // rustls has already written the alert with the reason.
             Err((reason, stream)) => Err(HandshakeRejection { reason, final_response: Some((stream, Vec::new())) }),
         },
@@ -241,7 +259,7 @@ async fn handshake(stream: TcpStream, tls: Option<Arc<NodeTlsContext>>) -> Resul
         None if encrypted => {
             reject("it speaks TLS, and this node does not: give this one cluster.tls too", stream, Vec::new())
         }
-        None => Ok(NodeSocket::Plain(stream)),
+        None => Ok((NodeSocket::Plain(stream), first_byte)),
     }
 }
 
@@ -305,7 +323,7 @@ mod tests {
         const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(600);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
         let address = listener.local_addr().expect("failed to get socket address");
-        let mut sockets = accept(listener, None, HANDSHAKE_TIMEOUT, &Supervisor::default());
+        let mut sockets = accept(listener, None, HANDSHAKE_TIMEOUT, &Supervisor::default()).grpc;
         let mut silent = Vec::new();
         for _ in 0..MAX_CONCURRENT_HANDSHAKES + MAX_HANDSHAKES_PER_ADDRESS {
             let socket = TcpSocket::new_v4().expect("failed to create socket");

@@ -14,7 +14,8 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::roster::SubscriptionOptions;
 use rollcall_proto::schema::shard::InboxTarget;
 use rollcall_proto::topic::TopicFilter;
-use rollcall_proto::trie::TopicTrie;
+use rollcall_proto::trie::{DecidingLevels, TopicTrie};
+use smallvec::SmallVec;
 
 use crate::roster::{RouteChange, SessionOwner};
 use crate::shared_group::GroupQueue;
@@ -24,6 +25,10 @@ pub use crate::roster::is_events_filter;
 /// The subscribers of one topic filter.
 #[derive(Debug, Default)]
 pub struct FilterRoute {
+    /// The table's version when the route was created. No other route ever has the same id.
+    pub(crate) id: u64,
+    /// The table's version when the route last changed.
+    pub(crate) version: u64,
     /// The sessions that are connected to this node, by client id.
     pub local: BTreeMap<Arc<str>, LocalSubscription>,
     /// The number of subscriptions of sessions that are connected to each other node.
@@ -117,11 +122,41 @@ fn is_live_only(durable: bool, options: &SubscriptionOptions) -> bool {
 pub struct RouteTable {
     this_node: NodeId,
     trie: TopicTrie<FilterRoute>,
+    /// The number of changes so far.
+    version: u64,
 }
+
+/// Identifies the filters that match a topic, and their state. Equal ids and versions mean equal subscribers.
+#[derive(Debug)]
+pub struct MatchedFilters {
+    pub ids: FilterIds,
+    /// Increases whenever the subscribers of one of these filters change.
+    pub version: u64,
+    pub deciding_levels: DecidingLevels,
+}
+
+/// The ids of the filters that match a topic.
+pub type FilterIds = SmallVec<[u64; 4]>;
 
 impl RouteTable {
     pub fn new(this_node: NodeId) -> Self {
-        RouteTable { this_node, trie: TopicTrie::new() }
+        RouteTable { this_node, trie: TopicTrie::new(), version: 0 }
+    }
+
+    /// Removes all routes. Their ids are not used again.
+    pub fn clear(&mut self) {
+        self.trie = TopicTrie::new();
+    }
+
+    /// Returns which filters match the topic, without reading their subscribers.
+    pub fn matched_filters(&self, topic: &str) -> MatchedFilters {
+        let mut ids = FilterIds::new();
+        let mut version = 0;
+        let deciding_levels = self.trie.visit_matches(topic, |route| {
+            ids.push(route.id);
+            version = version.max(route.version);
+        });
+        MatchedFilters { ids, version, deciding_levels }
     }
 
     /// Calls `visit` once for each filter that matches the topic.
@@ -173,7 +208,9 @@ impl RouteTable {
 
     /// Changes the route of a filter, and removes it if it is empty afterwards.
     fn update_route(&mut self, key: &str, change: impl FnOnce(&mut FilterRoute)) {
-        let route = self.trie.get_or_insert_with(key, FilterRoute::default);
+        self.version += 1;
+        let route = self.trie.get_or_insert_with(key, || FilterRoute { id: self.version, ..FilterRoute::default() });
+        route.version = self.version;
         change(route);
         if route.is_empty() {
             self.trie.remove(key);

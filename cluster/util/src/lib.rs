@@ -5,6 +5,7 @@ pub mod cache;
 pub mod clock;
 pub mod pem;
 pub mod percent;
+pub mod rate;
 pub mod retry;
 pub mod spreadsheet;
 pub mod supervisor;

@@ -49,7 +49,8 @@ pub struct SessionConfig {
     pub topic_alias_maximum: u16,
     /// The maximum number of topic aliases used towards a client, within the client's own limit.
     pub max_outbound_topic_aliases: u16,
-    /// Reading from a client stops when this many of its SUBSCRIBE and UNSUBSCRIBE packets are unacknowledged.
+    /// Reading from a client stops when this many of its SUBSCRIBE and UNSUBSCRIBE packets are unacknowledged, or
+    /// when they take 256 KiB.
     pub max_pending_requests: usize,
     /// The maximum number of QoS 1 and 2 messages in flight to a client, within its Receive Maximum.
     pub max_outbound_in_flight: NonZeroU16,
@@ -86,7 +87,7 @@ impl Default for SessionConfig {
             receive_maximum: NonZeroU16::MIN.saturating_add(99),
             topic_alias_maximum: 16,
             max_outbound_topic_aliases: 16,
-            max_pending_requests: 16,
+            max_pending_requests: 256,
             max_outbound_in_flight: NonZeroU16::MIN.saturating_add(999),
             max_queued_messages: 1000,
             max_queued_bytes: 16 * 1024 * 1024,

@@ -15,6 +15,8 @@ pub(super) struct SubscriptionRequests(Vec<SubscriptionRequest>);
 struct SubscriptionRequest {
     packet_id: PacketId,
     kind: RequestKind,
+    /// The size of its filters and properties.
+    size_bytes: u32,
     /// The reason code for each filter, or `None` until the caller has provided it.
     reasons: Vec<Option<ReasonCode>>,
 }
@@ -31,13 +33,20 @@ enum RequestKind {
     Unsubscribe,
 }
 
+/// Reading from a client stops when its unacknowledged requests have this size.
+const MAX_PENDING_REQUEST_BYTES: usize = 256 << 10;
+/// What a filter or a user property takes besides its text.
+const ITEM_OVERHEAD_BYTES: usize = 64;
+
 const TOO_MANY_FILTERS_REASON: &str =
     "more subscriptions than the listener's max_subscriptions or max_subscription_bytes allows";
 const MALFORMED_FILTER_REASON: &str = "a malformed topic filter [MQTT-4.13.1-1]";
 
 impl SubscriptionRequests {
-    pub(super) fn len(&self) -> usize {
-        self.0.len()
+    /// Returns whether there are fewer than `max_requests`, and they take less than [`MAX_PENDING_REQUEST_BYTES`].
+    pub(super) fn has_capacity(&self, max_requests: usize) -> bool {
+        self.0.len() < max_requests
+            && self.0.iter().map(|request| request.size_bytes as usize).sum::<usize>() < MAX_PENDING_REQUEST_BYTES
     }
 
     pub(super) fn contains(&self, packet_id: PacketId) -> bool {

@@ -53,6 +53,23 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
+    fn topics_with_the_same_deciding_levels_match_the_same_filters(
+        filters in vec(any_filter(), 0..6),
+        topics in vec(any_topic(), 12),
+    ) {
+        let mut trie = TopicTrie::new();
+        for filter in filters {
+            trie.get_or_insert_with(&filter, || filter.clone());
+        }
+        for topic in &topics {
+            let deciding = trie.visit_matches(topic, |_| ());
+            for other in topics.iter().filter(|other| deciding.apply_to(topic, other)) {
+                prop_assert_eq!(matching_values(&trie, other), matching_values(&trie, topic), "{} {}", topic, other);
+            }
+        }
+    }
+
+    #[test]
     fn trie_agrees_with_matching_each_filter(steps in vec(any_operation(), 1..80)) {
         let mut trie = TopicTrie::new();
         let mut model = BTreeMap::new();

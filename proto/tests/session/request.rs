@@ -154,6 +154,19 @@ fn too_many_pending_requests_stop_reading() {
 }
 
 #[test]
+fn large_pending_requests_stop_reading() {
+    let mut harness = SessionHarness::online(Version::V5, test_config());
+    let filter = "a".repeat(60_000);
+    for packet_id in 1..=5 {
+        assert!(harness.session.accepts_packets());
+        harness.handle(subscribe_packet(packet_id, &[&filter]));
+    }
+    assert!(!harness.session.accepts_packets());
+    harness.session.acknowledge_subscribe(id(1), &[ReasonCode::Success]);
+    assert!(harness.session.accepts_packets());
+}
+
+#[test]
 fn filter_over_max_topic_levels_is_rejected() {
     let mut harness = SessionHarness::online(Version::V5, SessionConfig { max_topic_levels: 3, ..test_config() });
     let actions = harness.handle(subscribe_packet(1, &["a/b/c", "$share/g/a/b/c"]));

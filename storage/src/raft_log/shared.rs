@@ -22,6 +22,8 @@ pub(crate) type DoneCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 pub(crate) type FailureCallback = Box<dyn FnOnce(String) + Send>;
 /// Called with the duration of each `fdatasync`.
 pub(crate) type SyncCallback = Box<dyn Fn(Duration) + Send + Sync>;
+/// Returns how long the writer waits for further operations.
+pub(crate) type WriteDelayCallback = Box<dyn Fn() -> Duration + Send + Sync>;
 
 /// Counters since the write-ahead log was opened, and its current sizes, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -158,6 +160,7 @@ pub(crate) struct SharedWal {
     state: Mutex<WalState>,
     work_available: Condvar,
     pub(crate) sync_callback: OnceLock<SyncCallback>,
+    pub(crate) write_delay: OnceLock<WriteDelayCallback>,
 }
 
 impl SharedWal {
@@ -192,9 +195,14 @@ impl SharedWal {
     /// left to write.
     pub(crate) fn take_work(&self) -> Option<PendingWrites> {
         let mut state = self.state.lock();
+        let mut write_delay = self.write_delay.get();
         loop {
             if state.failure.is_some() {
                 return None;
+            }
+            if let Some(delay) = write_delay.take_if(|_| !state.queue.is_empty()) {
+                MutexGuard::unlocked(&mut state, || std::thread::sleep(delay()));
+                continue;
             }
             if !state.queue.is_empty() || state.closing && !state.committed.is_empty() {
                 return Some(state.take_all());

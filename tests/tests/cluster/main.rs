@@ -53,6 +53,7 @@ mod output_safety;
 mod partial_partition;
 mod paused_nodes;
 mod permissions;
+mod pipelining;
 mod power_cut;
 mod power_cycle;
 mod presence;

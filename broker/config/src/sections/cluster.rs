@@ -54,8 +54,8 @@ config_section! {
         /// How long a node may be silent before it counts as down and its sessions are released. Must be above `lease`.
         #[config(duration(500, 600 * SECOND), default = "10s")]
         pub node_timeout: Duration,
-        /// Maximum delay between batches of log commands, which makes them fewer and larger. There is no delay after a
-        /// single-command batch, or once a batch is as large as the previous one.
+        /// Maximum delay between batches of log commands, which makes them fewer and larger. A lone command is not
+        /// delayed. Under a fleet load, sockets are also polled at an eighth of it, at most 0.5 ms. 0 turns both off.
         #[config(duration(0, 100), default = "4ms")]
         pub batch_interval: Duration,
         /// Maximum commands per batch.

@@ -226,7 +226,7 @@ impl Connection {
         let awaiting_pubrel: Vec<PacketId> =
             reader.state().inbound_qos2_ids.iter().copied().filter_map(PacketId::new).collect();
         self.session.accept_connection_with_inbox(session_present, awaiting_pubrel, boottime());
-        self.inbox = Some(Box::new(InboxCursor::new(reader)));
+        self.inbox = Some(Box::new(InboxCursor::new(reader, &self.listener.cluster.config().inbox_limits)));
         if session_present {
             self.sync_group_memberships();
         }

@@ -15,7 +15,7 @@ use rollcall_util::clock::boottime;
 
 use super::Connection;
 use super::groups::is_group_packet_id;
-use super::inbox::InboxCursor;
+use super::inbox::{InboxCommit, InboxCursor};
 use super::requests::ConnectionResponse;
 use super::restrictions::PermissionCheck;
 use super::retained::RetainedScan;
@@ -250,15 +250,19 @@ impl Connection {
         }
     }
 
-    /// Commits the client's acknowledgements to the inbox's shard. Only one commit is in flight at a time, so they are
-    /// batched under load.
+    /// Commits the client's acknowledgements to the inbox's shard. Only one urgent commit is in flight at a time, so
+    /// they are batched under load.
     pub(super) fn commit_acks(&mut self) {
         let Some(inbox) = &mut self.inbox else { return };
         if let Some((acknowledged, sent)) = self.events.as_mut().and_then(|events| events.take_progress()) {
             inbox.set_event_progress(acknowledged.0, sent.0);
         }
-        let Some((pubrec_ids, acks)) = inbox.begin_commit(self.session.client_id(), self.epoch) else { return };
-        let response = self.listener.cluster.acknowledge(inbox.shard(), acks);
+        let cluster = &self.listener.cluster;
+        let (response, pubrec_ids) = match inbox.begin_commit(self.session.client_id(), self.epoch) {
+            None => return,
+            Some(InboxCommit::Lazy(acks)) => return cluster.acknowledge_lazily(inbox.shard(), acks),
+            Some(InboxCommit::Urgent(acks, pubrec_ids)) => (cluster.acknowledge(inbox.shard(), acks), pubrec_ids),
+        };
         self.requests.push(async move { ConnectionResponse::AcksCommitted(pubrec_ids, response.await.map(|_| ())) });
     }
 

@@ -18,7 +18,7 @@ use rollcall_util::clock::boottime;
 use super::Connection;
 use super::groups::is_group_packet_id;
 use super::publish_queue::{AuthorizerResponse, DeferredInput, InboundPublish};
-use super::requests::ConnectionResponse;
+use super::requests::{ConnectionResponse, PendingSubscribe};
 use super::restrictions::PermissionCheck;
 
 impl Connection {
@@ -94,7 +94,9 @@ impl Connection {
                 self.listener.meters.dropped.forbidden.increment(1);
                 self.acknowledge(publish.token, ReasonCode::UnspecifiedError);
             }
-            AuthorizerResponse::Subscribe(request, Some(allowed)) => self.subscribe_allowed(request, allowed),
+            AuthorizerResponse::Subscribe(request, Some(allowed)) => {
+                self.subscribe_allowed(vec![PendingSubscribe::new(allowed, request)])
+            }
             AuthorizerResponse::Subscribe(request, None) => {
                 self.session.acknowledge_subscribe(
                     request.packet_id,

@@ -8,11 +8,23 @@ use std::io;
 use rollcall_cluster::{InboxMessage, InboxReader};
 use rollcall_proto::ids::{Epoch, GroupId, LogIndex};
 use rollcall_proto::packet::PacketId;
-use rollcall_proto::schema::shard::Acknowledge;
+use rollcall_proto::schema::shard::{Acknowledge, InboxLimits};
 use rollcall_state::inbox::{MAX_INBOX_PACKET_ID, packet_id};
 
 /// The maximum number of messages read in one turn.
 const MAX_MESSAGES_PER_TURN: usize = 64;
+/// The maximum number of messages that are committed lazily in a row, together with those in flight.
+const MAX_LAZY_MESSAGES: u64 = 32;
+/// Those messages still count against the inbox's limits, and may take at most this fraction (1/n) of them.
+const LAZY_SHARE_OF_INBOX: u64 = 16;
+
+/// A command that records the client's progress.
+pub(super) enum InboxCommit {
+    /// Nothing depends on it, so it may wait for other commands, and its response is not needed.
+    Lazy(Acknowledge),
+    /// Its response must be passed to [`InboxCursor::finish_commit`]. The PUBRELs for these packet ids wait for it.
+    Urgent(Acknowledge, Vec<PacketId>),
+}
 
 /// Tracks which inbox messages have been read, sent and acknowledged on this connection.
 pub(super) struct InboxCursor {
@@ -37,14 +49,21 @@ pub(super) struct InboxCursor {
     events_sent_up_to: u64,
     /// Whether there is progress to commit.
     has_uncommitted: bool,
-    /// Whether a commit is in flight. Progress accumulates until it completes.
+    /// Whether more than small, completed messages depend on the next commit, so that it must not be lazy.
+    is_commit_urgent: bool,
+    /// Whether an urgent commit is in flight. Progress accumulates until it completes.
     is_committing: bool,
+    /// The number of messages that were committed lazily since the last urgent commit.
+    lazy_messages: u64,
+    /// The maximum number and size of messages for which a commit may be lazy.
+    max_lazy_messages: u64,
+    max_lazy_message_bytes: u64,
     /// The shard and log index at which the last page of retained messages for this inbox was read.
     pub retained_read_point: Option<(GroupId, LogIndex)>,
 }
 
 impl InboxCursor {
-    pub(super) fn new(reader: InboxReader) -> Self {
+    pub(super) fn new(reader: InboxReader, limits: &InboxLimits) -> Self {
         let previously_sent = reader.state().sent_up_to;
         InboxCursor {
             reader,
@@ -58,7 +77,11 @@ impl InboxCursor {
             events_acked_up_to: None,
             events_sent_up_to: 0,
             has_uncommitted: false,
+            is_commit_urgent: false,
             is_committing: false,
+            lazy_messages: 0,
+            max_lazy_messages: MAX_LAZY_MESSAGES.min(limits.max_messages / LAZY_SHARE_OF_INBOX),
+            max_lazy_message_bytes: limits.max_bytes / LAZY_SHARE_OF_INBOX / MAX_LAZY_MESSAGES,
             retained_read_point: None,
         }
     }
@@ -112,9 +135,13 @@ impl InboxCursor {
         for message in read {
             let id = PacketId::new(packet_id(message.position)).unwrap_or(PacketId::MIN);
             self.in_flight.insert(id, message.position);
-            // Commit now instead of with the next acknowledgement, because a message must not expire once it was sent
-            // [MQTT-4.3.3-7].
-            self.has_uncommitted |= message.message.as_ref().is_some_and(|message| message.expires_at.is_some());
+            if let Some(body) = &message.message {
+                // Commit now instead of with the next acknowledgement, because a message must not expire once it was
+                // sent [MQTT-4.3.3-7].
+                self.has_uncommitted |= body.expires_at.is_some();
+                self.is_commit_urgent |=
+                    body.expires_at.is_some() || body.memory_bytes() as u64 > self.max_lazy_message_bytes;
+            }
             self.sent_up_to = self.sent_up_to.max(message.position);
             messages.push((id, message));
         }
@@ -147,20 +174,33 @@ impl InboxCursor {
     pub(super) fn set_event_progress(&mut self, seq: u64, sent: u64) {
         self.events_acked_up_to = Some(seq);
         self.events_sent_up_to = sent;
+        self.is_commit_urgent = true;
         self.has_uncommitted = true;
     }
 
-    /// Starts a commit. Returns the packet ids whose PUBREL may be sent after it, and the command. Returns `None` if
-    /// there is no progress or a commit is in flight.
-    pub(super) fn begin_commit(&mut self, client_id: &str, epoch: Epoch) -> Option<(Vec<PacketId>, Acknowledge)> {
+    /// Starts a commit. Returns `None` if there is no progress or an urgent commit is in flight.
+    pub(super) fn begin_commit(&mut self, client_id: &str, epoch: Epoch) -> Option<InboxCommit> {
         if self.is_committing || !self.has_uncommitted {
             return None;
         }
+        self.lazy_messages += self.completed.len() as u64;
+        if self.may_commit_lazily() {
+            return Some(InboxCommit::Lazy(self.take_acks(client_id, epoch)));
+        }
         self.is_committing = true;
+        self.lazy_messages = 0;
         let acks = self.take_acks(client_id, epoch);
         let pubrec_ids =
             acks.pubrec_received.iter().filter_map(|position| PacketId::new(packet_id(*position))).collect();
-        Some((pubrec_ids, acks))
+        Some(InboxCommit::Urgent(acks, pubrec_ids))
+    }
+
+    /// Returns whether nothing waits for the commit, and the inbox does not need the space that it frees.
+    fn may_commit_lazily(&self) -> bool {
+        !self.is_commit_urgent
+            && self.pubrec_received.is_empty()
+            && !self.has_unsent()
+            && self.lazy_messages + self.in_flight.len() as u64 <= self.max_lazy_messages
     }
 
     pub(super) fn finish_commit(&mut self) {
@@ -175,6 +215,7 @@ impl InboxCursor {
     /// Builds the command that commits the accumulated progress, and resets that.
     fn take_acks(&mut self, client_id: &str, epoch: Epoch) -> Acknowledge {
         self.has_uncommitted = false;
+        self.is_commit_urgent &= !self.in_flight.is_empty();
         Acknowledge {
             client_id: client_id.into(),
             incarnation: self.incarnation().0,

@@ -6,8 +6,8 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use bytestring::ByteString;
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use rollcall_access::{Proof, Refusal};
 use rollcall_cluster::{ClaimOutcome, ClusterError, RetainedMessagePage, SubscribeOutcome};
 use rollcall_proto::packet::PacketId;
@@ -27,7 +27,8 @@ pub(super) enum ConnectionResponse {
     /// The external authorizer has decided on the first pending delivery.
     DeliveryAuthorized(Result<bool, Refusal>),
     Claimed(Result<ClaimOutcome, ClusterError>),
-    Subscribed(Box<PendingSubscribe>, Result<SubscribeOutcome, ClusterError>),
+    /// The results of consecutive SUBSCRIBEs, and the scans for the retained messages that match their filters.
+    Subscribed(Vec<(PendingSubscribe, SubscribeResult)>, Vec<RetainedScan>),
     /// The subscriptions that the client is no longer authorized for were removed.
     SubscriptionsRevoked(Result<Vec<bool>, ClusterError>),
     Unsubscribed(PacketId, Vec<ByteString>, Result<Vec<bool>, ClusterError>),
@@ -50,9 +51,9 @@ pub(super) struct PendingSubscribe {
     /// Whether each filter is authorized. Only authorized filters are submitted.
     pub allowed: Vec<bool>,
     pub started_at: Instant,
-    /// The scans for the retained messages that match the filters.
-    pub retained_scans: Vec<RetainedScan>,
 }
+
+pub(super) type SubscribeResult = Result<SubscribeOutcome, ClusterError>;
 
 type ResponseFuture = Pin<Box<dyn Future<Output = ConnectionResponse> + Send>>;
 
@@ -76,6 +77,15 @@ impl PendingRequests {
             Some(Poll::Ready(Some(response))) => Poll::Ready(response),
             _ => Poll::Pending,
         }
+    }
+
+    /// Returns a response if one is ready. The caller must poll again before it waits.
+    pub(super) fn try_next(&mut self) -> Option<ConnectionResponse> {
+        self.next().now_or_never()?
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.as_ref().map_or(0, FuturesUnordered::len)
     }
 
     /// Frees the set if it is empty.

@@ -73,6 +73,8 @@ pub(super) async fn plan_retained_scans(
         join_all(shards.into_iter().map(async |shard| (shard, cluster.retained_read_point(shard).await.ok()))).await;
     let read_points: BTreeMap<GroupId, Option<RetainedReadPoint>> = read_points.into_iter().collect();
     scans.iter_mut().for_each(|scan| scan.read_point = read_points.get(&scan.shard).copied().flatten());
+    // Most filters match no retained message, and each scan would cost the connection a request and a turn.
+    scans.retain(|scan| scan.read_point.is_none_or(|point| cluster.may_have_retained(scan.shard, &scan.filter, point)));
     scans
 }
 

@@ -13,50 +13,65 @@ use tokio::time::Instant;
 
 use super::Connection;
 use super::events::{EVENT_QOS, EventCursor};
-use super::requests::{ConnectionResponse, PendingSubscribe};
-use super::retained::{NewSubscription, plan_retained_scans};
+use super::requests::{ConnectionResponse, PendingSubscribe, SubscribeResult};
+use super::retained::{NewSubscription, RetainedScan, plan_retained_scans};
 
 impl Connection {
-    pub(super) fn handle_subscribe(&mut self, request: SubscribeRequest) {
+    /// Handles a SUBSCRIBE and those that directly follow it.
+    pub(super) fn handle_subscribe(&mut self, first: SubscribeRequest) {
         if self.authorization.has_external_authorizer() {
-            return self.authorize_subscribe_externally(request);
+            return self.authorize_subscribe_externally(first);
         }
-        let allowed = self.allowed_filters(&request.filters);
-        self.subscribe_allowed(request, allowed);
+        let mut requests = vec![PendingSubscribe::new(self.allowed_filters(&first.filters), first)];
+        while let Some(request) = self.session.poll_subscribe() {
+            requests.push(PendingSubscribe::new(self.allowed_filters(&request.filters), *request));
+        }
+        self.subscribe_allowed(requests);
     }
 
-    /// Submits the authorized filters of a SUBSCRIBE to the roster. `allowed` has one entry per filter.
-    pub(super) fn subscribe_allowed(&mut self, request: SubscribeRequest, allowed: Vec<bool>) {
-        if !allowed.contains(&true) {
-            return self
-                .session
-                .acknowledge_subscribe(request.packet_id, &vec![ReasonCode::NotAuthorized; allowed.len()]);
+    /// Submits the authorized filters of SUBSCRIBEs to the roster.
+    pub(super) fn subscribe_allowed(&mut self, mut requests: Vec<PendingSubscribe>) {
+        for PendingSubscribe { request, allowed, .. } in
+            requests.extract_if(.., |pending| !pending.allowed.contains(&true))
+        {
+            self.session.acknowledge_subscribe(request.packet_id, &vec![ReasonCode::NotAuthorized; allowed.len()]);
         }
-        let subscriptions = request
-            .filters
-            .iter()
-            .zip(&allowed)
-            .filter(|(_, allowed)| **allowed)
-            .map(|((filter, options), _)| to_roster_subscription(filter, *options, request.subscription_id))
-            .collect();
+        if requests.is_empty() {
+            return;
+        }
         let cluster = self.listener.cluster.clone();
         let client_id = self.session.client_id().clone();
         let epoch = self.epoch;
         let limits = self.listener.subscription_limits;
-        let mut pending =
-            Box::new(PendingSubscribe { request, allowed, started_at: Instant::now(), retained_scans: Vec::new() });
         self.requests.push(async move {
-            let result = cluster.subscribe(&client_id, epoch, subscriptions, limits).await;
-            if let Ok(SubscribeOutcome::Accepted { existed, .. }) = &result {
-                pending.retained_scans = plan_retained_scans(&cluster, new_subscriptions(&pending, existed)).await;
+            let subscriptions = requests.iter().map(PendingSubscribe::roster_subscriptions).collect();
+            let results = cluster.subscribe_each(&client_id, epoch, subscriptions, limits).await;
+            let results: Vec<_> = requests.into_iter().zip(results).collect();
+            let mut created = Vec::new();
+            for (pending, result) in &results {
+                if let Ok(SubscribeOutcome::Accepted { existed, .. }) = result {
+                    created.extend(pending.new_subscriptions(existed));
+                }
             }
-            ConnectionResponse::Subscribed(pending, result)
+            ConnectionResponse::Subscribed(results, plan_retained_scans(&cluster, created).await)
         });
     }
 
-    /// Sends the SUBACK, and starts the retained scans and the event and `$SYS` subscriptions.
-    pub(super) fn on_subscribed(&mut self, pending: PendingSubscribe, result: Result<SubscribeOutcome, ClusterError>) {
-        let PendingSubscribe { request, allowed, started_at, retained_scans } = pending;
+    /// Sends the SUBACKs, and starts the retained scans.
+    pub(super) fn on_subscribed(
+        &mut self,
+        results: Vec<(PendingSubscribe, SubscribeResult)>,
+        retained_scans: Vec<RetainedScan>,
+    ) {
+        retained_scans.into_iter().for_each(|scan| self.retained.push(scan));
+        for (pending, result) in results {
+            self.complete_subscribe(pending, result);
+        }
+    }
+
+    /// Sends one SUBACK, and starts the event and `$SYS` subscriptions.
+    fn complete_subscribe(&mut self, pending: PendingSubscribe, result: SubscribeResult) {
+        let PendingSubscribe { request, allowed, started_at } = pending;
         self.listener.meters.subscribe_seconds.record(started_at.elapsed());
         let SubscribeRequest { packet_id, filters, subscription_id, .. } = request;
         // Also after an error, because the subscriptions may have been applied anyway.
@@ -77,7 +92,6 @@ impl Connection {
                 return self.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::UnspecifiedError));
             }
         };
-        retained_scans.into_iter().for_each(|scan| self.retained.push(scan));
         let mut reasons = Vec::with_capacity(filters.len());
         for ((filter, options), allowed) in filters.iter().zip(&allowed) {
             if !allowed {
@@ -145,19 +159,31 @@ impl Connection {
     }
 }
 
-/// Returns the accepted subscriptions, except those to events, each with whether it already existed.
-fn new_subscriptions(pending: &PendingSubscribe, existed: &[bool]) -> Vec<(NewSubscription, bool)> {
-    let SubscribeRequest { filters, subscription_id, .. } = &pending.request;
-    let accepted = filters.iter().zip(&pending.allowed).filter(|(_, allowed)| **allowed).map(|(filter, _)| filter);
-    accepted
-        .zip(existed)
-        .filter(|((filter, _), _)| !is_events_filter(filter))
-        .map(|((filter, options), existed)| {
-            let subscription =
-                NewSubscription { filter: filter.clone(), options: *options, subscription_id: *subscription_id };
-            (subscription, *existed)
+impl PendingSubscribe {
+    /// `allowed` has one entry per filter of the request.
+    pub(super) fn new(allowed: Vec<bool>, request: SubscribeRequest) -> Self {
+        PendingSubscribe { request, allowed, started_at: Instant::now() }
+    }
+
+    fn allowed_filters(&self) -> impl Iterator<Item = &(ByteString, SubscribeOptions)> {
+        self.request.filters.iter().zip(&self.allowed).filter(|(_, allowed)| **allowed).map(|(filter, _)| filter)
+    }
+
+    fn roster_subscriptions(&self) -> Vec<Subscription> {
+        let subscription_id = self.request.subscription_id;
+        self.allowed_filters()
+            .map(|(filter, options)| to_roster_subscription(filter, *options, subscription_id))
+            .collect()
+    }
+
+    /// Returns the accepted subscriptions, except those to events, each with whether it already existed.
+    fn new_subscriptions(&self, existed: &[bool]) -> impl Iterator<Item = (NewSubscription, bool)> {
+        let subscription_id = self.request.subscription_id;
+        let accepted = self.allowed_filters().zip(existed).filter(|((filter, _), _)| !is_events_filter(filter));
+        accepted.map(move |((filter, options), existed)| {
+            (NewSubscription { filter: filter.clone(), options: *options, subscription_id }, *existed)
         })
-        .collect()
+    }
 }
 
 pub(super) fn log_limit_reached(client_id: &str, limits: SubscriptionLimits) {

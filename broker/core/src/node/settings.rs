@@ -1,6 +1,7 @@
 //! Translates the configuration into the settings of the cluster and of sessions.
 
 use std::num::NonZeroU16;
+use std::sync::Arc;
 
 use bytestring::ByteString;
 use rollcall_cluster::PresenceConfig;
@@ -84,6 +85,7 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
         scrub_bytes_per_second: config.disk.scrub_rate,
         zone: config.node.zone.clone(),
         supervisor: Supervisor::default(),
+        fleet_load: Arc::default(),
         meters: meters::cluster_meters(cluster.tls.cert.is_some()),
     }
 }

@@ -1,31 +1,44 @@
-//! Batching of consecutive messages on the same topic.
+//! Batching of consecutive messages that have the same subscribers.
 
 use std::sync::Arc;
 
+use bytestring::ByteString;
 use rollcall_cluster::Cluster;
 use rollcall_cluster::forward::NodeLink;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::message::Message;
+use rollcall_proto::trie::DecidingLevels;
 
 use super::topic_routes::TopicRoutes;
 
-/// Consecutive messages on one topic that have been routed but not yet passed to their subscribers.
+/// Consecutive messages with the same routes that have been routed but not yet passed to their subscribers.
 ///
-/// They are matched once, and each subscriber and link is woken once for all of them. Wakeups and cache lines that move
+/// Each subscriber and link is woken once for all of them. Wakeups and cache lines that move
 /// between cores are the largest costs of a message. A batch lasts for at most one turn of a connection, or one frame
 /// of a link.
 #[derive(Default)]
 pub struct PublishBatch {
     pub(super) routes: Option<Arc<TopicRoutes>>,
+    pub(super) last_match: Option<LastMatch>,
     /// The messages for the local subscribers.
     pub(super) messages: Vec<Arc<Message>>,
     pub(super) links: BatchLinks,
 }
 
+/// The topic for which a batch's routes were last looked up.
+pub(super) struct LastMatch {
+    pub topic: ByteString,
+    pub deciding_levels: DecidingLevels,
+    /// The generation of the routing table.
+    pub generation: u64,
+}
+
 impl PublishBatch {
-    /// Returns whether the batch holds messages for another topic, or for an older generation of the routes.
-    pub(super) fn needs_flush_before(&self, topic: &str, generation: u64) -> bool {
-        self.routes.as_ref().is_some_and(|routes| !routes.is_for(topic, generation))
+    /// Returns whether the batch's routes are known to be those of this topic, without matching it.
+    pub(super) fn has_routes_for(&self, topic: &str, generation: u64) -> bool {
+        let applies =
+            |last: &LastMatch| last.generation == generation && last.deciding_levels.apply_to(&last.topic, topic);
+        self.last_match.as_ref().is_some_and(applies)
     }
 }
 

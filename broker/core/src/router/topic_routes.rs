@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytestring::ByteString;
 use dashmap::DashMap;
 use rollcall_cluster::Cluster;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
 use rollcall_state::delivery_options::{DeliveryOptions, MatchingSubscriptions};
-use rollcall_state::routes::LocalSubscription;
+use rollcall_state::routes::{LocalSubscription, RouteTable};
 use rollcall_state::targets::{DurableTargets, TargetCollector};
 
 use super::shared::SharedSubscriptionGroup;
@@ -26,12 +25,10 @@ pub(super) struct LocalSubscriber {
     pub options: DeliveryOptions,
 }
 
-/// The subscribers, nodes, inboxes and shared subscriptions that get the messages of one topic.
+/// The subscribers, nodes, inboxes and shared subscriptions that get the messages of a topic, and of all others that
+/// match the same filters.
 #[derive(Debug, Default)]
 pub(super) struct TopicRoutes {
-    /// The generation of the routing table that was matched.
-    pub generation: u64,
-    pub topic: ByteString,
     pub local_subscribers: Vec<LocalSubscriber>,
     /// The other nodes with a connected subscriber. They get QoS 0 messages.
     pub nodes: Vec<NodeId>,
@@ -43,17 +40,18 @@ pub(super) struct TopicRoutes {
 }
 
 impl TopicRoutes {
-    pub(super) fn new(cluster: &Cluster, connections: &DashMap<u64, Arc<Mailbox>>, topic: &str) -> Self {
-        let replica = cluster.replica();
+    pub(super) fn new(
+        cluster: &Cluster,
+        connections: &DashMap<u64, Arc<Mailbox>>,
+        table: &RouteTable,
+        topic: &str,
+    ) -> Self {
         let mut subscribers = LocalSubscribersBuilder::default();
         let mut targets_builder = TargetCollector::default();
         let mut nodes = BTreeSet::new();
         let mut live_nodes = BTreeSet::new();
         let mut shared_groups = Vec::new();
-        // Read the generation first. A concurrent change then makes this entry look outdated, instead of making an
-        // outdated entry look current.
-        let generation = replica.routes_generation();
-        replica.routes().for_each_match(topic, |route| {
+        table.for_each_match(topic, |route| {
             nodes.extend(route.remote.keys().copied());
             live_nodes.extend(route.remote.iter().filter(|(_, remote)| remote.live_only > 0).map(|(node, _)| *node));
             targets_builder.add(route);
@@ -70,9 +68,6 @@ impl TopicRoutes {
             );
         });
         TopicRoutes {
-            generation,
-            // Copy the topic, because the original would keep the PUBLISH's read buffer alive.
-            topic: ByteString::from(topic),
             local_subscribers: subscribers.finish(),
             nodes: nodes.into_iter().collect(),
             live_nodes: live_nodes.into_iter().collect(),
@@ -85,11 +80,7 @@ impl TopicRoutes {
     pub(super) fn memory_bytes(&self) -> usize {
         let members: usize = self.shared_groups.iter().map(SharedSubscriptionGroup::member_count).sum();
         let subscribers = self.local_subscribers.len() + self.inbox_targets.session_count() + members;
-        size_of::<TopicRoutes>() + self.topic.len() + subscribers * size_of::<LocalSubscriber>()
-    }
-
-    pub(super) fn is_for(&self, topic: &str, generation: u64) -> bool {
-        self.generation == generation && *self.topic == *topic
+        size_of::<TopicRoutes>() + subscribers * size_of::<LocalSubscriber>()
     }
 }
 

@@ -2,14 +2,14 @@
 //! lane to its Raft group.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
+use futures_util::{Stream, StreamExt as _, stream};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult};
 use rollcall_proto::ids::GroupId;
-use rollcall_proto::schema::node::{AppendReply, AppendRequest, HeartbeatReply, LogMatch, append_reply};
+use rollcall_proto::schema::node::{AppendReply, AppendRequest, LogMatch, append_reply};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -27,6 +27,9 @@ const MAX_SINGLE_REQUESTS: usize = 1024;
 
 /// How long a heartbeat's response waits for earlier entries to become durable, before it is sent regardless.
 const HEARTBEAT_DISK_WAIT: Duration = Duration::from_millis(20);
+
+/// How long a response that tells the leader nothing new waits for one that does.
+const REPEATED_RESPONSE_DELAY: Duration = Duration::from_millis(20);
 
 type RaftAppendRequest = AppendEntriesRequest<TypeConfig>;
 type ResponseSender = mpsc::Sender<Result<AppendReply, Status>>;
@@ -94,11 +97,11 @@ impl AppendReceiver {
             return Err(DispatchError::WrongNode);
         }
         if let Some(heartbeat) = &request.heartbeat {
-            let result = Some(append_reply::Result::Heartbeat(HeartbeatReply {
-                followed_groups: handle_heartbeat(&self.groups, heartbeat),
-            }));
-            // If the response buffer is full, drop the response. Another heartbeat follows soon.
-            drop(self.responses.try_send(Ok(AppendReply { lane, result })));
+            if let Some(response) = handle_heartbeat(&self.groups, heartbeat) {
+                let result = Some(append_reply::Result::Heartbeat(response));
+                // If the response buffer is full, drop the response. Another heartbeat follows soon.
+                drop(self.responses.try_send(Ok(AppendReply { lane, result })));
+            }
             return Ok(());
         }
         let append = decode_append_request(request)?;
@@ -130,16 +133,29 @@ impl AppendReceiver {
 
 /// Feeds one lane's appends to Raft, and sends back the results in order.
 async fn serve_lane(raft: Raft, lane: u64, requests: mpsc::Receiver<RaftAppendRequest>, responses: ResponseSender) {
-    let mut results = Box::pin(raft.stream_append(ReceiverStream::new(requests)));
+    let results = raft.stream_append(ReceiverStream::new(requests)).map(|result| match result {
+        Ok(result) => encode_append_result(result),
+        Err(fatal) => append_reply::Result::Failed(fatal.to_string()),
+    });
+    let mut results = Box::pin(delay_repeated(Box::pin(results)));
     while let Some(result) = results.next().await {
-        let result = match result {
-            Ok(result) => encode_append_result(result),
-            Err(fatal) => append_reply::Result::Failed(fatal.to_string()),
-        };
         if responses.send(Ok(AppendReply { lane, result: Some(result) })).await.is_err() {
             return;
         }
     }
+}
+
+/// Holds back an item that equals the one before it, until the next is ready or [`REPEATED_RESPONSE_DELAY`] has passed.
+///
+/// Each commit is announced by an append without entries. Its response then shares a write with the next one.
+fn delay_repeated<T: Clone + PartialEq>(items: impl Stream<Item = T> + Unpin) -> impl Stream<Item = T> {
+    stream::unfold((items.peekable(), None), |(mut items, last)| async move {
+        let item = items.next().await?;
+        if last.as_ref() == Some(&item) {
+            drop(timeout(REPEATED_RESPONSE_DELAY, Pin::new(&mut items).peek()).await);
+        }
+        Some((item.clone(), (items, Some(item))))
+    })
 }
 
 /// Handles an append that is not part of a longer lane, usually a heartbeat.
@@ -189,5 +205,21 @@ fn encode_append_result(result: StreamAppendResult<TypeConfig>) -> append_reply:
         Ok(id) => append_reply::Result::Success(matched(id.as_ref())),
         Err(StreamAppendError::Conflict(id)) => append_reply::Result::Conflict(matched(Some(&id))),
         Err(StreamAppendError::HigherVote(vote)) => append_reply::Result::HigherVote(encode_vote(&vote)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_repeated_response_waits_and_only_until_the_next() {
+        let responses = stream::iter([1, 1, 2, 2]).chain(stream::pending());
+        let started_at = Instant::now();
+        let delays: Vec<_> = delay_repeated(responses).take(4).map(|item| (item, started_at.elapsed())).collect().await;
+        let at_once = Duration::ZERO;
+        assert_eq!(delays, [(1, at_once), (1, at_once), (2, at_once), (2, REPEATED_RESPONSE_DELAY)]);
     }
 }

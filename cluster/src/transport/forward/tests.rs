@@ -11,6 +11,7 @@ use rollcall_proto::time::BootTime;
 use rollcall_state::roster::{LostConnection, Roster};
 use rollcall_storage::{EventLog, EventLogOptions};
 use tempfile::TempDir;
+use tokio::io::AsyncWriteExt as _;
 
 use super::link::MAX_FRAME_MESSAGES;
 use super::*;
@@ -18,6 +19,7 @@ use crate::replica::ClusterObserver;
 use crate::replica::feed::EventFeed;
 use crate::replica::replicated::ReplicatedState as _;
 use crate::testing::{TEST_LINK_WINDOW, test_config};
+use crate::transport::socket::NodeSocket;
 
 const ME: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
@@ -336,4 +338,45 @@ async fn new_node_epoch_gets_new_link() {
     let number = old.send(link_message("for the sessions that ended"));
     old.wait_for_ack(number).await;
     assert!(old.has_ended());
+}
+
+/// Returns a socket whose other end is served as a direct link.
+fn direct_link_socket(replica: Arc<RosterReplica>) -> NodeSocket {
+    let (near, far) = tokio::io::duplex(64);
+    let (accepted, sockets) = tokio::sync::mpsc::channel(1);
+    assert!(accepted.try_send(NodeSocket::Encrypted(Box::new(far))).is_ok());
+    tokio::spawn(direct::serve_direct_links(sockets, Arc::default(), replica, Duration::from_secs(2)));
+    NodeSocket::Encrypted(Box::new(near))
+}
+
+#[tokio::test(start_paused = true)]
+async fn direct_link_delivers_and_acknowledges_frames_and_survives_idling() {
+    let dir = TempDir::new().unwrap();
+    let (replica, recorder) = recording_replica(&dir);
+    let (writer, mut acks) = direct::open(direct_link_socket(replica)).await.unwrap();
+    let mut frames = stream::FrameSender::Direct(writer);
+    assert!(frames.send(ForwardFrame { open: Some(forward_open(1, 1)), messages: Vec::new() }).await);
+    for numbers in [1..=20, 15..=30] {
+        assert!(timeout(Duration::from_secs(60), acks.next()).await.is_err(), "keep-alives are not acknowledgements");
+        let last = *numbers.end();
+        assert!(frames.send(ForwardFrame { open: None, messages: frame(numbers) }).await);
+        assert_eq!(acks.next().await.map(|ack| ack.received_up_to), Some(last));
+    }
+    assert_eq!(recorder.topics().len(), 30);
+}
+
+#[tokio::test(start_paused = true)]
+async fn direct_link_ends_when_the_receiver_falls_silent() {
+    let (near, mut far) = tokio::io::duplex(64);
+    far.write_all(b"LINK/\x02").await.unwrap();
+    let (_writer, mut acks) = direct::open(NodeSocket::Encrypted(Box::new(near))).await.unwrap();
+    assert!(matches!(timeout(Duration::from_secs(5), acks.next()).await, Ok(None)));
+}
+
+#[tokio::test]
+async fn direct_link_is_not_opened_to_an_http2_server() {
+    let (near, mut far) = tokio::io::duplex(64);
+    let settings_frame = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    far.write_all(&settings_frame).await.unwrap();
+    assert!(direct::open(NodeSocket::Encrypted(Box::new(near))).await.is_err());
 }

@@ -198,3 +198,33 @@ fn share_groups_are_distinct_by_name_and_filter() {
     assert_eq!(share_members(&routes, "a").0.len(), 3);
     assert_eq!(share_members(&routes, "b").0.len(), 1);
 }
+
+#[test]
+fn matched_filters_change_only_with_the_subscribers_of_the_topic() {
+    let mut table = RouteTable::new(THIS_NODE);
+    let key = |table: &RouteTable, topic| {
+        let matched = table.matched_filters(topic);
+        (matched.ids, matched.version)
+    };
+    table.apply_change(&add_qos1_route_change("fleet/#", "a", THIS_NODE));
+    let first = key(&table, "fleet/1/state");
+    assert!(table.matched_filters("fleet/1/state").deciding_levels.apply_to("fleet/1/state", "fleet/2"));
+    table.apply_change(&add_qos1_route_change("fleet/2/command", "b", THIS_NODE));
+    assert_eq!([key(&table, "fleet/1/state"), key(&table, "fleet/2/state")], [first.clone(), first.clone()]);
+
+    let mut seen = vec![first];
+    let mut assert_new = |table: &RouteTable| {
+        let current = key(table, "fleet/1/state");
+        assert!(!seen.contains(&current), "{current:?}");
+        seen.push(current);
+    };
+    table.apply_change(&add_qos1_route_change("fleet/#", "c", NodeId(2)));
+    assert_new(&table);
+    table.apply_change(&add_qos1_route_change("fleet/+/state", "d", THIS_NODE));
+    assert_new(&table);
+    table.apply_change(&remove_qos1_route_change("fleet/#", "a", THIS_NODE));
+    assert_new(&table);
+    table.clear();
+    table.apply_change(&add_qos1_route_change("fleet/#", "e", THIS_NODE));
+    assert_new(&table);
+}

@@ -1,6 +1,6 @@
 //! The session's handling of SUBSCRIBE and UNSUBSCRIBE, and their acknowledgements.
 
-use super::{MALFORMED_FILTER_REASON, RequestKind, SubscriptionRequest, TOO_MANY_FILTERS_REASON};
+use super::{ITEM_OVERHEAD_BYTES, MALFORMED_FILTER_REASON, RequestKind, SubscriptionRequest, TOO_MANY_FILTERS_REASON};
 use crate::packet::{Packet, PacketId, SubAck, Subscribe, Unsubscribe};
 use crate::reason::ReasonCode;
 use crate::session::{Session, SessionAction, SessionStage, SubscribeRequest, UnsubscribeRequest};
@@ -9,6 +9,9 @@ use crate::topic::{SHARE_PREFIX, TopicError, TopicFilter, is_event_topic, valida
 impl Session {
     pub(in crate::session) fn on_subscribe(&mut self, subscribe: Subscribe) {
         let Subscribe { packet_id, mut filters, properties } = subscribe;
+        let filter_lengths = filters.iter().map(|(filter, _)| filter.len());
+        let property_lengths = properties.user.iter().map(|(name, value)| name.len() + value.len());
+        let size_bytes = request_bytes(filter_lengths.chain(property_lengths));
         let checked = filters.iter().map(|(filter, _)| Ok(self.filter_rejection_code(&TopicFilter::parse(filter)?)));
         let Ok(decided) = checked.collect::<Result<Vec<_>, TopicError>>() else {
             return self.fail_protocol(ReasonCode::MalformedPacket, MALFORMED_FILTER_REASON);
@@ -24,7 +27,7 @@ impl Session {
                 options.retain_as_published = true;
             }
         }
-        if self.register_request(packet_id, RequestKind::Subscribe, decided) {
+        if self.register_request(packet_id, RequestKind::Subscribe, decided, size_bytes) {
             let subscription_id = properties.subscription_id;
             let request = SubscribeRequest { packet_id, filters, subscription_id, user_properties: properties.user };
             self.actions.push_back(SessionAction::Subscribe(Box::new(request)));
@@ -37,22 +40,40 @@ impl Session {
             return self.fail_protocol(ReasonCode::MalformedPacket, MALFORMED_FILTER_REASON);
         }
         let decided = vec![None; filters.len()];
-        if self.register_request(packet_id, RequestKind::Unsubscribe, decided) {
+        let size_bytes = request_bytes(filters.iter().map(|filter| filter.len()));
+        if self.register_request(packet_id, RequestKind::Unsubscribe, decided, size_bytes) {
             self.actions.push_back(SessionAction::Unsubscribe(Box::new(UnsubscribeRequest { packet_id, filters })));
         }
     }
 
     /// Adds a request to the queue. Returns whether the caller has to decide on any of its filters.
-    fn register_request(&mut self, packet_id: PacketId, kind: RequestKind, reasons: Vec<Option<ReasonCode>>) -> bool {
+    fn register_request(
+        &mut self,
+        packet_id: PacketId,
+        kind: RequestKind,
+        reasons: Vec<Option<ReasonCode>>,
+        size_bytes: u32,
+    ) -> bool {
         if self.requests.contains(packet_id) || self.inbound.contains(packet_id) {
             self.fail_protocol(ReasonCode::ProtocolError, "a packet identifier in use [MQTT-2.2.1-3]");
             return false;
         }
-        let request = SubscriptionRequest { packet_id, kind, reasons };
+        let request = SubscriptionRequest { packet_id, kind, size_bytes, reasons };
         let is_pending = request.is_pending();
         self.requests.0.push(request);
         self.flush_request_acks();
         is_pending
+    }
+
+    /// Removes the next action if it is a SUBSCRIBE, so that the caller can handle consecutive ones together.
+    pub fn poll_subscribe(&mut self) -> Option<Box<SubscribeRequest>> {
+        match self.actions.pop_front()? {
+            SessionAction::Subscribe(request) => Some(request),
+            other => {
+                self.actions.push_front(other);
+                None
+            }
+        }
     }
 
     /// Sends the SUBACK, in response to [`SessionAction::Subscribe`]. `reasons` has one code per filter, in order.
@@ -82,7 +103,7 @@ impl Session {
     /// Acknowledges the requests at the front of the queue that have all their reason codes.
     fn flush_request_acks(&mut self) {
         while self.requests.0.first().is_some_and(|request| !request.is_pending()) {
-            let SubscriptionRequest { packet_id, kind, reasons: decided } = self.requests.0.remove(0);
+            let SubscriptionRequest { packet_id, kind, reasons: decided, .. } = self.requests.0.remove(0);
             let reasons: Vec<ReasonCode> = decided.into_iter().flatten().collect();
             let refused = reasons.iter().copied().find(|code| *code == ReasonCode::QuotaExceeded);
             let properties = refused
@@ -107,4 +128,9 @@ impl Session {
         // Events cannot be shared, because each subscriber reads the event log itself.
         (group.is_some() && is_event_topic(filter)).then_some(ReasonCode::TopicFilterInvalid)
     }
+}
+
+/// Returns the memory that a request takes, given the lengths of its filters and properties.
+fn request_bytes(lengths: impl Iterator<Item = usize>) -> u32 {
+    u32::try_from(lengths.map(|length| length + ITEM_OVERHEAD_BYTES).sum::<usize>()).unwrap_or(u32::MAX)
 }

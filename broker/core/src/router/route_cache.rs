@@ -1,0 +1,98 @@
+//! Caches the subscribers of each set of filters that has matched a topic.
+//!
+//! Finding the filters is cheap, and is done for every topic. Merging their subscribers is not. So a million topics
+//! below one wildcard need one entry, and a subscription invalidates only the entries with its own filter.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicIsize, Ordering};
+
+use dashmap::DashMap;
+use rollcall_cluster::Cluster;
+use rollcall_proto::trie::DecidingLevels;
+use rollcall_state::routes::{FilterIds, MatchedFilters};
+
+use super::mailbox::Mailbox;
+use super::topic_routes::TopicRoutes;
+
+/// The maximum size of the cache. That is about 100,000 entries with one subscriber each.
+const MAX_CACHE_BYTES: isize = 64 << 20;
+/// A full cache drops one in this many entries.
+const EVICTED_FRACTION: u32 = 4;
+/// The approximate memory that the map, the allocations and the mailbox of a closed connection add to an entry.
+const ENTRY_OVERHEAD_BYTES: usize = 384;
+
+struct CachedRoutes {
+    /// The [`MatchedFilters::version`] for which the routes were built.
+    version: u64,
+    routes: Arc<TopicRoutes>,
+    size_bytes: isize,
+}
+
+/// The routes of recently matched filters. Every worker thread reads it on the hot path.
+#[derive(Default)]
+pub(super) struct RouteCache {
+    entries: DashMap<FilterIds, CachedRoutes>,
+    /// The size of the entries. It is approximate, because the two are not updated atomically.
+    size_bytes: AtomicIsize,
+}
+
+impl RouteCache {
+    /// Returns the current routes for a topic, and which of its levels have decided them.
+    pub(super) fn get(
+        &self,
+        cluster: &Cluster,
+        connections: &DashMap<u64, Arc<Mailbox>>,
+        topic: &str,
+    ) -> (Arc<TopicRoutes>, DecidingLevels) {
+        let table = cluster.replica().routes();
+        let MatchedFilters { ids, version, deciding_levels } = table.matched_filters(topic);
+        if let Some(cached) = self.entries.get(&ids).filter(|cached| cached.version == version) {
+            return (cached.routes.clone(), deciding_levels);
+        }
+        let routes = Arc::new(TopicRoutes::new(cluster, connections, &table, topic));
+        drop(table);
+        self.insert(ids, version, routes.clone());
+        (routes, deciding_levels)
+    }
+
+    fn insert(&self, ids: FilterIds, version: u64, routes: Arc<TopicRoutes>) {
+        if self.size_bytes.load(Ordering::Relaxed) >= MAX_CACHE_BYTES {
+            self.evict();
+        }
+        let size_bytes = (routes.memory_bytes() + size_of_val(ids.as_slice()) + ENTRY_OVERHEAD_BYTES) as isize;
+        let replaced = self.entries.insert(ids, CachedRoutes { version, routes, size_bytes });
+        self.size_bytes.fetch_add(size_bytes - replaced.map_or(0, |replaced| replaced.size_bytes), Ordering::Relaxed);
+    }
+
+    /// Drops random entries. Evicting by age would add a write to each hit.
+    fn evict(&self) {
+        self.entries.retain(|_, cached| {
+            let is_evicted = rand::random_ratio(1, EVICTED_FRACTION);
+            if is_evicted {
+                self.size_bytes.fetch_sub(cached.size_bytes, Ordering::Relaxed);
+            }
+            !is_evicted
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_cache_keeps_most_entries_and_stays_within_its_size() {
+        let cache = RouteCache::default();
+        for id in 0..1_000 {
+            cache.insert(FilterIds::from_elem(id, 1), 1, Arc::default());
+        }
+        // Each of these takes 1 MiB.
+        for id in 0..65 {
+            cache.insert(FilterIds::from_elem(id, 1 << 17), 1, Arc::default());
+        }
+        let size_bytes: isize = cache.entries.iter().map(|entry| entry.size_bytes).sum();
+        assert_eq!(cache.size_bytes.load(Ordering::Relaxed), size_bytes);
+        assert!(size_bytes < MAX_CACHE_BYTES, "{size_bytes}");
+        assert!((600..900).contains(&cache.entries.len()), "{}", cache.entries.len());
+    }
+}

@@ -1,0 +1,76 @@
+//! Serves other nodes' gRPC requests to the [`LeaderService`]: proposals, ReadIndex requests and lease streams.
+
+use std::sync::Arc;
+
+use rollcall_proto::ids::LogIndex;
+use rollcall_proto::schema::node::{self as wire, confirm_reply, propose_reply};
+use tokio::sync::mpsc;
+use tonic::{Status, Streaming};
+
+use crate::consensus::leader_service::{CommittedBatch, LeaderService};
+use crate::consensus::log_writer::NotLeader;
+
+pub(crate) async fn serve_proposal(
+    leader_service: Arc<LeaderService>,
+    request: wire::ProposeRequest,
+) -> wire::ProposeReply {
+    match leader_service.commit_batch(request.group(), request.batch).await {
+        Ok(CommittedBatch { index, outcomes, time, predecessors }) => wire::ProposeReply {
+            result: Some(propose_reply::Result::Applied(index.0)),
+            outcomes,
+            log_time_ms: time.0,
+            predecessors,
+        },
+        Err(NotLeader(leader)) => {
+            let result = Some(propose_reply::Result::NotLeader(wire::NotLeader::with_leader(leader)));
+            wire::ProposeReply { result, ..wire::ProposeReply::default() }
+        }
+    }
+}
+
+pub(crate) async fn serve_read_index(
+    leader_service: Arc<LeaderService>,
+    request: wire::ConfirmRequest,
+) -> wire::ConfirmReply {
+    let (result, members) = match leader_service.read_index(request.group()).await {
+        Ok((index, members)) => (confirm_reply::Result::Index(index.0), members),
+        Err(NotLeader(leader)) => (confirm_reply::Result::NotLeader(wire::NotLeader::with_leader(leader)), Vec::new()),
+    };
+    wire::ConfirmReply { result: Some(result), members: members.into_iter().map(|member| member.0).collect() }
+}
+
+/// Serves one node's lease stream: grants its leases, records its progress and sends it the barrier. Returns when the
+/// stream closes or this node stops leading.
+pub(crate) async fn serve_follower(
+    leader_service: Arc<LeaderService>,
+    mut requests: Streaming<wire::FollowerReport>,
+    sender: mpsc::Sender<Result<wire::LeaderUpdate, Status>>,
+) {
+    let mut barrier = leader_service.barrier();
+    loop {
+        let grant = tokio::select! {
+            request = requests.message() => match request {
+                Ok(Some(request)) => match request.lease_request_id {
+                    Some(requested_at) => match leader_service.grant_lease(&request).await {
+                        Ok(index) => Some(wire::LeaseGrant { lease_request_id: requested_at, index: index.0 }),
+                        Err(_) if leader_service.leader_term().is_none() => return,
+                        Err(_) => continue,
+                    },
+                    None => {
+                        leader_service.report_applied(request.node(), LogIndex(request.applied_index));
+                        continue;
+                    }
+                },
+                Ok(None) | Err(_) => return,
+            },
+            closed = barrier.changed() => {
+                if closed.is_err() { return }
+                None
+            }
+        };
+        let response = wire::LeaderUpdate { barrier: barrier.borrow_and_update().0, grant };
+        if sender.send(Ok(response)).await.is_err() {
+            return;
+        }
+    }
+}
