@@ -394,8 +394,7 @@ async fn bind(config: &ClusterNodeConfig) -> Result<TcpListener, ClusterStartErr
 /// Spawns the tasks that serve the connections of other nodes.
 fn spawn_servers(server: NodeService, IncomingConnections { grpc, links }: IncomingConnections) {
     let config = server.config.clone();
-    let link_server =
-        serve_direct_links(links, server.inbound_links.clone(), server.replica.clone(), config.rpc_timeout);
+    let link_server = serve_direct_links(links, server.inbound_links.clone(), server.replica.clone(), config.clone());
     config.supervisor.spawn("link server", link_server);
     config.supervisor.spawn("node server", serve(server, grpc));
 }

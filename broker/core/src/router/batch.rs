@@ -13,9 +13,8 @@ use super::topic_routes::TopicRoutes;
 
 /// Consecutive messages with the same routes that have been routed but not yet passed to their subscribers.
 ///
-/// Each subscriber and link is woken once for all of them. Wakeups and cache lines that move
-/// between cores are the largest costs of a message. A batch lasts for at most one turn of a connection, or one frame
-/// of a link.
+/// Each subscriber and link is woken once for all of them. Wakeups and cache lines that move between cores are the
+/// largest costs of a message. A batch lasts for at most one turn of a connection, or one frame of a link.
 #[derive(Default)]
 pub struct PublishBatch {
     pub(super) routes: Option<Arc<TopicRoutes>>,
