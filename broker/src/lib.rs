@@ -10,7 +10,7 @@ pub use rollcall_access::{
 pub use rollcall_config::version;
 pub use rollcall_server::{Builder, ClusterHandle, NodeFailure, NodeHandle, StartError};
 
-/// Returns a [`Builder`] with the default configuration, whose nodes serve the live page.
+/// Returns a [`Builder`] with the default configuration and the embedded web UI (the live page).
 pub fn builder() -> Builder {
     Builder::new(rollcall_web::FILES)
 }

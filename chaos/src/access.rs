@@ -8,7 +8,7 @@ mod registry;
 
 use clap::Args;
 
-use crate::access::clients::{AccessLoad, METRIC_NAMES, RoundMetrics};
+use crate::access::clients::{AccessLoadArgs, METRIC_NAMES, RoundMetrics};
 use crate::check::fail_on_violations;
 use crate::cluster::ChaosCluster;
 use crate::options::ClusterArgs;
@@ -30,7 +30,7 @@ pub struct AccessArgs {
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     #[command(flatten)]
-    load: AccessLoad,
+    load: AccessLoadArgs,
     /// Maximum cost with users and policies, as a multiple of the cost without them.
     #[arg(long = "most", value_name = "MOST", default_value_t = 1.1)]
     max_ratio: f64,

@@ -153,7 +153,7 @@ impl ChaosCluster {
     pub fn finish(mut self, result: anyhow::Result<()>) -> anyhow::Result<()> {
         let mut errors: Vec<String> = result.err().into_iter().map(|error| format!("{error:#}")).collect();
         for node in &mut self.nodes {
-            errors.extend(node.process.stop().err().map(|error| error.to_string()));
+            errors.extend(node.process.kill_if_running().err().map(|error| error.to_string()));
         }
         if errors.is_empty() {
             return Ok(());

@@ -37,7 +37,7 @@ use crate::run::client_pool::ClientPool;
 use crate::run::clients::ClientKind;
 use crate::run::event_archive::EventArchive;
 use crate::run::inject::ChaosInjector;
-use crate::run::presence_script::PresenceScript;
+use crate::run::presence_script::PresenceExampleProcess;
 use crate::run::profile::Scenario;
 use crate::run::schedule::{FaultKind, FaultSchedule};
 use crate::{check, gather, presence, shared_groups};
@@ -239,7 +239,7 @@ async fn execute(
     }
     let archive = arguments.max_stored_events.map(|max_stored| EventArchive::start(cluster, max_stored));
     let clients = ClientPool::start(cluster, scenario, seed, recorder).await?;
-    let presence_script = PresenceScript::start(cluster)?;
+    let presence_script = PresenceExampleProcess::start(cluster)?;
     let injector =
         ChaosInjector::new(recorder, clients.storm_count(), clients.active_nodes(), arguments.max_stored_events);
     let duration = scenario.duration;

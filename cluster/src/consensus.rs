@@ -1,6 +1,7 @@
 //! Gets commands into the replicated logs: batching and proposing, the leader's side, leases, heartbeats, and the glue
 //! to openraft.
 
+pub(crate) mod batch_committer;
 pub(crate) mod changes;
 pub(crate) mod cluster_clock;
 pub(crate) mod context;
@@ -13,7 +14,6 @@ pub(crate) mod leader_service;
 pub mod lease;
 pub(crate) mod lease_renewer;
 mod liveness;
-pub(crate) mod log_writer;
 pub(crate) mod partition;
 pub(crate) mod peer_monitor;
 pub(crate) mod propose;

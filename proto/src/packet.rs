@@ -157,7 +157,7 @@ impl PacketType {
         }
     }
 
-    /// Returns the name used in the specification, such as `CONNACK_BYTES`.
+    /// Returns the name used in the specification, such as `CONNACK`.
     pub fn name(self) -> &'static str {
         match self {
             PacketType::Connect => "CONNECT",

@@ -127,9 +127,9 @@ fn word_has_nul_or_wildcard(chunk: [u8; 8]) -> bool {
     const HIGH_BITS: u64 = u64::from_ne_bytes([0x80; 8]);
     // `+` and `#` differ only in this bit.
     const WILDCARD_DIFFERENCE_BIT: u64 = u64::from_ne_bytes([b'+' ^ b'#'; 8]);
-    const PLUS_BYTES: u64 = u64::from_ne_bytes([b'+'; 8]);
+    const PLUS_IN_EACH_BYTE: u64 = u64::from_ne_bytes([b'+'; 8]);
     let word = u64::from_ne_bytes(chunk);
-    let wildcards = (word | WILDCARD_DIFFERENCE_BIT) ^ PLUS_BYTES;
+    let wildcards = (word | WILDCARD_DIFFERENCE_BIT) ^ PLUS_IN_EACH_BYTE;
     // The result is non-zero if and only if one of the word's bytes is zero.
     let zero_byte = |word: u64| word.wrapping_sub(LOW_BITS) & !word & HIGH_BITS;
     (zero_byte(word) | zero_byte(wildcards)) != 0

@@ -16,7 +16,7 @@ use crate::ports;
 pub const PRODUCT_KEY: &str = "a1B2c3D4e5F";
 
 /// Three nodes with device listeners and the product [`PRODUCT_KEY`].
-pub struct DeviceFleet {
+pub struct DeviceTestCluster {
     pub cluster: TestCluster,
     /// Node *i* has its MQTT device listener on this port + 2*i*, and its HTTP one on the next.
     first_port: u16,
@@ -33,13 +33,13 @@ pub struct FleetAddresses {
 #[derive(Debug, Clone)]
 pub struct FleetDevice(pub String);
 
-impl DeviceFleet {
+impl DeviceTestCluster {
     /// Starts three nodes, and creates the product.
     pub async fn start(settings: &[&str]) -> Self {
         Self::start_customized(settings, |_| {}).await
     }
 
-    /// Like [`DeviceFleet::start`], but `customize` can modify each node's spec first.
+    /// Like [`DeviceTestCluster::start`], but `customize` can modify each node's spec first.
     pub async fn start_customized(settings: &[&str], customize: impl Fn(&mut NodeSpec)) -> Self {
         let first_port = ports::reserve_consecutive(6);
         let cluster = TestCluster::start_customized(3, settings, |spec| {
@@ -51,7 +51,7 @@ impl DeviceFleet {
             spec.settings.push(format!("device_http.bind=127.0.0.1:{http}"));
             customize(spec);
         });
-        let fleet = DeviceFleet { cluster: cluster.await, first_port };
+        let fleet = DeviceTestCluster { cluster: cluster.await, first_port };
         let product = json!({ "product_secret": "product-secret" });
         assert_eq!(fleet.put(&format!("products/{PRODUCT_KEY}"), &product).await, StatusCode::CREATED);
         fleet

@@ -23,14 +23,14 @@ pub use proxy::{FaultProxy, ProxyMode};
 pub const SINK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends a request to `/api/v1/sinks/{path}` on the first node. An error contains the node's response.
-pub async fn sink_request(cluster: &TestCluster, method: Method, path: &str, body: Value) -> Result<(), ApiError> {
+pub async fn call_sink_api(cluster: &TestCluster, method: Method, path: &str, body: Value) -> Result<(), ApiError> {
     let response = cluster.nodes[0].api().request(method, &format!("/api/v1/sinks/{path}"), Some(&body)).await?;
     ensure_success(response).await.map(drop)
 }
 
 /// Creates or replaces a sink. Panics if the node rejects it.
 pub async fn set_sink(cluster: &TestCluster, name: &str, sink: Value) {
-    sink_request(cluster, Method::PUT, name, sink).await.expect("failed to set the sink");
+    call_sink_api(cluster, Method::PUT, name, sink).await.expect("failed to set the sink");
 }
 
 /// Waits until the sink's status satisfies `predicate`, and returns it.

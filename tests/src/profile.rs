@@ -10,7 +10,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::client::HANG_TIMEOUT;
 use crate::cluster::TestCluster;
-use crate::fleet::DeviceFleet;
+use crate::fleet::DeviceTestCluster;
 use crate::node::NodeSpec;
 
 /// Settings under which a slow machine causes no refusals and few elections. A test's own settings override them.
@@ -83,9 +83,9 @@ impl TestProfile {
         .await
     }
 
-    /// [`DeviceFleet::start`] with this profile's settings.
-    pub async fn start_fleet(self) -> DeviceFleet {
-        DeviceFleet::start_customized(&self.prepare(&[]), ignore_system_certificates).await
+    /// [`DeviceTestCluster::start`] with this profile's settings.
+    pub async fn start_fleet(self) -> DeviceTestCluster {
+        DeviceTestCluster::start_customized(&self.prepare(&[]), ignore_system_certificates).await
     }
 
     /// Prepares this process for a cluster, and returns this profile's settings followed by `settings`.

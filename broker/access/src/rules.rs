@@ -107,7 +107,7 @@ impl<'a> AccessRequest<'a> {
     }
 
     /// Returns the request to subscribe to exactly the topic of this delivery.
-    pub fn to_subscribe_for(delivery: &'a Delivery) -> Self {
+    pub fn subscribe_from_delivery(delivery: &'a Delivery) -> Self {
         AccessRequest::Subscribe { filter: &delivery.message.topic, qos: delivery.qos }
     }
 

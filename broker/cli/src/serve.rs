@@ -49,7 +49,7 @@ pub fn run(
             // Startup must be interruptible: a node with damaged files may wait a long time for its peers.
             _ = stop.wait_for(|stop| *stop) => return Ok(()),
         };
-        idle_policy.attach(&server);
+        idle_policy.enable_interval_polling(&server);
         server.node.cluster.supervisor().spawn("SIGHUP", reload_on_hangup(hangup, server.reloader.clone()));
         // An error means that the sender is gone, which also means to stop.
         server.run_until(async { drop(stop.wait_for(|stop| *stop).await) }).await?;

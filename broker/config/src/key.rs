@@ -198,7 +198,7 @@ pub enum ReloadBehavior {
 }
 
 impl ReloadBehavior {
-    /// Returns the word that the admin API, the JSON Schema and the reference use.
+    /// Returns the label of this reload behavior in the admin API, the JSON Schema and the reference.
     pub fn as_str(self) -> &'static str {
         match self {
             ReloadBehavior::Restart => "restart",

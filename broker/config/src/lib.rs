@@ -43,7 +43,7 @@ pub use sections::{
     SystemTopicsSection, UnknownUsernameAction, UsernameSource, access,
 };
 pub use source::{ConfigSources, ValueOrigin, key_from_env_var};
-pub use table::current_and_former_names;
+pub use table::key_name_with_alias;
 pub use units::{format_duration, format_size, parse_duration, parse_size};
 pub use validation::addresses_conflict;
 pub use value_type::is_valid_name;

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::error::ConfigErrors;
 use super::key::ReloadBehavior;
 use super::resolve::EffectiveConfig;
-use super::table::current_and_former_names;
+use super::table::key_name_with_alias;
 
 /// The keys whose values a reload found changed. A renamed key is listed under both its current and its former name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -57,7 +57,7 @@ impl ConfigChanges {
             ReloadBehavior::Restart => &mut self.needs_restart,
             ReloadBehavior::Bootstrap => &mut self.only_seeds,
         };
-        list.extend(current_and_former_names(name));
+        list.extend(key_name_with_alias(name));
         list.sort();
     }
 }

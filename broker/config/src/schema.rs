@@ -15,7 +15,7 @@ pub fn json_schema() -> Value {
     let mut root = empty_section("Configuration of Rollcall.");
     root["$schema"] = json!("http://json-schema.org/draft-07/schema#");
     for section in sections() {
-        let schema = section_schema(&mut root, &section.name);
+        let schema = get_or_insert_section(&mut root, &section.name);
         schema["description"] = json!(section.description);
         for key in &section.keys {
             schema["properties"][key.leaf()] = key_schema(key);
@@ -32,7 +32,7 @@ fn empty_section(description: &str) -> Value {
 }
 
 /// Returns the schema of the section `name`, and creates it if it does not exist yet.
-fn section_schema<'a>(root: &'a mut Value, name: &str) -> &'a mut Value {
+fn get_or_insert_section<'a>(root: &'a mut Value, name: &str) -> &'a mut Value {
     name.split('.').fold(root, |parent, part| {
         if part == NAME_PLACEHOLDER {
             parent["propertyNames"] = json!({ "pattern": "^[a-z0-9_-]{1,64}$" });

@@ -39,7 +39,7 @@ pub(crate) fn find_key(name: &str) -> Option<(String, &'static KeySpec)> {
 /// Returns the current full name of the key `name`, followed by its former name if it was renamed.
 ///
 /// `name` may be either of the two. The result is empty if there is no such key.
-pub fn current_and_former_names(name: &str) -> Vec<String> {
+pub fn key_name_with_alias(name: &str) -> Vec<String> {
     let Some((current_name, key)) = find_key(name) else { return Vec::new() };
     [current_name].into_iter().chain(key.former_name(name)).collect()
 }

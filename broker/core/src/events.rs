@@ -103,7 +103,7 @@ pub enum EventJson<'a> {
     Disconnected(DisconnectedEventJson<'a>),
     Subscription(SubscriptionEventJson<'a>),
     Certificate(CertificateEventJson<'a>),
-    Client(ClientEventJson<'a>),
+    Client(ClientRegistryEventJson<'a>),
     Online(OnlineEventJson<'a>),
     Offline(OfflineEventJson<'a>),
     Unknown(UnknownEventJson<'a>),
@@ -204,7 +204,7 @@ pub struct CertificateEventJson<'a> {
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(as = ClientShape))]
-pub struct ClientEventJson<'a> {
+pub struct ClientRegistryEventJson<'a> {
     event: &'static str,
     timestamp: u64,
     node: &'a str,
@@ -340,8 +340,8 @@ fn certificate_json<'a>(
     }
 }
 
-fn client_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a ClientChange) -> ClientEventJson<'a> {
-    ClientEventJson {
+fn client_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a ClientChange) -> ClientRegistryEventJson<'a> {
+    ClientRegistryEventJson {
         event: name(event),
         timestamp: event.time_ms,
         node,

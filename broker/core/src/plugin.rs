@@ -67,7 +67,7 @@ pub trait Dialect: Send + Sync + 'static {
 
     /// Returns the client id of the only recipient if `topic` addresses a direct message. Such a message ignores
     /// subscriptions and is never retained. This may be called several times for one message.
-    fn direct_recipient<'a>(&self, _topic: &'a str) -> Option<&'a str> {
+    fn direct_recipient_from_topic<'a>(&self, _topic: &'a str) -> Option<&'a str> {
         None
     }
 }

@@ -147,7 +147,7 @@ impl Router {
     }
 
     /// Samples this node's activity and persists the history in `file`. Never returns.
-    pub async fn record_history(self: Arc<Self>, file: PathBuf) {
+    pub async fn run_activity_sampler(self: Arc<Self>, file: PathBuf) {
         self.history.run_sampler(file, || self.connection_count()).await;
     }
 

@@ -293,7 +293,7 @@ impl AdminClient<'_> {
             CtlCommand::Packets { client_id, time } => node.record_packets(client_id, *time),
             CtlCommand::Events(args) => node.run_events(args),
             CtlCommand::Audit { search, last } => node.show_audit(search.as_deref(), *last),
-            CtlCommand::Reasons => node.show_disconnect_reasons(),
+            CtlCommand::Reasons => node.show_reason_reference(),
             CtlCommand::Activity => node.show_activity(),
             CtlCommand::Health => node.show_health(),
             CtlCommand::Change { number } => {

@@ -26,7 +26,7 @@ impl AdminClient<'_> {
     }
 
     /// Prints each disconnect reason with its cause and its remedy.
-    pub(super) fn show_disconnect_reasons(&self) -> Result<(), CtlError> {
+    pub(super) fn show_reason_reference(&self) -> Result<(), CtlError> {
         self.show("reasons", |list| {
             for explanation in list["items"].as_array().into_iter().flatten() {
                 let text = |name: &str| explanation[name].as_str().unwrap_or_default().replace('`', "");

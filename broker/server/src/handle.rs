@@ -33,7 +33,7 @@ impl NodeHandle {
     pub(crate) async fn start(effective: EffectiveConfig, options: ServerOptions) -> Result<Self, StartError> {
         let runtime = NodeRuntime::new(&effective.config.node.name)?;
         let server = join_task(runtime.handle.spawn(Server::start(effective, options))).await?;
-        runtime.idle_policy.attach(&server);
+        runtime.idle_policy.enable_interval_polling(&server);
         let (stop, stopped) = oneshot::channel();
         Ok(NodeHandle {
             node: server.node.clone(),

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::webhook::{ValidationFailure, WebhookDestination};
 
-/// The registry section with each webhook's [`WebhookPermission`], by sink name.
+/// The registry section that records, by sink name, whether each webhook's endpoint has agreed to receive events.
 pub const WEBHOOK_PERMISSIONS_SECTION: &str = "sink-permissions";
 
 /// The delay before validation is retried after it has failed.

@@ -192,7 +192,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         while batch.len() < max_items {
             let Some(seq) = self.take_next_lane_head(now_ms, batch.len()) else { break };
             max_items = max_items.min(self.max_batch_size_with(seq));
-            batch.extend(self.take_from_lane(seq, max_items - batch.len(), max_items));
+            batch.extend(self.batchable_in_lane(seq, max_items - batch.len(), max_items));
         }
         batch.sort_unstable();
         batch.iter().filter_map(|seq| Some(self.entries.get(seq)?.item.clone())).collect()
@@ -239,7 +239,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
 
     /// Returns `first` and the items behind it that may share its batch: at most `remaining_capacity` items, for a
     /// batch of `max_items`.
-    fn take_from_lane(&self, first: Seq, remaining_capacity: usize, max_items: usize) -> Vec<Seq> {
+    fn batchable_in_lane(&self, first: Seq, remaining_capacity: usize, max_items: usize) -> Vec<Seq> {
         let lane = self.lane_of(first);
         let followers = lane.into_iter().flatten().copied().skip(1);
         let batchable = followers.take_while(|seq| {

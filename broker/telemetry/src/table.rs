@@ -10,10 +10,10 @@ const fn label(name: &'static str, values: LabelValues) -> LabelSpec {
 
 const CERT_LABEL: LabelSpec =
     label("cert", LabelValues::Dynamic("listeners with TLS, and `cluster` for the links between nodes"));
-const GROUP_LABEL: LabelSpec = label("group", LabelValues::Dynamic("Raft groups: `roster` and `shard-…`"));
+const RAFT_GROUP_LABEL: LabelSpec = label("group", LabelValues::Dynamic("Raft groups: `roster` and `shard-…`"));
 const LEASE_LABEL: LabelSpec = label("lease", LabelValues::Fixed(&["route", "node"]));
 const LISTENER_LABEL: LabelSpec = label("listener", LabelValues::Dynamic("listeners"));
-const LOG_LABEL: LabelSpec = label("log", LabelValues::Fixed(&["roster", "shard"]));
+const RAFT_LOG_LABEL: LabelSpec = label("log", LabelValues::Fixed(&["roster", "shard"]));
 const NODE_LABEL: LabelSpec = label("node", LabelValues::Dynamic("other nodes"));
 const PRESENCE_GROUP_LABEL: LabelSpec = label("group", LabelValues::Dynamic("presence groups"));
 const PRESENCE_STATE_LABEL: LabelSpec = label("state", LabelValues::Fixed(&["online", "offline"]));
@@ -209,24 +209,24 @@ table! {
     SINK_FAILURES: "rollcall_sink_failures_total", Counter, "times", [SINK_LABEL], "Failed requests from this node.";
 }
 "Raft" {
-    RAFT_LEADER: "rollcall_raft_leader", Gauge, "", [GROUP_LABEL],
+    RAFT_LEADER: "rollcall_raft_leader", Gauge, "", [RAFT_GROUP_LABEL],
         "1 if this node leads the group and a majority follows it.";
-    RAFT_FOLLOWING: "rollcall_raft_following", Gauge, "", [GROUP_LABEL],
+    RAFT_FOLLOWING: "rollcall_raft_following", Gauge, "", [RAFT_GROUP_LABEL],
         "1 if this node has recently heard from another node that leads the group.";
-    RAFT_VOTERS: "rollcall_raft_voters", Gauge, "nodes", [GROUP_LABEL], "Voters in the group.";
-    RAFT_TERM: "rollcall_raft_term", Gauge, "terms", [GROUP_LABEL], "The current term, which rises with each election.";
-    RAFT_LAST: "rollcall_raft_last_index", Gauge, "entries", [GROUP_LABEL], "Index of the last entry in this node's log.";
-    RAFT_APPLIED: "rollcall_raft_applied_index", Gauge, "entries", [GROUP_LABEL],
+    RAFT_VOTERS: "rollcall_raft_voters", Gauge, "nodes", [RAFT_GROUP_LABEL], "Voters in the group.";
+    RAFT_TERM: "rollcall_raft_term", Gauge, "terms", [RAFT_GROUP_LABEL], "The current term, which rises with each election.";
+    RAFT_LAST: "rollcall_raft_last_index", Gauge, "entries", [RAFT_GROUP_LABEL], "Index of the last entry in this node's log.";
+    RAFT_APPLIED: "rollcall_raft_applied_index", Gauge, "entries", [RAFT_GROUP_LABEL],
         "Index of the last entry that this node has applied.";
-    RAFT_LAG: "rollcall_raft_follower_lag_entries", Gauge, "entries", [GROUP_LABEL, NODE_LABEL],
+    RAFT_LAG: "rollcall_raft_follower_lag_entries", Gauge, "entries", [RAFT_GROUP_LABEL, NODE_LABEL],
         "Entries that another member still lacks. Only the group's leader reports it.";
-    RAFT_SNAPSHOT: "rollcall_raft_snapshot_index", Gauge, "entries", [GROUP_LABEL],
+    RAFT_SNAPSHOT: "rollcall_raft_snapshot_index", Gauge, "entries", [RAFT_GROUP_LABEL],
         "Index of the last entry in this node's newest snapshot.";
-    RAFT_SNAPSHOT_BYTES: "rollcall_raft_snapshot_bytes", Gauge, "bytes", [GROUP_LABEL],
+    RAFT_SNAPSHOT_BYTES: "rollcall_raft_snapshot_bytes", Gauge, "bytes", [RAFT_GROUP_LABEL],
         "Size of the newest snapshot on disk.";
-    RAFT_COMMIT_SECONDS: "rollcall_raft_commit_seconds", LATENCY_HISTOGRAM, "seconds", [LOG_LABEL],
+    RAFT_COMMIT_SECONDS: "rollcall_raft_commit_seconds", LATENCY_HISTOGRAM, "seconds", [RAFT_LOG_LABEL],
         "Time from sending a batch to the leader until it is durable on a majority and applied.";
-    RAFT_BATCH_COMMANDS: "rollcall_raft_batch_commands", BATCH_SIZE_HISTOGRAM, "commands", [LOG_LABEL],
+    RAFT_BATCH_COMMANDS: "rollcall_raft_batch_commands", BATCH_SIZE_HISTOGRAM, "commands", [RAFT_LOG_LABEL],
         "Commands per batch from this node.";
     LOG_SYNC_SECONDS: "rollcall_log_sync_seconds", LATENCY_HISTOGRAM, "seconds", [], "Time to sync the write-ahead log to disk.";
     LOG_WRITTEN: "rollcall_log_written_bytes_total", Counter, "bytes", [], "Bytes written to the write-ahead log.";

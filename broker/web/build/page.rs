@@ -49,7 +49,7 @@ fn bundle(work_dir: &Path, page_dir: &Path) -> io::Result<()> {
 /// Replaces `target` with a copy of a file or a directory.
 fn replace_with_copy(source: &Path, target: &Path) -> io::Result<()> {
     if !source.is_dir() {
-        // Not `fs::replace_with_copy`: the copy of a read-only source could not be replaced by the next build.
+        // Not `fs::copy`: the copy of a read-only source could not be replaced by the next build.
         return fs::write(target, fs::read(source)?);
     }
     if target.exists() {

@@ -32,7 +32,7 @@ const FIRST_CLIENT_NUMBER: u32 = 100;
 const PUBLISH_BATCH_SIZE: u32 = 50;
 
 #[derive(Debug, Clone, Copy, Args)]
-pub struct AccessLoad {
+pub struct AccessLoadArgs {
     /// Connects per round, for anonymous and for authenticated clients each.
     #[arg(long, default_value_t = 9_000)]
     connects: u32,
@@ -41,7 +41,7 @@ pub struct AccessLoad {
     publishes: u32,
 }
 
-impl AccessLoad {
+impl AccessLoadArgs {
     /// Runs one round against `cluster`.
     ///
     /// # Errors

@@ -29,7 +29,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A running Python process with the example script.
-pub struct PresenceScript {
+pub struct PresenceExampleProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
     _dir: TempDir,
@@ -38,7 +38,7 @@ pub struct PresenceScript {
 /// The epoch of each online client id.
 type OnlineTable = BTreeMap<String, u64>;
 
-impl PresenceScript {
+impl PresenceExampleProcess {
     /// Starts the script. Returns `None` if Python is not installed.
     ///
     /// # Errors

@@ -205,7 +205,8 @@ impl PresenceView {
         let of_client_id = read_row::<RefusalRow>(&self.refusals, client_id.as_bytes())?;
         let name_row = name.map(|name| read_row::<NameRow>(&self.names, name.as_bytes())).transpose()?.flatten();
         let refusals = [in_row, of_client_id, name_row.and_then(|row| row.refusal)].into_iter().flatten();
-        let latest = refusals.filter(|refusal| self.is_refusal_known(refusal, at_ms)).max_by_key(|refusal| refusal.seq);
+        let latest =
+            refusals.filter(|refusal| self.is_refusal_visible_at(refusal, at_ms)).max_by_key(|refusal| refusal.seq);
         Ok(latest.map(|refusal| LastRefusal {
             reason: known_reason(refusal.reason).unwrap_or(Reason::ServerInternalError),
             at_ms: refusal.at_ms,
@@ -216,7 +217,7 @@ impl PresenceView {
     }
 
     /// Returns whether a refusal has not expired, and had happened by `at_ms`.
-    pub(crate) fn is_refusal_known(&self, refusal: &RefusalRow, at_ms: Option<u64>) -> bool {
+    pub(crate) fn is_refusal_visible_at(&self, refusal: &RefusalRow, at_ms: Option<u64>) -> bool {
         (self.expired_before_ms..=at_ms.unwrap_or(u64::MAX)).contains(&refusal.at_ms)
     }
 }

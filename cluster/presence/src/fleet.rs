@@ -105,7 +105,7 @@ impl PresenceView {
     /// Calls `visit` once for each client: first for those that have connected, in the order of their ids.
     pub(crate) fn scan_fleet(&self, scan: FleetScan<'_>, visit: &mut dyn FnMut(&ScannedClient<'_>)) -> Result<()> {
         let registered = scan.registered.filter(|registered| registered.keys().next().is_some());
-        let refused = if scan.includes_refused { self.known_refusals(scan.at_ms)? } else { Vec::new() };
+        let refused = if scan.includes_refused { self.unexpired_refusals_at(scan.at_ms)? } else { Vec::new() };
         let has_other_sources = registered.is_some() || !refused.is_empty();
         let mut visited = VisitedNames::default();
         let skips_profiles = scan.skips_profiles && !has_other_sources;
@@ -177,7 +177,7 @@ impl PresenceView {
         Ok(())
     }
 
-    /// Returns the present state of a client's intervals, for which its row is enough.
+    /// Returns the state after a client's last ended connection, from its row alone. An open connection is ignored.
     fn current_interval_state(&self, row: &ClientRow) -> IntervalState {
         if row.status.last_end_ms < self.expired_before_ms {
             return IntervalState::default();
@@ -231,12 +231,12 @@ impl PresenceView {
     }
 
     /// Returns the recently refused client ids, each with its refusal.
-    pub(crate) fn known_refusals(&self, at_ms: Option<u64>) -> Result<Vec<(String, RefusalRow)>> {
+    pub(crate) fn unexpired_refusals_at(&self, at_ms: Option<u64>) -> Result<Vec<(String, RefusalRow)>> {
         let mut found = Vec::new();
         for entry in self.refusals.iter()? {
             let (key, value) = entry?;
             let refusal = RefusalRow::decode(value.value())?;
-            if self.is_refusal_known(&refusal, at_ms) {
+            if self.is_refusal_visible_at(&refusal, at_ms) {
                 found.push((key_as_text(key.value())?.to_owned(), refusal));
             }
         }

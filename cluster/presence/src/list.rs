@@ -128,7 +128,7 @@ impl PresenceView {
         refused.client_ids.contains(scanned.client.client_id)
             || match scanned.source {
                 ScanSource::Connected { row, .. } => {
-                    row.profile.refusal.as_ref().is_some_and(|refusal| self.is_refusal_known(refusal, at_ms))
+                    row.profile.refusal.as_ref().is_some_and(|refusal| self.is_refusal_visible_at(refusal, at_ms))
                         || row.registered_key().is_some_and(|key| is_refused_key(&key))
                 }
                 ScanSource::Registered(client) => is_refused_key(&client.key()),
@@ -137,9 +137,9 @@ impl PresenceView {
     }
 
     fn refused_names(&self, at_ms: Option<u64>) -> Result<RefusedNames> {
-        let client_ids = self.known_refusals(at_ms)?.into_iter().map(|(client_id, _)| client_id).collect();
+        let client_ids = self.unexpired_refusals_at(at_ms)?.into_iter().map(|(client_id, _)| client_id).collect();
         let mut registered_keys = HashSet::new();
-        let is_known = |refusal: RefusalRow| self.is_refusal_known(&refusal, at_ms);
+        let is_known = |refusal: RefusalRow| self.is_refusal_visible_at(&refusal, at_ms);
         for entry in self.names.iter()? {
             let (key, value) = entry?;
             if NameRow::decode(value.value())?.refusal.is_some_and(is_known) {

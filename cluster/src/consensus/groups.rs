@@ -20,9 +20,9 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use tracing::{Instrument as _, Span};
 
+use crate::consensus::batch_committer::{BatchCommitter, NotLeader};
 use crate::consensus::heartbeat::HeartbeatResponses;
 use crate::consensus::liveness::GroupLiveness;
-use crate::consensus::log_writer::{LogWriter, NotLeader};
 use crate::consensus::raft::heartbeat_acks::HeartbeatAcks;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::machine::GroupStateMachine;
@@ -75,7 +75,7 @@ pub enum GroupError {
 pub(crate) struct RaftGroup {
     pub group_id: GroupId,
     pub raft: Raft,
-    pub log_writer: LogWriter,
+    pub batch_committer: BatchCommitter,
     pub store: LogStore,
     pub snapshots: SnapshotStore,
     pub state: Arc<dyn ReplicatedState>,
@@ -393,13 +393,14 @@ impl RaftGroups {
         };
         self.env.supervisor.spawn("Raft group", watcher.instrument(group_span(group_id)));
         let liveness = Arc::new(GroupLiveness::new(leader_timeout(&self.env.raft_config, self.env.me, group_id)));
-        let log_writer = LogWriter::new(raft.clone(), state.clone(), self.env.clock.clone(), liveness.clone());
+        let batch_committer =
+            BatchCommitter::new(raft.clone(), state.clone(), self.env.clock.clone(), liveness.clone());
         let read_index_timeout = 2 * Duration::from_millis(self.env.raft_config.election_timeout_max);
         let env = self.env.clone();
         let group = RaftGroup {
             group_id,
             raft,
-            log_writer,
+            batch_committer,
             store,
             snapshots,
             state,

@@ -8,9 +8,9 @@ use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeId};
 use rollcall_proto::schema::node::{ConfirmRequest, ProposeRequest, confirm_reply, propose_reply};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::consensus::batch_committer::NotLeader;
 use crate::consensus::context::NodeContext;
 use crate::consensus::leader_service::CommittedBatch;
-use crate::consensus::log_writer::NotLeader;
 use crate::node::clock::boottime;
 use crate::replica::pending::InFlightBatch;
 use crate::transport::call_stream::{CallStream, StreamableCall};

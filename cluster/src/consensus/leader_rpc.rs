@@ -7,8 +7,8 @@ use rollcall_proto::schema::node::{self as wire, confirm_reply, propose_reply};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
+use crate::consensus::batch_committer::NotLeader;
 use crate::consensus::leader_service::{CommittedBatch, LeaderService};
-use crate::consensus::log_writer::NotLeader;
 
 pub(crate) async fn serve_proposal(
     leader_service: Arc<LeaderService>,

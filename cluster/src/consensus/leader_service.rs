@@ -18,10 +18,10 @@ use rollcall_proto::schema::shard;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use tokio::sync::{Notify, watch};
 
+use crate::consensus::batch_committer::NotLeader;
 use crate::consensus::cluster_clock::ClusterClock;
 use crate::consensus::groups::{RaftGroup, RaftGroups};
 use crate::consensus::lease::LeaseTable;
-use crate::consensus::log_writer::NotLeader;
 use crate::consensus::partition::PartitionDetector;
 use crate::node::clock::boottime;
 use crate::replica::RosterReplica;
@@ -82,7 +82,8 @@ impl LeaderService {
         let group = self.groups.get(group_id).ok_or(NotLeader(None))?;
         let Some(term) = group.leader_term() else { return Err(NotLeader(group.leader())) };
         if group_id == GroupId::ROSTER {
-            let index = group.log_writer.commit(term, self.add_timestamp(self.validate_batch(term, batch)?)).await?;
+            let index =
+                group.batch_committer.commit(term, self.add_timestamp(self.validate_batch(term, batch)?)).await?;
             return Ok(CommittedBatch {
                 index: LogIndex(index),
                 outcomes: Vec::new(),
@@ -96,7 +97,7 @@ impl LeaderService {
         if decoded.node() != self.replica.node_id() {
             self.rounds.record_commands(decoded.commands.len());
         }
-        let index = group.log_writer.commit(term, batch).await?;
+        let index = group.batch_committer.commit(term, batch).await?;
         let outcomes = shard.outcomes_of(&decoded);
         let predecessors = shard.predecessors(&decoded);
         Ok(CommittedBatch { index: LogIndex(index), outcomes, time: shard.log_time_now(), predecessors })

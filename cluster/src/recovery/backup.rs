@@ -28,7 +28,7 @@ use crate::node::blocking::run_blocking;
 use crate::node::clock::wall_ms;
 use crate::presence::transfer::read_chunk;
 use file::BackupOutput;
-use part::{GroupCapture, GroupCaptureError, LeaderConnection};
+use part::{GroupBackupStream, GroupCaptureError, LeaderConnection};
 use rollcall_proto::ids::{GroupId, Seq};
 
 /// How often pausing all groups is attempted. An election can make an attempt fail.
@@ -49,7 +49,7 @@ pub struct BackupPauseError(GroupCaptureError);
 pub struct ClusterBackup {
     context: Arc<NodeContext>,
     /// One per group, starting with the roster.
-    parts: Vec<GroupCapture>,
+    parts: Vec<GroupBackupStream>,
     /// This node's presence history, as of an event before the frozen states.
     presence: Option<PresenceExport>,
 }
@@ -85,12 +85,12 @@ async fn export_presence(context: &NodeContext) -> Option<PresenceExport> {
 }
 
 /// Pauses all groups, and resumes them once every leader has frozen its state.
-async fn capture_all_groups(context: &Arc<NodeContext>) -> Result<Vec<GroupCapture>, GroupCaptureError> {
+async fn capture_all_groups(context: &Arc<NodeContext>) -> Result<Vec<GroupBackupStream>, GroupCaptureError> {
     let groups = GroupId::ROSTER.0..=context.replica.roster().shard_count();
     let leaders = try_join_all(groups.map(|group| LeaderConnection::connect(context, GroupId(group)))).await?;
     let started_at = Instant::now();
-    let mut parts = try_join_all(leaders.into_iter().map(|leader| GroupCapture::pause(context, leader))).await?;
-    try_join_all(parts.iter_mut().map(GroupCapture::resume)).await?;
+    let mut parts = try_join_all(leaders.into_iter().map(|leader| GroupBackupStream::pause(context, leader))).await?;
+    try_join_all(parts.iter_mut().map(GroupBackupStream::resume)).await?;
     tracing::info!(paused_for = ?started_at.elapsed(), "captured the state of all groups for a backup");
     Ok(parts)
 }

@@ -52,7 +52,7 @@ const MAX_READS_PER_CONNECTION: usize = 50;
 const PRUNES_PER_RETENTION: u64 = 10;
 
 /// How many events beyond the retention are kept at most, while the presence history still needs them.
-const MAX_PINNED_EVENTS: u64 = 2_000_000;
+const MAX_EVENTS_PAST_RETENTION: u64 = 2_000_000;
 
 /// The append-only log of lifecycle events, with a cache of the latest and an index by client id.
 pub struct EventFeed {
@@ -277,11 +277,11 @@ impl EventFeed {
         }
         self.trim_recent();
         let pinned = self.log.last_seq().saturating_sub(self.pinned_after.load(Ordering::Acquire));
-        self.log.retain_last(pinned.clamp(self.retention, self.retention + MAX_PINNED_EVENTS))
+        self.log.retain_last(pinned.clamp(self.retention, self.retention + MAX_EVENTS_PAST_RETENTION))
     }
 
-    /// Keeps the events after `seq` on disk even beyond the retention, up to [`MAX_PINNED_EVENTS`] more. It replaces the
-    /// previous pin.
+    /// Keeps the events after `seq` on disk even beyond the retention, up to [`MAX_EVENTS_PAST_RETENTION`] more. It
+    /// replaces the previous pin.
     pub(crate) fn pin_after(&self, seq: Seq) {
         let previous = self.pinned_after.swap(seq.0, Ordering::AcqRel);
         if previous < seq.0 && previous < self.first().previous().0 {

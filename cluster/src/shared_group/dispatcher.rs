@@ -233,14 +233,14 @@ impl GroupDispatcher {
 
     /// Replaces a node's stream. Reports that are still on the old one are dropped, since the new one repeats them.
     fn accept_stream(&mut self, NodeStream { node, reports, assignments }: NodeStream) {
-        self.scheduler.detach_node(node, self.now_ms());
+        self.scheduler.mark_node_disconnected(node, self.now_ms());
         self.reports.insert(node, reports.map(Some).chain(stream::iter([None])).boxed());
         self.senders.insert(node, assignments);
         self.send_frame(node, GroupAssignments::default());
     }
 
     fn drop_stream(&mut self, node: NodeId) {
-        self.scheduler.detach_node(node, self.now_ms());
+        self.scheduler.mark_node_disconnected(node, self.now_ms());
         self.reports.remove(&node);
         self.senders.remove(&node);
     }

@@ -128,7 +128,7 @@ impl Roster {
         self.wall_time_ms = if batch.wall_time_ms == 0 { self.time.0 } else { batch.wall_time_ms };
         let mut effects = RosterEffects::default();
         if batch.node_epoch == 0 {
-            self.apply_startup_batch(batch, &mut effects);
+            self.apply_batch_without_epoch(batch, &mut effects);
             self.update_shared_groups(0, &mut effects);
             return effects;
         }
@@ -180,7 +180,7 @@ impl Roster {
 
     /// Applies a batch from a node that has no epoch yet. It can only initialize or recover the cluster, or bring the
     /// node up.
-    fn apply_startup_batch(&mut self, batch: &RosterBatch, effects: &mut RosterEffects) {
+    fn apply_batch_without_epoch(&mut self, batch: &RosterBatch, effects: &mut RosterEffects) {
         for command in &batch.commands {
             let kind = match &command.kind {
                 Some(roster_command::Kind::InitCluster(init)) => self.init_cluster(init, effects),
@@ -230,7 +230,7 @@ impl Roster {
             Some(Kind::SetZone(set)) => self.set_zone(proposer, set),
             Some(Kind::SetPresence(settings)) => self.set_presence_settings(settings),
             Some(Kind::SettlePresence(settle)) => self.settle_presence(proposer, settle, effects),
-            Some(Kind::ExpirePresence(expire)) => self.expire_presence(expire),
+            Some(Kind::ExpirePresence(expire)) => self.advance_presence_cutoff(expire),
             Some(Kind::NodeUp(_)) => conflict("a node that is up cannot come up"),
             Some(Kind::Recovered(_)) => conflict("a cluster that is at work is not recovered"),
             None => unknown_command(),

@@ -221,7 +221,7 @@ impl WriteProperties for WillProperties {
         sink.flag(property::PAYLOAD_FORMAT, self.payload_format);
         sink.property_u32(property::MESSAGE_EXPIRY, self.message_expiry);
         sink.property_string(property::CONTENT_TYPE, self.content_type.as_ref());
-        sink.response_topic(self.response_topic.as_ref());
+        sink.property_response_topic(self.response_topic.as_ref());
         sink.property_binary(property::CORRELATION_DATA, self.correlation_data.as_ref());
         sink.user_properties(&self.user);
     }

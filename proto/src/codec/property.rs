@@ -224,7 +224,7 @@ pub(super) trait PropertySink: PacketSink {
         }
     }
 
-    fn response_topic(&mut self, value: Option<&ByteString>) {
+    fn property_response_topic(&mut self, value: Option<&ByteString>) {
         if value.is_some_and(|topic| crate::topic::validate_name(topic).is_err()) {
             self.report_error(EncodeError::InvalidPropertyValue(RESPONSE_TOPIC));
         }

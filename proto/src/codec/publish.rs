@@ -273,7 +273,7 @@ impl WriteProperties for PublishProperties {
         sink.flag(property::PAYLOAD_FORMAT, self.payload_format);
         sink.property_u32(property::MESSAGE_EXPIRY, self.message_expiry);
         sink.positive_u16(property::TOPIC_ALIAS, self.topic_alias);
-        sink.response_topic(self.response_topic.as_ref());
+        sink.property_response_topic(self.response_topic.as_ref());
         sink.property_binary(property::CORRELATION_DATA, self.correlation_data.as_ref());
         sink.user_properties(&self.user);
         for &id in &self.subscription_ids {

@@ -50,7 +50,7 @@ pub fn open_descriptors() -> Option<u64> {
 pub struct WriteWatcher(());
 
 impl WriteWatcher {
-    /// Does nothing.
+    /// Does nothing, because this platform cannot watch a file for writes in progress.
     pub fn watch(&mut self, _path: &Path) {}
 
     /// Always returns false.

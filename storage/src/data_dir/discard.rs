@@ -16,7 +16,7 @@ const LOCATION_TMP_FILE: &str = "place.tmp";
 /// The name of the directory that the file system creates at the root of a volume.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
-/// Durably records the location in which this directory's node is a member.
+/// Durably records the host that the node runs on (`node.host_id`), to detect a directory that has been moved.
 ///
 /// # Errors
 /// If the disk fails. The previously recorded location then remains.

@@ -197,7 +197,7 @@ impl NodeProcess {
     }
 
     /// Kills the process if it is running.
-    pub fn stop(&mut self) -> Result<(), NodeError> {
+    pub fn kill_if_running(&mut self) -> Result<(), NodeError> {
         if self.running.is_some() { self.kill() } else { Ok(()) }
     }
 
@@ -293,7 +293,7 @@ impl NodeProcess {
 
 impl Drop for NodeProcess {
     fn drop(&mut self) {
-        let Err(error) = self.stop() else { return };
+        let Err(error) = self.kill_if_running() else { return };
         // A second panic while unwinding would abort all tests in this process.
         if std::thread::panicking() {
             eprintln!("{error}");

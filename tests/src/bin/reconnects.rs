@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::RawClient;
-use rollcall_tests::fleet::{DeviceFleet, FleetAddresses, FleetDevice};
+use rollcall_tests::fleet::{DeviceTestCluster, FleetAddresses, FleetDevice};
 use rollcall_tests::http::ApiClient;
 use rollcall_util::retry::Backoff;
 use tokio::task::JoinSet;
@@ -90,7 +90,7 @@ async fn main() -> ExitCode {
     // The cluster's limit is exactly the number of devices, and each node's is a fifth above its share.
     let node_limit = count * 2 / 5;
     let limits = [format!("limits.max_connections={count}"), format!("limits.max_connections_per_node={node_limit}")];
-    let fleet = DeviceFleet::start(&limits.each_ref().map(String::as_str)).await;
+    let fleet = DeviceTestCluster::start(&limits.each_ref().map(String::as_str)).await;
     let devices: Vec<FleetDevice> = (0..count).map(|number| FleetDevice(format!("d{number}"))).collect();
     for part in devices.chunks(1_000) {
         fleet.register(part).await;

@@ -6,7 +6,7 @@ use rollcall_tests::authority::TestCa;
 use rollcall_tests::binary::workspace_root;
 use rollcall_tests::client::HANG_TIMEOUT;
 use rollcall_tests::external::{RunningProgram, command, run_successfully};
-use rollcall_tests::fleet::{DeviceFleet, FleetDevice, PRODUCT_KEY};
+use rollcall_tests::fleet::{DeviceTestCluster, FleetDevice, PRODUCT_KEY};
 use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -22,11 +22,11 @@ fn device_script(name: &str, arguments: &[&str]) -> Command {
 }
 
 /// Starts a fleet whose device listeners use TLS. Also returns the certificates' directory and the path of the CA file.
-async fn start_tls_fleet() -> (DeviceFleet, TempDir, String) {
+async fn start_tls_fleet() -> (DeviceTestCluster, TempDir, String) {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let authority = TestCa::new(dir.path(), "ca");
     let identity = authority.issue("node");
-    let fleet = DeviceFleet::start_customized(&[], |spec| {
+    let fleet = DeviceTestCluster::start_customized(&[], |spec| {
         spec.settings.push("listeners.devices.type=tls".into());
         for section in ["listeners.devices", "device_http"] {
             spec.settings.push(format!("{section}.tls.cert={}", identity.cert.display()));
@@ -38,7 +38,7 @@ async fn start_tls_fleet() -> (DeviceFleet, TempDir, String) {
 }
 
 /// Starts the documented example program that receives device messages, and waits until it has subscribed.
-async fn start_backend(fleet: &DeviceFleet) -> RunningProgram {
+async fn start_backend(fleet: &DeviceTestCluster) -> RunningProgram {
     let [program, file] = ["tests/clients/.venv/bin/python", "docs/device_messages.py"]
         .map(|path| workspace_root().join(path).display().to_string());
     let port = fleet.cluster.nodes[0].mqtt().port().to_string();
@@ -52,7 +52,7 @@ async fn start_backend(fleet: &DeviceFleet) -> RunningProgram {
 }
 
 /// Sends an API request that must succeed, and returns the response body.
-async fn request_ok(fleet: &DeviceFleet, method: Method, path: &str, body: Value) -> Value {
+async fn request_ok(fleet: &DeviceTestCluster, method: Method, path: &str, body: Value) -> Value {
     let reply =
         fleet.api().request(method, &format!("/api/v1/{path}"), Some(&body)).await.expect("HTTP request failed");
     let status = reply.status();
@@ -139,7 +139,7 @@ async fn c_sdk_client_authenticates_over_https_and_connects_to_any_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_signatures_are_accepted_and_errors_match_documentation() {
-    let fleet = DeviceFleet::start(&[]).await;
+    let fleet = DeviceTestCluster::start(&[]).await;
     let port = |node: usize| fleet.mqtt(node).port().to_string();
     let api = fleet.api().base().to_owned();
     let seed = std::env::var("ROLLCALL_SEED").unwrap_or_else(|_| "9".into());

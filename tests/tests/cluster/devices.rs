@@ -12,7 +12,7 @@ use rollcall_tests::access::delete;
 use rollcall_tests::authority::TestCa;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::events::{events_of_client, string_field};
-use rollcall_tests::fleet::{DeviceFleet, FleetDevice, PRODUCT_KEY};
+use rollcall_tests::fleet::{DeviceTestCluster, FleetDevice, PRODUCT_KEY};
 use rollcall_tests::receiver::WebhookReceiver;
 use rollcall_tests::tunnel;
 use rollcall_tests::wait::until;
@@ -354,7 +354,7 @@ async fn device_with_certificate_connects_without_its_name() {
     let authority = TestCa::new(dir.path(), "server");
     let server = authority.issue("node");
     let own = TestCa::new(dir.path(), "platform").issue("whatever");
-    let fleet = DeviceFleet::start_customized(
+    let fleet = DeviceTestCluster::start_customized(
         &["listeners.devices.type=tls", "listeners.devices.tls.client_auth=optional"],
         |spec| {
             spec.settings.push(format!("listeners.devices.tls.cert={}", server.cert.display()));
@@ -398,7 +398,7 @@ async fn device_with_certificate_connects_without_its_name() {
 }
 
 /// Requests a device secret by dynamic registration, signed with the product secret, and returns the response.
-async fn register_device(fleet: &DeviceFleet, device: &str, product_secret: &str) -> Value {
+async fn register_device(fleet: &DeviceTestCluster, device: &str, product_secret: &str) -> Value {
     let content = format!("deviceName{device}productKey{PRODUCT_KEY}random1");
     let key = hmac::Key::new(hmac::HMAC_SHA256, product_secret.as_bytes());
     let sign = hex::encode(hmac::sign(&key, content.as_bytes()));

@@ -4,7 +4,7 @@ use reqwest::Method;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::fleet::{DeviceFleet, FleetDevice, PRODUCT_KEY};
+use rollcall_tests::fleet::{DeviceTestCluster, FleetDevice, PRODUCT_KEY};
 use serde_json::{Value, json};
 
 use crate::PROFILE;
@@ -26,7 +26,7 @@ async fn log_in_sub_device(gateway: &mut RawClient, hub: &FleetDevice, sub_devic
     next_json(gateway).await.1["code"].take()
 }
 
-async fn connect_backend(fleet: &DeviceFleet) -> RawClient {
+async fn connect_backend(fleet: &DeviceTestCluster) -> RawClient {
     RawClient::connect(fleet.cluster.nodes[0].mqtt(), &ClientOptions::v5("backend")).await
 }
 

@@ -9,7 +9,7 @@ use rollcall_tests::access::{PASSWORD, connack_reason, put};
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{events_of_client, string_field, u64_field};
-use rollcall_tests::fleet::DeviceFleet;
+use rollcall_tests::fleet::DeviceTestCluster;
 use rollcall_tests::http::ApiClient;
 use rollcall_tests::wait::until;
 use serde_json::{Value, json};
@@ -155,7 +155,7 @@ async fn wrong_password_is_shown_and_registered_client_is_listed_before_it_conne
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn device_is_found_by_its_username_before_and_after_it_connects() {
-    let fleet = DeviceFleet::start(&[]).await;
+    let fleet = DeviceTestCluster::start(&[]).await;
     let valve = device("valve");
     fleet.register(std::slice::from_ref(&valve)).await;
     let page = get(&fleet.api(), "presence?search=valve").await;

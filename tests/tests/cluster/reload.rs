@@ -75,7 +75,7 @@ impl ReloadFixture {
     async fn assert_applied(&self, mut keys: Vec<&str>) {
         keys.sort_unstable();
         self.write_file();
-        let expected = json!({ "applied": keys.into_iter().flat_map(rollcall_config::current_and_former_names).collect::<BTreeSet<_>>(), "needs_restart": [], "only_seeds": [] });
+        let expected = json!({ "applied": keys.into_iter().flat_map(rollcall_config::key_name_with_alias).collect::<BTreeSet<_>>(), "needs_restart": [], "only_seeds": [] });
         assert_eq!(self.reload().await, (StatusCode::OK, expected));
     }
 
@@ -376,7 +376,7 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
         .tested_keys
         .iter()
         .map(|key| key.replace(".ws.", ".tcp.").replace(".proxied.", ".tcp.").replace(".mutual.", ".tcp."))
-        .map(|key| rollcall_config::current_and_former_names(&key).remove(0));
+        .map(|key| rollcall_config::key_name_with_alias(&key).remove(0));
     assert_eq!(
         seen.collect::<BTreeSet<_>>(),
         documented_reloadable_keys(),

@@ -3,7 +3,7 @@
 use reqwest::Method;
 use rollcall_tests::client::HANG_TIMEOUT;
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{set_sink, sink_request, wait_for_sink};
+use rollcall_tests::forwarding::{call_sink_api, set_sink, wait_for_sink};
 use rollcall_tests::receiver::WebhookReceiver;
 use rollcall_tests::wait::until;
 use serde_json::{Value, json};
@@ -42,7 +42,7 @@ async fn paused_sink_reports_lag_resumes_and_can_replay() {
     ctl_sinks(&cluster, &["resume", "log"], "").await;
     wait_for_file_values(&cluster, "log", "data", json!([1, [2], "three", 4])).await;
     wait_for_sink(&cluster, "log", |sink| sink["position"]["inbox"]["after"] == 5 && sink["lag"] == 0).await;
-    let too_far = sink_request(&cluster, Method::POST, "log/replay", json!({ "after": 2 })).await;
+    let too_far = call_sink_api(&cluster, Method::POST, "log/replay", json!({ "after": 2 })).await;
     assert!(too_far.expect_err("replay of dropped messages succeeded").to_string().contains("from 3 to 5"));
     ctl_sinks(&cluster, &["replay", "log", "--after", "4"], "").await;
     wait_for_file_values(&cluster, "log", "data", json!([1, [2], "three", 4, 4])).await;
@@ -95,7 +95,7 @@ async fn events_are_replayed_and_invalid_definitions_are_rejected() {
         (json!({ "type": "bridge", "url": "mqtt://a:hunter2@127.0.0.1:1", "topics": ["a"] }), "without a user"),
         (json!({ "type": "bridge", "url": "mqtt://127.0.0.1:1", "topics": ["a up"] }), "in, out or both"),
     ] {
-        let refusal = sink_request(&cluster, Method::PUT, "bad", sink).await.expect_err(expected_error).to_string();
+        let refusal = call_sink_api(&cluster, Method::PUT, "bad", sink).await.expect_err(expected_error).to_string();
         assert!(refusal.contains(expected_error) && !refusal.contains("hunter2"), "{refusal}");
     }
 }

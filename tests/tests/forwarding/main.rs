@@ -17,7 +17,7 @@ use reqwest::Method;
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::sink_request;
+use rollcall_tests::forwarding::call_sink_api;
 use serde_json::{Value, json};
 
 /// Returns the number in the environment variable, or the `default` of the short form.
@@ -39,7 +39,7 @@ fn merge_json(base: &Value, overrides: Value) -> Value {
 
 /// Makes the sink `name` deliver a test message to its destination, and returns the API's error if that fails.
 async fn request_test_delivery(cluster: &TestCluster, name: &str) -> Result<(), rollcall_tests::http::ApiError> {
-    sink_request(cluster, Method::POST, &format!("{name}/test"), json!({})).await
+    call_sink_api(cluster, Method::POST, &format!("{name}/test"), json!({})).await
 }
 
 /// Runs `rollcall ctl sinks`, and returns what it prints.

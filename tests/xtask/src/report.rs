@@ -38,13 +38,13 @@ struct JobRow {
 
 /// Prints the progress of the jobs, and collects their results for the final table.
 #[derive(Debug)]
-pub struct JobReport<'a> {
+pub struct JobReporter<'a> {
     workspace: &'a Workspace,
     started: Instant,
     rows: Vec<JobRow>,
 }
 
-impl<'a> JobReport<'a> {
+impl<'a> JobReporter<'a> {
     pub fn new(workspace: &'a Workspace) -> Self {
         Self { workspace, started: Instant::now(), rows: Vec::new() }
     }

@@ -16,7 +16,7 @@ use crate::context::{StepContext, broker_override};
 use crate::error::{Error, Result};
 use crate::install::{self, Requirement};
 use crate::process::JobLog;
-use crate::report::JobReport;
+use crate::report::JobReporter;
 use crate::step::{CpuLoad, SuiteForm};
 use crate::suites::SelectedStep;
 use crate::workspace::Workspace;
@@ -55,7 +55,7 @@ pub fn run(workspace: &Workspace, options: &XtaskOptions, steps: &[SelectedStep]
         serial: options.serial || is_measured,
         print_logs: is_measured || steps.len() == 1,
         slots: SLOTS_PER_CORE * thread::available_parallelism().map_or(1, usize::from),
-        report: JobReport::new(workspace),
+        report: JobReporter::new(workspace),
         pending: steps.iter().collect(),
         running: Vec::new(),
         failed_requirements: None,
@@ -84,7 +84,7 @@ struct Scheduler<'a> {
     serial: bool,
     print_logs: bool,
     slots: usize,
-    report: JobReport<'a>,
+    report: JobReporter<'a>,
     pending: Vec<&'a SelectedStep>,
     running: Vec<&'a SelectedStep>,
     /// The requirements that could not be installed, or `None` while the installation is running.

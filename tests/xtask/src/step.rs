@@ -23,7 +23,7 @@ impl SuiteForm {
         }
     }
 
-    pub fn profile(self) -> BuildProfile {
+    pub fn build_profile(self) -> BuildProfile {
         self.pick(BuildProfile::Dev, BuildProfile::Release)
     }
 }

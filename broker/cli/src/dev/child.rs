@@ -16,7 +16,7 @@ use tokio::{
     sync::watch,
 };
 
-use super::error::ReadinessError;
+use super::error::ReadinessProbeError;
 use super::plan::NodePlan;
 
 /// Where a child's output goes.
@@ -114,7 +114,7 @@ const READY_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// Returns the result of the last request if the node is not ready within `timeout`.
-pub(super) async fn wait_until_ready(http: SocketAddr, timeout: Duration) -> Result<(), ReadinessError> {
+pub(super) async fn wait_until_ready(http: SocketAddr, timeout: Duration) -> Result<(), ReadinessProbeError> {
     let agent = ureq::Agent::config_builder()
         .proxy(None)
         .http_status_as_error(false)
@@ -133,12 +133,12 @@ pub(super) async fn wait_until_ready(http: SocketAddr, timeout: Duration) -> Res
     }
 }
 
-fn check_ready(agent: &ureq::Agent, url: &str) -> Result<(), ReadinessError> {
+fn check_ready(agent: &ureq::Agent, url: &str) -> Result<(), ReadinessProbeError> {
     let mut response = agent.get(url).call().map_err(Box::new)?;
     if response.status().is_success() {
         return Ok(());
     }
-    Err(ReadinessError::NotReady { body: response.body_mut().read_to_string().unwrap_or_default() })
+    Err(ReadinessProbeError::NotReady { body: response.body_mut().read_to_string().unwrap_or_default() })
 }
 
 /// Replaces a wildcard address, which is only good for listening, with the loopback address.

@@ -30,7 +30,7 @@ pub enum DevError {
     #[error("{node} ended before the cluster was ready ({status}); {hint}")]
     ExitedEarly { node: String, status: ExitStatus, hint: String },
     #[error("{node} was not ready after {}s ({last_error}); {hint}", .after.as_secs())]
-    NotReady { node: String, after: Duration, last_error: ReadinessError, hint: String },
+    NotReady { node: String, after: Duration, last_error: ReadinessProbeError, hint: String },
     #[error("stopped before the cluster was ready")]
     Interrupted,
     #[error("cannot start the runtime or its signal handlers: {0}")]
@@ -39,7 +39,7 @@ pub enum DevError {
 
 /// Why one request to a node's `/readyz` did not succeed.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadinessError {
+pub enum ReadinessProbeError {
     /// The node responded with an error status, and explains it in the body.
     #[error("{body}")]
     NotReady { body: String },

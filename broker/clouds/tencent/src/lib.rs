@@ -15,7 +15,7 @@ impl Dialect for TencentDialect {
         Some(self)
     }
 
-    fn direct_recipient<'a>(&self, topic: &'a str) -> Option<&'a str> {
+    fn direct_recipient_from_topic<'a>(&self, topic: &'a str) -> Option<&'a str> {
         p2p_recipient(topic)
     }
 }

@@ -18,7 +18,7 @@ use rollcall_proto::session::{ConnectRequest, Session};
 use rollcall_proto::time::BootTime;
 use rollcall_util::clock::{boottime, wall_ms};
 
-use super::restrictions::{AccessGrants, ClientRestrictions, PendingDeliveries, PermissionCheck};
+use super::restrictions::{AccessGrants, AuthorizationState, PendingDeliveries, PermissionCheck};
 
 /// The credentials and permissions of one client. All large parts are boxed, so an anonymous, unrestricted client takes
 /// little memory.
@@ -31,7 +31,7 @@ pub(super) struct ClientAuthorization {
     /// The client's entry in the registry, if it has one.
     registered_client: Option<Box<RegisteredClient>>,
     /// `None` if the client may do everything.
-    restrictions: Option<Box<ClientRestrictions>>,
+    restrictions: Option<Box<AuthorizationState>>,
     enhanced_authentication: Option<Box<EnhancedAuthentication>>,
     /// The directory's generation at the time the permissions were resolved.
     directory_generation: u64,
@@ -187,7 +187,7 @@ impl ClientAuthorization {
 
     /// Returns whether an unauthorized publish should be logged now, and if so starts the next log interval.
     pub(super) fn may_log_refusal(&mut self) -> bool {
-        self.restrictions.as_deref_mut().is_some_and(ClientRestrictions::may_log_refusal)
+        self.restrictions.as_deref_mut().is_some_and(AuthorizationState::may_log_refusal)
     }
 
     pub(super) fn may_subscribe(&self, filter: &str, qos: QoS) -> bool {
@@ -333,7 +333,7 @@ impl ClientAuthorization {
 
     /// Returns whether a subscription was allowed only because the client is a gateway.
     fn was_delegated(&self, filter: &str) -> bool {
-        let is_own = |restrictions: &ClientRestrictions| {
+        let is_own = |restrictions: &AuthorizationState| {
             [QoS::AtMostOnce, QoS::AtLeastOnce].iter().any(|qos| restrictions.permissions.may_subscribe(filter, *qos))
         };
         self.device().is_some() && self.restrictions.as_deref().is_some_and(|restrictions| !is_own(restrictions))
@@ -435,6 +435,6 @@ impl ClientAuthorization {
     }
 
     fn set_grants(&mut self, grants: AccessGrants) {
-        self.restrictions = ClientRestrictions::new(grants, self.restrictions.take());
+        self.restrictions = AuthorizationState::new(grants, self.restrictions.take());
     }
 }

@@ -133,7 +133,8 @@ impl Connection {
             (may_subscribe, may_receive) => {
                 let delivery = delivery.clone();
                 let authorizing = async move {
-                    let may_subscribe = may_subscribe.resolve(AccessRequest::to_subscribe_for(&delivery)).await?;
+                    let may_subscribe =
+                        may_subscribe.resolve(AccessRequest::subscribe_from_delivery(&delivery)).await?;
                     Ok(may_subscribe && may_receive.resolve(AccessRequest::to_receive(&delivery.message)).await?)
                 };
                 self.requests.push(authorizing.map(ConnectionResponse::DeliveryAuthorized));

@@ -105,7 +105,7 @@ impl Connection {
         if is_addressed_to_user || self.is_subscribed(&message.topic) {
             return PermissionCheck::Known(true);
         }
-        self.authorization.decide(AccessRequest::to_subscribe_for(delivery))
+        self.authorization.decide(AccessRequest::subscribe_from_delivery(delivery))
     }
 
     /// Returns whether one of the session's subscriptions matches the topic.

@@ -81,7 +81,7 @@ impl Connection {
 
     /// Returns the client id of the only recipient, if the dialect treats this as a direct message.
     fn direct_recipient<'a>(&self, message: &'a Message) -> Option<&'a str> {
-        self.listener.dialect.as_ref()?.direct_recipient(&message.topic)
+        self.listener.dialect.as_ref()?.direct_recipient_from_topic(&message.topic)
     }
 
     fn may_publish(&mut self, message: &Message) -> bool {

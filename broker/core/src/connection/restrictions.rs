@@ -20,7 +20,7 @@ pub(super) type PendingDeliveries = VecDeque<(Option<PacketId>, Delivery)>;
 pub(super) type AccessGrants = (ClientPermissions, Option<Arc<dyn ClientAuthorizer>>);
 
 /// The authorization state of a client that may not do everything.
-pub(super) struct ClientRestrictions {
+pub(super) struct AuthorizationState {
     pub permissions: ClientPermissions,
     /// Decides the requests that no policy matches.
     pub authorizer: Option<Arc<dyn ClientAuthorizer>>,
@@ -63,7 +63,7 @@ impl PermissionCheck {
     }
 }
 
-impl ClientRestrictions {
+impl AuthorizationState {
     /// Returns `None` if nothing needs to be checked. Keeps the pending deliveries of `previous`, and also its
     /// authorizer, with the cached decisions, if the new one is equivalent.
     pub(super) fn new((permissions, authorizer): AccessGrants, previous: Option<Box<Self>>) -> Option<Box<Self>> {
@@ -76,7 +76,7 @@ impl ClientRestrictions {
         });
         let is_needed = !permissions.is_unrestricted() || authorizer.is_some() || !pending_deliveries.is_empty();
         is_needed.then(|| {
-            Box::new(ClientRestrictions {
+            Box::new(AuthorizationState {
                 permissions,
                 authorizer,
                 pending_deliveries,

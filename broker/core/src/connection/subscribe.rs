@@ -50,7 +50,7 @@ impl Connection {
             let mut created = Vec::new();
             for (pending, result) in &results {
                 if let Ok(SubscribeOutcome::Accepted { existed, .. }) = result {
-                    created.extend(pending.new_subscriptions(existed));
+                    created.extend(pending.accepted_subscriptions(existed));
                 }
             }
             ConnectionResponse::Subscribed(results, plan_retained_scans(&cluster, created).await)
@@ -177,7 +177,7 @@ impl PendingSubscribe {
     }
 
     /// Returns the accepted subscriptions, except those to events, each with whether it already existed.
-    fn new_subscriptions(&self, existed: &[bool]) -> impl Iterator<Item = (NewSubscription, bool)> {
+    fn accepted_subscriptions(&self, existed: &[bool]) -> impl Iterator<Item = (NewSubscription, bool)> {
         let subscription_id = self.request.subscription_id;
         let accepted = self.allowed_filters().zip(existed).filter(|((filter, _), _)| !is_events_filter(filter));
         accepted.map(move |((filter, options), existed)| {

@@ -89,7 +89,7 @@ impl<'a> JoinedNode<'a> {
         directory.attach(cluster.clone());
         let supervisor = cluster.supervisor();
         supervisor.spawn("registry", router.clone().watch_registry());
-        supervisor.spawn("activity", router.clone().record_history(config.node.data_dir.join("activity")));
+        supervisor.spawn("activity", router.clone().run_activity_sampler(config.node.data_dir.join("activity")));
         for watcher in watchers {
             supervisor.spawn("access file", watcher.run(cluster.clone()));
         }

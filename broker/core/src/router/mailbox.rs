@@ -39,12 +39,12 @@ impl CloseRequest {
 #[derive(Debug)]
 struct CloseState {
     request: CloseRequest,
-    successors: Successors,
+    successors: TakeoverState,
 }
 
 /// The connections that are taking over the session.
 #[derive(Debug)]
-enum Successors {
+enum TakeoverState {
     /// They are waiting for this connection to close.
     Waiting(Vec<oneshot::Sender<Release>>),
     /// This connection has closed, and successors get this release to commit. It is `None` if the connection released
@@ -54,7 +54,7 @@ enum Successors {
 
 impl From<CloseRequest> for Box<CloseState> {
     fn from(request: CloseRequest) -> Self {
-        Box::new(CloseState { request, successors: Successors::Waiting(Vec::new()) })
+        Box::new(CloseState { request, successors: TakeoverState::Waiting(Vec::new()) })
     }
 }
 
@@ -224,10 +224,10 @@ impl Mailbox {
             let mut state = self.state.lock();
             let request = CloseRequest { reason: DisconnectReason::TakenOver, server_reference: None, released: false };
             match &mut state.close_state.get_or_insert_with(|| request.into()).successors {
-                Successors::Waiting(successors) => successors.push(successor),
+                TakeoverState::Waiting(successors) => successors.push(successor),
                 // The send cannot fail, because the receiver is still held here.
-                Successors::Notified(Some(release)) => drop(successor.send(release.clone())),
-                Successors::Notified(None) => {}
+                TakeoverState::Notified(Some(release)) => drop(successor.send(release.clone())),
+                TakeoverState::Notified(None) => {}
             }
         }
         self.wake_connection();
@@ -237,13 +237,13 @@ impl Mailbox {
     /// Notifies the connections that are taking over the session that this one has closed. Returns whether any of them
     /// received `release`.
     pub fn notify_successors(&self, release: Option<Release>) -> bool {
-        let notified = Successors::Notified(release.clone());
+        let notified = TakeoverState::Notified(release.clone());
         let request = CloseRequest { reason: DisconnectReason::TcpClosed, server_reference: None, released: false };
         let before = std::mem::replace(
             &mut self.state.lock().close_state.get_or_insert_with(|| request.into()).successors,
             notified,
         );
-        let (Successors::Waiting(successors), Some(release)) = (before, release) else { return false };
+        let (TakeoverState::Waiting(successors), Some(release)) = (before, release) else { return false };
         // Send to all of them, because any of their claims may fail.
         successors.into_iter().filter_map(|successor| successor.send(release.clone()).ok()).count() > 0
     }

@@ -12,7 +12,7 @@ use crate::plan::{FALLBACK_PRIORITY, ImportPlan};
 use crate::report::ImportOutcome::{MorePermissive, Skipped, Unchanged};
 use crate::source::PathResolver;
 
-/// The deny rule in the `acl.conf` of a new EMQX installation.
+/// The rule that is imported if `acl.conf` is missing: the deny rule of a new EMQX installation.
 const DEFAULT_ACL_RULES: &str = r##"{deny, all, subscribe, ["$SYS/#", {eq, "#"}, {eq, "+/#"}]}."##;
 
 /// Translates the `authorization` section and the rules of its sources.

@@ -26,7 +26,7 @@ const MIN_PARKS_PER_SECOND: f64 = 300.0;
 const MAX_STANDBY_LOAD: f64 = 0.85;
 /// A standby is also tried up to this load, because the same work takes less time on one thread.
 const MAX_TRIAL_LOAD: f64 = 1.25;
-/// The minimum time between the end of a standby and such a trial.
+/// The minimum time after a standby before another is tried at a load above [`MAX_STANDBY_LOAD`].
 const TRIAL_INTERVAL: Duration = Duration::from_secs(1);
 
 thread_local! {
@@ -161,7 +161,7 @@ fn hand_over_tasks() {
 /// Blocks until the standby should end: the active worker is stalled, overloaded or almost idle, or is not alone.
 fn watch_active_worker(metrics: &RuntimeMetrics) {
     let mut sample = LoadSample::take(metrics);
-    let mut progress = WorkerProgress::observe(metrics);
+    let mut progress = WorkerProgress::snapshot(metrics);
     let is_unsuitable = |load: WorkerLoad| {
         load.cores > MAX_STANDBY_LOAD || load.parks_per_second < MIN_PARKS_PER_SECOND / 2.0 || load.active_workers > 1
     };
@@ -183,7 +183,7 @@ struct WorkerProgress {
 }
 
 impl WorkerProgress {
-    fn observe(metrics: &RuntimeMetrics) -> Self {
+    fn snapshot(metrics: &RuntimeMetrics) -> Self {
         let mut counts = (0..metrics.num_workers()).map(|worker| metrics.worker_park_unpark_count(worker));
         WorkerProgress {
             seen_at: Instant::now(),
@@ -195,7 +195,7 @@ impl WorkerProgress {
 
     /// Returns whether the active worker has not run out of tasks for too long.
     fn is_stalled(&mut self, metrics: &RuntimeMetrics) -> bool {
-        let current = WorkerProgress::observe(metrics);
+        let current = WorkerProgress::snapshot(metrics);
         if current.is_any_parked || current.transitions != self.transitions {
             *self = current;
             return false;

@@ -60,7 +60,7 @@ enum CaptureFailure {
 }
 
 /// The requesting side of the backup of one group.
-pub(super) struct GroupCapture {
+pub(super) struct GroupBackupStream {
     pub group: GroupId,
     /// The log index that the frozen state covers.
     pub index: LogIndex,
@@ -100,7 +100,7 @@ fn group_label(group: GroupId) -> String {
     if group == GroupId::ROSTER { "the roster".into() } else { format!("shard {group}") }
 }
 
-impl GroupCapture {
+impl GroupBackupStream {
     /// Has the leader pause its group and freeze the state. The pause lasts until [`Self::resume`], or for
     /// [`MAX_PAUSE`].
     pub(super) async fn pause(
@@ -119,7 +119,7 @@ impl GroupCapture {
             let local_group = context.groups.get(group).ok_or_else(|| failed(CaptureFailure::Moved))?;
             Box::pin(serve_backup(local_group, step_stream.map(Ok)))
         };
-        let mut part = GroupCapture { group, index: LogIndex(0), seq: Seq(0), steps, responses };
+        let mut part = GroupBackupStream { group, index: LogIndex(0), seq: Seq(0), steps, responses };
         let first = part.next_response().await?;
         part.index = first.index();
         part.seq = first.seq();
@@ -191,7 +191,7 @@ async fn freeze_while_paused(
     responses: &mpsc::Sender<Result<BackupPart, Status>>,
 ) -> Result<Box<dyn FrozenState>, Status> {
     let cancelled = || Status::cancelled("the backup was cancelled");
-    let _pause_guard = group.log_writer.pause().await;
+    let _pause_guard = group.batch_committer.pause().await;
     let index = wait_until_committed_is_applied(group).await?;
     let frozen_index = group.state.last_batch_index();
     let frozen = group.state.clone().freeze();

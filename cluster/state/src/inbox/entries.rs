@@ -198,7 +198,7 @@ impl InboxSegment {
 /// An interning pool through which inboxes share complete blocks. It lives for one command, or while one snapshot is
 /// read.
 #[derive(Default)]
-pub(super) struct BlockPool(HashSet<Arc<EntryBlock>>);
+pub(super) struct BlockInterner(HashSet<Arc<EntryBlock>>);
 
 /// The entries of one inbox, ordered by position. An empty queue allocates nothing.
 #[derive(Debug, Clone, Default)]
@@ -262,7 +262,7 @@ impl PackedQueue {
     }
 
     /// If the last block is complete, replaces it by an equal one from the pool, or adds it to the pool.
-    pub fn share_last_block(&mut self, pool: &mut BlockPool) {
+    pub fn share_last_block(&mut self, pool: &mut BlockInterner) {
         let Some(last) = self.segments.back_mut().filter(|last| last.block.is_complete()) else { return };
         match pool.0.get(&last.block) {
             Some(equal) => last.block = equal.clone(),
@@ -357,7 +357,7 @@ mod tests {
         let meter = MemoryMeter::default();
         let mut inboxes = vec![PackedQueue::default(); 200];
         for number in 1..=10_000 {
-            let mut pool = BlockPool::default();
+            let mut pool = BlockInterner::default();
             for entries in inboxes.iter_mut().take(number as usize) {
                 entries.push(entries.len() as u64 + 1, entry_with_body_id(3 * number), None, &meter);
                 entries.share_last_block(&mut pool);

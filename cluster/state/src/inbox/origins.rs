@@ -34,7 +34,7 @@ pub struct OriginMark {
 
 /// The command by which a QoS 2 message or will is handed off to this shard. Each is deduplicated separately.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum HandoffKind {
+pub(super) enum HandoffCommandKind {
     Enqueue,
     Retain,
 }
@@ -73,13 +73,13 @@ impl OriginMark {
 
 impl HandoffDeduplicator {
     /// Returns whether a message is new, and if so records it as applied. A message without an origin is always new.
-    pub fn record_if_new(&mut self, origin: Option<&HandoffOrigin>, kind: HandoffKind, now: LogTime) -> bool {
+    pub fn record_if_new(&mut self, origin: Option<&HandoffOrigin>, kind: HandoffCommandKind, now: LogTime) -> bool {
         let Some(origin) = origin else { return true };
         let Some(key) = OriginKey::from_origin(origin) else { return false };
         let mut mark = self.marks.get(&key).copied().unwrap_or_default();
         let highest = match kind {
-            HandoffKind::Enqueue => &mut mark.last_enqueued,
-            HandoffKind::Retain => &mut mark.last_retained,
+            HandoffCommandKind::Enqueue => &mut mark.last_enqueued,
+            HandoffCommandKind::Retain => &mut mark.last_retained,
         };
         if origin.number <= *highest {
             return false;

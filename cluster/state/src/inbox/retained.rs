@@ -13,7 +13,7 @@ use rollcall_proto::topic::validate_name;
 use super::Shard;
 use super::bodies::BodyRef;
 use super::effects::{ShardEffects, done};
-use super::origins::HandoffKind;
+use super::origins::HandoffCommandKind;
 use super::topic_scan::{ScanStep, scan_step};
 
 /// The maximum number of topics examined for one page, so that a filter with few matches cannot block the shard for
@@ -50,7 +50,7 @@ impl Shard {
     /// Sets or removes the retained message of a topic. A malformed message or a repeated handoff is ignored.
     pub(super) fn retain(&mut self, retain: &SetRetained, effects: &mut ShardEffects) -> shard_outcome::Kind {
         let Some((topic, removes)) = decode_retained(&retain.message) else { return done(0) };
-        if !self.origins.record_if_new(retain.origin.as_ref(), HandoffKind::Retain, self.time) {
+        if !self.origins.record_if_new(retain.origin.as_ref(), HandoffCommandKind::Retain, self.time) {
             return done(0);
         }
         if !removes && retain.limits.is_some_and(|limits| !self.may_retain(&topic, retain.message.len() as u64, limits))

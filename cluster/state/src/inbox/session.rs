@@ -8,8 +8,8 @@ use rollcall_proto::schema::shard::{
 use super::Shard;
 use super::bodies::LazyBody;
 use super::effects::{ShardEffects, done, stale};
-use super::entries::BlockPool;
-use super::origins::HandoffKind;
+use super::entries::BlockInterner;
+use super::origins::HandoffCommandKind;
 use super::queue::{Inbox, InboxEntry};
 use crate::page_map::PageEntry;
 
@@ -42,7 +42,7 @@ impl Shard {
     /// Adds a message to its target inboxes, unless it is a repeated handoff. The outcome counts those that accepted
     /// it.
     pub(super) fn enqueue(&mut self, enqueue: &Enqueue, effects: &mut ShardEffects) -> shard_outcome::Kind {
-        if !self.origins.record_if_new(enqueue.origin.as_ref(), HandoffKind::Enqueue, self.time) {
+        if !self.origins.record_if_new(enqueue.origin.as_ref(), HandoffCommandKind::Enqueue, self.time) {
             return done(0);
         }
         let mut lazy_body = LazyBody::new(&enqueue.message, self.expiry_time(enqueue.expires_in_ms));
@@ -59,7 +59,7 @@ impl Shard {
         effects: &mut ShardEffects,
     ) -> u64 {
         let mut accepted = 0;
-        let mut pool = BlockPool::default();
+        let mut pool = BlockInterner::default();
         for target in targets {
             if let Some(limits) = target.group_limits {
                 self.prepare_group_inbox(target, limits);

@@ -12,7 +12,7 @@ use rollcall_proto::schema::shard::{self as wire, ShardSnapshotHeader};
 
 use super::Shard;
 use super::bodies::{BodyRef, BodyStore, StoredBody};
-use super::entries::BlockPool;
+use super::entries::BlockInterner;
 use super::origins::HandoffDeduplicator;
 use super::queue::{Inbox, InboxEntry, to_qos};
 use super::topics::RetainedTopics;
@@ -107,7 +107,7 @@ impl Shard {
         shard.next_handoff_number = header.next_handoff_number;
         shard.proposers = header.nodes.iter().map(|node| (node.id, node.clone())).collect();
         shard.bodies = read_bodies(&header, input, max_memory_bytes, spill)?;
-        let mut pool = BlockPool::default();
+        let mut pool = BlockInterner::default();
         for _ in 0..header.inbox_record_count {
             shard.restore_inbox(read_record(input)?, &mut pool)?;
         }
@@ -129,7 +129,11 @@ impl Shard {
     }
 
     /// Adds an inbox record. Further records with the same client id only continue its queue.
-    fn restore_inbox(&mut self, record: wire::InboxRecord, pool: &mut BlockPool) -> Result<(), SnapshotDecodeError> {
+    fn restore_inbox(
+        &mut self,
+        record: wire::InboxRecord,
+        pool: &mut BlockInterner,
+    ) -> Result<(), SnapshotDecodeError> {
         let client_id = record.client_id.clone();
         let queue = record.queue.clone();
         if self.inboxes.get(&client_id).is_none() {

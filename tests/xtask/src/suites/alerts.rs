@@ -19,5 +19,5 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         context.run_main(context.integration_test(RunAs::Root, "alerts", &[])?.arg("--test-threads=1"))
     });
     let step = step.installs(&[Requirement::Debian(&["prometheus", "prometheus-alertmanager"])]);
-    vec![step.builds(&[BuildTarget::Broker(form.profile()), BuildTarget::Test("alerts")])]
+    vec![step.builds(&[BuildTarget::Broker(form.build_profile()), BuildTarget::Test("alerts")])]
 }

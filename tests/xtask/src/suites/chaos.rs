@@ -21,7 +21,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         SuiteForm::Long => long_runs(),
     };
     let reconnects: &[&str] = form.pick(&["--devices=1000", "--outage=2", "--most=600"], &[]);
-    steps.push(Step::tool("reconnects", CpuLoad::Heavy, "reconnects", form.profile(), reconnects));
+    steps.push(Step::tool("reconnects", CpuLoad::Heavy, "reconnects", form.build_profile(), reconnects));
     steps.push(simulation(form));
     steps
 }
@@ -60,7 +60,7 @@ fn long_runs() -> Vec<Step> {
 }
 
 fn chaos_step(form: SuiteForm, name: &'static str, load: CpuLoad, arguments: &'static str) -> Step {
-    let profile = form.profile();
+    let profile = form.build_profile();
     // Without root, `run` cannot mount its small disks, and would leave out the clients that fill them.
     let is_full_run = name == "run";
     let user = if is_full_run { RunAs::Root } else { RunAs::Current };
@@ -77,11 +77,11 @@ fn chaos_step(form: SuiteForm, name: &'static str, load: CpuLoad, arguments: &'s
 
 fn simulation(form: SuiteForm) -> Step {
     let step = Step::new("simulation", CpuLoad::Background, move |context| {
-        let mut test = context.unit_test(form.profile(), "every_seed")?;
+        let mut test = context.unit_test(form.build_profile(), "every_seed")?;
         if std::env::var_os("ROLLCALL_SEEDS").is_none() {
             test.env("ROLLCALL_SEEDS", form.pick("100", "10000"));
         }
         context.run_main(test.arg("--nocapture"))
     });
-    step.builds(&[BuildTarget::UnitTests(form.profile())])
+    step.builds(&[BuildTarget::UnitTests(form.build_profile())])
 }

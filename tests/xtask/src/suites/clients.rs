@@ -28,5 +28,5 @@ fn steps(form: SuiteForm) -> Vec<Step> {
     let step = Step::new("tests", CpuLoad::Heavy, |context| {
         context.run_main(context.integration_test(RunAs::Current, "clients", &[])?.arg("--test-threads=1"))
     });
-    vec![step.installs(REQUIREMENTS).builds(&[BuildTarget::Broker(form.profile()), BuildTarget::Test("clients")])]
+    vec![step.installs(REQUIREMENTS).builds(&[BuildTarget::Broker(form.build_profile()), BuildTarget::Test("clients")])]
 }

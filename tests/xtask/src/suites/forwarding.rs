@@ -24,7 +24,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         steps.push(Step::new("postgres", CpuLoad::Heavy, postgres_outage));
     }
     let packages = Requirement::Debian(&["kcat", "mosquitto", "postgresql"]);
-    let targets = [BuildTarget::Broker(form.profile()), BuildTarget::Test("forwarding")];
+    let targets = [BuildTarget::Broker(form.build_profile()), BuildTarget::Test("forwarding")];
     steps.into_iter().map(|step| step.installs(&[packages]).builds(&targets)).collect()
 }
 

@@ -13,6 +13,6 @@ pub const SUITE: Suite = Suite {
 fn steps(form: SuiteForm) -> Vec<Step> {
     let seconds = form.pick("--seconds=10", "--seconds=600");
     ["codec", "live"]
-        .map(|target| Step::tool(target, CpuLoad::Heavy, "fuzz", form.profile(), &[target, seconds]))
+        .map(|target| Step::tool(target, CpuLoad::Heavy, "fuzz", form.build_profile(), &[target, seconds]))
         .into()
 }

@@ -40,7 +40,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         }),
         Step::new("chart", CpuLoad::Background, |context| run_script(context, RunAs::Current, "test_chart.py", &[])),
     ];
-    steps.map(|step| step.installs(REQUIREMENTS).builds(&[BuildTarget::Broker(form.profile())])).into()
+    steps.map(|step| step.installs(REQUIREMENTS).builds(&[BuildTarget::Broker(form.build_profile())])).into()
 }
 
 /// Runs a test script of `tests/helm` against the broker.

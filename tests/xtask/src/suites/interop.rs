@@ -22,5 +22,5 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         context.run_main(context.integration_test(RunAs::Root, "interop", &[])?.arg("--test-threads=2"))
     });
     let step = step.installs(&[Requirement::Debian(PACKAGES)]);
-    vec![step.builds(&[BuildTarget::Broker(form.profile()), BuildTarget::Test("interop")])]
+    vec![step.builds(&[BuildTarget::Broker(form.build_profile()), BuildTarget::Test("interop")])]
 }

@@ -19,7 +19,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
     let kubernetes = Step::new("kubernetes", CpuLoad::Heavy, move |context| {
         helm::run_script(context, RunAs::Root, "test_recovery.py", form.pick(&["majority"], &[]))
     });
-    let broker = [BuildTarget::Broker(form.profile())];
+    let broker = [BuildTarget::Broker(form.build_profile())];
     let packages = Requirement::Debian(&["binutils", "ca-certificates", "iproute2", "openssl", "systemd"]);
     vec![machines.installs(&[packages]).builds(&broker), kubernetes.installs(helm::REQUIREMENTS).builds(&broker)]
 }

@@ -49,7 +49,7 @@ impl Roster {
         }
     }
 
-    pub(in crate::roster) fn expire_presence(&mut self, expire: &ExpirePresence) -> roster_outcome::Kind {
+    pub(in crate::roster) fn advance_presence_cutoff(&mut self, expire: &ExpirePresence) -> roster_outcome::Kind {
         let reading = self.is_presence_expiry_due(self.time).then(|| self.clock_reading());
         let Some((settings, retention)) = self.presence.settings.zip(self.presence.retention.as_mut()) else {
             return unknown_command();

@@ -26,7 +26,7 @@ impl GroupScheduler {
     }
 
     /// Records that the stream to a node has broken. Its members keep their messages for a while, since it may return.
-    pub fn detach_node(&mut self, node: NodeId, now_ms: u64) {
+    pub fn mark_node_disconnected(&mut self, node: NodeId, now_ms: u64) {
         for (_, member) in self.members.iter_mut().filter(|(id, _)| id.node == node) {
             member.detached_at_ms.get_or_insert(now_ms);
         }

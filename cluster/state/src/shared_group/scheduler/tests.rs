@@ -261,11 +261,11 @@ fn member_keeps_its_messages_while_its_node_reconnects() {
     harness.join(1, 2);
     harness.assign();
     harness.join(2, 10);
-    harness.scheduler.detach_node(NodeId(1), 0);
+    harness.scheduler.mark_node_disconnected(NodeId(1), 0);
     harness.advance(DETACH_TIMEOUT_MS - 1);
     harness.rejoin(1, 2, &[1], &[]);
     assert_eq!(harness.assign(), [(2, 2)], "the second message was lost with the stream");
-    harness.scheduler.detach_node(NodeId(1), harness.now_ms);
+    harness.scheduler.mark_node_disconnected(NodeId(1), harness.now_ms);
     harness.advance(DETACH_TIMEOUT_MS);
     assert_eq!(harness.assign(), [(2, 1)]);
 }

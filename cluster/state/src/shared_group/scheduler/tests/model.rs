@@ -153,7 +153,7 @@ impl ModelRun {
         let member = &mut self.members[slot];
         member.is_connected = false;
         member.in_transit.clear();
-        self.harness.scheduler.detach_node(NodeId(member.number), self.harness.now_ms);
+        self.harness.scheduler.mark_node_disconnected(NodeId(member.number), self.harness.now_ms);
     }
 
     /// Lets all members work without faults, and checks that every message is processed and nothing is left behind.

@@ -19,7 +19,7 @@ use crate::replica::replicated::ReplicatedState;
 pub(crate) struct NotLeader(pub Option<NodeId>);
 
 /// Stamps and commits the batches of one group.
-pub(crate) struct LogWriter {
+pub(crate) struct BatchCommitter {
     raft: Raft,
     state: Arc<dyn ReplicatedState>,
     stamper: Mutex<LogTimeStamper>,
@@ -30,14 +30,14 @@ pub(crate) struct LogWriter {
     liveness: Arc<GroupLiveness>,
 }
 
-impl LogWriter {
+impl BatchCommitter {
     pub(crate) fn new(
         raft: Raft,
         state: Arc<dyn ReplicatedState>,
         roster_clock: Arc<LogClock>,
         liveness: Arc<GroupLiveness>,
     ) -> Self {
-        LogWriter { raft, state, stamper: Mutex::default(), roster_clock, pause_lock: Arc::default(), liveness }
+        BatchCommitter { raft, state, stamper: Mutex::default(), roster_clock, pause_lock: Arc::default(), liveness }
     }
 
     /// Waits for the writes in progress, and blocks new ones until the guard is dropped.
