@@ -7,7 +7,7 @@ use rollcall_proto::ids::Seq;
 
 use super::*;
 use crate::roster::{RouteChange, SessionOwner};
-use crate::routes::RouteTable;
+use crate::routes::{FilterRoute, RouteTable};
 
 /// The epoch of a client's open connection, if any, and of its latest one.
 #[derive(Debug, Clone, Copy, Default)]
@@ -151,7 +151,11 @@ impl EffectsWatcher {
 /// Describes every route that matches the topic. Two of them may have the same subscribers.
 fn matching_routes(routes: &RouteTable, topic: &str) -> Vec<String> {
     let mut found = Vec::new();
-    routes.for_each_match(topic, |route| found.push(format!("{route:?}")));
+    routes.for_each_match(topic, |route| {
+        // The id and the version depend on the order of the changes.
+        let FilterRoute { id: _, version: _, local, remote, durable, shared } = route;
+        found.push(format!("{local:?} {remote:?} {durable:?} {shared:?}"));
+    });
     found.sort();
     found
 }
