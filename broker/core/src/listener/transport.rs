@@ -9,14 +9,15 @@ pub mod proxy_protocol;
 pub mod tls;
 pub mod websocket;
 
+use std::cell::RefCell;
 use std::io;
 use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::BytesMut;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 
 /// A TLS or WebSocket stream, or WebSocket over TLS. Its file descriptor is that of the underlying socket.
@@ -51,7 +52,7 @@ pub enum TransportReady {
     Writable(io::Result<()>),
 }
 
-/// The size of one read from a layered stream.
+/// The size of one read from a layered stream, and of the largest read through a per-thread buffer.
 const READ_CHUNK_BYTES: usize = 4 << 10;
 
 /// Frees the memory of an empty buffer.
@@ -59,6 +60,26 @@ pub fn free_if_empty(buffer: &mut BytesMut) {
     if buffer.is_empty() {
         *buffer = BytesMut::new();
     }
+}
+
+/// Reads into a per-thread buffer, and appends what has arrived to `buffer`. For a single small packet, that copy is
+/// cheaper than allocating and freeing room for `max_bytes`.
+fn poll_small_read(
+    stream: &mut TcpStream,
+    cx: &mut Context<'_>,
+    buffer: &mut BytesMut,
+    max_bytes: usize,
+) -> Poll<io::Result<usize>> {
+    thread_local! {
+        static CHUNK: RefCell<[u8; READ_CHUNK_BYTES]> = const { RefCell::new([0; READ_CHUNK_BYTES]) };
+    }
+    CHUNK.with_borrow_mut(|chunk| {
+        let mut chunk = ReadBuf::new(&mut chunk[..max_bytes]);
+        ready!(Pin::new(stream).poll_read(cx, &mut chunk))?;
+        let bytes = chunk.filled();
+        buffer.extend_from_slice(bytes);
+        Poll::Ready(Ok(bytes.len()))
+    })
 }
 
 impl Transport {
@@ -122,11 +143,16 @@ impl Transport {
     pub fn try_read(&mut self, buffer: &mut BytesMut, max_bytes: usize) -> io::Result<usize> {
         match self {
             Transport::Tcp(stream) => {
-                buffer.reserve(max_bytes);
-                // Unlike `try_read`, `read_buf` clears the readiness after a short read, which saves a system call. No
+                // Unlike `try_read`, these reads clear the readiness when they are short, which saves a system call. No
                 // waker is needed, because the task calls `poll_ready` before it sleeps.
                 let mut cx = Context::from_waker(Waker::noop());
-                match pin!(stream.read_buf(buffer)).poll(&mut cx) {
+                let read = if max_bytes <= READ_CHUNK_BYTES {
+                    poll_small_read(stream, &mut cx, buffer, max_bytes)
+                } else {
+                    buffer.reserve(max_bytes);
+                    pin!(stream.read_buf(buffer)).poll(&mut cx)
+                };
+                match read {
                     Poll::Ready(read) => read,
                     Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
                 }

@@ -46,7 +46,7 @@ impl RouteCache {
     ) -> (Arc<TopicRoutes>, DecidingLevels) {
         let table = cluster.replica().routes();
         let MatchedFilters { ids, version, deciding_levels } = table.matched_filters(topic);
-        if let Some(cached) = self.entries.get(&ids).filter(|cached| cached.version == version) {
+        if let Some(cached) = self.entries.get(ids.as_slice()).filter(|cached| cached.version == version) {
             return (cached.routes.clone(), deciding_levels);
         }
         let routes = Arc::new(TopicRoutes::new(cluster, connections, &table, topic));

@@ -52,8 +52,8 @@ pub const BUDGETED_PATHS: [BudgetedPath; 5] = [
         name: "a message for a persistent session, QoS 1",
         operation: PathOperation::Durable,
         repetitions: 200,
-        max_instructions: 250_000.0,
-        max_allocations: 124.0,
+        max_instructions: 200_000.0,
+        max_allocations: 100.0,
     },
     BudgetedPath {
         name: "a client connects and disconnects",
