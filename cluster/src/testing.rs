@@ -1,18 +1,22 @@
 //! Fixtures that the tests of several modules share.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use metrics::Counter;
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::roster::{ConnectionLimits, PresenceSettings};
 use rollcall_proto::schema::shard::{InboxLimits, RetainedLimits};
 use rollcall_state::roster::{LostConnection, Roster};
+use rollcall_storage::{DataDir, DataDirIdentity, RaftLog, RaftLogOptions, SpillOptions, SpillStore};
 
 use crate::node::config::{ClusterNodeConfig, PresenceConfig};
+use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::meters::ClusterMetrics;
 use crate::replica::ClusterObserver;
+use crate::replica::spill::SpillManager;
 
 /// The maximum number of unacknowledged messages on a link in tests.
 pub(crate) const TEST_LINK_WINDOW: usize = 4;
@@ -90,4 +94,14 @@ impl ClusterObserver for NoopObserver {
     fn on_registry_change(&self, _: &rollcall_state::roster::RegistryChange) {}
 
     fn on_will(&self, _: Arc<Message>) {}
+}
+
+/// Opens a spill store, with its log and disk monitor, below `dir`.
+pub(crate) fn open_spill_manager(dir: &Path, budget_bytes: u64) -> Arc<SpillManager> {
+    let log = RaftLog::open(&dir.join("log"), RaftLogOptions::default()).expect("failed to open the log");
+    let bodies = SpillStore::open(&dir.join("bodies"), SpillOptions::default()).expect("failed to open the store");
+    let identity = DataDirIdentity { cluster: "c".into(), node: "n".into() };
+    let data_dir = DataDir::open(&dir.join("node"), &identity, 7).expect("failed to open the data directory");
+    let disk = DiskSpaceMonitor::open(&data_dir, 0).expect("failed to read the free space");
+    SpillManager::new(bodies, budget_bytes, log, Counter::noop(), Arc::new(disk))
 }

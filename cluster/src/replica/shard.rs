@@ -21,6 +21,9 @@ use super::spill::{SpillManager, SpillNamespace, SpillReadGuard};
 use crate::node::clock::LogClock;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
 
+/// How much more than its own size an entry spills. It is applied on a worker thread, which must not block for long.
+const MAX_EXTRA_SPILL_BYTES: u64 = 256 << 10;
+
 /// Receives the results of this node's own batches when a shard replica applies them.
 pub(crate) trait BatchListener: Send + Sync + 'static {
     /// Called when this node's batch `number` has been applied at `index`. `predecessors` are the retained messages
@@ -234,24 +237,27 @@ impl ShardReplica {
         self.spill.release(self.namespace(), &effects.freed_spilled_bodies);
     }
 
-    /// Spills message bodies to disk until the shard is within its memory budget.
-    fn spill_excess(&self, shard: &mut Shard) {
+    /// Returns the oldest bodies that must be spilled for `shard` to be within its memory budget, but at most about
+    /// `max_bytes` of them.
+    fn excess_bodies(&self, shard: &Shard, max_bytes: u64) -> Vec<(u64, Bytes)> {
         // The index cannot be spilled, so it reduces the budget for bodies. But the newest bodies keep a quarter, or
         // every live message would be written to disk and read back.
         let budget =
             self.spill.budget_bytes().saturating_sub(shard.index_memory_bytes()).max(self.spill.budget_bytes() / 4);
-        let excess_bytes = shard.body_memory_bytes().saturating_sub(budget);
-        if excess_bytes == 0 {
-            return;
+        match shard.body_memory_bytes().saturating_sub(budget) {
+            0 => Vec::new(),
+            excess_bytes => shard.spill_candidates(max_bytes.min(excess_bytes + budget / 16)),
         }
-        let chosen = shard.spill_candidates(excess_bytes + budget / 16);
-        let namespace = self.namespace();
-        if !self.try_spill(namespace, &chosen) {
-            return;
+    }
+
+    /// Spills bodies, and drops them from memory. The shard is not locked during the write, because that would block
+    /// every thread that reads it.
+    fn spill_bodies(&self, shard: &RwLock<Shard>, namespace: SpillNamespace, bodies: &[(u64, Bytes)]) {
+        if !bodies.is_empty() && self.try_spill(namespace, bodies) {
+            let ids: Vec<u64> = bodies.iter().map(|(id, _)| *id).collect();
+            let gone = shard.write().mark_spilled(&ids);
+            self.spill.release(namespace, &gone);
         }
-        let ids: Vec<u64> = chosen.into_iter().map(|(id, _)| id).collect();
-        let gone = shard.mark_spilled(&ids);
-        self.spill.release(namespace, &gone);
     }
 
     /// Writes bodies to the spill store, and returns whether that worked. If not, they stay in memory. Only the first
@@ -270,15 +276,16 @@ impl ShardReplica {
 
 impl ReplicatedState for ShardReplica {
     fn apply(&self, index: LogIndex, time: LogTime, batch: &Bytes) -> io::Result<()> {
+        let max_spill_bytes = batch.len() as u64 + MAX_EXTRA_SPILL_BYTES;
         let batch = ShardBatch::decode(batch.clone()).map_err(io::Error::other)?;
-        let effects = {
+        let (effects, excess) = {
             let mut shard = self.shard.write();
             self.last_batch_index.store(index.0, Ordering::Release);
             let effects = shard.apply(time, &batch);
             self.clock.observe(shard.time());
-            self.spill_excess(&mut shard);
-            effects
+            (effects, self.excess_bodies(&shard, max_spill_bytes))
         };
+        self.spill_bodies(&self.shard, self.namespace(), &excess);
         self.apply_effects(&effects);
         let mut retained_writers = self.retained_writers.lock();
         if !effects.retained_changes.is_empty() {
@@ -337,10 +344,14 @@ impl ReplicatedState for ShardReplica {
             Ok(shard)
         });
         let shard = read.inspect_err(|_| self.spill.remove_namespace(namespace))?;
+        // The size of the index is known only now. This thread may block, unlike the one that applies the next entry.
+        let excess = self.excess_bodies(&shard, u64::MAX);
+        let shard = RwLock::new(shard);
+        self.spill_bodies(&shard, namespace, &excess);
         let old = {
             let mut current = self.shard.write();
             self.last_batch_index.store(index.0, Ordering::Release);
-            *current = shard;
+            *current = shard.into_inner();
             self.clock.observe(current.time());
             std::mem::replace(&mut *self.namespace.lock(), namespace)
         };
@@ -381,3 +392,6 @@ impl FrozenState for FrozenShard {
         self.shard.write_to(&mut out, &|id| self.spill.get(self.namespace, id))
     }
 }
+
+#[cfg(test)]
+mod tests;

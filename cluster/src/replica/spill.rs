@@ -141,38 +141,33 @@ impl Drop for SpillReadGuard {
 
 #[cfg(test)]
 mod tests {
-    use rollcall_storage::{DataDir, DataDirIdentity, RaftLogOptions, SpillOptions};
-
     use super::*;
+    use crate::testing::open_spill_manager;
 
     #[test]
     fn unreadable_body_fails_the_log_but_released_body_does_not() {
         let dir = tempfile::tempdir().unwrap();
-        let log = RaftLog::open(&dir.path().join("log"), RaftLogOptions::default()).unwrap();
-        let bodies = SpillStore::open(&dir.path().join("bodies"), SpillOptions::default()).unwrap();
-        let spill = SpillManager::new(bodies, 0, log.clone(), Counter::noop(), open_disk_monitor(dir.path()));
+        let spill = open_spill_manager(dir.path(), 0);
         // More than sled keeps in its cache.
         let many: Vec<_> = (0..40).map(|id| (id, Bytes::from(vec![id as u8; 4 << 20]))).collect();
         let namespace = spill.new_namespace();
         spill.put(namespace, &many).unwrap();
         spill.release(namespace, &[0]);
         assert_eq!(spill.get(namespace, 0).unwrap_err().kind(), io::ErrorKind::NotFound);
-        assert_eq!((spill.get(namespace, 1).unwrap(), log.failure_reason()), (many[1].1.clone(), None));
+        assert_eq!((spill.get(namespace, 1).unwrap(), spill.log.failure_reason()), (many[1].1.clone(), None));
         truncate_all_files(&dir.path().join("bodies"));
         assert!(
             many[1..].iter().any(|(id, _)| spill.get(namespace, *id).is_err()),
             "sled served all bodies from its cache"
         );
-        let reason = log.failure_reason().unwrap();
+        let reason = spill.log.failure_reason().unwrap();
         assert!(reason.contains("while reading a spilled message"), "{reason}");
     }
 
     #[test]
     fn removals_are_deferred_until_last_read_guard_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let log = RaftLog::open(&dir.path().join("log"), RaftLogOptions::default()).unwrap();
-        let bodies = SpillStore::open(&dir.path().join("bodies"), SpillOptions::default()).unwrap();
-        let spill = SpillManager::new(bodies, 0, log, Counter::noop(), open_disk_monitor(dir.path()));
+        let spill = open_spill_manager(dir.path(), 0);
         let old = spill.new_namespace();
         let new = spill.new_namespace();
         let all = [(1, Bytes::from_static(b"one")), (2, Bytes::from_static(b"two"))];
@@ -187,11 +182,6 @@ mod tests {
         drop(second_guard);
         assert!([1, 2].iter().all(|id| spill.get(old, *id).is_err()));
         assert_eq!(spill.get(new, 1).unwrap(), all[0].1);
-    }
-
-    fn open_disk_monitor(dir: &std::path::Path) -> Arc<DiskSpaceMonitor> {
-        let identity = DataDirIdentity { cluster: "c".into(), node: "n".into() };
-        Arc::new(DiskSpaceMonitor::open(&DataDir::open(&dir.join("node"), &identity, 7).unwrap(), 0).unwrap())
     }
 
     fn truncate_all_files(dir: &std::path::Path) {
