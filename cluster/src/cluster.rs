@@ -249,12 +249,12 @@ impl Cluster {
             .iter()
             .flatten()
             .rfind(|response| matches!(response.outcome, roster_outcome::Kind::Subscribed(_)));
-        let is_everywhere = match last_accepted {
+        let is_applied_on_all_nodes = match last_accepted {
             Some(response) => self.wait_for_barrier(response.index).await.is_ok(),
             None => true,
         };
         let to_outcome = |response: Result<RosterResponse, ClusterError>| match response?.outcome {
-            roster_outcome::Kind::Subscribed(subscribed) if is_everywhere => {
+            roster_outcome::Kind::Subscribed(subscribed) if is_applied_on_all_nodes => {
                 Ok(SubscribeOutcome::Accepted { seq: Seq(subscribed.after_seq), existed: subscribed.existed })
             }
             roster_outcome::Kind::Subscribed(_) => Err(ClusterError::Timeout),

@@ -298,7 +298,7 @@ impl RosterReplica {
     fn deliver_will(&self, pending: &PendingWill, now: LogTime) {
         self.last_will.store(pending.number, Ordering::Release);
         // A node that is not up, such as one that replays its log after a restart, has no sessions.
-        if *self.epoch.borrow() == NodeEpoch(0) {
+        if !self.is_up() {
             return;
         }
         let age = now.since(pending.matched_at);

@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rollcall_proto::ids::NodeEpoch;
 use rollcall_util::retry::wait_until;
 use rollcall_util::supervisor::NodeFailure;
 use tokio::time::timeout;
@@ -42,9 +41,7 @@ impl Cluster {
             Err(NotReadyReason::Draining)
         } else if self.disk_health().is_stalled {
             Err(NotReadyReason::DiskStalled)
-        } else if *self.inner.replica.epoch().borrow() == NodeEpoch(0)
-            || !self.roster().placements().iter().all(|placement| placement.formed)
-        {
+        } else if !self.inner.replica.is_up() || !self.roster().placements().iter().all(|placement| placement.formed) {
             Err(NotReadyReason::Joining)
         } else if !*self.inner.caught_up.borrow() || self.inner.groups.vote_guard().is_repairing() {
             Err(NotReadyReason::CatchingUp)

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_proto::ids::{LogIndex, NodeEpoch, NodeId};
+use rollcall_proto::ids::{LogIndex, NodeId};
 use rollcall_proto::schema::node::{FollowerReport, LeaderUpdate};
 use rollcall_proto::time::BootTime;
 use tokio::sync::{mpsc, watch};
@@ -196,7 +196,7 @@ impl LeaseRenewer {
             }
             pending.pop_front();
             // A node that is not up has no connections, and must not get a lease.
-            if *self.replica.epoch().borrow() != NodeEpoch(0) {
+            if self.replica.is_up() {
                 self.leases.renew(requested_at);
             }
         }

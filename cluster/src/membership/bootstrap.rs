@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::Fatal;
-use rollcall_proto::ids::NodeEpoch;
 use rollcall_proto::schema::node::{self as wire, HelloReply, HelloRequest, JoinRequest, join_reply};
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use tokio::sync::watch;
@@ -96,7 +95,7 @@ impl ClusterBootstrap {
         let mut is_host_id_recorded = false;
         loop {
             sleep(REMOVAL_POLL_INTERVAL).await;
-            let is_up = *self.replica.epoch().borrow() != NodeEpoch(0);
+            let is_up = self.replica.is_up();
             if is_up {
                 is_host_id_recorded = is_host_id_recorded || self.record_host_id().await;
             } else if matches!(self.raft.is_initialized().await, Ok(true)) && self.is_removed().await {

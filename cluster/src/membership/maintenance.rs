@@ -90,7 +90,7 @@ impl MaintenanceTask {
             let roster = self.replica.roster();
             roster.level() >= ZONES && roster.node(self.replica.node_id()).is_some_and(|node| node.zone != zone)
         };
-        if is_outdated && *self.replica.epoch().borrow() != NodeEpoch(0) {
+        if is_outdated && self.replica.is_up() {
             self.try_propose(roster_command::Kind::SetZone(SetZone { zone: zone.to_owned() })).await;
         }
     }
@@ -131,7 +131,7 @@ impl MaintenanceTask {
     /// Copies this node's presence settings into the roster, emits the settled events that are due, and advances the
     /// oldest time of the history.
     async fn maintain_presence(&self) {
-        if self.replica.roster().level() < PRESENCE || *self.replica.epoch().borrow() == NodeEpoch(0) {
+        if self.replica.roster().level() < PRESENCE || !self.replica.is_up() {
             return;
         }
         let settings = self.config.presence.settings;

@@ -29,7 +29,7 @@ use crate::shard::handoff::HandoffTask;
 use crate::shard::{ShardReplica, ShardRouter};
 
 pub(crate) use planner::PlacementController;
-use rollcall_proto::ids::{GroupId, NodeEpoch, NodeId};
+use rollcall_proto::ids::{GroupId, NodeId};
 use shard_membership::ShardMembership;
 
 /// How often the placements are checked while there is work or the roster changes.
@@ -146,7 +146,7 @@ impl ShardManager {
         let shard = placement.shard();
         let Some(group) = self.context.groups.get(shard) else { return };
         // A node that is not up may be replaying old roster entries, from before the shard was formed.
-        if *self.context.replica.epoch().borrow() == NodeEpoch(0) {
+        if !self.context.replica.is_up() {
             return;
         }
         let founder = {
@@ -175,7 +175,7 @@ impl ShardManager {
     async fn remove_if_no_longer_member(&mut self, placement: &ShardPlacement) {
         let shard = placement.shard();
         self.retry_at.insert(shard, Instant::now() + MOVING_RETRY_INTERVAL);
-        if placement.members.is_empty() || *self.context.replica.epoch().borrow() == NodeEpoch(0) {
+        if placement.members.is_empty() || !self.context.replica.is_up() {
             return;
         }
         let Some(members) = LeaderClient::ignoring_local_replica(self.context.clone(), shard).stable_voters().await

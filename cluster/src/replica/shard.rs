@@ -250,12 +250,17 @@ impl ShardReplica {
         }
     }
 
-    /// Spills bodies, and drops them from memory. The shard is not locked during the write, because that would block
-    /// every thread that reads it.
-    fn spill_bodies(&self, shard: &RwLock<Shard>, namespace: SpillNamespace, bodies: &[(u64, Bytes)]) {
+    /// Spills bodies, and then calls `mark_spilled` to drop them from memory. The shard must not be locked during the
+    /// write, because that would block every thread that reads it.
+    fn spill_bodies(
+        &self,
+        namespace: SpillNamespace,
+        bodies: &[(u64, Bytes)],
+        mark_spilled: impl FnOnce(&[u64]) -> Vec<u64>,
+    ) {
         if !bodies.is_empty() && self.try_spill(namespace, bodies) {
             let ids: Vec<u64> = bodies.iter().map(|(id, _)| *id).collect();
-            let gone = shard.write().mark_spilled(&ids);
+            let gone = mark_spilled(&ids);
             self.spill.release(namespace, &gone);
         }
     }
@@ -285,7 +290,7 @@ impl ReplicatedState for ShardReplica {
             self.clock.observe(shard.time());
             (effects, self.excess_bodies(&shard, max_spill_bytes))
         };
-        self.spill_bodies(&self.shard, self.namespace(), &excess);
+        self.spill_bodies(self.namespace(), &excess, |ids| self.shard.write().mark_spilled(ids));
         self.apply_effects(&effects);
         let mut retained_writers = self.retained_writers.lock();
         if !effects.retained_changes.is_empty() {
@@ -343,15 +348,14 @@ impl ReplicatedState for ShardReplica {
             io::copy(reader, &mut io::sink())?;
             Ok(shard)
         });
-        let shard = read.inspect_err(|_| self.spill.remove_namespace(namespace))?;
+        let mut shard = read.inspect_err(|_| self.spill.remove_namespace(namespace))?;
         // The size of the index is known only now. This thread may block, unlike the one that applies the next entry.
         let excess = self.excess_bodies(&shard, u64::MAX);
-        let shard = RwLock::new(shard);
-        self.spill_bodies(&shard, namespace, &excess);
+        self.spill_bodies(namespace, &excess, |ids| shard.mark_spilled(ids));
         let old = {
             let mut current = self.shard.write();
             self.last_batch_index.store(index.0, Ordering::Release);
-            *current = shard.into_inner();
+            *current = shard;
             self.clock.observe(current.time());
             std::mem::replace(&mut *self.namespace.lock(), namespace)
         };

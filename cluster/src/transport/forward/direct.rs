@@ -29,7 +29,7 @@ use crate::transport::protocol::PROTOCOL_VERSION;
 use crate::transport::socket::{LINK_PREFACE_BYTE, NodeSocket};
 
 /// The first bytes in both directions. A node with another protocol version rejects them.
-const PREFACE: [u8; 6] = [LINK_PREFACE_BYTE, b'I', b'N', b'K', b'/', PROTOCOL_VERSION as u8];
+const LINK_PREFACE: [u8; 6] = [LINK_PREFACE_BYTE, b'I', b'N', b'K', b'/', PROTOCOL_VERSION as u8];
 const LENGTH_PREFIX_BYTES: usize = 4;
 /// How often the receiver sends a keep-alive.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,14 +75,14 @@ fn split(socket: NodeSocket) -> (MessageReader, MessageWriter) {
 }
 
 async fn write_preface(socket: &mut NodeSocket) -> io::Result<()> {
-    socket.write_all(&PREFACE).await?;
+    socket.write_all(&LINK_PREFACE).await?;
     socket.flush().await
 }
 
 async fn read_preface(socket: &mut NodeSocket) -> io::Result<()> {
-    let mut received = [0; PREFACE.len()];
+    let mut received = [0; LINK_PREFACE.len()];
     socket.read_exact(&mut received).await?;
-    if received == PREFACE { Ok(()) } else { Err(io::Error::other("the peer speaks another protocol")) }
+    if received == LINK_PREFACE { Ok(()) } else { Err(io::Error::other("the peer speaks another protocol")) }
 }
 
 /// Starts a link on a new socket. Returns the writer for its frames, and its acknowledgements, which end when the
