@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::{RwLock, RwLockReadGuard};
 use prost::Message as _;
-use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId, Seq};
+use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::node::ActivitySample;
 use rollcall_proto::schema::roster::{LifecycleEvent, Release, RosterBatch, RosterOutcome, roster_outcome};
@@ -74,6 +74,9 @@ pub trait ClusterObserver: Send + Sync + 'static {
     /// Called with the events of a batch that this process has proposed, beginning with its registration. An event is
     /// thus reported on at most one node, and not again when the log is replayed.
     fn on_own_batch_applied(&self, _roster: &Roster, _events: &[LifecycleEvent]) {}
+    /// Called on every replica of a shard when full inboxes have dropped messages, with the id of each inbox and its
+    /// number of dropped messages. It is not called again when the log is replayed.
+    fn on_inboxes_full(&self, _shard: GroupId, _full_inboxes: &[(Arc<str>, u64)]) {}
     /// Called when a shared subscription has got a queue, which its local members must now join.
     fn on_group_queue_created(&self, _subscription: &str) {}
     /// Called with the number of messages from a group's queue that were assigned to a member again.

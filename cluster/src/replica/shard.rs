@@ -24,7 +24,7 @@ use crate::replica::replicated::{FrozenState, ReplicatedState};
 /// How much more than its own size an entry spills. It is applied on a worker thread, which must not block for long.
 const MAX_EXTRA_SPILL_BYTES: u64 = 256 << 10;
 
-/// Receives the results of this node's own batches when a shard replica applies them.
+/// Receives the results of the batches that a shard replica applies.
 pub(crate) trait BatchListener: Send + Sync + 'static {
     /// Called when this node's batch `number` has been applied at `index`. `predecessors` are the retained messages
     /// that its own must be delivered after.
@@ -37,11 +37,12 @@ pub(crate) trait BatchListener: Send + Sync + 'static {
         predecessors: &[RetainPredecessor],
     );
 
-    /// Called with the number of messages that a batch has dropped from full inboxes, and one of the affected clients.
+    /// Called when a batch of any node has dropped messages from full inboxes, with the id of each inbox and its number
+    /// of dropped messages.
     ///
     /// It is also called when the log is replayed after a restart, with an old `epoch`. Those messages were counted
     /// before.
-    fn on_messages_dropped(&self, epoch: NodeEpoch, messages: u64, full_client_id: Option<&str>);
+    fn on_messages_dropped(&self, proposer: NodeId, epoch: NodeEpoch, full_inboxes: &[(Arc<str>, u64)]);
 }
 
 /// The local copy of one shard's inboxes and retained messages.
@@ -292,17 +293,15 @@ impl ReplicatedState for ShardReplica {
         };
         self.spill_bodies(self.namespace(), &excess, |ids| self.shard.write().mark_spilled(ids));
         self.apply_effects(&effects);
+        if !effects.full_inboxes.is_empty() {
+            self.listener.on_messages_dropped(batch.node(), batch.node_epoch(), &effects.full_inboxes);
+        }
         let mut retained_writers = self.retained_writers.lock();
         if !effects.retained_changes.is_empty() {
             retained_writers.record_batch((batch.node(), batch.node_epoch(), batch.number), &effects.retained_changes);
         }
         if batch.node() == self.me {
             let predecessors = retained_writers.predecessors(batch.node(), batch.node_epoch(), batch.number);
-            self.listener.on_messages_dropped(
-                batch.node_epoch(),
-                effects.dropped_messages,
-                effects.full_inbox.as_deref(),
-            );
             self.listener.on_batch_applied(batch.node_epoch(), batch.number, index, &effects.outcomes, predecessors);
         }
         Ok(())

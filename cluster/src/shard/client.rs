@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
-use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeEpoch};
+use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_proto::schema::node::RetainPredecessor;
 use rollcall_proto::schema::shard::{ShardBatch, ShardCommand, ShardOutcome, shard_command, shard_outcome};
 use rollcall_proto::time::BootTime;
@@ -47,13 +47,13 @@ pub(crate) struct ShardClient {
     /// The callers that wait for the next ReadIndex request.
     read_index_waiters: Mutex<Vec<oneshot::Sender<LogIndex>>>,
     read_index_requested: Notify,
-    /// When a warning about a full inbox was last logged.
+    /// When a warning about the full queue of a shared subscription was last logged.
     last_overflow_warning: Mutex<Option<BootTime>>,
 }
 
 /// How long lazy commands wait for others.
 const MAX_LAZY_DELAY: Duration = Duration::from_millis(50);
-/// The minimum time between two warnings about full inboxes.
+/// The minimum time between two warnings about full queues of shared subscriptions.
 const OVERFLOW_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl ShardClient {
@@ -184,25 +184,28 @@ impl BatchListener for ShardClient {
         });
     }
 
-    fn on_messages_dropped(&self, epoch: NodeEpoch, messages: u64, full_client_id: Option<&str>) {
-        if messages == 0 || *self.context.replica.epoch().borrow() != epoch {
+    fn on_messages_dropped(&self, proposer: NodeId, epoch: NodeEpoch, full_inboxes: &[(Arc<str>, u64)]) {
+        let replica = &self.context.replica;
+        if replica.is_up() && replica.roster().is_current(proposer, epoch) {
+            replica.observer().on_inboxes_full(self.shard_id, full_inboxes);
+        }
+        if proposer != replica.node_id() || *replica.epoch().borrow() != epoch {
             return;
         }
+        let messages: u64 = full_inboxes.iter().map(|(_, messages)| *messages).sum();
         self.context.config.meters.inbox_dropped.increment(messages);
+        // The observer logs the drops of sessions.
+        let Some(subscription) = full_inboxes.iter().find_map(|(inbox_id, _)| subscription_of_inbox(inbox_id)) else {
+            return;
+        };
         let now = boottime();
         let mut last_warning = self.last_overflow_warning.lock();
         if last_warning.is_none_or(|last_warning| now >= last_warning + OVERFLOW_WARNING_INTERVAL) {
             *last_warning = Some(now);
-            match full_client_id.and_then(subscription_of_inbox) {
-                Some(subscription) => tracing::warn!(
-                    subscription,
-                    "dropped messages for a shared subscription, and possibly others: its queue is full. To keep more, declare the group with a higher max_messages or max_bytes"
-                ),
-                None => tracing::warn!(
-                    client_id = full_client_id,
-                    "dropped messages for a session, and possibly others: its inbox is full. To keep more, raise inbox.max_messages or inbox.max_bytes"
-                ),
-            }
+            tracing::warn!(
+                subscription,
+                "dropped messages for a shared subscription, and possibly others: its queue is full. To keep more, declare the group with a higher max_messages or max_bytes"
+            );
         }
     }
 }

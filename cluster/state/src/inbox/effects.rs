@@ -21,8 +21,8 @@ pub struct ShardEffects {
     pub retained_changes: Vec<(u32, Arc<str>)>,
     /// The number of messages that overflow policies dropped.
     pub dropped_messages: u64,
-    /// The client id of one of the inboxes that dropped messages.
-    pub full_inbox: Option<Arc<str>>,
+    /// The client ids of the inboxes that dropped those messages, each with its share. May contain an id several times.
+    pub full_inboxes: Vec<(Arc<str>, u64)>,
     /// The client id and incarnation of each session that must end because its inbox overflowed.
     pub overflowed_sessions: Vec<(Arc<str>, Epoch)>,
 }
@@ -33,6 +33,14 @@ impl ShardEffects {
         // A burst of messages for one client needs only one wake-up.
         if self.woken_inboxes.last() != Some(client_id) {
             self.woken_inboxes.push(client_id.clone());
+        }
+    }
+
+    /// Records that the client's inbox has dropped `messages` messages.
+    pub(super) fn add_full_inbox(&mut self, client_id: &Arc<str>, messages: u64) {
+        match self.full_inboxes.last_mut() {
+            Some((last, dropped)) if *last == *client_id => *dropped += messages,
+            Some(_) | None => self.full_inboxes.push((client_id.clone(), messages)),
         }
     }
 }

@@ -80,7 +80,8 @@ impl Shard {
                 accepted += 1;
             }
             if effects.dropped_messages > dropped {
-                effects.full_inbox = Some(client_id.clone());
+                let messages = effects.dropped_messages - dropped;
+                effects.add_full_inbox(client_id, messages);
             }
         }
         accepted

@@ -170,7 +170,7 @@ impl ShardEffects {
             has_new_handoffs: self.has_new_handoffs,
             retained_changes: self.retained_changes.clone(),
             dropped_messages: self.dropped_messages,
-            full_inbox: self.full_inbox.clone(),
+            full_inboxes: self.full_inboxes.clone(),
             overflowed_sessions: self.overflowed_sessions.clone(),
         }
     }

@@ -32,6 +32,7 @@ fn drop_oldest_enforces_count_and_byte_limits() {
     assert_eq!(harness.describe_inbox("x"), ["2:bbbb", "3:cccc"]);
     let (_, effects) = harness.enqueue(&["x"], &"d".repeat(encoded_bytes("aaaa") as usize));
     assert_eq!(effects.dropped_messages, 2, "one large message evicts two");
+    assert_eq!(effects.full_inboxes, [(std::sync::Arc::<str>::from("x"), 2)]);
     assert_eq!(harness.shard.inbox("x").unwrap().dropped_count(), 3);
     let harness = {
         let mut harness = ShardHarness::with_limited_inbox("x", inbox_limits(2, 0, Overflow::DropOldest));
