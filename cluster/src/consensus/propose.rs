@@ -14,7 +14,7 @@ use rollcall_proto::schema::roster::{RosterBatch, RosterCommand, roster_command,
 use rollcall_proto::time::BootTime;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 use crate::consensus::changes::{ChangeStatus, ChangeTracker};
 use crate::consensus::context::NodeContext;
@@ -24,7 +24,6 @@ use crate::node::clock::boottime;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::replica::pending::{RosterProposal, RosterResponse};
-use crate::shard::rounds::FULL_BATCH_COMMANDS;
 use crate::transport::peers::MAX_BATCH_BYTES;
 
 /// The queue of commands for one group, as a [`BatchProposer`] consumes it.
@@ -38,9 +37,10 @@ pub(crate) trait ProposalSource: Send + 'static {
     /// Waits until this many commands are queued, or all senders are gone.
     fn wait_for_commands(&mut self, commands: usize) -> impl Future<Output = ()> + Send;
 
-    /// Returns when the next batch is due, if the source has a schedule that replaces the [`BatchPacer`].
-    fn next_round(&self) -> Option<Instant> {
-        None
+    /// Waits until the next batch is due, if the source has a schedule that replaces the [`BatchPacer`]. Otherwise it
+    /// returns false at once.
+    fn wait_for_round(&mut self) -> impl Future<Output = bool> + Send {
+        std::future::ready(false)
     }
 
     /// Removes the next commands in order, within the limits. Returns `None` if there is no reason to send a batch.
@@ -125,12 +125,9 @@ impl<W: ProposalSource> BatchProposer<W> {
     }
 
     async fn wait_for_next_batch(&mut self) {
-        match self.source.next_round() {
-            Some(round) => drop(timeout_at(round, self.source.wait_for_commands(FULL_BATCH_COMMANDS)).await),
-            None => {
-                let interval = self.config.batch_interval;
-                self.pacer.wait_for_next_batch(interval, |commands| self.source.wait_for_commands(commands)).await;
-            }
+        if !self.source.wait_for_round().await {
+            let interval = self.config.batch_interval;
+            self.pacer.wait_for_next_batch(interval, |commands| self.source.wait_for_commands(commands)).await;
         }
     }
 

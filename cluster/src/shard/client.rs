@@ -17,7 +17,7 @@ use rollcall_state::roster::SessionOwner;
 use rollcall_state::roster::level::{ORDERED_TAKEOVER, RETAINED_ORDER};
 use rollcall_state::shared_group::subscription_of_inbox;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tracing::Instrument as _;
 
 use super::ordering::OrderingPermits;
@@ -227,8 +227,10 @@ impl ProposalSource for ShardProposalSource {
         true
     }
 
-    fn next_round(&self) -> Option<Instant> {
-        self.client.context.rounds.next_round()
+    async fn wait_for_round(&mut self) -> bool {
+        let Some(round) = self.client.context.rounds.next_round() else { return false };
+        round.wait(&self.client.queue).await;
+        true
     }
 
     async fn wait_for_commands(&mut self, commands: usize) {

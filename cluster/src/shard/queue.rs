@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use prost::Message as _;
-use rollcall_proto::schema::shard::ShardCommand;
+use rollcall_proto::schema::shard::{ShardCommand, shard_command};
+use rollcall_state::shared_group::subscription_of_inbox;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::response::ShardResponse;
@@ -36,6 +37,12 @@ impl ShardProposal {
     /// another node, so the message is dropped.
     fn is_cancelled(&self) -> bool {
         self.reply.retained_by.is_some() && self.reply.sender.is_closed()
+    }
+
+    /// Returns whether this is a message for the queues of shared subscriptions, and for no session.
+    fn is_group_message(&self) -> bool {
+        let Some(shard_command::Kind::Enqueue(enqueue)) = &self.command.kind else { return false };
+        enqueue.targets.iter().all(|target| subscription_of_inbox(&target.client_id).is_some())
     }
 }
 
@@ -101,6 +108,11 @@ impl ShardQueue {
 
     fn is_below_limits(&self, state: &QueueState) -> bool {
         state.commands.len() < self.max_commands && state.bytes < self.max_bytes
+    }
+
+    /// Returns whether all queued commands are messages for the queues of shared subscriptions.
+    pub(crate) fn has_only_group_messages(&self) -> bool {
+        self.state.lock().commands.iter().all(ShardProposal::is_group_message)
     }
 
     /// Waits until the queue is below both of its limits.
@@ -202,7 +214,7 @@ mod tests {
     use std::time::Duration;
 
     use futures_util::FutureExt as _;
-    use rollcall_proto::schema::shard::{Enqueue, shard_command};
+    use rollcall_proto::schema::shard::Enqueue;
     use tokio::time::timeout;
 
     use super::*;

@@ -2,23 +2,48 @@
 //!
 //! Each shard then gets only a few commands per batch. If each proposed them on its own schedule, every batch would pay
 //! for its own wakeups, socket writes and syncs on every replica. In a *round*, the batches of all shards share them.
+//!
+//! Messages for the queues of shared subscriptions use only every second round. Their dispatcher collects them for
+//! longer than that anyway.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use rollcall_util::rate::RateDetector;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
+use super::queue::ShardQueue;
 use crate::node::clock::boottime;
 use crate::node::fleet_load::FleetLoad;
 
 /// A batch of this many commands does not wait for a round, because it is worth a sync of its own.
-pub(crate) const FULL_BATCH_COMMANDS: usize = 64;
+const FULL_BATCH_COMMANDS: usize = 64;
 /// Below this rate, a round would have too few commands to save anything.
 const MIN_COMMANDS_PER_SECOND: u32 = 500;
 /// The write-ahead log waits for this fraction (1/n) of a round before it syncs.
 const SYNC_DELAYS_PER_ROUND: u32 = 8;
+
+/// The next round of all shards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ProposalRound {
+    starts_at: Instant,
+    /// When messages for shared subscriptions are due, if they skip this round.
+    group_messages_due_at: Option<Instant>,
+}
+
+impl ProposalRound {
+    /// Waits until the commands in `queue` are due, or fill a batch.
+    pub(crate) async fn wait(self, queue: &ShardQueue) {
+        let is_full = timeout_at(self.starts_at, queue.wait_for_commands(FULL_BATCH_COMMANDS)).await.is_ok();
+        if let Some(due_at) = self.group_messages_due_at
+            && !is_full
+            && queue.has_only_group_messages()
+        {
+            drop(timeout_at(due_at, queue.wait_for_commands(FULL_BATCH_COMMANDS)).await);
+        }
+    }
+}
 
 /// The schedule of this node's rounds.
 pub(crate) struct ProposalRounds {
@@ -27,13 +52,14 @@ pub(crate) struct ProposalRounds {
     /// `cluster.batch_interval`: the time between two rounds.
     interval: Duration,
     /// All shards wait for the same instant, so that their timers fire together.
-    next_round: Mutex<Instant>,
+    next_round: Mutex<ProposalRound>,
 }
 
 impl ProposalRounds {
     pub(crate) fn new(fleet_load: Arc<FleetLoad>, interval: Duration) -> Self {
         let commands = RateDetector::new(MIN_COMMANDS_PER_SECOND);
-        ProposalRounds { fleet_load, commands, interval, next_round: Mutex::new(Instant::now()) }
+        let next_round = Mutex::new(ProposalRound { starts_at: Instant::now(), group_messages_due_at: None });
+        ProposalRounds { fleet_load, commands, interval, next_round }
     }
 
     /// Counts commands that this node submits, or commits for other nodes.
@@ -48,18 +74,21 @@ impl ProposalRounds {
         self.commands.is_high(now) && self.fleet_load.is_present(now) && !self.interval.is_zero()
     }
 
-    /// Returns when the next round begins, or `None` if shards propose without rounds.
-    pub(crate) fn next_round(&self) -> Option<Instant> {
+    /// Returns the next round, or `None` if shards propose without rounds.
+    pub(crate) fn next_round(&self) -> Option<ProposalRound> {
         if !self.is_active() {
             return None;
         }
         let now = Instant::now();
         let mut next_round = self.next_round.lock();
-        if *next_round <= now {
+        if next_round.starts_at <= now {
             // The wall clock aligns the rounds of all nodes. If it is wrong, they only share less.
             let wall_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             let time_into_round = Duration::from_nanos((wall_time.as_nanos() % self.interval.as_nanos()) as u64);
-            *next_round = now + (self.interval - time_into_round);
+            let starts_at = now + (self.interval - time_into_round);
+            let is_skipped = (wall_time.as_nanos() / self.interval.as_nanos()).is_multiple_of(2);
+            let group_messages_due_at = is_skipped.then(|| starts_at + self.interval);
+            *next_round = ProposalRound { starts_at, group_messages_due_at };
         }
         Some(*next_round)
     }
@@ -72,9 +101,20 @@ impl ProposalRounds {
 
 #[cfg(test)]
 mod tests {
+    use rollcall_proto::schema::shard::{Enqueue, InboxTarget, ShardCommand, shard_command};
+    use tokio::sync::oneshot;
+
     use super::*;
+    use crate::shard::queue::{ReplySlot, ShardProposal};
 
     const INTERVAL: Duration = Duration::from_millis(4);
+
+    fn message_for(inbox_ids: &[&str]) -> ShardProposal {
+        let targets = inbox_ids.iter().map(|id| InboxTarget { client_id: (*id).into(), ..InboxTarget::default() });
+        let enqueue = Enqueue { targets: targets.collect(), ..Enqueue::default() };
+        let reply = ReplySlot { sender: oneshot::channel().0, retained_by: None, is_publish: true };
+        ShardProposal::new(ShardCommand { kind: Some(shard_command::Kind::Enqueue(enqueue)) }, reply)
+    }
 
     /// Returns a schedule whose detectors report the given loads for the next hour.
     fn rounds_under(has_fleet: bool, has_commands: bool, interval: Duration) -> ProposalRounds {
@@ -104,9 +144,27 @@ mod tests {
         let rounds = rounds_under(true, true, INTERVAL);
         for _ in 0..3 {
             let round = rounds.next_round().unwrap();
-            assert!(round > Instant::now() && round <= Instant::now() + INTERVAL);
+            assert!(round.starts_at > Instant::now() && round.starts_at <= Instant::now() + INTERVAL);
             assert_eq!(rounds.next_round(), Some(round));
-            tokio::time::sleep_until(round).await;
+            tokio::time::sleep_until(round.starts_at).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_small_batch_of_group_messages_skips_a_round() {
+        let group = "$share/workers/t\u{0}1";
+        for (messages, rounds) in [
+            (vec![vec![group]; 2], 2),
+            (vec![vec![group], vec!["session"]], 1),
+            (vec![vec![group, "session"]], 1),
+            (vec![vec![group]; FULL_BATCH_COMMANDS], 0),
+        ] {
+            let queue = ShardQueue::new(1_000, 1 << 20);
+            messages.iter().for_each(|inbox_ids| queue.push(message_for(inbox_ids)));
+            let now = Instant::now();
+            let round = ProposalRound { starts_at: now + INTERVAL, group_messages_due_at: Some(now + INTERVAL * 2) };
+            round.wait(&queue).await;
+            assert_eq!(now.elapsed().as_millis() / INTERVAL.as_millis(), rounds, "{messages:?}");
         }
     }
 }

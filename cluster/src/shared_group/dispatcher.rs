@@ -41,9 +41,9 @@ const TICK_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest pause between two rounds of assignments while the members keep up. The pause grows with the last round,
 /// so a lone message does not wait, and a steady stream shares frames and writes.
-const MAX_ROUND_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_DISPATCH_INTERVAL: Duration = Duration::from_millis(10);
 /// The same while a fleet publishes, whose messages arrive in small batches.
-const MAX_ROUND_INTERVAL_FOR_FLEET: Duration = Duration::from_millis(30);
+const MAX_DISPATCH_INTERVAL_FOR_FLEET: Duration = Duration::from_millis(30);
 /// With a shorter `ack_timeout`, the delay of a report would be a noticeable part of it.
 const MIN_TIMEOUT_FOR_DELAYED_REPORTS: Duration = Duration::from_secs(2);
 /// How many new streams may wait for the dispatcher. Further nodes try again.
@@ -213,7 +213,7 @@ impl GroupDispatcher {
             if pause.is_none() {
                 let (end, assigned) = self.dispatch()?;
                 is_interrupted = end == RoundEnd::Interrupted;
-                let delay = batch_delay(self.max_round_interval(), assigned);
+                let delay = batch_delay(self.max_dispatch_interval(), assigned);
                 pause = (!self.is_urgent && !delay.is_zero()).then(|| Box::pin(sleep(delay)));
             }
             if is_tick_slow && !self.scheduler.is_idle() {
@@ -223,8 +223,12 @@ impl GroupDispatcher {
         }
     }
 
-    fn max_round_interval(&self) -> Duration {
-        if self.dispatchers.context.rounds.is_active() { MAX_ROUND_INTERVAL_FOR_FLEET } else { MAX_ROUND_INTERVAL }
+    fn max_dispatch_interval(&self) -> Duration {
+        if self.dispatchers.context.rounds.is_active() {
+            MAX_DISPATCH_INTERVAL_FOR_FLEET
+        } else {
+            MAX_DISPATCH_INTERVAL
+        }
     }
 
     fn now_ms(&self) -> u64 {
