@@ -1,6 +1,9 @@
-//! The minimal MQTT client of the benchmarks. It has no background task: it only sends and receives when it is called.
+//! The minimal MQTT client of the benchmarks and the demo.
+//!
+//! It has no background task: it only sends and receives when it is called.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -12,6 +15,7 @@ use rollcall_proto::packet::{
 };
 use rollcall_proto::properties::{ConnectProperties, DisconnectProperties, SubscribeProperties};
 use rollcall_proto::reason::ReasonCode;
+use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -23,6 +27,19 @@ const MAX_PACKET_BYTES: usize = 16 << 20;
 const READ_BUFFER_BYTES: usize = 16 << 10;
 /// How many deletions of retained messages may be unacknowledged. It is Mosquitto's default limit.
 const MAX_DELETIONS_IN_FLIGHT: u64 = 20;
+
+/// The contents of a CONNECT packet, and how to open its connection.
+pub struct ConnectOptions<'a> {
+    pub client_id: String,
+    pub username: Option<&'a str>,
+    pub password: Option<&'a str>,
+    pub is_clean: bool,
+    /// The client does not ping by itself: see [`BenchClient::enqueue_ping`].
+    pub keep_alive_secs: u16,
+    pub will: Option<Will>,
+    pub tls: Option<&'a Arc<ClientConfig>>,
+    pub response_timeout: Duration,
+}
 
 /// One MQTT 3.1.1 connection with buffered reads and writes.
 pub struct BenchClient {
@@ -53,20 +70,36 @@ impl BenchClient {
         is_clean: bool,
         will: Option<Will>,
     ) -> Result<BenchClient, BenchError> {
-        let client_id = format!("{}-{name}", target.prefix);
+        let options = ConnectOptions {
+            client_id: format!("{}-{name}", target.prefix),
+            username: target.username.as_deref(),
+            password: target.password.as_deref(),
+            is_clean,
+            // Longer than any measurement, so that clients need not ping. Some brokers refuse clients without a keep alive.
+            keep_alive_secs: u16::MAX,
+            will,
+            tls: target.tls.as_ref(),
+            response_timeout: target.response_timeout,
+        };
+        Self::connect_with(address, options).await
+    }
+
+    /// Connects to the node at `address`, and waits for a successful CONNACK.
+    pub async fn connect_with(address: &str, options: ConnectOptions<'_>) -> Result<BenchClient, BenchError> {
+        let ConnectOptions { client_id, username, password, is_clean, keep_alive_secs, will, tls, response_timeout } =
+            options;
         let address = address.to_owned();
-        let opening = timeout(target.response_timeout, dial(&address, target.tls.as_ref())).await;
+        let opening = timeout(response_timeout, dial(&address, tls)).await;
         let stream = opening.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let stream = stream.map_err(|cause| BenchError::Unreachable { address: address.clone(), cause })?;
         let connect = Connect {
             version: MQTT_VERSION,
             is_bridge: false,
             clean_start: is_clean,
-            // Longer than any measurement, so that clients need not ping. Some brokers refuse clients without a keep alive.
-            keep_alive: u16::MAX,
+            keep_alive: keep_alive_secs,
             client_id: ByteString::from(client_id.as_str()),
-            username: target.username.as_deref().map(ByteString::from),
-            password: target.password.clone().map(Bytes::from),
+            username: username.map(ByteString::from),
+            password: password.map(|password| Bytes::copy_from_slice(password.as_bytes())),
             will,
             properties: ConnectProperties::default(),
         };
@@ -77,7 +110,7 @@ impl BenchClient {
             decoder: Decoder::with_version(MQTT_VERSION, MAX_PACKET_BYTES),
             inbound: BytesMut::new(),
             outbound: BytesMut::new(),
-            response_timeout: target.response_timeout,
+            response_timeout,
             last_packet_id: 0,
             unacknowledged: 0,
         };
@@ -125,6 +158,11 @@ impl BenchClient {
         let properties = SubscribeProperties::default();
         let filters = vec![(filter, SubscribeOptions { qos, ..SubscribeOptions::default() })];
         self.enqueue(&Packet::Subscribe(Box::new(Subscribe { packet_id, filters, properties })));
+    }
+
+    /// Appends a PINGREQ packet to the write buffer.
+    pub fn enqueue_ping(&mut self) {
+        self.enqueue(&Packet::PingReq);
     }
 
     /// Appends the acknowledgement that `packet` requires, if any, to the write buffer.

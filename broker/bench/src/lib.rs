@@ -3,6 +3,7 @@
 mod client;
 mod connect;
 mod cpu;
+pub mod demo;
 mod device;
 mod error;
 mod fleet;

@@ -1,6 +1,7 @@
 //! `rollcall dev`: runs a cluster on this machine, with one child process per node.
 
 mod child;
+mod demo;
 mod error;
 mod plan;
 
@@ -10,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use rollcall_bench::demo::DemoFleet;
 use rollcall_terminal::TextTable;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -44,7 +46,7 @@ pub fn run(options: DevOptions) -> Result<(), DevError> {
         let stop =
             StopSignals { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? };
         let mut cluster = DevCluster::start(plans, output, options.respawn)?;
-        let result = cluster.run(stop).await;
+        let result = cluster.run(stop, options.demo).await;
         cluster.kill_all().await;
         result
     })
@@ -104,18 +106,25 @@ impl DevCluster {
     }
 
     /// Waits until all nodes are ready, supervises them until a stop signal, and then asks them to shut down.
-    async fn run(&mut self, mut stop: StopSignals) -> Result<(), DevError> {
-        tokio::select! {
-            ready = self.wait_until_all_ready() => ready?,
+    async fn run(&mut self, mut stop: StopSignals, with_demo: bool) -> Result<(), DevError> {
+        let startup = async {
+            self.wait_until_all_ready().await?;
+            if with_demo { demo::start(&self.plans).await.map(Some) } else { Ok(None) }
+        };
+        let mut fleet = tokio::select! {
+            fleet = startup => fleet?,
             () = stop.wait() => return Err(DevError::Interrupted),
-        }
-        self.print_summary();
+        };
+        self.print_summary(fleet.as_ref());
         loop {
             tokio::select! {
                 () = stop.wait() => break,
                 Some(exited) = self.children.join_next() => self.handle_exit(exited).await?,
+                () = demo::supervise(fleet.as_mut()) => {}
             }
         }
+        // Stop the clients first, or they would move from one draining node to the next.
+        drop(fleet);
         eprintln!("rollcall dev: stopping {} nodes", self.children.len());
         self.desired_state.send_replace(DesiredState::Terminate);
         let shutdown_timeout = self.shutdown_timeout();
@@ -198,7 +207,7 @@ impl DevCluster {
         self.spawn(index)
     }
 
-    fn print_summary(&self) {
+    fn print_summary(&self, fleet: Option<&DemoFleet>) {
         let mut table = TextTable::new(&["node", "mqtt", "http", "rpc", "pid"]);
         for (plan, pid) in self.plans.iter().zip(&self.pids) {
             let pid = pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string());
@@ -212,6 +221,10 @@ impl DevCluster {
         if matches!(self.output, OutputMode::File) {
             println!("logs:");
             self.plans.iter().for_each(|plan| println!("  {}", plan.log.display()));
+        }
+        if let Some(fleet) = fleet {
+            let page = child::connectable_address(self.plans[0].http);
+            println!("\ndemo: {} simulated clients are connecting; open http://{page}/", fleet.client_count());
         }
         println!("\nready: {} nodes", self.plans.len());
     }

@@ -87,7 +87,7 @@ impl<'a> AdminClient<'a> {
     }
 
     /// Sends a request with a JSON body.
-    pub(super) fn send_json(&self, method: &str, path: &str, body: &Value) -> Result<Response<Body>, CtlError> {
+    pub fn send_json(&self, method: &str, path: &str, body: &Value) -> Result<Response<Body>, CtlError> {
         self.send_request(method, path, JSON_CONTENT_TYPE, Some(body.to_string()))
     }
 

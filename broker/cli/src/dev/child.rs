@@ -142,10 +142,10 @@ fn check_ready(agent: &ureq::Agent, url: &str) -> Result<(), ReadinessProbeError
 }
 
 /// Replaces a wildcard address, which is only good for listening, with the loopback address.
-fn connectable_address(http: SocketAddr) -> SocketAddr {
-    match http {
+pub(super) fn connectable_address(bind: SocketAddr) -> SocketAddr {
+    match bind {
         SocketAddr::V4(v4) if v4.ip().is_unspecified() => SocketAddr::from(([127, 0, 0, 1], v4.port())),
         SocketAddr::V6(v6) if v6.ip().is_unspecified() => SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], v6.port())),
-        SocketAddr::V4(_) | SocketAddr::V6(_) => http,
+        SocketAddr::V4(_) | SocketAddr::V6(_) => bind,
     }
 }

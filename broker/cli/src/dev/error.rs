@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use rollcall_bench::BenchError;
 use rollcall_config::ConfigErrors;
+use rollcall_ctl::CtlError;
 
 /// Why a development cluster could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -31,6 +33,10 @@ pub enum DevError {
     ExitedEarly { node: String, status: ExitStatus, hint: String },
     #[error("{node} was not ready after {}s ({last_error}); {hint}", .after.as_secs())]
     NotReady { node: String, after: Duration, last_error: ReadinessProbeError, hint: String },
+    #[error("cannot create the groups and the sink of --demo: {0}")]
+    DemoSetup(CtlError),
+    #[error("--demo needs anonymous access over plain TCP on the listener `tcp`: {0}")]
+    DemoConnect(BenchError),
     #[error("stopped before the cluster was ready")]
     Interrupted,
     #[error("cannot start the runtime or its signal handlers: {0}")]

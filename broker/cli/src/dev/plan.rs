@@ -35,6 +35,9 @@ pub struct DevOptions {
     /// Restart nodes that have exited
     #[arg(long)]
     pub respawn: bool,
+    /// Add a simulated fleet of about 300 clients, with presence groups, a shared subscription and a sink
+    #[arg(long)]
+    pub demo: bool,
 }
 
 /// The arguments, environment and addresses of one node's process.
@@ -46,7 +49,11 @@ pub(super) struct NodePlan {
     /// Secrets, as environment variables and values: arguments would be visible in a process list.
     pub secrets: Vec<(String, String)>,
     pub mqtt: Vec<SocketAddr>,
+    /// The address of the listener `tcp`, which every node has.
+    pub default_mqtt: SocketAddr,
     pub http: SocketAddr,
+    /// The value of `http.token`.
+    pub admin_token: Option<String>,
     pub device_http: Option<SocketAddr>,
     pub rpc: SocketAddr,
     pub log: PathBuf,
@@ -108,7 +115,9 @@ fn plan_node(
         set,
         secrets: secrets.iter().filter_map(|assignment| to_env_var(assignment)).collect(),
         mqtt: config.listeners.values().map(|listener| listener.bind).collect(),
+        default_mqtt: config.listeners["tcp"].bind,
         http: config.http.bind,
+        admin_token: config.http.token.as_deref().map(str::to_owned),
         device_http: config.device_http.bind,
         rpc: config.cluster.rpc_bind,
         log: options.data_dir.join(format!("{name}.log")),
@@ -211,6 +220,7 @@ mod tests {
             data_dir: "data dir".into(),
             set: set.iter().map(ToString::to_string).collect(),
             respawn: false,
+            demo: false,
         }
     }
 
